@@ -16,14 +16,14 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use meridian_edge::purge::epochs::{Epochs, Limits, Mark, PurgeState};
-use meridian_edge::purge::selector::{Resource, Selector, Strength};
+use meridian_edge::purge::epochs::{Epochs, EpochLimits, PurgeMark, PurgeState};
+use meridian_edge::purge::selector::{Resource, Selector, PurgeStrength};
 
 const STORED: usize = 1_000_000;
-const LIMITS: Limits = Limits { selectors: 500_000, shards: 256 };
+const LIMITS: EpochLimits = EpochLimits { selectors: 500_000, shards: 256 };
 
 struct Response {
-    mark: Mark,
+    mark: PurgeMark,
     _body: Bytes,
 }
 
@@ -41,7 +41,7 @@ fn filled(epochs: &Arc<Epochs>) -> Store {
     let mut store = Store::with_capacity(STORED);
     for n in 0..STORED {
         let tags = ["everything".to_owned(), format!("group-{}", n % 1_000)];
-        let mark = Mark::new(epochs.stamp().epoch(), epochs.tags(tags.iter().map(String::as_str)));
+        let mark = PurgeMark::new(epochs.stamp().epoch(), epochs.hash_tags(tags.iter().map(String::as_str)));
         let response = Response { mark, _body: Bytes::from(vec![0; 64]) };
         store.insert(target(n), Arc::new(response));
     }
@@ -73,44 +73,44 @@ fn applying(epochs: &Epochs) {
     report(
         "all",
         timed(rounds, |_| {
-            epochs.apply([Selector::All], Strength::Hard);
+            epochs.apply([Selector::All], PurgeStrength::Hard);
         }),
     );
     report(
         "host",
         timed(rounds, |_| {
-            epochs.apply([Selector::Site("shop")], Strength::Hard);
+            epochs.apply([Selector::Site("shop")], PurgeStrength::Hard);
         }),
     );
     report(
         "tag of every response",
         timed(rounds, |_| {
-            epochs.apply([Selector::Tag("everything")], Strength::Hard);
+            epochs.apply([Selector::Tag("everything")], PurgeStrength::Hard);
         }),
     );
     report(
         "tag, a new one each time",
         timed(rounds, |n| {
-            epochs.apply([Selector::Tag(&format!("group-{n}"))], Strength::Soft);
+            epochs.apply([Selector::Tag(&format!("group-{n}"))], PurgeStrength::Soft);
         }),
     );
     report(
         "prefix that matches every path",
         timed(rounds, |_| {
-            epochs.apply([Selector::Prefix { site: None, path: "/img/" }], Strength::Hard);
+            epochs.apply([Selector::Prefix { site: None, path: "/img/" }], PurgeStrength::Hard);
         }),
     );
     report(
         "prefix, a new one each time",
         timed(rounds, |n| {
             let path = format!("/img/{}/{n}/", n % 100);
-            epochs.apply([Selector::Prefix { site: Some("shop"), path: &path }], Strength::Hard);
+            epochs.apply([Selector::Prefix { site: Some("shop"), path: &path }], PurgeStrength::Hard);
         }),
     );
     report(
         "url, a new one each time",
         timed(rounds, |n| {
-            epochs.apply([Selector::Url(resource(&target(n)))], Strength::Hard);
+            epochs.apply([Selector::Url(resource(&target(n)))], PurgeStrength::Hard);
         }),
     );
 }
@@ -134,10 +134,10 @@ fn checking() {
         let store = filled(&epochs);
         for n in 0..selectors {
             let unmatched = format!("/none/{n}");
-            epochs.apply([Selector::Url(resource(&unmatched))], Strength::Hard);
+            epochs.apply([Selector::Url(resource(&unmatched))], PurgeStrength::Hard);
         }
-        epochs.apply([Selector::Prefix { site: None, path: "/video/" }], Strength::Hard);
-        epochs.apply([Selector::Prefix { site: Some("shop"), path: "/css/" }], Strength::Hard);
+        epochs.apply([Selector::Prefix { site: None, path: "/video/" }], PurgeStrength::Hard);
+        epochs.apply([Selector::Prefix { site: Some("shop"), path: "/css/" }], PurgeStrength::Hard);
         let first = check(&store, &epochs, Some(PurgeState::Current));
         let again = check(&store, &epochs, Some(PurgeState::Current));
         println!(
@@ -146,7 +146,7 @@ fn checking() {
     }
     let epochs = Epochs::new(LIMITS, 1);
     let store = filled(&epochs);
-    epochs.apply([Selector::Tag("everything")], Strength::Hard);
+    epochs.apply([Selector::Tag("everything")], PurgeStrength::Hard);
     println!("        purged by its tag: {:.0?}", check(&store, &epochs, Some(PurgeState::Purged)));
 }
 
@@ -155,7 +155,7 @@ fn sweeping() {
     let store = filled(&epochs);
     let catch_up = timed(1, |_| {
         for n in 0..100_000 {
-            epochs.apply([Selector::Url(resource(&target(n)))], Strength::Hard);
+            epochs.apply([Selector::Url(resource(&target(n)))], PurgeStrength::Hard);
         }
     });
     println!("\napplying 100000 purges in a row: {:.2?}", catch_up.iter().sum::<Duration>());

@@ -1,28 +1,29 @@
-//! What a site decides before its cache is asked: the layers of its rules, in their order.
+//! Access control before the cache lookup: runs the layers of a site's rules in order.
 //!
-//! A request of a client ([`crate::request`]) passes [`pass`], whatever way its answer takes. A site
-//! without a layer has no access rules ([`Site::access_rules`]) and pays one branch. Requests of other edges of
-//! this CDN were checked where their client came in, and are not checked again.
+//! Every client request ([`crate::request`]) goes through [`check_request`], however it is served.
+//! A site without layers has no access rules ([`Site::access_rules`]) and pays one branch. Requests
+//! from other edges of this CDN were checked at the client's edge, and are not checked again.
 //!
-//! Each layer is a function in a file of its own: it lets a request go on, answers it, or needs time. What it
-//! decides is a pure function in `meridian_edge_access`. The code of a site ([`function`]) comes after all of them.
+//! Each layer is a function in its own file: it allows a request, responds to it, or returns a
+//! future. The decisions are pure functions in `meridian_edge_access`. The site's code
+//! ([`function`]) runs after all layers.
 //!
 //! # Invariants
-//! - What protects a path protects each spelling that an origin may read as this path.
-//! - Access rules apply to every URL that a request takes: the client's, the rewritten one, and each that a function
-//!   fetches. All are checked against the client's [`credentials`].
-//! - A layer that waits is followed by the next one, never by an earlier one.
+//! - A rule that protects a path protects each spelling that an origin may read as this path.
+//! - Access rules apply to every URL of a request: the client's, the rewritten one, and each that a
+//!   function fetches. All are checked against the client's [`credentials`].
+//! - After a layer has waited, the check resumes at the next layer, never at an earlier one.
 
 mod cors;
 mod credentials;
 pub(crate) mod error_pages;
 pub(crate) mod forward_auth;
 pub(crate) mod function;
-pub(crate) mod in_words;
+pub(crate) mod describe;
 pub(crate) mod limits;
 pub(crate) mod link_map;
 mod networks;
-pub(crate) mod passage;
+pub(crate) mod decision;
 pub(crate) mod passwords;
 pub(crate) mod progress;
 pub(crate) mod redirect;
@@ -38,32 +39,32 @@ use meridian_control_node::client_body::ClientBody;
 use meridian_edge_access::layers::Layers;
 use meridian_edge_access::respond::Respond;
 
-use crate::access_rules::passage::{Passage, Waiting};
-use crate::access_rules::progress::{Clearance, Progress, Stage};
+use crate::access_rules::decision::{AccessDecision, PendingDecision};
+use crate::access_rules::progress::{AccessContext, AccessProgress, Stage};
 use crate::downstream::body::Body;
 use crate::downstream::request_state::RequestState;
 use crate::http::destination::Destination;
-use crate::http::extra_fields::Extra;
+use crate::http::header_edits::AccessEffects;
 use crate::http::unkeyed_input::remove_url_overrides;
 use crate::site::Site;
 use crate::site::access_rules::AccessRules;
 use crate::site::evaluate::list_aliases;
-use crate::site::rules::Matched;
+use crate::site::rules::RuleSet;
 use crate::state::Core;
 
 /// The reason why a request has not passed all layers.
 #[expect(clippy::large_enum_variant, reason = "a box would cost each response an allocation")]
 pub(crate) enum Halt {
-    Answer(Response<Body>),
-    /// Call [`Progress::complete_step`] and [`pass`] again if the request may go on.
-    Later(Waiting),
+    Respond(Response<Body>),
+    /// Call [`AccessProgress::complete_step`] and [`check_request`] again if the request may go on.
+    Wait(PendingDecision),
 }
 
-/// A layer with its settings, and the place of its rule if it is an access rule.
+/// A layer with its settings, and the index of its rule if it is an access rule.
 enum Step<'s> {
     Networks(usize, &'s meridian_edge_access::networks::Networks),
     Cors(&'s meridian_edge_access::cors::Cors),
-    /// Those of all required rules.
+    /// The rate limits of all required rules.
     Limits,
     Signed(usize, &'s meridian_edge_access::signature::Signed),
     PathSignature,
@@ -77,10 +78,10 @@ impl Step<'_> {
     /// Adds the access rules that a request has passed after this step.
     fn add_passed(&self, required: &AccessRules, passed: &mut AccessRules) {
         match self {
-            Self::Networks(place, _) => passed.networks.insert(*place),
-            Self::Limits => passed.limits = passed.limits.and(required.limits),
-            Self::Signed(place, _) => passed.signed.insert(*place),
-            Self::Passwords(place, _) => passed.passwords.insert(*place),
+            Self::Networks(index, _) => passed.networks.insert(*index),
+            Self::Limits => passed.limits = passed.limits.union(required.limits),
+            Self::Signed(index, _) => passed.signed.insert(*index),
+            Self::Passwords(index, _) => passed.basic_auth.insert(*index),
             Self::Cors(_)
             | Self::PathSignature
             | Self::ForwardAuth(_)
@@ -93,12 +94,12 @@ impl Step<'_> {
 /// The step after `done` others for one URL. `matched`: the rules that match it.
 fn find_step<'s>(
     access_rules: &'s [Layers],
-    matched: &Matched,
+    matched: &RuleSet,
     stage: Stage,
     required: &AccessRules,
     done: usize,
 ) -> Option<Step<'s>> {
-    let is_of_client = matches!(stage, Stage::Client | Stage::SignedLink);
+    let is_client_url = matches!(stage, Stage::Client | Stage::SignedLink);
     let mut left = done;
     let mut take = |step: Option<Step<'s>>| {
         let step = step?;
@@ -106,45 +107,45 @@ fn find_step<'s>(
         left = left.saturating_sub(1);
         is_next.then_some(step)
     };
-    let layers = |place: usize| access_rules.get(place);
-    let networks = |place| Some(Step::Networks(place, layers(place)?.networks.as_ref()?.as_ref()?));
-    let signed = |place| Some(Step::Signed(place, layers(place)?.signed.as_ref()?.as_ref()?));
+    let layers = |index: usize| access_rules.get(index);
+    let networks = |index| Some(Step::Networks(index, layers(index)?.networks.as_ref()?.as_ref()?));
+    let signed = |index| Some(Step::Signed(index, layers(index)?.signed.as_ref()?.as_ref()?));
     let passwords =
-        |place| Some(Step::Passwords(place, layers(place)?.passwords.as_ref()?.as_ref()?));
-    let block = |place| Some(Step::Respond(place, layers(place)?.block.as_ref()?.as_ref()?));
+        |index| Some(Step::Passwords(index, layers(index)?.passwords.as_ref()?.as_ref()?));
+    let block = |index| Some(Step::Respond(index, layers(index)?.block.as_ref()?.as_ref()?));
     let cors = || {
-        let last = matched.places().rev().find_map(|place| layers(place)?.cors.as_ref());
-        Some(Step::Cors(last.filter(|_| is_of_client)?.as_ref()?))
+        let last = matched.indices().rev().find_map(|index| layers(index)?.cors.as_ref());
+        Some(Step::Cors(last.filter(|_| is_client_url)?.as_ref()?))
     };
     let redirect = || {
         let redirects = |layers: &Layers| layers.redirect.is_some() || layers.redirects.is_some();
-        (is_of_client && matched.places().filter_map(layers).any(redirects))
+        (is_client_url && matched.indices().filter_map(layers).any(redirects))
             .then_some(Step::Redirect)
     };
     let respond = || {
-        let (place, last) = matched
-            .places()
+        let (index, last) = matched
+            .indices()
             .rev()
-            .find_map(|place| Some((place, layers(place)?.respond.as_ref()?)))?;
-        Some(Step::Respond(place, last.as_ref()?))
+            .find_map(|index| Some((index, layers(index)?.respond.as_ref()?)))?;
+        Some(Step::Respond(index, last.as_ref()?))
     };
-    (required.networks.places().find_map(|place| take(networks(place))))
+    (required.networks.indices().find_map(|index| take(networks(index))))
         .or_else(|| take(cors()))
         .or_else(|| take((!required.limits.is_empty()).then_some(Step::Limits)))
-        .or_else(|| required.signed.places().find_map(|place| take(signed(place))))
+        .or_else(|| required.signed.indices().find_map(|index| take(signed(index))))
         .or_else(|| take((stage == Stage::SignedLink).then_some(Step::PathSignature)))
-        .or_else(|| required.passwords.places().find_map(|place| take(passwords(place))))
-        .or_else(|| required.auth.places().find_map(|place| take(Some(Step::ForwardAuth(place)))))
-        .or_else(|| required.blocks.places().rev().find_map(|place| take(block(place))))
+        .or_else(|| required.basic_auth.indices().find_map(|index| take(passwords(index))))
+        .or_else(|| required.auth.indices().find_map(|index| take(Some(Step::ForwardAuth(index)))))
+        .or_else(|| required.blocks.indices().rev().find_map(|index| take(block(index))))
         .or_else(|| take(redirect()))
         .or_else(|| take(respond()))
 }
 
-/// Whether [`pass`] would do nothing for a client's request that matches these rules. Most requests of a site with many
+/// Whether [`check_request`] would do nothing for a client's request that matches these rules. Most requests of a site with many
 /// rules meet none of its layers.
 pub(crate) fn is_unaffected(
     site: &Site,
-    matched: &Matched,
+    matched: &RuleSet,
     destination: &Destination<'_>,
     headers: &HeaderMap,
 ) -> bool {
@@ -152,46 +153,47 @@ pub(crate) fn is_unaffected(
         return true;
     }
     let path = destination.path();
-    let acts = |place: usize| {
-        let table = site.access_rules.get(place).and_then(|layers| layers.redirects.as_ref());
-        site.gated_rules.has(place) || table.is_some_and(|table| table.has_path(path))
+    let applies = |index: usize| {
+        let table = site.access_rules.get(index).and_then(|layers| layers.redirects.as_ref());
+        site.access_control_rules.contains(index) || table.is_some_and(|table| table.has_path(path))
     };
     site.function.is_none()
-        && !matched.places().any(acts)
-        && !site.rules.may_guard(path, headers)
+        && !matched.indices().any(applies)
+        && !site.rules.may_restrict(path, headers)
         && (!site.rules.has_access_rules()
             || list_aliases(site, *matched, destination, headers).is_empty())
 }
 
-/// Takes a request through the layers that it has not passed yet. `None`: it has passed all.
-pub(crate) fn pass(
+/// Runs the layers that a request has not passed yet. `None`: it has passed all.
+pub(crate) fn check_request(
     core: &Arc<Core>,
     site: &Arc<Site>,
     request: &mut Request<ClientBody>,
     state: &RequestState<'_>,
-    progress: &mut Progress,
+    progress: &mut AccessProgress,
 ) -> Option<Halt> {
     #[cfg(test)]
-    passage::LOOKS.set(passage::LOOKS.get() + 1);
+    decision::LAYER_CHECKS.set(decision::LAYER_CHECKS.get() + 1);
     let halt = check_url(core, site, request, state, progress);
-    if halt.is_none() && rewrite::rewrite(site, request, state, progress) {
+    if halt.is_none() && rewrite::apply_rewrite(site, request, state, progress) {
         return check_url(core, site, request, state, progress);
     }
     halt
 }
 
-/// Keeps the Cache API from leading around access rules: its entries are for clients with the same `guards`.
-fn add_guards(guards: &mut Matched, site: &Site, rules: &AccessRules, state: &RequestState<'_>) {
+/// Prevents the Cache API from bypassing access rules: only clients with the same `guards` share
+/// entries.
+fn add_guards(guards: &mut RuleSet, site: &Site, rules: &AccessRules, state: &RequestState<'_>) {
     if site.function.is_none() && state.inner.is_none() || !site.rules.has_access_rules() {
         return;
     }
     // Signatures and auth services admit a client to one URL, whatever it has passed for another.
     let added =
-        rules.networks.and(rules.passwords).without(*guards).and(rules.auth).and(rules.signed);
+        rules.networks.union(rules.basic_auth).without(*guards).union(rules.auth).union(rules.signed);
     if let Some(sources) = state.cache_sources().filter(|_| !added.is_empty()) {
         sources.forbid_puts("the function has fetched a URL with further access rules");
     }
-    *guards = guards.and(added);
+    *guards = guards.union(added);
 }
 
 /// Runs the remaining steps for the current URL of a request.
@@ -200,10 +202,10 @@ fn check_url(
     site: &Arc<Site>,
     request: &mut Request<ClientBody>,
     state: &RequestState<'_>,
-    progress: &mut Progress,
+    progress: &mut AccessProgress,
 ) -> Option<Halt> {
     let (matched, stage) = (progress.matched, progress.stage);
-    let Clearance { passed, guards, .. } = &mut progress.clearance;
+    let AccessContext { passed, guards, .. } = &mut progress.access;
     let required = *progress.required.get_or_insert_with(|| {
         let all = AccessRules::select(
             site,
@@ -217,51 +219,51 @@ fn check_url(
         // A signature is for one path, so it is checked again.
         AccessRules { signed: all.signed, ..all.without(*passed) }
     });
-    if !required.auth.and(required.miss_auth).is_empty() {
+    if !required.auth.union(required.miss_auth).is_empty() {
         // The origin must serve the URL that the service is asked about. Some load balancers always add such a header,
         // so it is not refused.
         remove_url_overrides(request.headers_mut());
     }
-    if let Some(rule) = required.miss_auth.places().next_back() {
-        progress.clearance.miss_auth = rule.try_into().ok();
+    if let Some(rule) = required.miss_auth.indices().next_back() {
+        progress.access.miss_auth = rule.try_into().ok();
     }
     while let Some(step) = find_step(&site.access_rules, &matched, stage, &required, progress.done)
     {
-        progress.pending = progress.clearance.passed;
+        progress.pending = progress.access.passed;
         step.add_passed(&required, &mut progress.pending);
-        let credentials = &mut progress.clearance.credentials;
-        let passage = match step {
+        let credentials = &mut progress.access.credentials;
+        let decision = match step {
             Step::Networks(_, rule) => {
-                networks::networks(core, site, rule, request, state, credentials)
+                networks::check_network(core, site, rule, request, state, credentials)
             }
-            Step::Cors(rule) => cors::cors(core, site, rule, request),
-            Step::Limits => match limits::limits(core, site, &required.limits, request, state) {
-                Ok(extra) => extra.map(Passage::Open),
-                Err(refusal) => Some(Passage::Answer(*refusal)),
+            Step::Cors(rule) => cors::check_cors(core, site, rule, request),
+            Step::Limits => match limits::check_request(core, site, &required.limits, request, state) {
+                Ok(effects) => effects.map(AccessDecision::Allow),
+                Err(rejection) => Some(AccessDecision::Respond(*rejection)),
             },
-            Step::Signed(_, rule) => signed::signed(core, site, rule, request, state, progress),
+            Step::Signed(_, rule) => signed::check_signature(core, site, rule, request, state, progress),
             Step::PathSignature => {
                 signed::check_path_signature(core, site, request, state, credentials)
             }
             Step::Passwords(_, rule) => {
-                passwords::passwords(core, site, rule, request, state, credentials)
+                passwords::check_basic_auth(core, site, rule, request, state, credentials)
             }
             Step::ForwardAuth(rule) => {
                 Some(forward_auth::check_request(core, site, rule, request, state, credentials))
             }
-            Step::Redirect => redirect::redirect(core, site, matched, request, state),
-            Step::Respond(place, rule) => {
-                Some(respond::respond(core, site, rule, matched.with(place), request.method()))
+            Step::Redirect => redirect::check_redirect(core, site, matched, request, state),
+            Step::Respond(index, rule) => {
+                Some(respond::build_response(core, site, rule, matched.with(index), request.method()))
             }
         };
-        match passage {
-            None => progress.complete_step(Extra::default()),
-            Some(Passage::Open(extra)) => progress.complete_step(extra),
-            Some(Passage::Granted(grant)) => {
+        match decision {
+            None => progress.complete_step(AccessEffects::default()),
+            Some(AccessDecision::Allow(effects)) => progress.complete_step(effects),
+            Some(AccessDecision::Granted(grant)) => {
                 progress.complete_step(grant.apply(request.headers_mut()))
             }
-            Some(Passage::Answer(response)) => return Some(Halt::Answer(response)),
-            Some(Passage::Later(waiting)) => return Some(Halt::Later(waiting)),
+            Some(AccessDecision::Respond(response)) => return Some(Halt::Respond(response)),
+            Some(AccessDecision::Wait(pending)) => return Some(Halt::Wait(pending)),
         }
     }
     None

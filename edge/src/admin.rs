@@ -47,32 +47,32 @@ use meridian_control_node::tokens::Denied;
 use meridian_control_tls::node_role::NodeRole;
 use meridian_control_wire::endpoint::{Endpoint, Found};
 
-use crate::admin::handlers::{Admin, Call, Change, denied};
+use crate::admin::handlers::{Admin, SyncCall, AsyncCall, auth_error_response};
 use crate::admin::routes::{Handler as RouteHandler, ROUTES};
 use crate::downstream::body::Body;
 use crate::downstream::connection::Connection;
-use crate::downstream::conversation::Handler;
-use crate::request::answer::Answer;
+use crate::downstream::serve::Handler;
+use crate::request::response_future::ResponseFuture;
 use crate::respond::problem;
 
 impl Handler for Admin {
     const IS_ADMIN: bool = true;
 
-    type Answer = Answer;
+    type Future = ResponseFuture;
 
-    fn answer(
+    fn call(
         &self,
         request: Request<ClientBody>,
         connection: &Arc<Connection>,
         peer: SocketAddr,
         _interims: Option<&Arc<Interims>>,
-    ) -> Self::Answer {
-        let busy = connection.begin();
-        let takes_tokens = self.edge.certificate.takes_tokens(connection.node(), peer.ip());
+    ) -> Self::Future {
+        let busy = connection.begin_request();
+        let accepts_tokens = self.edge.certificate.takes_tokens(connection.node(), peer.ip());
         let (method, path) = (request.method(), request.uri().path());
         let mut response = match loopback::check(&self.guard, &request) {
-            Err(why) => problem(method, StatusCode::FORBIDDEN, "foreign_request", &why),
-            Ok(()) if !takes_tokens && request.headers().contains_key(header::AUTHORIZATION) => {
+            Err(reason) => problem(method, StatusCode::FORBIDDEN, "foreign_request", &reason),
+            Ok(()) if !accepts_tokens && request.headers().contains_key(header::AUTHORIZATION) => {
                 problem(method, StatusCode::FORBIDDEN, "forbidden", IN_CLEAR_TEXT)
             }
             Ok(()) => match Found::of(ROUTES, method.as_str(), path) {
@@ -80,37 +80,38 @@ impl Handler for Admin {
                     if let Err(denial) =
                         self.authorize_read(&route.endpoint, request.headers(), connection) =>
                 {
-                    denied(method, &denial)
+                    auth_error_response(method, &denial)
                 }
                 Found::Route(route, name) => match route.handler {
-                    RouteHandler::Read(read) => {
+                    RouteHandler::Immediate(read) => {
                         let query = request.uri().query().unwrap_or_default();
-                        read(self, &Call { method, name, query, fields: request.headers() })
+                        read(self, &SyncCall { method, name, query, headers: request.headers() })
                     }
-                    RouteHandler::Change(change) => {
-                        let (name, paced) = (name.to_owned(), Arc::clone(&connection.paced));
-                        let answering = change(self.clone(), Change { request, name, paced });
-                        return Answer::Later(Box::pin(async move {
-                            let mut response = answering.await;
-                            response.body_mut().hold(busy);
+                    RouteHandler::Async(handler) => {
+                        let (name, rate) = (name.to_owned(), Arc::clone(&connection.rate));
+                        let future = handler(self.clone(), AsyncCall { request, name, rate });
+                        return ResponseFuture::Pending(Box::pin(async move {
+                            let mut response = future.await;
+                            response.body_mut().hold_request(busy);
                             response
                         }));
                     }
                 },
-                Found::OtherMethods(_, allowed) => other_methods(method, path, &allowed),
+                Found::OtherMethods(_, allowed) => method_not_allowed(method, path, &allowed),
                 Found::Nothing => {
                     let detail = format!("no endpoint at {path}");
                     problem(method, StatusCode::NOT_FOUND, "not_found", &detail)
                 }
             },
         };
-        response.body_mut().hold(busy);
-        Answer::Ready(Some(response))
+        response.body_mut().hold_request(busy);
+        ResponseFuture::Ready(Some(response))
     }
 }
 
 impl Admin {
-    /// Applies `require_read_token`. Control replicas pass `explain` on, and show their certificate instead.
+    /// Enforces `require_read_token`. Control replicas proxy `explain` and authenticate with their
+    /// certificate instead.
     fn authorize_read(
         &self,
         endpoint: &Endpoint,
@@ -126,7 +127,7 @@ impl Admin {
     }
 }
 
-fn other_methods(method: &Method, path: &str, allowed: &str) -> Response<Body> {
+fn method_not_allowed(method: &Method, path: &str, allowed: &str) -> Response<Body> {
     let detail = format!("{path} allows {allowed}");
     let mut response =
         problem(method, StatusCode::METHOD_NOT_ALLOWED, "method_not_allowed", &detail);

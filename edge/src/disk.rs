@@ -1,23 +1,25 @@
-//! The disk behind the store: what it holds outlives a restart.
+//! The disk cache, a persistent tier below the memory store.
 //!
-//! - [`place`] its folder · [`missed`] what happened before this process had it
-//! - [`record`] what is written of a URL · [`admission`] which URLs · [`writes`], [`keeper`] from the store to the disk
-//! - [`recalls`] from the disk to the store, once for all who wait · [`recent_keys`] use counts · [`open_bodies`]
+//! - [`place`] acquires its directory · [`missed`] keys invalidated before this process had it
+//! - [`record`] format of a URL on disk · [`admission`] which URLs are written · [`writes`],
+//!   [`write_queue`] the write path
+//! - [`pending_reads`] collapsed reads · [`recent_keys`] use counts · [`open_bodies`]
 //!
-//! The package `meridian_edge_disk` has the files, and [`crate::purge`] knows which of them may be used.
+//! The package `meridian_edge_disk` manages the files, and [`crate::purge`] decides which records
+//! may be used.
 //!
 //! # Invariants
-//! - No serving thread waits for the disk: it hands over, and is told.
-//! - Nothing here fails a request: without an answer from the disk, an origin is asked.
-//! - While another process has the folder, or the disk does not answer, the edge works without it, and takes it
-//!   over later.
+//! - No serving thread blocks on the disk: it queues the operation and is notified of the result.
+//! - Nothing here fails a request: if the disk does not respond, the request goes to an origin.
+//! - While another process holds the directory, or the disk does not respond, the edge runs without
+//!   it, and takes it over later.
 
 mod admission;
-mod keeper;
-mod missed;
+mod write_queue;
+mod missed_keys;
 mod open_bodies;
-pub(crate) mod place;
-pub(crate) mod recalls;
+pub(crate) mod dir_manager;
+pub(crate) mod pending_reads;
 pub(crate) mod recent_keys;
 mod record;
 #[cfg(test)]
@@ -44,91 +46,93 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-use crate::disk::admission::Admission;
-use crate::disk::keeper::{Keeper, Offer, Outcome, Write};
-use crate::disk::missed::Missed;
+use crate::disk::admission::DiskAdmission;
+use crate::disk::write_queue::{WriteQueue, PendingWrite, WriteOutcome, WriteFn};
+use crate::disk::missed_keys::MissedKeys;
 use crate::disk::open_bodies::OpenBodies;
-use crate::disk::place::{Place, Taken, UNUSABLE};
-use crate::disk::recalls::{Recall, Recalls};
+use crate::disk::dir_manager::{DirManager, AcquiredDir, UNUSABLE};
+use crate::disk::pending_reads::{PendingRead, PendingReads};
 use crate::disk::recent_keys::RecentKeys;
-use crate::disk::record::Moment;
-use crate::purge::disk_validity::{DiskValidity, Old};
-use crate::purge::epochs::{Epochs, Limits, PurgeState, Stamp};
+use crate::disk::record::Timestamp;
+use crate::purge::disk_validity::{DiskValidity, DiskUsability};
+use crate::purge::epochs::{Epochs, EpochLimits, PurgeState, Stamp};
 use crate::purge::journal::{self, PurgeJournal};
-use crate::store::Stored;
-use crate::store::behind::Behind as _;
+use crate::store::CacheObject;
+use crate::store::lower_tier::LowerTier as _;
 use crate::store::key::CacheKey;
 use crate::sys::clock::{SharedClock, since_boot};
 
-/// So much of a large body is checked before it is used: all of most of them.
-const CHECKED: u64 = 8 << 20;
+/// Bytes of a large body that are verified before use. That covers most bodies completely.
+const MAX_PRECHECK: u64 = 8 << 20;
 /// Disk hits within which a second request admits a small response to a full memory cache.
 const RECENT_READS: u64 = 4_096;
-/// How long the start of the edge waits for its disk.
-const START: Duration = Duration::from_secs(10);
-/// A control replica needs less to start with its machine. After a power failure that may be as long ago as the start
-/// of this edge.
-const REPLICA_START: Duration = Duration::from_secs(30);
+/// How long startup waits for the disk.
+const START_TIMEOUT: Duration = Duration::from_secs(10);
+/// Max time that a control replica needs to start after boot. After a power failure, it may be
+/// starting at the same time as this edge.
+const REPLICA_START_TIME: Duration = Duration::from_secs(30);
 
-/// How long an edge that ends waits for its disk beyond `accept.drain_timeout`. The process allows a second more.
-const CLOSING: Duration = Duration::from_secs(2);
+/// How long shutdown waits for the disk beyond `accept.drain_timeout`. The process allows one more
+/// second.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// What is counted here; the rest is in [`Totals`].
+/// Read counters; the others are in [`Totals`].
 #[derive(Debug, Default)]
 pub(crate) struct Counters {
-    /// URLs that came back from the disk.
-    pub(crate) recalled: AtomicU64,
-    /// Those that were purged, or could not be read.
-    pub(crate) useless: AtomicU64,
-    /// Requests that did not wait for a slow read.
-    pub(crate) overtaken: AtomicU64,
+    /// URLs read from disk.
+    pub(crate) reads: AtomicU64,
+    /// Records that were purged or unreadable.
+    pub(crate) failed_reads: AtomicU64,
+    /// Requests that stopped waiting for a slow read.
+    pub(crate) read_timeouts: AtomicU64,
 }
 
-/// See the module.
 pub(crate) struct Disk {
-    place: Place,
+    dir: DirManager,
     clock: SharedClock,
     epochs: Arc<Epochs>,
-    /// Empty while the folder cannot be used.
+    /// Empty while the directory cannot be used.
     content: ArcSwapOption<Content>,
-    /// See [`Moment::went_back`].
-    went_back: AtomicBool,
-    keeper: Keeper,
-    admission: Admission,
+    /// See [`Timestamp::clock_went_back`].
+    clock_went_back: AtomicBool,
+    write_queue: WriteQueue,
+    admission: DiskAdmission,
     /// A wait for the write queue has timed out, and the queue is still long.
     is_stalled: AtomicBool,
-    recalls: Recalls,
-    /// Served from disk without entering memory.
+    pending_reads: PendingReads,
+    /// Keys recently served from disk without entering memory.
     pub(crate) recent_keys: RecentKeys,
-    /// Held while the content comes.
-    missed: Mutex<Missed>,
+    /// Locked while `content` is being set.
+    missed: Mutex<MissedKeys>,
     pub(crate) open_bodies: Arc<OpenBodies>,
-    /// Alive while a thread still opens the folder for the start, which has gone on without it.
+    /// Alive while the startup thread is still opening the directory, after startup has continued
+    /// without it.
     opening: Weak<()>,
     pub(crate) counters: Counters,
 }
 
-/// Variants that were read. Purges of them are not forgotten as long as this exists.
-pub(crate) struct Back {
-    pub(crate) variants: Vec<Stored>,
-    /// The number of the file that has them.
+/// Variants read from disk. Purge selectors that match them are retained while this value exists.
+pub(crate) struct LoadedVariants {
+    pub(crate) variants: Vec<CacheObject>,
+    /// The segment file that contains them.
     pub(crate) segment: u32,
-    /// The stamp of their record, as it counts in this life.
+    /// The stamp of their record, mapped to this process's purge numbers.
     pub(crate) stamp: u64,
-    _held: Stamp,
+    _guard: Stamp,
 }
 
-/// What the start finds on disk.
-struct Opened {
+/// The result of opening the disk at startup.
+struct OpenedDisk {
     journal: PurgeJournal,
     disk: Arc<Disk>,
 }
 
-impl Opened {
-    /// Gives the folder back: the edge has started without it.
-    fn give_up(self) {
-        // The folder is in use, here. So this only leaves the note that its journal lacks purges of this edge.
-        drop(self.disk.place.take());
+impl OpenedDisk {
+    /// Releases the directory, because the edge has started without it.
+    fn release(self) {
+        // This process already holds the directory, so the call only marks its journal as missing
+        // purges of this edge.
+        drop(self.disk.dir.try_acquire());
         if let Some(content) = self.disk.content.swap(None) {
             content.close();
         }
@@ -136,343 +140,349 @@ impl Opened {
     }
 }
 
-/// What the edge knows of purges, and its disk if it has one. Blocks, but not for long if the disk hangs.
+/// Opens the purge journal, and the disk cache if one is configured. Blocks, with a timeout in case
+/// the disk hangs.
 pub(crate) fn open(
     config: &EdgeConfig,
-    limits: Limits,
+    limits: EpochLimits,
     clock: &SharedClock,
 ) -> (PurgeJournal, Option<Arc<Disk>>) {
-    open_within(config, limits, clock, START)
+    open_within(config, limits, clock, START_TIMEOUT)
 }
 
 fn open_within(
     config: &EdgeConfig,
-    limits: Limits,
+    limits: EpochLimits,
     clock: &SharedClock,
-    most: Duration,
+    timeout: Duration,
 ) -> (PurgeJournal, Option<Arc<Disk>>) {
-    let Some(place) = Place::of(config) else {
-        return (PurgeJournal::none(limits, clock.mono()), None);
+    let Some(dir) = DirManager::from_config(config) else {
+        return (PurgeJournal::without_disk(limits, clock.mono()), None);
     };
-    // Without room: what comes too late goes back to the thread.
-    let (tell, told) = sync_channel(0);
+    // Unbuffered, so that a result that comes too late is returned to the thread.
+    let (sender, receiver) = sync_channel(0);
     let (alive, has_control) = (Arc::new(()), config.control.is_some());
-    let (opening, its_clock) = (Arc::downgrade(&alive), Arc::clone(clock));
+    let (opening, thread_clock) = (Arc::downgrade(&alive), Arc::clone(clock));
     let work = move || {
-        let opened = open_now(place, has_control, limits, &its_clock);
-        if let Err(SendError(late)) = tell.send(opened) {
-            late.give_up();
+        let opened = open_blocking(dir, has_control, limits, &thread_clock);
+        if let Err(SendError(late)) = sender.send(opened) {
+            late.release();
         }
         drop(alive);
     };
-    // Nothing joins it: a disk that hangs must not stop the process from ending.
+    // Never joined: a hung disk must not keep the process from exiting.
     if let Err(error) = thread::Builder::new().name("disk-start".to_owned()).spawn(work) {
         warn!(%error, "cannot start a thread for the disk");
     }
-    if let Ok(Opened { journal, disk }) = told.recv_timeout(most) {
+    if let Ok(OpenedDisk { journal, disk }) = receiver.recv_timeout(timeout) {
         return (journal, Some(disk));
     }
     warn!("the disk does not respond: the edge starts without it, and uses it when it recovers");
-    let start = journal::Moment { now: clock.now(), since_boot: since_boot() };
-    let journal = PurgeJournal::waiting(None, limits, None, &start);
-    let disk = Place::of(config)
-        .map(|place| Disk::new(place, None, false, clock, &journal.epochs, opening));
+    let start = journal::Timestamp { now: clock.now(), since_boot: since_boot() };
+    let journal = PurgeJournal::for_handover(None, limits, None, &start);
+    let disk = DirManager::from_config(config)
+        .map(|dir| Disk::new(dir, None, false, clock, &journal.epochs, opening));
     (journal, disk)
 }
 
-/// Blocks as long as the disk does.
-fn open_now(place: Place, has_control: bool, limits: Limits, clock: &SharedClock) -> Opened {
-    let taken = place.take();
-    let start = journal::Moment { now: clock.now(), since_boot: since_boot() };
-    let patience = has_control.then(|| place.config.effective_purge_sync_timeout().get());
-    let journal = match &taken {
-        Some(taken) => {
-            let journal = PurgeJournal::open(&taken.folder, limits, patience, &start);
-            if place.config.purge_sync_timeout.is_none() && !taken.folder.same_boot() {
-                journal.validity.expect_replicas(REPLICA_START);
+/// Blocks without a timeout.
+fn open_blocking(dir: DirManager, has_control: bool, limits: EpochLimits, clock: &SharedClock) -> OpenedDisk {
+    let acquired = dir.try_acquire();
+    let start = journal::Timestamp { now: clock.now(), since_boot: since_boot() };
+    let sync_timeout = has_control.then(|| dir.config.effective_purge_sync_timeout().get());
+    let journal = match &acquired {
+        Some(acquired) => {
+            let journal = PurgeJournal::open(&acquired.dir, limits, sync_timeout, &start);
+            if dir.config.purge_sync_timeout.is_none() && !acquired.dir.same_boot() {
+                journal.validity.expect_replicas(REPLICA_START_TIME);
             }
             journal
         }
-        None => PurgeJournal::waiting(place.before().as_deref(), limits, patience, &start),
+        None => PurgeJournal::for_handover(dir.handover().as_deref(), limits, sync_timeout, &start),
     };
-    let (is_known, epochs) = (journal.has_old(), &journal.epochs);
-    let disk = Disk::new(place, taken.as_ref(), is_known, clock, epochs, Weak::new());
-    Opened { journal, disk }
+    let (purges_known, epochs) = (journal.has_history(), &journal.epochs);
+    let disk = Disk::new(dir, acquired.as_ref(), purges_known, clock, epochs, Weak::new());
+    OpenedDisk { journal, disk }
 }
 
-/// Completes when an edge has waited long enough for its disk, after `stop`.
-pub(crate) async fn overdue(stop: CancellationToken, drain_timeout: Duration) {
+/// Completes when shutdown has waited long enough for the disk, after `stop`.
+pub(crate) async fn wait_for_close_timeout(stop: CancellationToken, drain_timeout: Duration) {
     stop.cancelled().await;
-    sleep(drain_timeout + CLOSING).await;
+    sleep(drain_timeout + CLOSE_TIMEOUT).await;
     warn!("stopped before all disk writes finished: the disk timed out");
 }
 
 impl Disk {
-    /// `is_known`: purges are known that came before this process began.
+    /// `purges_known`: whether the purges from before this process started are known.
     fn new(
-        place: Place,
-        taken: Option<&Taken>,
-        is_known: bool,
+        dir: DirManager,
+        acquired: Option<&AcquiredDir>,
+        purges_known: bool,
         clock: &SharedClock,
         epochs: &Arc<Epochs>,
         opening: Weak<()>,
     ) -> Arc<Self> {
         let disk = Self {
-            missed: Mutex::new(Missed::since(place.before())),
-            admission: Admission::new(place.capacity()),
+            missed: Mutex::new(MissedKeys::new(dir.handover())),
+            admission: DiskAdmission::new(dir.capacity()),
             is_stalled: AtomicBool::new(false),
-            place,
+            dir,
             clock: Arc::clone(clock),
             epochs: Arc::clone(epochs),
             content: ArcSwapOption::empty(),
-            went_back: AtomicBool::new(false),
-            keeper: Keeper::default(),
-            recalls: Recalls::default(),
+            clock_went_back: AtomicBool::new(false),
+            write_queue: WriteQueue::default(),
+            pending_reads: PendingReads::default(),
             recent_keys: RecentKeys::new(RECENT_READS),
             open_bodies: Arc::default(),
             opening,
             counters: Counters::default(),
         };
-        if let Some(taken) = taken {
-            disk.begin(taken, is_known);
+        if let Some(acquired) = acquired {
+            disk.open_content(acquired, purges_known);
         }
         Arc::new(disk)
     }
 
-    /// Gets its folder after another process, once [`Disk::take`] has it. Blocks.
-    pub(crate) fn take_over(&self, taken: Taken, journal: &PurgeJournal) {
-        let take = |may_stay| {
-            self.begin(&taken, may_stay);
+    /// Takes over the directory from another process, once [`Disk::try_acquire_dir`] has acquired
+    /// it. Blocks.
+    pub(crate) fn take_over(&self, acquired: AcquiredDir, journal: &PurgeJournal) {
+        let take = |keep_content| {
+            self.open_content(&acquired, keep_content);
             !self.is_waiting()
         };
-        if journal.adopt(&taken.folder, taken.before.as_deref(), take) {
-            *self.missed() = Missed::default(); // it would keep the mark, which empties the disk at the next start
-            self.place.has_taken(taken);
+        if journal.take_over(&acquired.dir, acquired.handover.as_deref(), take) {
+            *self.missed() = MissedKeys::default(); // it would keep the bypass mark, which clears the disk at the next start
+            self.dir.finish_handover(acquired);
         }
     }
 
-    /// Puts its folder to use. What is in there goes if purges of it may be unknown. Blocks.
-    fn begin(&self, taken: &Taken, is_known: bool) {
-        let folder = &taken.folder;
-        let opened = Content::open(folder, &self.place.options());
+    /// Opens the cached content, and clears it if purges may have been missed. Blocks.
+    fn open_content(&self, acquired: &AcquiredDir, purges_known: bool) {
+        let dir = &acquired.dir;
+        let opened = Content::open(dir, &self.dir.options());
         let content = match opened {
             Ok(content) => content,
             Err(error) => return warn!(%error, "{UNUSABLE}"),
         };
         content.set_holder(Arc::<OpenBodies>::clone(&self.open_bodies));
-        let forget = |missed: Option<HashSet<u64>>| {
-            let is_known = missed.is_some();
+        let remove_missed = |missed: Option<HashSet<u64>>| {
+            let purges_known = missed.is_some();
             missed.into_iter().flatten().for_each(|hash| content.remove_hashed(hash));
-            is_known
+            purges_known
         };
-        // Most of it before the lock, for which serving threads may wait.
-        let noted = self.missed().take();
-        let may_stay = is_known && forget(noted);
-        if !may_stay && let Err(error) = content.clear() {
+        // Do most of the work before taking the lock, on which serving threads may wait.
+        let missed_so_far = self.missed().take();
+        let keep_content = purges_known && remove_missed(missed_so_far);
+        if !keep_content && let Err(error) = content.clear() {
             return warn!(%error, "{UNUSABLE}");
         }
-        let day = self.clock.now().wall;
-        let went_back = !folder.same_boot() && taken.written.is_some_and(|last| day < last);
-        if went_back {
+        let wall = self.clock.now().wall;
+        let clock_went_back = !dir.same_boot() && acquired.modified_at.is_some_and(|last| wall < last);
+        if clock_went_back {
             warn!(
                 "the system clock went back while the machine was off: responses on disk are \
                    treated as stale"
             );
         }
-        self.went_back.store(went_back, Ordering::Relaxed);
-        let (path, starts) = (self.place.config.folder.display(), folder.starts());
-        info!(folder = %path, starts, kept = may_stay, "using the disk");
+        self.clock_went_back.store(clock_went_back, Ordering::Relaxed);
+        let (path, starts) = (self.dir.config.folder.display(), dir.starts());
+        info!(folder = %path, starts, kept = keep_content, "using the disk");
         let mut missed = self.missed();
-        let is_complete = forget(missed.take());
-        if is_complete || !may_stay {
+        let is_complete = remove_missed(missed.take());
+        if is_complete || !keep_content {
             self.content.store(Some(Arc::new(content)));
         }
     }
 
-    /// Changes its size.
     pub(crate) fn resize(&self, capacity: u64) {
-        self.place.set_capacity(capacity);
+        self.dir.set_capacity(capacity);
         if let Some(content) = &*self.content.load() {
             content.resize(capacity);
         }
     }
 
-    /// Its folder, if it has waited for that, and another process has left it, or the disk answers again. Blocks.
-    pub(crate) fn take(&self) -> Option<Taken> {
+    /// Acquires the directory if the edge is still waiting for it, and the other process has
+    /// released it or the disk has recovered. Blocks.
+    pub(crate) fn try_acquire_dir(&self) -> Option<AcquiredDir> {
         let is_opening = self.opening.strong_count() > 0;
-        if self.is_waiting() && !is_opening { self.place.take() } else { None }
+        if self.is_waiting() && !is_opening { self.dir.try_acquire() } else { None }
     }
 
-    /// This process is about to work without its folder. Blocks.
-    pub(crate) fn passes_over(&self) {
-        self.place.mark();
+    /// Records that this process is about to serve without the directory. Blocks.
+    pub(crate) fn mark_bypassed(&self) {
+        self.dir.mark_bypassed();
     }
 
-    /// Whether it waits for its folder.
+    /// Whether the edge is still waiting for the directory.
     pub(crate) fn is_waiting(&self) -> bool {
         self.content.load().is_none()
     }
 
-    /// Whether it does not know yet all that it has.
+    /// Whether the index is still being loaded.
     pub(crate) fn is_loading(&self) -> bool {
         self.content.load().as_ref().is_some_and(|content| !content.is_loaded())
     }
 
-    fn moment(&self) -> Moment {
-        Moment {
+    fn timestamp(&self) -> Timestamp {
+        Timestamp {
             now: self.clock.now(),
             since_boot: since_boot(),
-            boot: self.place.boot,
-            went_back: self.went_back.load(Ordering::Relaxed),
+            boot: self.dir.boot_id,
+            clock_went_back: self.clock_went_back.load(Ordering::Relaxed),
         }
     }
 
-    /// Writes what the store offers until [`Disk::close`], on a thread of its own.
-    pub(crate) fn work(&self) {
-        self.keeper.work(|| self.clock.mono(), |key, offer| self.write(key, offer));
+    /// Writes queued responses until [`Disk::close`]. Runs on its own thread.
+    pub(crate) fn run_writer(&self) {
+        self.write_queue.run(|| self.clock.mono(), |key, pending| self.prepare_write(key, pending));
         if let Some(content) = self.content.swap(None) {
             content.close();
         }
     }
 
-    /// Ends [`Disk::work`] after what was offered so far.
+    /// Stops [`Disk::run_writer`] once the queue is drained.
     pub(crate) fn close(&self) {
-        self.keeper.close();
+        self.write_queue.close();
     }
 
-    fn write(&self, key: &str, offer: &Offer) -> Option<Write> {
+    fn prepare_write(&self, key: &str, pending: &PendingWrite) -> Option<WriteFn> {
         let content = self.content.load_full()?;
         let key = Bytes::copy_from_slice(key.as_bytes());
-        let written = record::write(&offer.variants, &self.moment());
-        let (stamp, can_stay) = (offer.stamp.epoch(), offer.can_stay);
+        let encoded = record::encode(&pending.variants, &self.timestamp());
+        let (stamp, keep_old) = (pending.stamp.epoch(), pending.keep_old);
         Some(Box::new(move || {
-            let Some((meta, bodies)) = written else {
-                content.remove(&key); // what it has is older
-                return Outcome::Unfit;
+            let Some((meta, bodies)) = encoded else {
+                content.remove(&key); // the record on disk is older
+                return WriteOutcome::Unwritable;
             };
             let mut record = Record { key, stamp, meta, bodies };
             record.align();
             let fits = content.fits(&record);
-            let is_taken = if can_stay { content.renew(record) } else { content.write(record) };
-            match is_taken {
-                true => Outcome::Accepted,
-                false if fits => Outcome::Refused,
-                false => Outcome::Unfit,
+            let is_accepted = if keep_old { content.renew(record) } else { content.write(record) };
+            match is_accepted {
+                true => WriteOutcome::Accepted,
+                false if fits => WriteOutcome::Rejected,
+                false => WriteOutcome::Unwritable,
             }
         }))
     }
 
-    /// Whether it probably has something for `key`.
-    pub(crate) fn may_have(&self, key: &str) -> bool {
+    /// Whether the disk probably has a record for `key`.
+    pub(crate) fn may_contain(&self, key: &str) -> bool {
         self.content.load().as_ref().is_some_and(|content| content.has(key.as_bytes()))
     }
 
-    /// The read for `key`, and whether the caller has to do it, by [`Disk::read`] and [`Disk::end`].
-    pub(crate) fn join(&self, key: &CacheKey) -> (Arc<Recall>, bool) {
-        self.recalls.join(key)
+    /// The pending read for `key`, and whether the caller must perform it with [`Disk::read`] and
+    /// [`Disk::finish_read`].
+    pub(crate) fn join_read(&self, key: &CacheKey) -> (Arc<PendingRead>, bool) {
+        self.pending_reads.join(key)
     }
 
-    /// Tells all requests that wait for a read that it is over. Call it once.
-    pub(crate) fn end(&self, key: &CacheKey, recall: &Recall, found: Option<Vec<Stored>>) {
-        let count = if found.is_some() { &self.counters.recalled } else { &self.counters.useless };
+    /// Completes a read and wakes all requests that wait for it. Call it once.
+    pub(crate) fn finish_read(&self, key: &CacheKey, read: &PendingRead, found: Option<Vec<CacheObject>>) {
+        let count = if found.is_some() { &self.counters.reads } else { &self.counters.failed_reads };
         count.fetch_add(1, Ordering::Relaxed);
-        self.recalls.end(key, recall, found);
+        self.pending_reads.finish(key, read, found);
     }
 
-    /// Reads all variants under `key` that were not purged, as far as `validity` allows it. `reading` is that of
-    /// the site.
+    /// Reads all unpurged variants of `key`, if `validity` allows it. `reading` is the site's
+    /// setting.
     pub(crate) async fn read(
         &self,
         key: &CacheKey,
         reading: Reading,
         validity: &DiskValidity,
-    ) -> Option<Back> {
-        // First, as what is read waits in memory, and many may ask at a start.
-        if let Old::Soon(until) = validity.now(self.clock.mono()) {
-            validity.opened(until).await;
+    ) -> Option<LoadedVariants> {
+        // Wait before reading: records would pile up in memory, and many requests may arrive at
+        // startup.
+        if let DiskUsability::WaitUntil(until) = validity.usability(self.clock.mono()) {
+            validity.wait_for_sync(until).await;
         }
-        let (tell, told) = oneshot::channel();
-        let held = {
-            let content = self.content.load_full()?; // not across the wait: who drops it last blocks
-            let held = self.hold(&content, key)?;
-            content.read(key.as_str().as_bytes(), move |kept| drop(tell.send(kept)));
-            held
+        let (sender, receiver) = oneshot::channel();
+        let guard = {
+            let content = self.content.load_full()?; // not held across the await: the last drop blocks
+            let guard = self.hold_purges(&content, key)?;
+            content.read(key.as_str().as_bytes(), move |entry| drop(sender.send(entry)));
+            guard
         };
-        let kept = told.await.ok().flatten()?;
-        if self.epochs.is_old(kept.stamp) && !may_use(validity, self.clock.mono()).await {
+        let entry = receiver.await.ok().flatten()?;
+        if self.epochs.is_before_restart(entry.stamp) && !wait_until_usable(validity, self.clock.mono()).await {
             return None;
         }
-        if !are_whole(&kept.bodies).await {
-            return None; // a damaged record is dropped at the next read, a busy disk has it later
+        if !verify_bodies(&entry.bodies).await {
+            return None; // a damaged record is dropped at the next read; after a busy disk, a later read succeeds
         }
-        self.revive(key, kept, held, reading).await
+        self.decode_variants(key, entry, guard, reading).await
     }
 
-    /// The same for a small record that the system has in memory. `None`: it is for [`Disk::read`].
-    pub(crate) fn read_now(
+    /// Reads a small record from the page cache without waiting. `None`: use [`Disk::read`].
+    pub(crate) fn try_read(
         &self,
         key: &CacheKey,
         reading: Reading,
         validity: &DiskValidity,
-    ) -> Option<Back> {
+    ) -> Option<LoadedVariants> {
         let (content, now) = (self.content.load(), self.clock.mono());
         let content = content.as_ref()?;
-        let held = self.hold(content, key)?;
-        let kept = content.read_now(key.as_str().as_bytes())?;
-        let may_use = || matches!(validity.now(now), Old::Yes | Old::Lagging);
-        if self.epochs.is_old(kept.stamp) && !may_use() {
+        let guard = self.hold_purges(content, key)?;
+        let entry = content.read_now(key.as_str().as_bytes())?;
+        let may_use = || matches!(validity.usability(now), DiskUsability::Usable | DiskUsability::Lagging);
+        if self.epochs.is_before_restart(entry.stamp) && !may_use() {
             return None;
         }
-        // Only large bodies make it wait.
-        self.revive(key, kept, held, reading).now_or_never().flatten()
+        // The future is pending only for large bodies.
+        self.decode_variants(key, entry, guard, reading).now_or_never().flatten()
     }
 
-    /// Keeps purges of what is read next. `None`: the record is out of date.
-    fn hold(&self, content: &Content, key: &CacheKey) -> Option<Stamp> {
-        if self.keeper.supersedes(key.as_str()) {
-            return None; // the store has let the newer response go before it was written
+    /// Retains the purge selectors needed to check the record that is read next. `None`: the record
+    /// is out of date.
+    fn hold_purges(&self, content: &Content, key: &CacheKey) -> Option<Stamp> {
+        if self.write_queue.supersedes(key.as_str()) {
+            return None; // a newer response was evicted from memory and is still queued for writing
         }
         let oldest = content.oldest_stamp().unwrap_or_else(|| self.epochs.current());
-        Some(self.epochs.hold(oldest))
+        Some(self.epochs.hold_stamp(oldest))
     }
 
-    /// The variants of a record that were not purged.
-    async fn revive(
+    /// Decodes the variants of a record, without the purged ones.
+    async fn decode_variants(
         &self,
         key: &CacheKey,
-        kept: Kept,
-        held: Stamp,
+        entry: Kept,
+        guard: Stamp,
         reading: Reading,
-    ) -> Option<Back> {
-        let Kept { stamp, meta, bodies, segment, .. } = kept;
-        let (epochs, moment) = (&self.epochs, self.moment());
-        let stamp = epochs.kept_stamp(stamp);
-        let goal = record::Goal { key, epochs, stamp, reading, moment };
-        let mut variants = record::read(&meta, bodies, &goal).await.unwrap_or_default();
-        // A running sweep may have passed its place in the store already.
+    ) -> Option<LoadedVariants> {
+        let Kept { stamp, meta, bodies, segment, .. } = entry;
+        let (epochs, timestamp) = (&self.epochs, self.timestamp());
+        let stamp = epochs.map_disk_stamp(stamp);
+        let decoder = record::RecordDecoder { key, epochs, stamp, reading, timestamp };
+        let mut variants = record::decode(&meta, bodies, &decoder).await.unwrap_or_default();
+        // A running sweep may already have passed this key in the store.
         variants.retain(|stored| {
             epochs.update_mark(stored.mark(), || key.resource()) != PurgeState::Purged
         });
         if variants.is_empty() {
-            self.forget(key.as_str());
+            self.invalidate(key.as_str());
             return None;
         }
         self.open_bodies.add_variants(&variants);
-        Some(Back { variants, segment, stamp, _held: held })
+        Some(LoadedVariants { variants, segment, stamp, _guard: guard })
     }
 
-    fn missed(&self) -> MutexGuard<'_, Missed> {
+    fn missed(&self) -> MutexGuard<'_, MissedKeys> {
         self.missed.lock()
     }
 
-    /// Its content. If there is none yet, what another process has of `key` counts as out of date.
+    /// The cached content. If it is not open yet, the other process's record for `key` is marked as
+    /// out of date.
     fn content_for(&self, key: &str) -> Option<Arc<Content>> {
         let content = self.content.load_full();
         if content.is_some() {
             return content;
         }
         let mut missed = self.missed();
-        let content = self.content.load_full(); // it may have come just now
+        let content = self.content.load_full(); // it may have been opened just now
         if content.is_none() {
             missed.add(key);
         }
@@ -481,34 +491,35 @@ impl Disk {
 
     /// `disk.capacity`.
     pub(crate) fn capacity(&self) -> u64 {
-        self.place.capacity()
+        self.dir.capacity()
     }
 
-    /// The state of its files, if it has them.
+    /// Statistics of the files, if they are open.
     pub(crate) fn totals(&self) -> Option<Totals> {
-        let waiting = self.keeper.waiting(); // first: from there responses go to the files
+        let waiting = self.write_queue.queued_bytes(); // read first, because bytes move from this queue to the next
         let totals = self.content.load().as_ref().map(|content| content.totals())?;
         Some(Totals { queue: totals.queue + waiting, ..totals })
     }
 }
 
-/// Whether the purges are known that came while the edge was away, or the site does without them: the
-/// decision about the request considers that. Waits for them, but not for long.
-async fn may_use(validity: &DiskValidity, now: Instant) -> bool {
-    let old = match validity.now(now) {
-        Old::Soon(until) => validity.opened(until).await,
-        old @ (Old::Yes | Old::Lagging | Old::No) => old,
+/// Whether records from before the restart may be used: the missed purges are known, or
+/// `control_loss` of the route decides later. Waits briefly for the purges.
+async fn wait_until_usable(validity: &DiskValidity, now: Instant) -> bool {
+    let usability = match validity.usability(now) {
+        DiskUsability::WaitUntil(until) => validity.wait_for_sync(until).await,
+        usability @ (DiskUsability::Usable | DiskUsability::Lagging | DiskUsability::Unusable) => usability,
     };
-    matches!(old, Old::Yes | Old::Lagging)
+    matches!(usability, DiskUsability::Usable | DiskUsability::Lagging)
 }
 
-/// Whether the beginnings of large bodies are whole: their first requests do not break off then.
-async fn are_whole(bodies: &[KeptBody]) -> bool {
+/// Verifies the start of each large body, so that the first responses are not cut off by damaged
+/// data.
+async fn verify_bodies(bodies: &[KeptBody]) -> bool {
     for body in bodies {
         let KeptBody::File(file) = body else { continue };
-        let (tell, told) = oneshot::channel();
-        file.checked(0..file.len().min(CHECKED), move |checked| drop(tell.send(checked)));
-        if !matches!(told.await, Ok(Ok(()))) {
+        let (sender, receiver) = oneshot::channel();
+        file.checked(0..file.len().min(MAX_PRECHECK), move |checked| drop(sender.send(checked)));
+        if !matches!(receiver.await, Ok(Ok(()))) {
             return false;
         }
     }
@@ -517,6 +528,6 @@ async fn are_whole(bodies: &[KeptBody]) -> bool {
 
 impl fmt::Debug for Disk {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Disk").field("place", &self.place).finish_non_exhaustive()
+        f.debug_struct("Disk").field("place", &self.dir).finish_non_exhaustive()
     }
 }

@@ -1,39 +1,44 @@
 //! Client connections from accept to drain, and the bytes read from and written to them.
 //!
-//! - [`accept`] listeners, [`arrivals`] permits · [`conversation`] one connection · [`connection`] its time limits
-//! - [`socket`] its bytes over HTTP/1, [`http2`] over HTTP/2
-//! - [`handshake`] begins HTTPS · [`node_handshakes`] TLS with other nodes · [`secured`] its bytes
-//! - [`idle`] connections between two requests · [`uncounted`] requests that no figure has
-//! - [`client_request`] a request as the client sent it, [`inner`] or as a function did · [`body`] response bodies
-//! - [`login`] clients that authenticate their connection
-//! - [`from_disk`] those that stay on disk · [`gzip_stream`] those that are compressed on their way
-//! - [`http1_response`] responses written without hyper, [`http_library`] what it needs · [`tunnel`] after a protocol switch
-//! - [`record`] what is known of a request at its end: metrics and the [`access_log`] · [`counters`]
-//! - [`problem_board`], [`error_window`] the state behind the problems in the status
+//! - [`accept`] listeners, [`connection_limit`] connection permits · [`serve`] serves one
+//!   connection · [`connection`] its state and timeouts
+//! - [`http1_socket`] HTTP/1 I/O · [`http2`] HTTP/2
+//! - [`tls_acceptor`] TLS handshakes with clients · [`node_acceptor`] with other nodes ·
+//!   [`tls_stream`] the TLS stream
+//! - [`idle`] keep-alive connections · [`uncounted`] requests that are excluded from statistics
+//! - [`client_request`] a client's request · [`function_subrequest`] a function's subrequest ·
+//!   [`login`] NTLM and Negotiate
+//! - [`body`] response bodies · [`disk_body`] bodies read from disk · [`gzip_stream`] streaming
+//!   compression
+//! - [`http1_response`] responses written without hyper · [`hyper_future`] the response future for
+//!   hyper · [`tunnel`] upgraded connections
+//! - [`record`] per-request data for metrics and the [`access_log`] · [`counters`] edge-wide
+//!   counters
+//! - [`problem_tracker`], [`error_window`] the state behind the problems in the status
 
 pub(crate) mod accept;
 pub(crate) mod access_log;
-pub(crate) mod arrivals;
+pub(crate) mod connection_limit;
 pub(crate) mod body;
 pub(crate) mod client_request;
 pub(crate) mod connection;
-pub(crate) mod conversation;
+pub(crate) mod serve;
 pub(crate) mod counters;
 pub(crate) mod error_window;
-pub(crate) mod from_disk;
+pub(crate) mod disk_body;
 pub(crate) mod gzip_stream;
-pub(crate) mod handshake;
+pub(crate) mod tls_acceptor;
 pub(crate) mod http1_response;
 pub(crate) mod http2;
-mod http_library;
+mod hyper_future;
 mod idle;
-pub(crate) mod inner;
+pub(crate) mod function_subrequest;
 pub(crate) mod login;
-pub(crate) mod node_handshakes;
-pub(crate) mod problem_board;
+pub(crate) mod node_acceptor;
+pub(crate) mod problem_tracker;
 pub(crate) mod record;
 pub(crate) mod request_state;
-mod secured;
-pub(crate) mod socket;
+mod tls_stream;
+pub(crate) mod http1_socket;
 pub(crate) mod tunnel;
 pub(crate) mod uncounted;

@@ -1,6 +1,6 @@
 //! Errors of the edge, one enum per boundary.
 //!
-//! The variants of [`FetchError`] have the names of RFC 9209 §2.3 (`NoTls` has three), so `token()` serves
+//! The variants of [`FetchError`] have the names of RFC 9209 §2.3 (`TlsHandshake` has three), so `token()` serves
 //! `Proxy-Status`, the metric label and the log. Absent on purpose: the text for clients
 //! ([`crate::respond`]).
 
@@ -26,9 +26,9 @@ pub(crate) enum FetchError {
     ConnectionRefused { upstream: String, source: io::Error },
     #[error("{upstream} has no address: {source}")]
     DnsError { upstream: String, source: io::Error },
-    /// The connection did not become one of TLS.
+    /// The TLS handshake failed.
     #[error("TLS with {upstream} failed: {source}")]
-    NoTls { upstream: String, source: HandshakeError },
+    TlsHandshake { upstream: String, source: HandshakeError },
     /// The connection closed before the response head arrived.
     #[error("{upstream} closed the connection before it answered")]
     ConnectionTerminated { upstream: String, source: io::Error },
@@ -38,7 +38,7 @@ pub(crate) enum FetchError {
     /// No response head within the limit.
     #[error("{upstream} did not answer within {limit:?}")]
     HttpResponseTimeout { upstream: String, limit: Duration },
-    /// The response body broke off or came too slowly.
+    /// The response body was cut off or arrived too slowly.
     #[error("{upstream} sent an incomplete response: {source}")]
     HttpResponseIncomplete { upstream: String, source: BodyError },
     /// The response head exceeds the limits.
@@ -57,16 +57,16 @@ pub(crate) enum FetchError {
     /// The response is invalid for this request.
     #[error("{upstream} violated the protocol: {reason}")]
     HttpProtocolError { upstream: String, reason: &'static str },
-    /// A bucket does not accept the key or the settings of the edge.
+    /// A bucket rejects the edge's key or settings.
     #[error("the bucket {upstream} answered {cause}")]
-    BucketRefused { upstream: String, cause: String },
+    BucketRejected { upstream: String, cause: String },
     /// The request body exceeded `accept.body_size` while it was forwarded.
     #[error("the request body is larger than {limit} bytes")]
     RequestTooLarge { limit: u64 },
     /// The request cannot be written for the next hop.
     #[error("the request cannot be forwarded: {reason}")]
     HttpRequestError { reason: &'static str },
-    /// This request waited for the fetch of another one, which failed.
+    /// This request was collapsed with another one, whose fetch failed.
     #[error("{upstream} answered {status} to the request that this one waited for")]
     SharedFailure { upstream: String, status: StatusCode },
     /// The edge itself failed: it is stopping, or one of its tasks ended early.
@@ -84,9 +84,9 @@ impl FetchError {
             Self::ConnectionTimeout { .. } => "connection_timeout",
             Self::ConnectionRefused { .. } => "connection_refused",
             Self::DnsError { .. } => "dns_error",
-            Self::NoTls { source: HandshakeError::Certificate(_), .. } => "tls_certificate_error",
-            Self::NoTls { source: HandshakeError::Alert(_), .. } => "tls_alert_received",
-            Self::NoTls { source: HandshakeError::Protocol(_), .. } => "tls_protocol_error",
+            Self::TlsHandshake { source: HandshakeError::Certificate(_), .. } => "tls_certificate_error",
+            Self::TlsHandshake { source: HandshakeError::Alert(_), .. } => "tls_alert_received",
+            Self::TlsHandshake { source: HandshakeError::Protocol(_), .. } => "tls_protocol_error",
             Self::ConnectionTerminated { .. } => "connection_terminated",
             Self::ConnectionWriteTimeout { .. } => "connection_write_timeout",
             Self::HttpResponseTimeout { .. } => "http_response_timeout",
@@ -94,7 +94,7 @@ impl FetchError {
             Self::HttpResponseIncomplete { .. } => "http_response_incomplete",
             Self::ConnectionLimitReached { .. } => "connection_limit_reached",
             Self::DestinationUnavailable { .. } => "destination_unavailable",
-            Self::BucketRefused { .. } | Self::HttpProtocolError { .. } => "http_protocol_error",
+            Self::BucketRejected { .. } | Self::HttpProtocolError { .. } => "http_protocol_error",
             Self::RequestTooLarge { .. } | Self::HttpRequestError { .. } => "http_request_error",
             Self::SharedFailure { .. } => "destination_unavailable",
             Self::ProxyInternalError | Self::Cancelled => "proxy_internal_error",
@@ -137,9 +137,9 @@ impl FetchError {
             Self::SharedFailure { status, .. } => *status,
             Self::ConnectionRefused { .. }
             | Self::DnsError { .. }
-            | Self::NoTls { .. }
+            | Self::TlsHandshake { .. }
             | Self::HttpProtocolError { .. }
-            | Self::BucketRefused { .. }
+            | Self::BucketRejected { .. }
             | Self::HttpResponseHeaderSectionSize { .. }
             | Self::HttpResponseIncomplete { .. }
             | Self::ConnectionTerminated { .. } => StatusCode::BAD_GATEWAY,
@@ -147,12 +147,12 @@ impl FetchError {
     }
 
     /// Whether the next request would very likely fail the same way.
-    pub(crate) const fn is_lasting(&self) -> bool {
+    pub(crate) const fn is_persistent(&self) -> bool {
         match self {
             Self::ConnectionTimeout { .. }
             | Self::ConnectionRefused { .. }
             | Self::DnsError { .. }
-            | Self::NoTls { .. }
+            | Self::TlsHandshake { .. }
             | Self::HttpResponseTimeout { .. } => true,
             // The next request may succeed after a broken connection.
             Self::ConnectionTerminated { .. }
@@ -160,7 +160,7 @@ impl FetchError {
             | Self::HttpResponseIncomplete { .. }
             | Self::HttpResponseHeaderSectionSize { .. }
             | Self::HttpProtocolError { .. }
-            | Self::BucketRefused { .. }
+            | Self::BucketRejected { .. }
             | Self::ConnectionLimitReached { .. }
             | Self::DestinationUnavailable { .. }
             | Self::RequestTooLarge { .. }
@@ -178,7 +178,7 @@ impl FetchError {
             Self::ConnectionTimeout { .. }
             | Self::ConnectionRefused { .. }
             | Self::DnsError { .. }
-            | Self::NoTls { .. }
+            | Self::TlsHandshake { .. }
             | Self::ConnectionTerminated { .. }
             | Self::ConnectionWriteTimeout { .. }
             | Self::HttpResponseTimeout { .. }
@@ -186,7 +186,7 @@ impl FetchError {
             | Self::HttpResponseIncomplete { .. }
             | Self::ConnectionLimitReached { .. }
             | Self::HttpProtocolError { .. }
-            | Self::BucketRefused { .. }
+            | Self::BucketRejected { .. }
             | Self::RequestTooLarge { .. }
             | Self::HttpRequestError { .. }
             | Self::SharedFailure { .. }
@@ -201,7 +201,7 @@ impl FetchError {
             Self::ConnectionTimeout { upstream, .. }
             | Self::ConnectionRefused { upstream, .. }
             | Self::DnsError { upstream, .. }
-            | Self::NoTls { upstream, .. }
+            | Self::TlsHandshake { upstream, .. }
             | Self::ConnectionTerminated { upstream, .. }
             | Self::ConnectionWriteTimeout { upstream, .. }
             | Self::HttpResponseTimeout { upstream, .. }
@@ -210,7 +210,7 @@ impl FetchError {
             | Self::ConnectionLimitReached { upstream, .. }
             | Self::DestinationUnavailable { upstream, .. }
             | Self::HttpProtocolError { upstream, .. }
-            | Self::BucketRefused { upstream, .. }
+            | Self::BucketRejected { upstream, .. }
             | Self::SharedFailure { upstream, .. } => Some(upstream),
             Self::RequestTooLarge { .. }
             | Self::HttpRequestError { .. }
@@ -241,7 +241,7 @@ impl FetchError {
             Self::HttpProtocolError { reason, .. } | Self::HttpRequestError { reason } => {
                 Some((*reason).to_owned())
             }
-            Self::BucketRefused { .. } => {
+            Self::BucketRejected { .. } => {
                 Some("the bucket refused the edge: see its log".to_owned())
             }
             Self::RequestTooLarge { limit } => Some(format!("over accept.body_size ({limit})")),
@@ -254,7 +254,7 @@ impl FetchError {
             }
             Self::ConnectionRefused { .. }
             | Self::DnsError { .. }
-            | Self::NoTls { .. }
+            | Self::TlsHandshake { .. }
             | Self::HttpResponseIncomplete { .. }
             | Self::ConnectionTerminated { .. } => None,
         }
@@ -267,7 +267,7 @@ impl FetchError {
             Self::ConnectionTimeout { .. }
             | Self::ConnectionRefused { .. }
             | Self::DnsError { .. }
-            | Self::NoTls { .. }
+            | Self::TlsHandshake { .. }
             | Self::ConnectionTerminated { .. }
             | Self::ConnectionWriteTimeout { .. }
             | Self::HttpResponseTimeout { .. }
@@ -276,7 +276,7 @@ impl FetchError {
             | Self::ConnectionLimitReached { .. }
             | Self::DestinationUnavailable { .. }
             | Self::HttpProtocolError { .. }
-            | Self::BucketRefused { .. }
+            | Self::BucketRejected { .. }
             | Self::RequestTooLarge { .. }
             | Self::HttpRequestError { .. }
             | Self::ProxyInternalError
@@ -284,19 +284,19 @@ impl FetchError {
         }
     }
 
-    /// Whether there was no connection: then the request did not cause it.
-    pub(crate) const fn is_of_connection(&self) -> bool {
+    /// Whether connecting failed, in which case the request was not the cause.
+    pub(crate) const fn is_connect_error(&self) -> bool {
         matches!(
             self,
             Self::ConnectionRefused { .. }
                 | Self::ConnectionTimeout { .. }
                 | Self::DnsError { .. }
-                | Self::NoTls { .. }
+                | Self::TlsHandshake { .. }
         )
     }
 
     /// Whether the client's request caused the error, not the next hop.
-    pub(crate) const fn is_of_client(&self) -> bool {
+    pub(crate) const fn is_client_error(&self) -> bool {
         matches!(self, Self::RequestTooLarge { .. } | Self::HttpRequestError { .. })
     }
 
@@ -307,7 +307,7 @@ impl FetchError {
             Self::ConnectionTimeout { .. }
                 | Self::ConnectionRefused { .. }
                 | Self::DnsError { .. }
-                | Self::NoTls { .. }
+                | Self::TlsHandshake { .. }
                 | Self::ConnectionLimitReached { .. }
                 | Self::DestinationUnavailable { .. }
         )
@@ -342,7 +342,7 @@ pub enum BodyError {
 
 impl BodyError {
     /// Whether the upstream caused the incomplete body.
-    pub(crate) const fn is_of_upstream(self) -> bool {
+    pub(crate) const fn is_upstream_error(self) -> bool {
         match self {
             Self::Incomplete | Self::Stalled(_) | Self::TooSlow(..) => true,
             Self::TooLarge(_) | Self::ClientGone | Self::Changed | Self::Abandoned => false,
@@ -370,9 +370,9 @@ pub enum RunError {
     /// HTTPS cannot be offered.
     #[error("cannot serve HTTPS: {0}")]
     Tls(#[from] TlsError),
-    /// The seal of the control plane's secrets cannot be used.
+    /// The encryption key for the control plane's secrets cannot be used.
     #[error("control.encryption_key_file: {0}")]
-    Seal(#[from] SealError),
+    Encryption(#[from] SealError),
     /// A token file could not be used.
     #[error("cannot use the token file {}: {reason}", path.display())]
     Token {
@@ -384,14 +384,14 @@ pub enum RunError {
     /// The access log could not be opened.
     #[error("cannot open the access log (access_log.to = {to:?}): {source}")]
     AccessLog {
-        /// Where it should go.
+        /// The configured destination.
         to: String,
         /// The cause.
         source: io::Error,
     },
-    /// The table with the countries of networks could not be used.
+    /// The GeoIP database could not be used.
     #[error("geoip.file {}: {why}", file.display())]
-    Countries {
+    GeoIp {
         /// The file.
         file: PathBuf,
         /// The cause.

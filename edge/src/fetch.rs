@@ -19,7 +19,7 @@ pub(crate) mod last_resort;
 mod not_storable;
 mod origin_path;
 pub(crate) mod priority;
-pub(crate) mod recall;
+pub(crate) mod disk_read;
 mod recheck;
 pub(crate) mod request_head;
 pub(crate) mod resume;
@@ -43,39 +43,40 @@ use meridian_edge_rules::verdict::{Draft, Source, Storable, Verdict};
 
 use crate::collapse::flight::FetchResult;
 use crate::error::FetchError;
-use crate::fetch::apply::{Unshared, apply_uncached};
-use crate::fetch::attempts::Answered;
+use crate::fetch::apply::{Uncacheable, apply_uncached};
+use crate::fetch::attempts::UpstreamResponse;
 use crate::fetch::request_head::Purpose;
 use crate::fetch::slice_run::SlicedBody;
 use crate::fetch::storing::list_surrogate_headers;
-use crate::fetch::task::{Fetch, Received};
+use crate::fetch::task::{Fetch, ReceivedHead};
 use crate::http::header_kinds::HeaderKinds;
 use crate::purge::epochs::PurgeState;
-use crate::respond::negotiate::will_have_forms;
+use crate::respond::negotiate::vary_if_compressible;
 use crate::respond::{forbid_caching, shield_headers};
 use crate::site::Site;
-use crate::site::rules::Matched;
+use crate::site::rules::RuleSet;
 use crate::state::Core;
 use crate::state::request_context::RequestContext;
-use crate::store::Stored;
-use crate::store::not_stored::Reason;
+use crate::store::CacheObject;
+use crate::store::not_stored::NotStoredReason;
 use crate::upstream::Upstream;
 use crate::upstream::body::UpstreamBody;
-use crate::upstream::peer_edges::Child;
-use crate::upstream::shield_response::Fill;
+use crate::upstream::shield_protocol::ChildEdge;
+use crate::upstream::shield_response::ShieldFill;
 
-/// Who gets a response.
+/// Who receives a response.
 enum Delivery {
     /// All waiting requests, and the cache.
     Shared(Draft),
     /// The same, in slices. With the length of the file.
     Sliced(Draft, u64),
-    LeaderOnly(Reason),
-    /// The leader only: a shield has not said which purges it has applied, so the response may be purged.
+    LeaderOnly(NotStoredReason),
+    /// The leader only: a shield has not reported which purges it has applied, so the response may
+    /// be purged.
     UnknownAge,
 }
 
-/// Fetches a whole response for the requests that have joined `task`.
+/// Fetches a complete response for the requests that have joined `task`.
 pub(crate) async fn run(task: Fetch) {
     let sending = task.send_request(|validated| match validated {
         Some(stored) => Purpose::Validate(&stored.head().validators),
@@ -83,22 +84,22 @@ pub(crate) async fn run(task: Fetch) {
     });
     if let Some(received) = sending.await {
         join_batch().await;
-        receive(&task, received).await;
+        handle_response(&task, received).await;
     }
 }
 
 /// Judges, applies and delivers a response that is not partial.
-pub(crate) async fn receive(task: &Fetch, received: Received<'_>) {
-    let Received { answered: Answered { mut response, upstream }, validated, times } = received;
-    let fill = Fill::of(&response);
+pub(crate) async fn handle_response(task: &Fetch, received: ReceivedHead<'_>) {
+    let ReceivedHead { reply: UpstreamResponse { mut response, upstream }, validated, times } = received;
+    let fill = ShieldFill::from_response(&response);
     if fill.is_some_and(|fill| fill.is_last_resort) {
-        return not_storable::leave(task, &upstream, response, Reason::LAST_RESORT, times.received);
+        return not_storable::deliver_to_leader(task, &upstream, response, NotStoredReason::LAST_RESORT, times.received);
     }
     if response.status() == StatusCode::NOT_MODIFIED {
         let Some(stored) = validated else { return fail_unexpected_304(task, &upstream) };
         return task.apply_not_modified(stored, response.headers(), fill, &times);
     }
-    let verdict = task.judge(Source::Get, &view(&response), &times);
+    let verdict = task.judge(Source::Get, &response_view(&response), &times);
     let delivery = apply_verdict(task, verdict, &mut response, fill, &times);
     if let Some((head, body)) = deliver(task, delivery, &upstream, response, &times) {
         task.store_body(&upstream, head, body, &times).await;
@@ -111,22 +112,22 @@ fn apply_verdict(
     task: &Fetch,
     verdict: Verdict,
     response: &mut Response<UpstreamBody>,
-    fill: Option<Fill>,
+    fill: Option<ShieldFill>,
     times: &Exchange,
 ) -> Delivery {
-    let Fetch { context, key, lead, .. } = task;
+    let Fetch { context, key, leader, .. } = task;
     let is_age_unknown = fill.is_some_and(|fill| !fill.may_be_stored());
     let draft = match task.apply(verdict, fill) {
         Ok(draft) => draft,
-        Err(Unshared { why, last_resort }) => {
+        Err(Uncacheable { reason, last_resort }) => {
             if let Some(copy) = last_resort.filter(|_| !is_age_unknown) {
                 last_resort::take_copy(task, *copy, response, times);
             }
-            return Delivery::LeaderOnly(Reason(why.token()));
+            return Delivery::LeaderOnly(NotStoredReason(reason.token()));
         }
     };
     if response.status().is_server_error() && (is_age_unknown || has_older_response(task)) {
-        return Delivery::LeaderOnly(Reason::SERVER_ERROR);
+        return Delivery::LeaderOnly(NotStoredReason::SERVER_ERROR);
     }
     if is_age_unknown {
         return Delivery::UnknownAge;
@@ -135,14 +136,15 @@ fn apply_verdict(
         return Delivery::Sliced(draft, length);
     }
     if let Err(too_large) = check_size(&context.core, response.body()) {
-        let ticket = lead.flight.ticket();
-        apply_uncached(context, key, ticket, Source::Pass, &view(response), fill, times);
+        let ticket = leader.flight.ticket();
+        apply_uncached(context, key, ticket, Source::Pass, &response_view(response), fill, times);
         return Delivery::LeaderOnly(too_large);
     }
     Delivery::Shared(draft)
 }
 
-/// Hands the response to those who get it. A shared one is returned, since its body has to be awaited.
+/// Hands the response to its recipients. A shared one is returned, since its body has to be
+/// awaited.
 #[inline]
 fn deliver(
     task: &Fetch,
@@ -166,11 +168,11 @@ fn deliver(
             let slices = 0..length.div_ceil(context.site.ranges.slice_size);
             task.store_sliced(head, length, SlicedBody { status, slices, body }, times);
         }
-        Delivery::LeaderOnly(why) => {
-            diagnosis::examine_unstored(context, key, why, &mut response, times);
-            not_storable::leave(task, upstream, response, why, times.received);
+        Delivery::LeaderOnly(reason) => {
+            diagnosis::examine_unstored(context, key, reason, &mut response, times);
+            not_storable::deliver_to_leader(task, upstream, response, reason, times.received);
         }
-        Delivery::UnknownAge => not_storable::leave_unknown(task, response, times.received),
+        Delivery::UnknownAge => not_storable::deliver_unknown_age(task, response, times.received),
     }
     None
 }
@@ -178,10 +180,10 @@ fn deliver(
 fn fail_unexpected_304(task: &Fetch, upstream: &Upstream) {
     let reason = "304 to a request without conditions";
     let error = FetchError::HttpProtocolError { upstream: upstream.name.clone(), reason };
-    task.lead.flight.land(FetchResult::Failed(Arc::new(error)));
+    task.leader.flight.complete(FetchResult::Failed(Arc::new(error)));
 }
 
-fn view<B>(response: &Response<B>) -> ResponseView<'_> {
+fn response_view<B>(response: &Response<B>) -> ResponseView<'_> {
     ResponseView { status: response.status(), headers: response.headers() }
 }
 
@@ -189,11 +191,11 @@ fn view<B>(response: &Response<B>) -> ResponseView<'_> {
 fn has_older_response(task: &Fetch) -> bool {
     let RequestContext { core, site, .. } = &task.context;
     let (store, key) = (&core.edge.store, task.key.as_str());
-    let is_good = |old: &Stored| {
+    let is_good = |old: &CacheObject| {
         !old.head().status.is_server_error() && store.purge_state(key, old) != PurgeState::Purged
     };
     task.forward.stale.iter().chain(&store.variants(key)).any(is_good)
-        || recall::source(core, site, key).is_some()
+        || disk_read::find_disk(core, site, key).is_some()
         || core.edge.disk.as_ref().is_some_and(|disk| disk.is_loading())
 }
 
@@ -201,44 +203,44 @@ fn has_older_response(task: &Fetch) -> bool {
 ///
 /// # Errors
 /// Why it is passed through instead.
-pub(crate) fn check_size(core: &Core, body: &UpstreamBody) -> Result<(), Reason> {
+pub(crate) fn check_size(core: &Core, body: &UpstreamBody) -> Result<(), NotStoredReason> {
     let settings = core.edge.settings();
     let limits = &settings.cache;
     let length = body.size_hint().lower();
     if length > limits.max_body.get().min(limits.in_flight.get()) {
-        return Err(Reason::MAX_BODY);
+        return Err(NotStoredReason::MAX_BODY);
     }
-    if length > 0 && !core.edge.memory.has_room(length) { Err(Reason::NO_ROOM) } else { Ok(()) }
+    if length > 0 && !core.edge.memory.can_reserve(length) { Err(NotStoredReason::NO_MEMORY) } else { Ok(()) }
 }
 
 /// Prepares a response for the only client that gets it.
-pub(crate) fn for_client(
+pub(crate) fn prepare_for_client(
     site: &Site,
-    matched: Matched,
-    child: Option<&Child>,
+    matched: RuleSet,
+    child: Option<&ChildEdge>,
     mut response: Response<UpstreamBody>,
 ) -> Response<UpstreamBody> {
     let status = response.status();
-    let said = (!matched.is_empty())
-        .then(|| site.rules.of_response(matched, &site.policy, status, response.headers()));
+    let effects = (!matched.is_empty())
+        .then(|| site.rules.response_effects(matched, &site.policy, status, response.headers()));
     if !site.expose_surrogate_headers && child.is_none() {
         for name in list_surrogate_headers(site, HeaderKinds::classify(response.headers())) {
             response.headers_mut().remove(name);
         }
     }
-    shield_headers::of_origin(child, &mut response);
+    shield_headers::add_for_origin(child, &mut response);
     // Another edge applies the rules for clients itself.
-    if let Some(said) = said.filter(|_| child.is_none()) {
-        said.strip(response.headers_mut());
+    if let Some(effects) = effects.filter(|_| child.is_none()) {
+        effects.strip_headers(response.headers_mut());
         let age = age_value(response.headers());
-        said.amendment.apply(response.headers_mut(), age);
-        if Fill::of(&response).is_some_and(|fill| fill.is_last_resort) {
+        effects.edits.apply(response.headers_mut(), age);
+        if ShieldFill::from_response(&response).is_some_and(|fill| fill.is_last_resort) {
             forbid_caching(response.headers_mut());
         }
     }
     affinity::set_cookie(&mut response);
     let length = response.body().size_hint().exact();
     let status = response.status();
-    will_have_forms(site, status, response.headers_mut(), length);
+    vary_if_compressible(site, status, response.headers_mut(), length);
     response
 }

@@ -18,29 +18,29 @@ use meridian_control_node::interim::Interims;
 use meridian_control_node::listener::limits::Overdue as Late;
 use tokio::sync::OwnedSemaphorePermit;
 
-use crate::downstream::accept::{Entry, Listener, Open, retire};
+use crate::downstream::accept::{ConnectionEntry, Listener, OpenConnections, shutdown_all};
 use crate::downstream::body::Body;
-use crate::downstream::connection::{Connection, Overdue};
-use crate::downstream::conversation::Handler;
+use crate::downstream::connection::{Connection, TimeoutKind};
+use crate::downstream::serve::Handler;
 use crate::downstream::http2::header_limits;
 
-/// The connections of one core over HTTP/3.
-pub(crate) struct OverQuic<H> {
+/// The HTTP/3 connections of one core.
+pub(crate) struct QuicListener<H> {
     /// The listener over TCP, with which they share permits, limits and handler.
     listener: Listener<H>,
-    open: Open,
-    /// Of the last connection.
-    number: AtomicU64,
+    open: OpenConnections,
+    /// The id of the next connection.
+    next_id: AtomicU64,
 }
 
-/// What serves HTTP/3 on `core`. `node` is the name of this edge.
-pub(crate) fn server<H: Handler>(
+/// Builds the HTTP/3 server of `core`. `node` is the name of this edge.
+pub(crate) fn build_server<H: Handler>(
     listener: Listener<H>,
     http3: &Arc<Http3>,
     core: u8,
-    strays: Arc<Strays>,
+    misrouted: Arc<Strays>,
     node: String,
-) -> Server<OverQuic<H>> {
+) -> Server<QuicListener<H>> {
     let accept = listener.limits();
     let limits = Limits {
         headers: header_limits(&accept),
@@ -49,24 +49,24 @@ pub(crate) fn server<H: Handler>(
         streams: accept.max_streams.get(),
         drain_timeout: accept.drain_timeout.get(),
     };
-    let listener = OverQuic { listener, open: Open::default(), number: AtomicU64::new(0) };
-    Server { listener, limits, http3: Arc::clone(http3), core, strays, node }
+    let listener = QuicListener { listener, open: OpenConnections::default(), next_id: AtomicU64::new(0) };
+    Server { listener, limits, http3: Arc::clone(http3), core, strays: misrouted, node }
 }
 
-impl<H: Handler> served::Listener for OverQuic<H> {
-    type Handler = Answering<H>;
-    type Entry = (Entry<H>, OwnedSemaphorePermit);
+impl<H: Handler> served::Listener for QuicListener<H> {
+    type Handler = QuicHandler<H>;
+    type Entry = (ConnectionEntry<H>, OwnedSemaphorePermit);
 
-    fn enter(&self, peer: SocketAddr) -> Option<Entered<Answering<H>, Self::Entry>> {
+    fn enter(&self, peer: SocketAddr) -> Option<Entered<QuicHandler<H>, Self::Entry>> {
         let settings = self.listener.settings.load();
-        if settings.accept.proxy_protocol == ProxyProtocol::Required && settings.trusts(peer.ip()) {
+        if settings.accept.proxy_protocol == ProxyProtocol::Required && settings.is_trusted_proxy(peer.ip()) {
             return None; // QUIC has no PROXY header
         }
         let permit = Arc::clone(&self.listener.slots.permits).try_acquire_owned().ok()?;
-        let number = self.number.fetch_add(1, Ordering::Relaxed);
-        let (connection, entry) = self.listener.enter(number, &self.open);
-        entry.handler.accepted();
-        let handler = Answering(self.listener.handler.clone());
+        let id = self.next_id.fetch_add(1, Ordering::Relaxed);
+        let (connection, entry) = self.listener.register(id, &self.open);
+        entry.handler.count_accepted();
+        let handler = QuicHandler(self.listener.handler.clone());
         Some(Entered { connection, handler, entry: (entry, permit) })
     }
 
@@ -75,27 +75,27 @@ impl<H: Handler> served::Listener for OverQuic<H> {
     }
 
     fn retire(&self) {
-        retire(&self.open);
+        shutdown_all(&self.open);
     }
 }
 
 impl QuicConnection for Connection {
     fn begins_handshake(&self) {
-        Self::begins_handshake(self);
+        Self::begin_handshake(self);
     }
 
     fn opened(&self, name: Option<&str>) {
-        self.uses_tls(None); // RFC 9001 §4.2 demands 1.3
-        self.is_secured_for(name);
-        self.speaks_http2();
+        self.set_tls_version(None); // RFC 9001 §4.2 requires 1.3
+        self.finish_handshake(name);
+        self.set_http2();
     }
 
     fn came(&self) {
-        self.read_some(true);
+        self.record_read(true);
     }
 
     fn went(&self, bytes: usize) {
-        self.wrote(Poll::Ready(Motion::of(bytes)));
+        self.record_write(Poll::Ready(Motion::of(bytes)));
     }
 
     fn retire(&self) {
@@ -103,19 +103,19 @@ impl QuicConnection for Connection {
     }
 
     async fn retired(&self) {
-        self.retires().await;
+        self.wait_for_close().await;
     }
 
     async fn cut(&self) {
-        self.cut.raised().await;
+        self.abort_signal.wait().await;
     }
 }
 
 /// The handler of the listener.
 #[derive(Clone)]
-pub(crate) struct Answering<H>(H);
+pub(crate) struct QuicHandler<H>(H);
 
-impl<H: Handler> served::Handler for Answering<H> {
+impl<H: Handler> served::Handler for QuicHandler<H> {
     type Connection = Connection;
     type Body = Body;
 
@@ -126,14 +126,14 @@ impl<H: Handler> served::Handler for Answering<H> {
         peer: SocketAddr,
         interims: &Arc<Interims>,
     ) -> impl Future<Output = Response<Body>> + Send {
-        self.0.answer(request, connection, peer, Some(interims))
+        self.0.call(request, connection, peer, Some(interims))
     }
 
     fn overdue(&self, limit: Late) {
         match limit {
-            Late::Head => self.0.overdue(Overdue::Head),
-            Late::Send => self.0.overdue(Overdue::Send),
-            Late::Idle | Late::Handshake => {} // the sweep looks for idle ones
+            Late::Head => self.0.count_timeout(TimeoutKind::Head),
+            Late::Send => self.0.count_timeout(TimeoutKind::Send),
+            Late::Idle | Late::Handshake => {} // the sweep counts idle timeouts
         }
     }
 }

@@ -1,28 +1,28 @@
-//! An edge: answers clients from its store, and fetches missing responses from origins and shields.
+//! An edge: serves clients from its cache, and fetches missing responses from origins and shields.
 //!
 //! A request goes from [`downstream`] through [`request`] to the modules that it names. Each module
 //! only imports from those below it in this list, which `tests/tidy` checks:
 //! - [`run`](mod@run) builds, starts and drains an edge
 //! - [`upkeep`] closes idle connections, checks origins, expires pins, removes purged responses
 //! - [`admin`] metrics, health, `explain`, changes by operators
-//! - [`control_plane`] registration, heartbeats, purges, sites and seed orders
-//! - [`request`] the steps of a request, in order
-//! - [`access_rules`] what a site decides before its cache is asked
-//! - [`seeding`] fills the store before clients ask
+//! - [`control_plane`] registration, heartbeats, purges, sites and seed tasks
+//! - [`request`] the phases of a request, in order
+//! - [`access_rules`] access control and other rules that run before the cache lookup
+//! - [`seeding`] prefills the cache
 //! - [`range`] ranges and slices
-//! - [`fetch`] asks origins, judges their responses, and receives the bodies
-//! - [`respond`] responses from the store, an arriving body or upstream, and errors
-//! - [`state`] the state of all cores and of each core
+//! - [`fetch`] sends requests to origins, judges their responses, and receives the bodies
+//! - [`respond`] responses from the cache, an arriving body or upstream, and errors
+//! - [`state`] global and per-core state
 //! - [`http3`] client connections over QUIC
 //! - [`downstream`] client connections
-//! - [`site`] the sites, their rules, and their effects on requests; what else a changed configuration replaces
-//! - [`functions`] the code of sites, and what runs it
+//! - [`site`] sites, their rules, and other reloadable settings
+//! - [`functions`] the code of sites, and its runtime
 //! - [`collapse`] one fetch for many clients
 //! - [`upstream`] connections to origins and shields, with limits and breakers
-//! - [`disk`] what of them outlives a restart
-//! - [`store`] stored responses, eviction, encodings, the memory budget
+//! - [`disk`] the disk cache, which outlives a restart
+//! - [`store`] the memory cache: eviction, encodings, the memory budget
 //! - [`http`] parts of messages
-//! - [`purge`] which stored responses are invalid
+//! - [`purge`] which cached responses are invalid
 //! - [`tls`] certificates and session tickets of HTTPS
 //! - [`sys`] clock, sockets, memory
 //! - [`error`] all errors
@@ -56,14 +56,14 @@ mod upstream;
 
 /// The OpenAPI document of the edge's admin API.
 pub fn openapi() -> serde_json::Value {
-    admin::routes::document()
+    admin::routes::build_openapi()
 }
 
-pub use crate::functions::shelf::suggest_bundling;
+pub use crate::functions::code_store::suggest_bundling;
 pub use crate::functions::{code_parts, standalone};
 pub use crate::run::preflight::check_files;
 #[cfg(feature = "simulation")]
 pub use crate::run::run;
 pub use crate::run::site_model::{CachePrediction, SiteModel};
-pub use crate::run::test_bench::{TestBench, Totals};
-pub use crate::run::{Addresses, Bound, Running, bind};
+pub use crate::run::test_bench::{TestBench, EdgeTotals};
+pub use crate::run::{Addresses, BoundEdge, EdgeFuture, bind};

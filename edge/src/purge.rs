@@ -1,10 +1,11 @@
-//! Purges: which stored responses are invalid, and how current that knowledge is.
+//! Purges: which stored responses are invalid, and how far the edge lags behind the purge log.
 //!
 //! - [`epochs`] applies a purge in constant time, with [`selector_table`], [`selector_hashes`],
 //!   [`selector`], [`prefix_lengths`] and [`sync`]
-//! - [`tags`] tags and groups of a response · [`seen_as`] further URLs of it
-//! - [`cursors`] positions in the purge log · [`staleness`], [`control_lag`] how far behind it the edge is
-//! - [`journal`] keeps it on disk for the next start, as [`journal_records`]
+//! - [`tags`] tags and groups of a response · [`client_targets`] its URLs before rewrites
+//! - [`cursors`] positions in the purge log · [`staleness`], [`control_lag`] how far behind the log
+//!   the edge is
+//! - [`journal`] persists purges for the next start, as [`journal_records`]
 //! - [`disk_validity`] whether responses from before a restart may be used
 
 pub(crate) mod control_lag;
@@ -16,7 +17,7 @@ mod epochs_laws;
 pub(crate) mod journal;
 mod journal_records;
 mod prefix_lengths;
-pub(crate) mod seen_as;
+pub(crate) mod client_targets;
 pub mod selector;
 mod selector_hashes;
 pub mod selector_table;

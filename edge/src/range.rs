@@ -1,6 +1,6 @@
 //! How to fetch a range that is not stored: as the complete response, as that part, or in slices.
 
-pub(crate) mod after_disk;
+pub(crate) mod disk_fallback;
 mod range_fetch;
 mod slice_body;
 mod slice_fetch;
@@ -13,44 +13,44 @@ use meridian_edge_rules::decide::{Forward, Fwd};
 use meridian_edge_rules::ranges::{Spec, asked as asked_for};
 
 use crate::http::header_kinds::HeaderKinds;
-use crate::range::slices::{find_head, is_here};
+use crate::range::slices::{find_head, is_cached};
 use crate::respond::MAX_RANGES;
-use crate::respond::control_lag_policy::doubts;
+use crate::respond::control_lag_policy::must_revalidate;
 use crate::respond::range_outcome::RangeOutcome;
 use crate::state::request_context::RequestContext;
-use crate::store::Stored;
+use crate::store::CacheObject;
 use crate::store::key::CacheKey;
 
-/// Answers a request with a partial fetch, if the site allows that.
+/// Serves a request with a partial fetch, if the site allows that.
 ///
 /// Boxed, because every request that waits for a fetch contains this future, and few need it.
 pub(crate) async fn try_serve(
     context: &RequestContext,
     key: &CacheKey,
-    forward: &Forward<Stored>,
+    forward: &Forward<CacheObject>,
 ) -> RangeOutcome {
     let RequestContext { core, site, client, .. } = context;
-    if !client.kinds.has(HeaderKinds::RANGE)
+    if !client.kinds.contains(HeaderKinds::RANGE)
         && site.ranges.fill != RangeFill::Slices
         && forward.validate.is_none()
         && forward.why != Fwd::Partial
     {
-        return RangeOutcome::Whole;
+        return RangeOutcome::FetchFull;
     }
     let (specs, now) = (asked_for(&client.headers, MAX_RANGES), core.mono());
-    if doubts(site, client.matched, now) {
+    if must_revalidate(site, client.matched, now) {
         // Only a complete response can be validated; parts are fetched without the store.
-        let is_whole = match &forward.validate {
-            Some(stored) => stored.body().is_whole(),
+        let is_complete = match &forward.validate {
+            Some(stored) => stored.body().is_complete(),
             None => specs.is_empty() && site.ranges.fill != RangeFill::Slices,
         };
-        return if is_whole { RangeOutcome::Whole } else { RangeOutcome::Pass };
+        return if is_complete { RangeOutcome::FetchFull } else { RangeOutcome::Pass };
     }
-    if client.is_signed() && !is_here(core, key, client) {
-        return RangeOutcome::Whole; // an added Range field would break the signature
+    if client.is_signed() && !is_cached(core, key, client) {
+        return RangeOutcome::FetchFull; // an added `Range` header would break the signature
     }
-    if forward.why != Fwd::Partial && core.edge.collapse.is_apart(key, now) {
-        return RangeOutcome::Whole; // a stored part means that the complete response was too large
+    if forward.why != Fwd::Partial && core.edge.collapse.is_uncacheable(key, now) {
+        return RangeOutcome::FetchFull; // a stored part means that the complete response was too large
     }
     // Only a file that is cached in slices has bytes beyond `slice_above`.
     let is_large = matches!(specs.first(), Some(Spec::From(first) | Spec::Between(first, _)) if *first >= site.ranges.slice_above);
@@ -60,12 +60,12 @@ pub(crate) async fn try_serve(
     let is_conditional = client.headers.contains_key(header::IF_RANGE);
     let is_pass = site.ranges.fill == RangeFill::Pass;
     match specs[..] {
-        [] => RangeOutcome::Whole,
-        [spec] if !is_conditional && (is_pass || is_deep(context, key, forward, spec)) => {
+        [] => RangeOutcome::FetchFull,
+        [spec] if !is_conditional && (is_pass || is_far_ahead(context, key, forward, spec)) => {
             Box::pin(range_fetch::serve(context, key, forward, spec)).await
         }
         _ if is_pass => RangeOutcome::Pass,
-        _ => RangeOutcome::Whole,
+        _ => RangeOutcome::FetchFull,
     }
 }
 
@@ -75,22 +75,22 @@ pub(crate) fn is_sliced(context: &RequestContext, key: &CacheKey) -> bool {
 }
 
 /// Whether the range begins so late that fetching everything before it would take too long.
-fn is_deep(
+fn is_far_ahead(
     context: &RequestContext,
     key: &CacheKey,
-    forward: &Forward<Stored>,
+    forward: &Forward<CacheObject>,
     spec: Spec,
 ) -> bool {
     let RequestContext { core, site, client, .. } = context;
-    if forward.validate.as_ref().is_some_and(|stored| stored.body().is_whole()) {
+    if forward.validate.as_ref().is_some_and(|stored| stored.body().is_complete()) {
         return false; // probably everything is stored
     }
-    let arriving = core.edge.collapse.arriving(key, &client.headers);
-    let received = arriving.as_ref().map_or(0, |partial| partial.flow.received());
+    let arriving = core.edge.collapse.find_arriving(key, &client.headers);
+    let received = arriving.as_ref().map_or(0, |partial| partial.body.received());
     let length = arriving.and_then(|partial| partial.length);
     let first = match spec {
         Spec::From(first) | Spec::Between(first, _) => Some(first),
-        Spec::Suffix(of) => length.map(|length| length.saturating_sub(of)),
+        Spec::Suffix(suffix_len) => length.map(|length| length.saturating_sub(suffix_len)),
     };
     first.is_none_or(|first| first > received.saturating_add(site.ranges.skip))
 }

@@ -3,19 +3,22 @@
 //! - [`handler`] takes requests from a connection; [`fast_path`] parses plain ones without hyper
 //! - [`driver`] runs the phases on one [`session`], and applies the [`response_edits`] once
 //! - before the phases: [`reject`] invalid requests, and [`route`] the others to a site
-//! - the phases, in order: [`prepare`], [`check_access`], [`run_function`], [`lookup`], [`check_miss`],
-//!   [`start_fetch`]
-//! - [`hit`] answers from the cache; [`forward`] waits for upstream; [`wait`] for everything else
+//! - the phases, in order: [`prepare`], [`check_access`], [`run_function`], [`lookup`],
+//!   [`check_miss`], [`start_fetch`]
+//! - [`hit`] serves from the cache; [`forward`] waits for upstream; [`wait`] for everything else
 //!
-//! The other modules help a phase:
-//! - [`delta`] hits for clients that have another version of the file
-//! - [`marks`] requests of the console and of outage rehearsals
-//! - [`https`] which clients have to use HTTPS, or another connection
-//! - [`unchanged_request`] requests that go upstream unchanged · [`revalidate`] in the background
-//! - [`upgrade`](mod@upgrade) requests for a tunnel · [`trial`] copies for `site try`
-//! - [`side_effects`] changes of the store by uncached responses · [`span`] what traces record
+//! Helpers of the phases:
+//! - [`delta`]: delta hits for clients that have another version of the file
+//! - [`markers`]: recognizes requests of the console and of outage rehearsals
+//! - [`https`]: enforces HTTPS and client certificates
+//! - [`unchanged_request`]: decides which requests go upstream unchanged
+//! - [`revalidate`]: background revalidation
+//! - [`upgrade`](mod@upgrade): tunnels, such as WebSockets
+//! - [`trial`]: copies requests for `site try`
+//! - [`side_effects`]: how uncached responses change the cache
+//! - [`span`]: tracing
 
-pub(crate) mod answer;
+pub(crate) mod response_future;
 mod check_access;
 mod check_miss;
 mod delta;
@@ -26,7 +29,7 @@ pub(crate) mod handler;
 mod hit;
 mod https;
 mod lookup;
-mod marks;
+mod markers;
 mod prepare;
 mod purge_method;
 mod reject;

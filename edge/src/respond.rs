@@ -1,6 +1,6 @@
-//! Builds responses: from the store, from a body that is still arriving, from upstream, or errors.
+//! Builds responses: from the cache, from a body that is still arriving, from upstream, or errors.
 //!
-//! Does not decide about freshness. From a reusable response it sends what the client asked for:
+//! Does not decide about freshness. From a reusable response it sends what the client requested:
 //! 304, a range, the head, or all of it.
 
 pub(crate) mod control_lag_policy;
@@ -29,74 +29,74 @@ use meridian_edge_rules::validate::{
     Precondition, fails_range_condition, has_range_condition, not_modified_fields,
 };
 
-use crate::collapse::arriving_body::Reader;
-use crate::collapse::flight::Partial;
+use crate::collapse::shared_body::SharedBodyReader;
+use crate::collapse::flight::ArrivingResponse;
 use crate::downstream::body::Body;
 use crate::downstream::client_request::ClientRequest;
-use crate::downstream::from_disk::{self, from_disk};
+use crate::downstream::disk_body::{self, disk_ranges_body};
 use crate::error::FetchError;
 use crate::http::header_value_cache;
 use crate::respond::error_page::error_page;
-use crate::respond::negotiate::Form;
+use crate::respond::negotiate::Representation;
 use crate::respond::problem_body::format_problem;
 use crate::site::Site;
 use crate::state::Core;
-use crate::store::Stored;
+use crate::store::CacheObject;
 use crate::store::body::StoredBody;
-use crate::store::header_lines::{Fields, HeaderLines};
+use crate::store::header_lines::{HeaderFormat, HeaderLines};
 use crate::upstream::body::UpstreamBody;
 
 const CACHE_STATUS: HeaderName = HeaderName::from_static("cache-status");
-/// The most ranges in one response; `accept.max_ranges` is checked on arrival.
+/// The max number of ranges in one response; `accept.max_ranges` is checked on arrival.
 pub(crate) const MAX_RANGES: usize = meridian_config::edge::MAX_RANGES as usize;
 /// `Retry-After` of a shed request.
 const RETRY_AFTER: HeaderValue = HeaderValue::from_static("1");
 
 /// Source of the body of a reused response.
-enum Source<'a> {
+enum BodySource<'a> {
     Stored(&'a StoredBody),
     /// Still arriving: its length, and its range if it is not the whole body.
-    Arriving(Reader, Option<u64>, Option<ContentRange>),
+    Arriving(SharedBodyReader, Option<u64>, Option<ContentRange>),
     /// Assembled from slices: its length, and the function that creates a body from parts of it.
-    Assembled(u64, &'a dyn Fn(Vec<Piece>) -> Body),
+    Sliced(u64, &'a dyn Fn(Vec<Piece>) -> Body),
 }
 
-impl Source<'_> {
+impl BodySource<'_> {
     /// The length of the whole body.
     fn len(&self) -> Option<u64> {
         match self {
             Self::Stored(body) => Some(body.len()),
             Self::Arriving(_, length, _) => *length,
-            Self::Assembled(length, _) => Some(*length),
+            Self::Sliced(length, _) => Some(*length),
         }
     }
 
-    fn whole(self) -> Body {
+    fn into_body(self) -> Body {
         match self {
-            Self::Stored(StoredBody::One(bytes)) => Body::whole(bytes.clone()),
-            Self::Stored(StoredBody::Disk(body)) => from_disk::whole(body),
-            Self::Stored(body) => Body::pieces(body.pieces().iter().cloned().collect()),
+            Self::Stored(StoredBody::One(bytes)) => Body::full(bytes.clone()),
+            Self::Stored(StoredBody::Disk(body)) => disk_body::full_disk_body(body),
+            Self::Stored(body) => Body::from_chunks(body.chunks().iter().cloned().collect()),
             Self::Arriving(reader, length, _) => Body::arriving(reader, length, None),
-            Self::Assembled(0, _) => Body::empty(),
-            Self::Assembled(length, assemble) => {
+            Self::Sliced(0, _) => Body::empty(),
+            Self::Sliced(length, assemble) => {
                 assemble(vec![Piece::Body(ByteRange { first: 0, last: length - 1 })])
             }
         }
     }
 
-    fn part(self, range: ByteRange) -> Body {
+    fn into_range(self, range: ByteRange) -> Body {
         match self {
-            Self::Stored(StoredBody::Disk(body)) => from_disk(body, [Piece::Body(range)]),
-            Self::Stored(body) => Body::pieces(body.slice(range)),
+            Self::Stored(StoredBody::Disk(body)) => disk_ranges_body(body, [Piece::Body(range)]),
+            Self::Stored(body) => Body::from_chunks(body.slice(range)),
             Self::Arriving(reader, length, _) => Body::arriving(reader, length, Some(range)),
-            Self::Assembled(_, assemble) => assemble(vec![Piece::Body(range)]),
+            Self::Sliced(_, assemble) => assemble(vec![Piece::Body(range)]),
         }
     }
 
     /// The body with several ranges; `None` if it cannot seek back.
-    fn parts(&self, multipart: &Multipart) -> Option<Body> {
+    fn to_multipart(&self, multipart: &Multipart) -> Option<Body> {
         match self {
-            Self::Stored(StoredBody::Disk(body)) => Some(from_disk(body, multipart.pieces())),
+            Self::Stored(StoredBody::Disk(body)) => Some(disk_ranges_body(body, multipart.pieces())),
             Self::Stored(body) => {
                 let mut pieces = VecDeque::new();
                 for piece in multipart.pieces() {
@@ -107,23 +107,23 @@ impl Source<'_> {
                         Piece::Body(range) => pieces.extend(body.slice(range)),
                     }
                 }
-                Some(Body::pieces(pieces))
+                Some(Body::from_chunks(pieces))
             }
             Self::Arriving(..) => None,
-            Self::Assembled(_, assemble) => Some(assemble(multipart.pieces().collect())),
+            Self::Sliced(_, assemble) => Some(assemble(multipart.pieces().collect())),
         }
     }
 }
 
 /// The ranges to send, if no precondition prevents it.
-pub(crate) fn wanted<F>(request: &RequestView<'_>, head: &StoredHead<F>, length: u64) -> Ranges {
+pub(crate) fn requested_ranges<F>(request: &RequestView<'_>, head: &StoredHead<F>, length: u64) -> Ranges {
     ranges(request.method, request.headers, &head.validators, length, MAX_RANGES)
 }
 
 /// Evaluates the conditions of a request, including those that only apply to a range.
 pub(crate) fn evaluate_conditions(
     request: &RequestView<'_>,
-    head: &StoredHead<impl Fields>,
+    head: &StoredHead<impl HeaderFormat>,
 ) -> Precondition {
     let fails = has_range_condition(request.method, request.headers)
         && head.status == StatusCode::OK
@@ -131,21 +131,22 @@ pub(crate) fn evaluate_conditions(
     if fails { Precondition::Failed } else { head.precondition(request) }
 }
 
-/// Whether a status refuses the range of one client. It must not get the TTL of the cached response.
-pub(crate) fn refuses_range(status: StatusCode) -> bool {
+/// Whether a status rejects the range of one client. It must not get the TTL of the cached
+/// response.
+pub(crate) fn is_range_error(status: StatusCode) -> bool {
     matches!(status, StatusCode::PRECONDITION_FAILED | StatusCode::RANGE_NOT_SATISFIABLE)
 }
 
-/// Whether the stored part of a response is enough to answer a request.
-pub(crate) fn suffices(request: &RequestView<'_>, stored: &Stored) -> bool {
+/// Whether the cached part of a response is enough to serve a request.
+pub(crate) fn can_satisfy(request: &RequestView<'_>, stored: &CacheObject) -> bool {
     let (head, body) = (stored.head(), stored.body());
-    if body.is_whole() || evaluate_conditions(request, head) != Precondition::Proceed {
+    if body.is_complete() || evaluate_conditions(request, head) != Precondition::Proceed {
         return true;
     }
     if *request.method != Method::GET {
         return matches!(body, StoredBody::Sliced { .. });
     }
-    match wanted(request, head, body.len()) {
+    match requested_ranges(request, head, body.len()) {
         Ranges::Whole => false,
         Ranges::One(range) => body.covers(range),
         Ranges::Several(ranges) => ranges.into_iter().all(|range| body.covers(range)),
@@ -153,65 +154,65 @@ pub(crate) fn suffices(request: &RequestView<'_>, stored: &Stored) -> bool {
     }
 }
 
-/// Reuses a stored response, in the form that fits the request.
+/// Serves a cached response, in the encoding that fits the request.
 pub(crate) fn from_stored(
     core: &Core,
     site: &Site,
     request: &RequestView<'_>,
-    stored: &Stored,
+    stored: &CacheObject,
     age: Duration,
     status: &CacheStatus<'_>,
 ) -> Response<Body> {
-    let form = negotiate::of_stored(core, site, request, stored);
-    let form = form.map(|form| Form {
-        head: form.head,
-        body: Source::Stored(form.body),
-        ranges: form.ranges,
+    let selected = negotiate::select_cached(core, site, request, stored);
+    let selected = selected.map(|selected| Representation {
+        head: selected.head,
+        body: BodySource::Stored(selected.body),
+        allows_ranges: selected.allows_ranges,
     });
-    reuse(request, form, age, status)
+    serve_representation(request, selected, age, status)
 }
 
 /// Shares a response that is still arriving.
-pub(crate) fn from_partial(
+pub(crate) fn from_arriving(
     request: &RequestView<'_>,
-    partial: &Partial,
-    reader: Reader,
+    arriving: &ArrivingResponse,
+    reader: SharedBodyReader,
     age: Duration,
     status: &CacheStatus<'_>,
 ) -> Response<Body> {
-    let form = negotiate::of_arriving(request, &partial.head, partial.has_forms);
-    let form = form.map(|form| Form {
-        head: form.head,
-        body: Source::Arriving(reader, partial.length, partial.part),
-        ranges: form.ranges,
+    let selected = negotiate::select_arriving(request, &arriving.head, arriving.has_encodings);
+    let selected = selected.map(|selected| Representation {
+        head: selected.head,
+        body: BodySource::Arriving(reader, arriving.length, arriving.part),
+        allows_ranges: selected.allows_ranges,
     });
-    reuse(request, form, age, status)
+    serve_representation(request, selected, age, status)
 }
 
 /// Shares a response that arrived complete. As for an arriving one, only its original encoding is used.
 pub(crate) fn from_complete(
     client: &ClientRequest,
-    stored: &Stored,
+    stored: &CacheObject,
     age: Duration,
     status: &CacheStatus<'_>,
 ) -> Response<Body> {
     let request = RequestView { method: &client.method, headers: &client.headers };
     let head = stored.head();
-    let form = negotiate::of_arriving(&request, head, stored.forms().is_some());
-    if let (Some(_), StoredBody::One(bytes)) = (&form, stored.body())
+    let selected = negotiate::select_arriving(&request, head, stored.encodings().is_some());
+    if let (Some(_), StoredBody::One(bytes)) = (&selected, stored.body())
         && let Some(lines) =
             write_head(client, head, &head.headers, bytes.len().min(SMALL), age, status)
     {
         let body =
-            if bytes.len() > SMALL { Body::whole(bytes.clone()) } else { Body::cached(stored) };
-        return Response::new(body.behind(lines));
+            if bytes.len() > SMALL { Body::full(bytes.clone()) } else { Body::cached(stored) };
+        return Response::new(body.with_head(lines));
     }
-    let body = Source::Stored(stored.body());
-    reuse(&request, form.map(|Form { head, ranges, .. }| Form { head, body, ranges }), age, status)
+    let body = BodySource::Stored(stored.body());
+    serve_representation(&request, selected.map(|Representation { head, allows_ranges, .. }| Representation { head, body, allows_ranges }), age, status)
 }
 
-/// Writes a head for a plain request, without its end, and with room for `spare` bytes. `None`: the client gets other
-/// headers than the cached ones.
+/// Serializes the head for a plain request, without the final CRLF, and with capacity for `spare`
+/// more bytes. `None`: the client gets other headers than the cached ones.
 pub(crate) fn write_head<F>(
     client: &ClientRequest,
     head: &StoredHead<F>,
@@ -220,54 +221,54 @@ pub(crate) fn write_head<F>(
     age: Duration,
     status: &CacheStatus<'_>,
 ) -> Option<Vec<u8>> {
-    // The edge may replace `Alt-Svc`, which it cannot in a head that is written.
-    let is_final = client.is_plain && !lines.has(&header::ALT_SVC);
-    if !is_final || !lines.suffice(head, status, || client.seen_as.is_some()) {
+    // The edge may replace `Alt-Svc`, which is impossible in a serialized head.
+    let is_final = client.is_plain && !lines.contains(&header::ALT_SVC);
+    if !is_final || !lines.can_write_head(head, status, || client.client_targets.is_some()) {
         return None;
     }
-    let mut into = Vec::with_capacity(lines.room() + spare);
-    lines.begin(&mut into, age.as_secs(), status)?;
-    Some(into)
+    let mut buffer = Vec::with_capacity(lines.max_head_len() + spare);
+    lines.write_head(&mut buffer, age.as_secs(), status)?;
+    Some(buffer)
 }
 
 /// Reuses a response that is stored in slices.
 pub(crate) fn from_slices(
     request: &RequestView<'_>,
-    stored: &Stored,
+    stored: &CacheObject,
     assemble: &dyn Fn(Vec<Piece>) -> Body,
     age: Duration,
     status: &CacheStatus<'_>,
 ) -> Response<Body> {
-    let source = Source::Assembled(stored.body().len(), assemble);
-    reuse(request, Some(negotiate::as_it_came(stored.head(), source)), age, status)
+    let source = BodySource::Sliced(stored.body().len(), assemble);
+    serve_representation(request, Some(negotiate::original(stored.head(), source)), age, status)
 }
 
-/// Answers a request from a reusable response, with the client lifetime that a rule sets.
-fn reuse(
+/// Serves a request from a reusable response, with the browser TTL that a rule sets.
+fn serve_representation(
     request: &RequestView<'_>,
-    form: Option<Form<'_, Source<'_>, impl Fields>>,
+    selected: Option<Representation<'_, BodySource<'_>, impl HeaderFormat>>,
     age: Duration,
     status: &CacheStatus<'_>,
 ) -> Response<Body> {
-    let Some(Form { head, body: source, ranges: heeds_ranges }) = form else {
+    let Some(Representation { head, body: source, allows_ranges }) = selected else {
         return not_acceptable(request.method, status);
     };
-    let mut response = as_asked(request, &head, source, heeds_ranges, age, status);
+    let mut response = apply_conditions(request, &head, source, allows_ranges, age, status);
     if let Some(amended) = &head.amended
         && let Some(cache_control) = amended.cache_control(age)
         && response.headers().contains_key(header::CACHE_CONTROL)
-        && !refuses_range(response.status())
+        && !is_range_error(response.status())
     {
         response.headers_mut().insert(header::CACHE_CONTROL, cache_control);
     }
     response
 }
 
-fn as_asked(
+fn apply_conditions(
     request: &RequestView<'_>,
-    head: &StoredHead<impl Fields>,
-    source: Source<'_>,
-    heeds_ranges: bool,
+    head: &StoredHead<impl HeaderFormat>,
+    source: BodySource<'_>,
+    allows_ranges: bool,
     age: Duration,
     status: &CacheStatus<'_>,
 ) -> Response<Body> {
@@ -278,40 +279,40 @@ fn as_asked(
     match precondition {
         Precondition::Proceed => {}
         Precondition::NotModified => {
-            let fields = not_modified_fields(&head.headers.to_map());
-            return reused(StatusCode::NOT_MODIFIED, fields, Body::empty(), age, status);
+            let headers = not_modified_fields(&head.headers.to_map());
+            return build_cached_response(StatusCode::NOT_MODIFIED, headers, Body::empty(), age, status);
         }
         Precondition::Failed => {
-            let (refusal, body) = refuse_changed(method).into_parts();
-            return reused(refusal.status, refusal.headers, body, age, status);
+            let (rejection, body) = precondition_failed(method).into_parts();
+            return build_cached_response(rejection.status, rejection.headers, body, age, status);
         }
     }
-    if let Source::Arriving(reader, length, Some(of)) = source {
-        return arriving_part(head, reader, length, of, age, status);
+    if let BodySource::Arriving(reader, length, Some(content_range)) = source {
+        return arriving_range_response(head, reader, length, content_range, age, status);
     }
     if head.status == StatusCode::OK
-        && heeds_ranges
+        && allows_ranges
         && has_range
         && let Some(length) = source.len()
     {
-        match wanted(request, head, length) {
+        match requested_ranges(request, head, length) {
             Ranges::Whole => {}
-            Ranges::One(range) => return part(head, source, range, length, age, status),
+            Ranges::One(range) => return range_response(head, source, range, length, age, status),
             Ranges::Several(ranges) => {
-                let multipart = multipart(head, ranges, length);
-                if let Some(body) = source.parts(&multipart) {
-                    return parts(head, &multipart, body, age, status);
+                let multipart = plan_multipart(head, ranges, length);
+                if let Some(body) = source.to_multipart(&multipart) {
+                    return multipart_response(head, &multipart, body, age, status);
                 }
             }
-            Ranges::Unsatisfiable => return unsatisfiable(length, age, status),
+            Ranges::Unsatisfiable => return range_not_satisfiable(length, age, status),
         }
     }
-    let body = if *method == Method::HEAD { Body::empty() } else { source.whole() };
-    reused(head.status, head.headers.to_map(), body, age, status)
+    let body = if *method == Method::HEAD { Body::empty() } else { source.into_body() };
+    build_cached_response(head.status, head.headers.to_map(), body, age, status)
 }
 
 /// The client wants a part of another version (RFC 9110 §15.5.13).
-pub(crate) fn refuse_changed(method: &Method) -> Response<Body> {
+pub(crate) fn precondition_failed(method: &Method) -> Response<Body> {
     let detail = "the response does not match If-Match or If-Unmodified-Since";
     problem(method, StatusCode::PRECONDITION_FAILED, "precondition_failed", detail)
 }
@@ -326,29 +327,29 @@ fn not_acceptable(method: &Method, status: &CacheStatus<'_>) -> Response<Body> {
     response
 }
 
-fn reused(
+fn build_cached_response(
     code: StatusCode,
-    mut fields: HeaderMap,
+    mut headers: HeaderMap,
     body: Body,
     age: Duration,
     status: &CacheStatus<'_>,
 ) -> Response<Body> {
-    fields.insert(header::AGE, header_value_cache::age(age.as_secs()));
+    headers.insert(header::AGE, header_value_cache::age(age.as_secs()));
     let mut response = Response::new(body);
     *response.status_mut() = code;
-    *response.headers_mut() = fields;
+    *response.headers_mut() = headers;
     add_cache_status(response.headers_mut(), status);
     response
 }
 
 /// Appends this edge's member after those of earlier caches (RFC 9211 §2).
-pub(crate) fn add_cache_status(fields: &mut HeaderMap, status: &CacheStatus<'_>) {
+pub(crate) fn add_cache_status(headers: &mut HeaderMap, status: &CacheStatus<'_>) {
     if status.hidden {
-        fields.remove(CACHE_STATUS);
+        headers.remove(CACHE_STATUS);
         return;
     }
     if let Some(value) = header_value_cache::cache_status(status) {
-        fields.append(CACHE_STATUS, value);
+        headers.append(CACHE_STATUS, value);
     }
 }
 
@@ -360,9 +361,9 @@ pub(crate) fn forbid_caching(headers: &mut HeaderMap) {
     }
 }
 
-/// Adds to the member of this edge that the stored response came from its disk.
-pub(crate) fn add_disk(fields: &mut HeaderMap) {
-    let Entry::Occupied(mut members) = fields.entry(CACHE_STATUS) else { return };
+/// Adds `detail=disk` to this edge's member of `Cache-Status`.
+pub(crate) fn add_disk_detail(headers: &mut HeaderMap) {
+    let Entry::Occupied(mut members) = headers.entry(CACHE_STATUS) else { return };
     let own = members.iter_mut().last();
     if let Some(own) = own.filter(|own| !own.as_bytes().windows(8).any(|text| text == b"; detail"))
         && let Ok(value) = HeaderValue::from_bytes(&[own.as_bytes(), b"; detail=disk"].concat())
@@ -371,66 +372,66 @@ pub(crate) fn add_disk(fields: &mut HeaderMap) {
     }
 }
 
-fn part(
-    head: &StoredHead<impl Fields>,
-    source: Source<'_>,
+fn range_response(
+    head: &StoredHead<impl HeaderFormat>,
+    source: BodySource<'_>,
     range: ByteRange,
     length: u64,
     age: Duration,
     status: &CacheStatus<'_>,
 ) -> Response<Body> {
-    let mut fields = head.headers.to_map();
-    fields.insert(header::CONTENT_RANGE, range.content_range(length));
-    fields.insert(header::CONTENT_LENGTH, HeaderValue::from(range.length()));
-    reused(StatusCode::PARTIAL_CONTENT, fields, source.part(range), age, status)
+    let mut headers = head.headers.to_map();
+    headers.insert(header::CONTENT_RANGE, range.content_range(length));
+    headers.insert(header::CONTENT_LENGTH, HeaderValue::from(range.length()));
+    build_cached_response(StatusCode::PARTIAL_CONTENT, headers, source.into_range(range), age, status)
 }
 
 /// Upstream sends exactly the requested range.
-fn arriving_part(
-    head: &StoredHead<impl Fields>,
-    reader: Reader,
+fn arriving_range_response(
+    head: &StoredHead<impl HeaderFormat>,
+    reader: SharedBodyReader,
     length: Option<u64>,
-    of: ContentRange,
+    content_range: ContentRange,
     age: Duration,
     status: &CacheStatus<'_>,
 ) -> Response<Body> {
-    let mut fields = head.headers.to_map();
-    fields.insert(header::CONTENT_RANGE, of.to_value());
+    let mut headers = head.headers.to_map();
+    headers.insert(header::CONTENT_RANGE, content_range.to_value());
     match length {
-        Some(length) => fields.insert(header::CONTENT_LENGTH, HeaderValue::from(length)),
-        None => fields.remove(header::CONTENT_LENGTH),
+        Some(length) => headers.insert(header::CONTENT_LENGTH, HeaderValue::from(length)),
+        None => headers.remove(header::CONTENT_LENGTH),
     };
     let body = Body::arriving(reader, length, None);
-    reused(StatusCode::PARTIAL_CONTENT, fields, body, age, status)
+    build_cached_response(StatusCode::PARTIAL_CONTENT, headers, body, age, status)
 }
 
 /// A response with several ranges (RFC 9110 §14.6).
-fn multipart(head: &StoredHead<impl Fields>, ranges: Vec<ByteRange>, length: u64) -> Multipart {
+fn plan_multipart(head: &StoredHead<impl HeaderFormat>, ranges: Vec<ByteRange>, length: u64) -> Multipart {
     let boundary = format!("meridian{:016x}", rand::random::<u64>());
     Multipart::new(&boundary, head.headers.to_map().get(header::CONTENT_TYPE), ranges, length)
 }
 
-fn parts(
-    head: &StoredHead<impl Fields>,
+fn multipart_response(
+    head: &StoredHead<impl HeaderFormat>,
     multipart: &Multipart,
     body: Body,
     age: Duration,
     status: &CacheStatus<'_>,
 ) -> Response<Body> {
-    let mut fields = head.headers.to_map();
-    fields.insert(header::CONTENT_LENGTH, HeaderValue::from(multipart.content_length()));
-    fields.insert(header::CONTENT_TYPE, multipart.content_type());
-    reused(StatusCode::PARTIAL_CONTENT, fields, body, age, status)
+    let mut headers = head.headers.to_map();
+    headers.insert(header::CONTENT_LENGTH, HeaderValue::from(multipart.content_length()));
+    headers.insert(header::CONTENT_TYPE, multipart.content_type());
+    build_cached_response(StatusCode::PARTIAL_CONTENT, headers, body, age, status)
 }
 
-fn unsatisfiable(length: u64, age: Duration, status: &CacheStatus<'_>) -> Response<Body> {
+fn range_not_satisfiable(length: u64, age: Duration, status: &CacheStatus<'_>) -> Response<Body> {
     let (code, detail) =
         (StatusCode::RANGE_NOT_SATISFIABLE, format!("the body has {length} bytes"));
     // Only GET requests have ranges.
     let (head, body) = problem(&Method::GET, code, "range_not_satisfiable", &detail).into_parts();
-    let mut fields = head.headers;
-    fields.insert(header::CONTENT_RANGE, unsatisfied_range(length));
-    reused(code, fields, body, age, status)
+    let mut headers = head.headers;
+    headers.insert(header::CONTENT_RANGE, unsatisfied_range(length));
+    build_cached_response(code, headers, body, age, status)
 }
 
 /// Forwards an upstream response to its only client.
@@ -469,11 +470,11 @@ pub(crate) fn upstream_error(
         StatusCode::BAD_REQUEST => "the request cannot be forwarded to the origin",
         _ => "the origin sent no usable response",
     };
-    let write = if error_page::is_wanted(&client.headers) { error_page } else { problem };
+    let write = if error_page::accepts_html(&client.headers) { error_page } else { problem };
     let mut response = write(&client.method, error.status(), &code, detail);
     if let Some(time) = error.retry_after() {
-        let whole = time.as_secs() + u64::from(time.subsec_nanos() > 0); // rounded up, so that clients do not return too early
-        response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from(whole.max(1)));
+        let seconds = time.as_secs() + u64::from(time.subsec_nanos() > 0); // rounded up, so that clients do not return too early
+        response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from(seconds.max(1)));
     }
     let details = error.details();
     let member = ProxyStatus {
@@ -481,7 +482,7 @@ pub(crate) fn upstream_error(
         error: Some(error.token()),
         next_hop: error.next_hop(),
         received_status: error.received_status(),
-        status_code: error.is_of_client().then(|| error.status()),
+        status_code: error.is_client_error().then(|| error.status()),
         details: details.as_deref(),
     };
     add_proxy_status(response.headers_mut(), &member);
@@ -490,17 +491,17 @@ pub(crate) fn upstream_error(
 }
 
 /// Adds the error to `Proxy-Status` (RFC 9209).
-pub(crate) fn add_proxy_status(fields: &mut HeaderMap, member: &ProxyStatus<'_>) {
+pub(crate) fn add_proxy_status(headers: &mut HeaderMap, member: &ProxyStatus<'_>) {
     if let Ok(value) = HeaderValue::from_maybe_shared(Bytes::from(member.to_string())) {
-        fields.append(PROXY_STATUS, value);
+        headers.append(PROXY_STATUS, value);
     }
 }
 
-/// Adds `Proxy-Status` to an error from before the choice of a site.
-pub(crate) fn with_proxy_status(edge: &str, mut refusal: Response<Body>) -> Response<Body> {
-    let status = refusal.status();
+/// Adds `Proxy-Status` to an error that occurred before routing.
+pub(crate) fn with_proxy_status(edge: &str, mut rejection: Response<Body>) -> Response<Body> {
+    let status = rejection.status();
     if !status.is_client_error() && !status.is_server_error() {
-        return refusal;
+        return rejection;
     }
     let denied = [StatusCode::METHOD_NOT_ALLOWED, StatusCode::NOT_IMPLEMENTED].contains(&status);
     let member = ProxyStatus {
@@ -509,12 +510,12 @@ pub(crate) fn with_proxy_status(edge: &str, mut refusal: Response<Body>) -> Resp
         status_code: (!denied).then_some(status),
         ..ProxyStatus::default()
     };
-    add_proxy_status(refusal.headers_mut(), &member);
-    refusal
+    add_proxy_status(rejection.headers_mut(), &member);
+    rejection
 }
 
 /// An error of the edge itself that has a name in RFC 9209.
-pub(crate) fn own_error(
+pub(crate) fn proxy_error(
     edge: &str,
     error: &str,
     method: &Method,
@@ -523,11 +524,11 @@ pub(crate) fn own_error(
     detail: &str,
 ) -> Response<Body> {
     let mut response = problem(method, status, code, detail);
-    let is_of_request = error == "http_request_error";
+    let is_request_error = error == "http_request_error";
     let member = ProxyStatus {
         proxy: edge,
         error: Some(error),
-        status_code: is_of_request.then_some(status),
+        status_code: is_request_error.then_some(status),
         ..ProxyStatus::default()
     };
     add_proxy_status(response.headers_mut(), &member);
@@ -542,15 +543,15 @@ pub(crate) fn problem(
     detail: &str,
 ) -> Response<Body> {
     let (text, length) = format_problem(status, code, detail);
-    let body = if *method == Method::HEAD { Body::empty() } else { Body::whole(text) };
+    let body = if *method == Method::HEAD { Body::empty() } else { Body::full(text) };
     let mut response = Response::new(body);
     *response.status_mut() = status;
-    let fields = response.headers_mut();
-    fields.insert(header::CONTENT_LENGTH, length);
-    fields.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/problem+json"));
-    fields.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    let headers = response.headers_mut();
+    headers.insert(header::CONTENT_LENGTH, length);
+    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/problem+json"));
+    headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
     if status == StatusCode::SERVICE_UNAVAILABLE {
-        fields.insert(header::RETRY_AFTER, RETRY_AFTER);
+        headers.insert(header::RETRY_AFTER, RETRY_AFTER);
     }
     response
 }

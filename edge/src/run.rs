@@ -28,66 +28,66 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 use tracing::info;
 
 use crate::admin::handlers::Admin;
-use crate::collapse::Collapse;
-use crate::control_plane::purge_stream::Stream;
+use crate::collapse::Collapser;
+use crate::control_plane::purge_stream::ChangeStream;
 use crate::control_plane::registration::Registrar;
 use crate::control_plane::resume::resume;
-use crate::control_plane::seed_orders;
-use crate::control_plane::site_updates::SiteBook;
+use crate::control_plane::seeder;
+use crate::control_plane::site_updates::SiteRegistry;
 use crate::disk;
 use crate::downstream::accept::{Listener, listen};
 use crate::downstream::access_log::AccessLog;
-use crate::downstream::arrivals::Slots;
-use crate::downstream::connection::Load;
+use crate::downstream::connection_limit::ConnectionSlots;
+use crate::downstream::connection::CoreLoad;
 use crate::downstream::counters::EdgeCounters;
-use crate::downstream::handshake::Handshakes;
-use crate::downstream::node_handshakes::NodeHandshakes;
+use crate::downstream::tls_acceptor::ClientTlsAcceptor;
+use crate::downstream::node_acceptor::NodeTlsAcceptor;
 use crate::downstream::tunnel::Tunnels;
 use crate::error::RunError;
-use crate::functions::of_edge::EdgeFunctions;
+use crate::functions::edge_functions::EdgeFunctions;
 use crate::http::request_body_memory::BodyMemory;
-use crate::http::via::{OwnLoop, Via};
-use crate::http3::{self, OverQuic};
+use crate::http::via::{CdnLoop, Via};
+use crate::http3::{self, QuicListener};
 use crate::purge::control_lag::ControlLag;
 use crate::purge::cursors::Cursors;
-use crate::purge::epochs::Limits;
+use crate::purge::epochs::EpochLimits;
 use crate::purge::staleness::Staleness;
-use crate::request::handler::Clients;
-use crate::run::names::{authorities, https_port};
+use crate::request::handler::ClientHandler;
+use crate::run::public_addresses::{list_authorities, https_port};
 use crate::run::registrar::build_registrar;
 use crate::run::test_bench::TestBench;
-use crate::site::purge_selectors::Purges;
-use crate::site::settings::Settings;
-use crate::site::traffic::Traffic;
+use crate::site::purge_selectors::Purger;
+use crate::site::settings::EdgeSettings;
+use crate::site::traffic::TrafficAnalytics;
 use crate::state::limit_log::LimitLog;
 use crate::state::password_checks::PasswordChecks;
-use crate::state::seed_queue::Pulls;
+use crate::state::seed_queue::SeedQueue;
 use crate::state::{Core, Edge};
 use crate::store::Store;
-use crate::store::compressor::{Compressor, step_back};
-use crate::store::hit_estimate::{Ghosts, Room};
-use crate::store::memory::Memory;
-use crate::store::not_stored::NotStored;
+use crate::store::compressor::{Compressor, lower_priority};
+use crate::store::hit_estimate::{HitEstimator, CacheSizes};
+use crate::store::memory::MemoryTracker;
+use crate::store::not_stored::NotStoredLog;
 use crate::sys::clock::{SharedClock, SystemClock};
 use crate::sys::memory_file::MemoryFiles;
 use crate::sys::{net, open_files};
 use crate::tls::Tls;
-use crate::upkeep::memory::MemoryWatch;
+use crate::upkeep::memory::MemoryMonitor;
 use crate::upkeep::sweep::Sweeper;
-use crate::upkeep::upkeep;
-use crate::upstream::peer_edges::Nodes;
+use crate::upkeep::run_maintenance;
+use crate::upstream::shield_protocol::ShieldProtocol;
 
 mod certificates;
-mod last_lines;
-mod names;
+mod log_flush;
+mod public_addresses;
 pub(crate) mod preflight;
 mod registrar;
 pub(crate) mod reload;
 pub(crate) mod site_model;
-mod succession;
+mod takeover;
 pub(crate) mod test_bench;
 
-/// Locks of the purge table: enough that purges and checks rarely need the same one.
+/// Shards of the purge table: enough that purges and checks rarely contend.
 const EPOCH_SHARDS: usize = 256;
 
 /// The addresses of the listeners.
@@ -95,47 +95,47 @@ const EPOCH_SHARDS: usize = 256;
 pub struct Addresses {
     /// For clients.
     pub listen: SocketAddr,
-    /// For clients over TLS, if it offers that.
+    /// For clients over TLS, if enabled.
     pub tls: Option<SocketAddr>,
     /// For operators.
     pub admin: SocketAddr,
 }
 
 /// An edge with open listeners that does not serve yet.
-pub struct Bound {
+pub struct BoundEdge {
     edge: Arc<Edge>,
     /// One per core.
-    fronts: Vec<Sockets>,
+    core_sockets: Vec<CoreSockets>,
     admin: Reserved,
     guard: Arc<Guard>,
     addresses: Addresses,
     registrar: Option<Registrar>,
-    book: Arc<SiteBook>,
-    reloads: Arc<Reloads<EdgeConfig>>,
-    sweep_pause: Duration,
+    registry: Arc<SiteRegistry>,
+    reloader: Arc<Reloads<EdgeConfig>>,
+    sweep_interval: Duration,
     admin_connections: usize,
-    memory: MemoryWatch,
+    memory: MemoryMonitor,
     /// Number of compression threads.
     compressors: u16,
 }
 
 /// The sockets of a core.
-struct Sockets {
-    clear_text: Reserved,
-    /// For HTTPS, if it is offered.
+struct CoreSockets {
+    plain: Reserved,
+    /// For HTTPS, if enabled.
     tls: Option<Reserved>,
-    /// For HTTP/3, if it is offered.
-    datagrams: Option<UdpSocket>,
-    /// The ways to the other cores.
-    strays: Arc<Strays>,
+    /// For HTTP/3, if enabled.
+    udp: Option<UdpSocket>,
+    /// Queues that forward misrouted QUIC datagrams to the other cores.
+    misrouted: Arc<Strays>,
 }
 
 /// The future of a running edge.
-pub type Running = Pin<Box<dyn Future<Output = Result<(), RunError>> + Send>>;
+pub type EdgeFuture = Pin<Box<dyn Future<Output = Result<(), RunError>> + Send>>;
 
 /// Runs an edge until `stop`, then drains it. Compiled here, because the simulation's own crate is optimised.
 #[cfg(feature = "simulation")]
-pub fn run(config: EdgeConfig, stop: CancellationToken) -> Running {
+pub fn run(config: EdgeConfig, stop: CancellationToken) -> EdgeFuture {
     Box::pin(async move { bind(&config)?.serve(stop).await })
 }
 
@@ -143,138 +143,139 @@ pub fn run(config: EdgeConfig, stop: CancellationToken) -> Running {
 ///
 /// # Errors
 /// If the configuration is invalid, or an address cannot be bound.
-pub fn bind(config: &EdgeConfig) -> Result<Bound, RunError> {
+pub fn bind(config: &EdgeConfig) -> Result<BoundEdge, RunError> {
     let clock: SharedClock = Arc::new(SystemClock);
     let cores = config.cores.map_or_else(
         || thread::available_parallelism().map_or(1, NonZeroUsize::get),
         |cores| usize::from(cores.get()),
     );
     let cores = cores.max(handover::listeners_at(config.listen));
-    let reloads = Reloads::new(config.clone(), None);
+    let reloader = Reloads::new(config.clone(), None);
     let config = &mut config.clone(); // gets the ports of the listeners
-    let strays = Strays::between(cores);
-    let mut fronts: Vec<Sockets> = Vec::new();
+    let misrouted = Strays::between(cores);
+    let mut core_sockets: Vec<CoreSockets> = Vec::new();
     for _ in 0..cores {
-        let clear_text = listen_at(&mut config.listen, fronts.first().map(|one| &one.clear_text))?;
-        let first = fronts.first().and_then(|one| one.tls.as_ref());
-        let tls = config.tls.as_mut().map(|tls| listen_at(&mut tls.listen, first)).transpose()?;
-        let datagrams = config.tls.as_ref().filter(|tls| tls.http3);
-        let datagrams = datagrams.map(|tls| datagrams_at(tls.listen)).transpose()?;
-        fronts.push(Sockets { clear_text, tls, datagrams, strays: Arc::clone(&strays) });
+        let plain = bind_tcp(&mut config.listen, core_sockets.first().map(|sockets| &sockets.plain))?;
+        let first = core_sockets.first().and_then(|sockets| sockets.tls.as_ref());
+        let tls = config.tls.as_mut().map(|tls| bind_tcp(&mut tls.listen, first)).transpose()?;
+        let udp = config.tls.as_ref().filter(|tls| tls.http3);
+        let udp = udp.map(|tls| bind_udp(tls.listen)).transpose()?;
+        core_sockets.push(CoreSockets { plain, tls, udp, misrouted: Arc::clone(&misrouted) });
     }
     let lag = Arc::new(ControlLag::new(clock.mono()));
-    let book = Arc::new(SiteBook::open(config, cores, &lag));
-    let edge = build(config, &book, cores, clock, lag)?;
-    resume(&edge, &book);
-    edge.look_at_certificates();
-    edge.take_certificates(); // HTTPS starts without the control plane
-    let admin = listen_at(&mut config.admin, None)?;
+    let registry = Arc::new(SiteRegistry::open(config, cores, &lag));
+    let edge = build_edge(config, &registry, cores, clock, lag)?;
+    resume(&edge, &registry);
+    edge.refresh_certificates();
+    edge.install_certificates(); // HTTPS starts without the control plane
+    let admin = bind_tcp(&mut config.admin, None)?;
     let tls = config.tls.as_ref().map(|tls| tls.listen);
     let addresses = Addresses { listen: config.listen, tls, admin: config.admin };
-    let own = config.admin_url.as_deref().into_iter().chain([config.name.as_str()]);
-    let guard = Guard::of(addresses.admin).named(&config.admin_hosts, own);
+    let own_names = config.admin_url.as_deref().into_iter().chain([config.name.as_str()]);
+    let guard = Guard::of(addresses.admin).named(&config.admin_hosts, own_names);
     let registrar = match &config.control {
-        Some(follow) => {
-            let (pause, patience) = (follow.ack_pause.get(), follow.lag_timeout.get());
-            let stream = Stream::new(Arc::clone(&edge), Arc::clone(&book), pause, patience);
-            Some(build_registrar(config, follow, &edge, stream, config.listen, config.admin)?)
+        Some(control) => {
+            let (ack_interval, lag_timeout) = (control.ack_pause.get(), control.lag_timeout.get());
+            let stream = ChangeStream::new(Arc::clone(&edge), Arc::clone(&registry), ack_interval, lag_timeout);
+            Some(build_registrar(config, control, &edge, stream, config.listen, config.admin)?)
         }
         None => None,
     };
-    let sweep_pause = config.purge.sweep_pause.get();
+    let sweep_interval = config.purge.sweep_pause.get();
     let compressors = config.compression.workers.get();
-    Ok(Bound {
+    Ok(BoundEdge {
         edge,
-        fronts,
+        core_sockets,
         admin,
         guard: Arc::new(guard),
         addresses,
         registrar,
-        book,
-        reloads,
-        sweep_pause,
-        admin_connections: open_files::fit_admin(at_most(config.admin_connections)),
-        memory: MemoryWatch::new(config),
+        registry,
+        reloader,
+        sweep_interval,
+        admin_connections: open_files::clamp_admin_connections(to_usize(config.admin_connections)),
+        memory: MemoryMonitor::new(config),
         compressors,
     })
 }
 
-/// A listener at `address`, which gets its actual port. `first` is that of the first core.
-fn listen_at(address: &mut SocketAddr, first: Option<&Reserved>) -> Result<Reserved, RunError> {
+/// Binds `address`, and updates it with the actual port. `first` is the listener of the first core,
+/// whose port is shared.
+fn bind_tcp(address: &mut SocketAddr, first: Option<&Reserved>) -> Result<Reserved, RunError> {
     if let Some(first) = first {
         return first.share().map_err(|source| RunError::Listen { address: *address, source });
     }
     let socket = listen(*address)?;
-    let at = socket.address().map_err(|source| RunError::Listen { address: *address, source })?;
-    *address = at;
+    let bound = socket.address().map_err(|source| RunError::Listen { address: *address, source })?;
+    *address = bound;
     Ok(socket)
 }
 
 /// A socket for HTTP/3, at the port for HTTPS.
-fn datagrams_at(address: SocketAddr) -> Result<UdpSocket, RunError> {
+fn bind_udp(address: SocketAddr) -> Result<UdpSocket, RunError> {
     sys::shared_datagram_socket(address).map_err(|error| {
         let source = io::Error::new(error.kind(), format!("UDP, for HTTP/3: {error}"));
         RunError::Listen { address, source }
     })
 }
 
-fn at_most(count: NonZeroU32) -> usize {
+fn to_usize(count: NonZeroU32) -> usize {
     usize::try_from(count.get()).unwrap_or(usize::MAX)
 }
 
-pub(crate) fn build(
+pub(crate) fn build_edge(
     config: &EdgeConfig,
-    book: &SiteBook,
+    registry: &SiteRegistry,
     cores: usize,
     clock: SharedClock,
     lag: Arc<ControlLag>,
 ) -> Result<Arc<Edge>, RunError> {
     let certificate = Identity::read(config.identity.as_ref(), NodeRole::Edge)?;
     let (shield, accept) = (config.shield.as_ref(), &config.accept);
-    let settings = Settings::read(config, &certificate, cores, &clock)?;
-    let sites = book.first(&settings.upstreams, &clock)?;
-    let settings = settings.cover_origins(sites.own_upstreams()).unwrap_or(settings);
-    let (most, name) = (at_most(config.purge.max_selectors), config.name.to_string());
-    let limits = Limits { selectors: most, shards: EPOCH_SHARDS };
+    let settings = EdgeSettings::read(config, &certificate, cores, &clock)?;
+    let sites = registry.build_initial_sites(&settings.upstreams, &clock)?;
+    let settings = settings.extend_stall_timeouts(sites.site_upstreams()).unwrap_or(settings);
+    let (max_selectors, name) = (to_usize(config.purge.max_selectors), config.name.to_string());
+    let limits = EpochLimits { selectors: max_selectors, shards: EPOCH_SHARDS };
     let (journal, disk) = disk::open(config, limits, &clock);
     let (epochs, disk_validity) = (Arc::clone(&journal.epochs), Arc::clone(&journal.validity));
     let max_cursors = shield.map_or_else(default_max_cursors, |shield| shield.max_cursors);
-    let memory = Memory::new(config.cache.in_flight.get());
+    let memory = MemoryTracker::new(config.cache.in_flight.get());
     let site_host = config.site_url.as_deref().and_then(|url| url.split('/').nth(2));
     let traffic = config.traffic.clone().unwrap_or_default();
     Ok(Arc::new(Edge {
-        via: via(&name)?,
-        own_loop: OwnLoop::new(&name, rand::random()),
+        via: build_via(&name)?,
+        cdn_loop: CdnLoop::new(&name, rand::random()),
         name,
         certificate,
-        authorities: authorities(config),
+        authorities: list_authorities(config),
         site_host: site_host.map(str::to_owned),
         is_https: config.public_url.as_deref().is_some_and(|url| url.starts_with("https://")),
         tls: Tls::new(config, clock.now().wall)?,
         https_port: https_port(config),
         sites: ArcSwap::from_pointee(sites),
-        nodes: shield.map(|shield| Nodes::new(config.name.as_str(), shield)).transpose()?,
-        cursors: Cursors::new(at_most(max_cursors)),
-        store: Store::new(&config.cache, settings.pinned, Arc::clone(&epochs))
-            .before(disk.as_ref())
-            .remember_keys(traffic.remembered),
+        shield_protocol: shield.map(|shield| ShieldProtocol::new(config.name.as_str(), shield)).transpose()?,
+        cursors: Cursors::new(to_usize(max_cursors)),
+        store: Store::new(&config.cache, settings.pin_capacity, Arc::clone(&epochs))
+            .with_lower_tier(disk.as_ref())
+            .with_key_history(traffic.remembered),
         disk,
-        ghosts: Ghosts::new(room(config)),
-        pulls: Pulls::default(),
-        collapse: Collapse::new(Arc::clone(&epochs), config.cache.uncacheable_for.get()),
-        purges: Purges::new(Arc::clone(&epochs), at_most(config.purge.max_operations)),
+        hit_estimator: HitEstimator::new(cache_sizes(config)),
+        seed_queue: SeedQueue::default(),
+        collapse: Collapser::new(Arc::clone(&epochs), config.cache.uncacheable_for.get()),
+        purger: Purger::new(Arc::clone(&epochs), to_usize(config.purge.max_operations)),
         purge_relay: OnceLock::new(),
         secrets: certificates::open_secrets(config)?,
         password_checks: PasswordChecks::new(&config.password_checks),
         epochs,
-        functions: EdgeFunctions::new(cores, &config.functions, &book.shelf),
+        functions: EdgeFunctions::new(cores, &config.functions, &registry.code_store),
         journal,
         disk_validity,
-        not_stored: NotStored::default(),
-        traffic: Traffic::new(&traffic, cores),
+        not_stored: NotStoredLog::default(),
+        traffic: TrafficAnalytics::new(&traffic, cores),
         memory_files: MemoryFiles::new(config.cache.memory_files),
         body_memory: BodyMemory::new(config.accept.body_memory.get()),
-        background: Arc::new(Semaphore::new(at_most(config.cache.max_background))),
+        background: Arc::new(Semaphore::new(to_usize(config.cache.max_background))),
         tunnels: Tunnels::new(accept.max_tunnels.get(), accept.tunnel_idle_timeout.get()),
         compressor: Compressor::new(&config.compression, Arc::clone(&memory)),
         memory,
@@ -283,31 +284,31 @@ pub(crate) fn build(
         limit_log: LimitLog::default(),
         staleness: Mutex::new(Staleness::new(Arc::clone(&lag))),
         lag,
-        began: clock.mono(),
-        ready_after: config.control.as_ref().map(|follow| follow.ready_after.get()),
-        access: AccessLog::open(config, cores, &clock)?,
+        started_at: clock.mono(),
+        ready_after: config.control.as_ref().map(|control| control.ready_after.get()),
+        access_log: AccessLog::open(config, cores, &clock)?,
         runtimes: Arc::default(),
         loads: (0..cores).map(|_| Arc::default()).collect(),
         clock,
     }))
 }
 
-fn via(name: &str) -> Result<Via, RunError> {
+fn build_via(name: &str) -> Result<Via, RunError> {
     let (key, value, rule) = ("name".to_owned(), name.to_owned(), "must be a valid header value");
     Via::new(name).map_err(|_invalid| RunError::Config { key, value, rule })
 }
 
-/// What the store has room for.
-fn room(config: &EdgeConfig) -> Room {
+/// The configured sizes of the memory and disk caches.
+fn cache_sizes(config: &EdgeConfig) -> CacheSizes {
     let disk = config.disk.as_ref();
-    Room {
+    CacheSizes {
         memory: config.cache.capacity.get(),
         disk: disk.map_or(0, |disk| disk.capacity.get()),
         min_uses: disk.and_then(|disk| disk.min_uses).map(Into::into),
     }
 }
 
-impl Bound {
+impl BoundEdge {
     /// The addresses of the open listeners.
     pub const fn addresses(&self) -> Addresses {
         self.addresses
@@ -322,54 +323,54 @@ impl Bound {
     ///
     /// # Errors
     /// If a thread or task panics, or a thread cannot be started.
-    pub fn serve(self, stop: CancellationToken) -> Running {
-        Box::pin(self.served(stop))
+    pub fn serve(self, stop: CancellationToken) -> EdgeFuture {
+        Box::pin(self.serve_until_stopped(stop))
     }
 
-    async fn served(mut self, stop: CancellationToken) -> Result<(), RunError> {
+    async fn serve_until_stopped(mut self, stop: CancellationToken) -> Result<(), RunError> {
         let edge = self.edge;
-        let nodes = NodeHandshakes::new(&edge.certificate);
-        let slots = client_slots(&edge, self.fronts.len(), self.memory.limit());
+        let node_acceptor = NodeTlsAcceptor::new(&edge.certificate);
+        let slots = client_slots(&edge, self.core_sockets.len(), self.memory.limit());
         self.memory.start(&edge);
         let Addresses { listen, tls, admin } = self.addresses;
         info!(%listen, tls = tls.map(display), %admin, "listening");
         let (mut tasks, serving) = (Tasks::new(), TaskTracker::new());
         serving.close();
-        for (index, sockets) in self.fronts.into_iter().enumerate() {
-            let load = edge.loads.get(index).map_or_else(Arc::<Load>::default, Arc::clone);
+        for (index, sockets) in self.core_sockets.into_iter().enumerate() {
+            let load = edge.loads.get(index).map_or_else(Arc::<CoreLoad>::default, Arc::clone);
             let core = Core::new(&edge, index);
             let listener = Listener {
                 settings: Arc::clone(&edge.settings),
                 slots: Arc::clone(&slots),
                 clock: Arc::clone(&edge.clock),
                 load,
-                handler: Clients(Arc::new(core)),
-                handshakes: None,
-                nodes: nodes.clone(),
+                handler: ClientHandler(Arc::new(core)),
+                tls_acceptor: None,
+                node_acceptor: node_acceptor.clone(),
             };
-            let drain = Drain { stop: stop.clone(), here: serving.token(), all: serving.clone() };
+            let drain = Drain { stop: stop.clone(), core_token: serving.token(), all_cores: serving.clone() };
             let name = format!("edge-{index}");
-            let ended = start(name.clone(), listener, sockets, drain)?;
+            let finished = spawn_core(name.clone(), listener, sockets, drain)?;
             tasks.spawn(async move {
-                let gone = |_| RunError::Panicked("a serving thread".into());
-                ended.await.map_err(gone)?.map_err(|source| RunError::Thread { name, source })
+                let panicked = |_| RunError::Panicked("a serving thread".into());
+                finished.await.map_err(panicked)?.map_err(|source| RunError::Thread { name, source })
             });
         }
-        compress(&edge, self.compressors, &stop, &mut tasks)?;
-        keep(&edge, &stop, &serving, &mut tasks)?;
-        tasks.spawn(last_lines::write(Arc::clone(&edge), stop.clone(), serving.clone()));
+        spawn_compressors(&edge, self.compressors, &stop, &mut tasks)?;
+        spawn_disk_writer(&edge, &stop, &serving, &mut tasks)?;
+        tasks.spawn(log_flush::flush_access_log(Arc::clone(&edge), stop.clone(), serving.clone()));
         let admin = Listener {
             settings: Arc::clone(&edge.settings),
-            slots: Slots::new(self.admin_connections, self.admin_connections, u64::MAX),
+            slots: ConnectionSlots::new(self.admin_connections, self.admin_connections, u64::MAX),
             clock: Arc::clone(&edge.clock),
             load: Arc::default(),
-            handshakes: None,
-            nodes,
-            handler: Admin::new(&edge, self.guard, self.reloads, stop.clone()),
+            tls_acceptor: None,
+            node_acceptor,
+            handler: Admin::new(&edge, self.guard, self.reloader, stop.clone()),
         };
         let (socket, address) = (self.admin, self.addresses.admin);
         // The admin listener stops last, so that operators can watch the drain.
-        let (served, drained) = (stop.child_token(), CancellationToken::new());
+        let (background_stop, drained) = (stop.child_token(), CancellationToken::new());
         let admin_stop = drained.clone();
         let mut admin_task = Tasks::new();
         admin_task.spawn(async move {
@@ -379,30 +380,30 @@ impl Bound {
                 .map_err(|source| RunError::Listen { address, source })
         });
         if let Some(registrar) = self.registrar {
-            tasks.spawn(follow(registrar, served.clone(), serving));
+            tasks.spawn(run_registrar(registrar, background_stop.clone(), serving));
         }
-        tasks.spawn(upkeep(Arc::clone(&edge), served.clone()));
-        tasks.spawn(self.memory.run(Arc::clone(&edge), Arc::clone(&slots.permits), served.clone()));
-        tasks.spawn(succession::take_over(Arc::clone(&edge), served.clone()));
-        let (sweeper, pause) = (Sweeper(edge), self.sweep_pause);
-        tasks.spawn(async move { sweeper.run(pause, served).await });
-        let outcome = join(&mut tasks, &stop).await;
+        tasks.spawn(run_maintenance(Arc::clone(&edge), background_stop.clone()));
+        tasks.spawn(self.memory.run(Arc::clone(&edge), Arc::clone(&slots.permits), background_stop.clone()));
+        tasks.spawn(takeover::take_over(Arc::clone(&edge), background_stop.clone()));
+        let (sweeper, interval) = (Sweeper(edge), self.sweep_interval);
+        tasks.spawn(async move { sweeper.run(interval, background_stop).await });
+        let outcome = join_tasks(&mut tasks, &stop).await;
         drained.cancel();
-        outcome.and(join(&mut admin_task, &stop).await)
+        outcome.and(join_tasks(&mut admin_task, &stop).await)
     }
 }
 
 /// `accept.max_connections`, as far as the open file limit allows.
-fn client_slots(edge: &Edge, cores: usize, memory_limit: u64) -> Arc<Slots> {
-    let wanted = at_most(edge.settings().accept.max_connections);
+fn client_slots(edge: &Edge, cores: usize, memory_limit: u64) -> Arc<ConnectionSlots> {
+    let wanted = to_usize(edge.settings().accept.max_connections);
     let max = fit("accept.max_connections", wanted, open_files::for_clients(cores));
     // Each listener holds a permit while it waits for a client: with fewer, some would never accept one.
     let listeners = cores * if edge.tls.is_some() { 2 } else { 1 };
-    Slots::new(max.clamp(listeners, Semaphore::MAX_PERMITS), wanted, memory_limit)
+    ConnectionSlots::new(max.clamp(listeners, Semaphore::MAX_PERMITS), wanted, memory_limit)
 }
 
-/// Follows the control plane until `stop`, and leaves it when the last request has ended.
-async fn follow(
+/// Follows the control plane until `stop`, and unregisters when the last request has ended.
+async fn run_registrar(
     registrar: Registrar,
     stop: CancellationToken,
     serving: TaskTracker,
@@ -412,7 +413,7 @@ async fn follow(
 }
 
 /// Starts the compression threads, which run until `stop`.
-fn compress(
+fn spawn_compressors(
     edge: &Arc<Edge>,
     threads: u16,
     stop: &CancellationToken,
@@ -423,10 +424,10 @@ fn compress(
     for index in 0..threads {
         let edge = Arc::clone(edge);
         let work = move || {
-            step_back();
-            edge.compressor.work(&edge.store);
+            lower_priority();
+            edge.compressor.run(&edge.store);
         };
-        on_thread(format!("compress-{index}"), work, std::future::pending(), tasks)?;
+        spawn_thread(format!("compress-{index}"), work, std::future::pending(), tasks)?;
     }
     let (edge, stop) = (Arc::clone(edge), stop.clone());
     tasks.spawn(async move {
@@ -438,7 +439,7 @@ fn compress(
 }
 
 /// Starts the thread that writes to the disk, until the last request has ended after `stop`.
-fn keep(
+fn spawn_disk_writer(
     edge: &Arc<Edge>,
     stop: &CancellationToken,
     serving: &TaskTracker,
@@ -447,54 +448,54 @@ fn keep(
     let Some(disk) = &edge.disk else { return Ok(()) };
     let worker = Arc::clone(edge);
     let work = move || {
-        worker.disk.iter().for_each(|disk| disk.work());
-        worker.journal.close(); // gives the folder back
+        worker.disk.iter().for_each(|disk| disk.run_writer());
+        worker.journal.close(); // releases the cache directory
     };
-    let overdue = disk::overdue(stop.clone(), edge.settings().accept.drain_timeout.get());
-    on_thread("disk-keeper".to_owned(), work, overdue, tasks)?;
+    let deadline = disk::wait_for_close_timeout(stop.clone(), edge.settings().accept.drain_timeout.get());
+    spawn_thread("disk-keeper".to_owned(), work, deadline, tasks)?;
     let (edge, disk) = (Arc::clone(edge), Arc::clone(disk));
     let (stop, serving) = (stop.clone(), serving.clone());
     tasks.spawn(async move {
         stop.cancelled().await;
-        serving.wait().await; // their bodies may come from there
-        edge.store.offer_all();
+        serving.wait().await; // running requests may read bodies from disk
+        edge.store.persist_popular();
         disk.close();
         Ok(())
     });
     Ok(())
 }
 
-/// Does `work` on a thread that `tasks` wait for, until `overdue` at the latest.
-fn on_thread(
+/// Runs `work` on a new thread. `tasks` waits for it until `deadline` completes at the latest.
+fn spawn_thread(
     name: String,
     work: impl FnOnce() + Send + 'static,
-    overdue: impl Future<Output = ()> + Send + 'static,
+    deadline: impl Future<Output = ()> + Send + 'static,
     tasks: &mut Tasks<Result<(), RunError>>,
 ) -> Result<(), RunError> {
-    let (tell, ended) = oneshot::channel();
+    let (done, finished) = oneshot::channel();
     let work = move || {
         work();
-        let _told = tell.send(()); // the receiver is dropped only if the edge has stopped
+        let _sent = done.send(()); // the receiver is dropped only if the edge has stopped
     };
     let spawned = thread::Builder::new().name(name.clone()).spawn(work);
     spawned.map_err(|source| RunError::Thread { name: name.clone(), source })?;
     tasks.spawn(async move {
-        let gone = |_| RunError::Panicked(format!("the thread {name}"));
-        tokio::select! { ended = ended => ended.map_err(gone), () = overdue => Ok(()) }
+        let panicked = |_| RunError::Panicked(format!("the thread {name}"));
+        tokio::select! { finished = finished => finished.map_err(panicked), () = deadline => Ok(()) }
     });
     Ok(())
 }
 
-/// Waits for all. The first that ends, by stop, error or panic, stops the rest.
-async fn join(
+/// Waits for all tasks. The first that ends, by stop, error or panic, stops the rest.
+async fn join_tasks(
     tasks: &mut Tasks<Result<(), RunError>>,
     stop: &CancellationToken,
 ) -> Result<(), RunError> {
     let mut outcome = Ok(());
-    while let Some(ended) = tasks.join_next().await {
+    while let Some(finished) = tasks.join_next().await {
         stop.cancel();
-        let ended = ended.map_err(|error| RunError::Panicked(error.to_string()));
-        outcome = outcome.and(ended.flatten());
+        let finished = finished.map_err(|error| RunError::Panicked(error.to_string()));
+        outcome = outcome.and(finished.flatten());
     }
     outcome
 }
@@ -503,58 +504,59 @@ async fn join(
 struct Drain {
     stop: CancellationToken,
     /// Held while this core serves clients.
-    here: TaskTrackerToken,
+    core_token: TaskTrackerToken,
     /// The tokens of all cores.
-    all: TaskTracker,
+    all_cores: TaskTracker,
 }
 
-/// The listener of a core for HTTP/3. The first 256 cores have one: connection IDs name them in a byte.
-fn over_quic(
-    listener: &Listener<Clients>,
-    strays: Arc<Strays>,
-) -> Option<Server<OverQuic<Clients>>> {
+/// The HTTP/3 server of a core. Only the first 256 cores have one, because connection IDs encode
+/// the core in one byte.
+fn build_http3_server(
+    listener: &Listener<ClientHandler>,
+    misrouted: Arc<Strays>,
+) -> Option<Server<QuicListener<ClientHandler>>> {
     let core = &listener.handler.0;
-    let (offer, edge) = (core.edge.tls.as_ref()?.http3.as_ref()?, core.edge.name.clone());
+    let (shared, edge) = (core.edge.tls.as_ref()?.http3.as_ref()?, core.edge.name.clone());
     let core = u8::try_from(core.index).ok()?;
-    Some(http3::server(listener.clone(), offer, core, strays, edge))
+    Some(http3::build_server(listener.clone(), shared, core, misrouted, edge))
 }
 
 /// Starts a core: a thread with its own runtime.
-fn start(
+fn spawn_core(
     name: String,
-    listener: Listener<Clients>,
-    sockets: Sockets,
+    listener: Listener<ClientHandler>,
+    sockets: CoreSockets,
     drain: Drain,
 ) -> Result<oneshot::Receiver<io::Result<()>>, RunError> {
     let core = Arc::clone(&listener.handler.0);
     let work = async move {
         core.edge.runtimes.add(&Handle::current());
-        seed_orders::serve(&core);
-        let Drain { stop, here, all } = drain;
-        let Sockets { clear_text, tls, datagrams, strays } = sockets;
-        let over_quic = async {
-            match datagrams.zip(over_quic(&listener, strays)) {
+        seeder::spawn_seed_worker(&core);
+        let Drain { stop, core_token, all_cores } = drain;
+        let CoreSockets { plain, tls, udp, misrouted } = sockets;
+        let serve_quic = async {
+            match udp.zip(build_http3_server(&listener, misrouted)) {
                 Some((socket, listener)) => listener.run(socket, stop.clone()).await,
                 None => Ok(()),
             }
         };
-        let secured = tls.zip(core.edge.tls.as_ref()).map(|(socket, tls)| {
+        let tls_listener = tls.zip(core.edge.tls.as_ref()).map(|(socket, tls)| {
             let edge = Arc::clone(&core.edge);
-            let handshakes = Some(Arc::new(Handshakes::new(tls, move || edge.sites.load())));
-            (socket, Listener { handshakes, ..listener.clone() })
+            let tls_acceptor = Some(Arc::new(ClientTlsAcceptor::new(tls, move || edge.sites.load())));
+            (socket, Listener { tls_acceptor, ..listener.clone() })
         });
-        let over_tls = async {
-            match secured {
+        let serve_tls = async {
+            match tls_listener {
                 Some((socket, listener)) => listener.run(socket, stop.clone()).await,
                 None => Ok(()),
             }
         };
-        tokio::try_join!(listener.clone().run(clear_text, stop.clone()), over_tls, over_quic)?;
+        tokio::try_join!(listener.clone().run(plain, stop.clone()), serve_tls, serve_quic)?;
         core.tasks.close();
         // Fetches are shared: one from this core may still serve clients of another core.
-        drop(here);
-        all.wait().await;
+        drop(core_token);
+        all_cores.wait().await;
         Ok(()) // the rest is background work that no client waits for
     };
-    net::start(name.clone(), work).map_err(|source| RunError::Thread { name, source })
+    net::spawn_runtime(name.clone(), work).map_err(|source| RunError::Thread { name, source })
 }

@@ -1,6 +1,6 @@
-//! Fills the store before clients request anything: [`pull`] fetches URLs, [`push`] stores uploads, and [`error_page`]
+//! Fills the store before clients request anything: [`prefetch`] fetches URLs, [`upload`] stores uploads, and [`error_page`]
 //! fetches the error pages of sites.
 
 pub(crate) mod error_page;
-pub(crate) mod pull;
-pub(crate) mod push;
+pub(crate) mod prefetch;
+pub(crate) mod upload;

@@ -47,31 +47,31 @@ use meridian_edge_rules::cache_status::CacheStatus;
 use meridian_edge_rules::policy::{Negative, Policy};
 
 use crate::http::destination::normalize_path;
-use crate::http::extra_fields::{Change, FieldChange};
-use crate::purge::control_lag::{ControlLag, Limit, Plan};
+use crate::http::header_edits::{HeaderAction, HeaderEdit};
+use crate::purge::control_lag::{ControlLag, LagLimit, LagPolicy};
 use crate::purge::epochs::Stamp;
 use crate::site::counters::SiteCounters;
 use crate::site::forward_auth::SiteAuth;
 use crate::site::function::SiteFunction;
 use crate::site::languages::SiteLanguages;
-use crate::site::resilience::Resilience;
-use crate::site::routes::{Route, spell_paths};
-use crate::site::rules::{Matched, SiteRules};
-use crate::site::stage::Stage;
-use crate::site::traffic::of_site::SiteTraffic;
-use crate::store::encoder::Plan as Coding;
+use crate::site::resilience::SiteResilience;
+use crate::site::routes::{Route, normalize_paths};
+use crate::site::rules::{RuleSet, SiteRules};
+use crate::site::stage::RolloutStage;
+use crate::site::traffic::site_traffic::SiteTraffic;
+use crate::store::encoder::CompressionSettings as Coding;
 use crate::upstream::Upstream;
 
-/// A site in the form that requests use.
+/// The runtime form of a site's configuration.
 pub(crate) struct Site {
     pub(crate) name: String,
-    /// The configuration that it was made from, for operators.
+    /// The configuration that it was built from, for operators.
     pub(crate) config: Box<SiteConfig>,
     pub(crate) policy: Policy,
-    /// What it does with requests in clear text.
+    /// How plaintext requests are handled.
     pub(crate) https: ClearText,
     /// `Strict-Transport-Security` for clients that use HTTPS.
-    pub(crate) hsts: Option<FieldChange>,
+    pub(crate) hsts: Option<HeaderEdit>,
     /// Set if it requires client certificates.
     pub(crate) client_roots: Option<Arc<ClientRoots>>,
     pub(crate) preserve_host: bool,
@@ -85,64 +85,65 @@ pub(crate) struct Site {
     /// Protocols that clients may switch to.
     pub(crate) upgrade: Vec<String>,
     /// Whether clients get interim responses.
-    pub(crate) interim: bool,
+    pub(crate) forwards_interims: bool,
     pub(crate) ranges: RangeRules,
     /// Which of its stored responses are compressed.
     pub(crate) compression: Option<Coding>,
     /// Exceptions for some requests.
     pub(crate) rules: SiteRules,
-    /// What each of them decides before the cache is asked ([`crate::access_rules`]); empty if none does.
+    /// The access control settings of each rule, which apply before the cache lookup
+    /// ([`crate::access_rules`]); empty if no rule has any.
     pub(crate) access_rules: Box<[Layers]>,
     /// The rules that [`crate::access_rules`] acts on whenever they match.
-    pub(crate) gated_rules: Matched,
+    pub(crate) access_control_rules: RuleSet,
     pub(crate) auth: SiteAuth,
     /// The security headers of each rule; empty if no rule has any.
-    pub(crate) security_headers: Box<[Option<Box<[FieldChange]>>]>,
+    pub(crate) security_headers: Box<[Option<Box<[HeaderEdit]>>]>,
     /// Code that handles its requests.
     pub(crate) function: Option<Box<SiteFunction>>,
     /// For each of `function.fetch_origins`, a site of the same name without hosts and rules.
     pub(crate) external: Box<[Arc<Self>]>,
     /// Behaviour while purges may be missing; `None`: there is no control plane.
-    pub(crate) control: Option<SiteControl>,
+    pub(crate) control: Option<SiteLagPolicy>,
     /// Whether `Cache-Status` goes to clients, and whether it contains the key.
     pub(crate) shows_cache_status: bool,
     pub(crate) shows_key: bool,
-    /// Whether shields are asked before the origins.
+    /// Whether shields are tried before the origins.
     pub(crate) shielded: bool,
     /// The primary origins in order of preference, the backups, and then those that only serve rules.
     pub(crate) origins: Vec<Arc<Upstream>>,
     /// The route of each rule; empty if no rule has one.
     pub(crate) routes: Box<[Option<Route>]>,
-    pub(crate) resilience: Resilience,
-    /// One per core. A record of a request keeps those of its core.
+    pub(crate) resilience: SiteResilience,
+    /// One per core. A request record holds those of its core.
     pub(crate) counters: Arc<[Arc<SiteCounters>]>,
     pub(crate) traffic: Arc<SiteTraffic>,
     /// Set while this version is part of a staged rollout.
-    pub(crate) stage: Option<Stage<Arc<Self>>>,
-    /// Set when another version replaces this one. Running requests still cache by its rules, so what they fetch
-    /// gets this stamp at most: the purge of a rollback then covers it.
+    pub(crate) stage: Option<RolloutStage<Arc<Self>>>,
+    /// Set when another version replaces this one. Running requests still cache by its rules, so
+    /// their responses get at most this stamp, and the purge of a rollback covers them.
     pub(crate) retired: OnceLock<Arc<Stamp>>,
 }
 
-/// What a site does while purges may be missing.
-pub(crate) struct SiteControl {
+/// How a site behaves while purges may be missing.
+pub(crate) struct SiteLagPolicy {
     pub(crate) lag: Arc<ControlLag>,
-    pub(crate) plan: Plan,
-    /// All routes count as `fail_closed`, whatever they say: the control plane still relies on it.
-    pub(crate) held: bool,
+    pub(crate) policy: LagPolicy,
+    /// All routes are treated as `fail_closed`, whatever their setting: the control plane still
+    /// relies on it.
+    pub(crate) force_fail_closed: bool,
 }
 
-impl SiteControl {
-    /// From the configuration of a site.
-    pub(crate) fn of(site: &SiteConfig, lag: &Arc<ControlLag>, held: bool) -> Self {
-        let limit = Limit::of(site.max_control_lag.get());
-        Self { lag: Arc::clone(lag), plan: Plan { loss: site.control_loss, limit }, held }
+impl SiteLagPolicy {
+    pub(crate) fn new(site: &SiteConfig, lag: &Arc<ControlLag>, force_fail_closed: bool) -> Self {
+        let limit = LagLimit::new(site.max_control_lag.get());
+        Self { lag: Arc::clone(lag), policy: LagPolicy { loss: site.control_loss, limit }, force_fail_closed }
     }
 
     /// The behaviour for requests that match these rules.
-    pub(crate) fn plan(&self, rules: &SiteRules, matched: Matched) -> Plan {
-        let plan = rules.control(matched, self.plan);
-        if self.held { Plan { loss: ControlLoss::FailClosed, ..plan } } else { plan }
+    pub(crate) fn policy_for(&self, rules: &SiteRules, matched: RuleSet) -> LagPolicy {
+        let policy = rules.lag_policy(matched, self.policy);
+        if self.force_fail_closed { LagPolicy { loss: ControlLoss::FailClosed, ..policy } } else { policy }
     }
 }
 
@@ -157,13 +158,13 @@ pub(crate) struct RangeRules {
     pub(crate) slice_run: u64,
     /// A range that starts further than this after the arrived bytes gets its own fetch.
     pub(crate) skip: u64,
-    /// Whether to store the part of a 206 that arrived before it broke off.
+    /// Whether to cache the received part of an aborted 206.
     pub(crate) store_short: bool,
 }
 
 impl RangeRules {
     /// From the configuration of a site. Bodies larger than `max_body` are not stored.
-    pub(crate) fn of(site: &SiteConfig, max_body: u64) -> Self {
+    pub(crate) fn from_config(site: &SiteConfig, max_body: u64) -> Self {
         let is_rfc = site.profile == Profile::Rfc;
         let (fill, slice_size) =
             (site.effective_range_fill(), site.slice_size.get().min(max_body).max(1));
@@ -186,21 +187,21 @@ impl RangeRules {
 
 impl Site {
     /// The route for requests that match these rules: that of the last one with an origin, unless it is cancelled.
-    pub(crate) fn find_route(&self, matched: Matched) -> Option<&Route> {
+    pub(crate) fn find_route(&self, matched: RuleSet) -> Option<&Route> {
         if self.routes.is_empty() {
             return None;
         }
-        let decides =
+        let sets_route =
             |rule: &SiteRule| rule.origin.is_some() || rule.rewrite.as_deref() == Some("");
         let last =
-            matched.places().rfind(|place| self.config.rule.get(*place).is_some_and(decides));
+            matched.indices().rfind(|index| self.config.rule.get(*index).is_some_and(sets_route));
         self.routes.get(last?)?.as_ref()
     }
 
     /// The origins for requests that match these rules, in order of preference.
-    pub(crate) fn origins_for(&self, matched: Matched) -> &[Arc<Upstream>] {
-        let only = self.rules.origin(matched).and_then(|at| self.origins.get(at..=at));
-        let general = self.resilience.own_origins + self.config.backup_origins.len();
+    pub(crate) fn origins_for(&self, matched: RuleSet) -> &[Arc<Upstream>] {
+        let only = self.rules.origin(matched).and_then(|index| self.origins.get(index..=index));
+        let general = self.resilience.primary_count + self.config.backup_origins.len();
         only.or(self.origins.get(..general)).unwrap_or_default()
     }
 
@@ -212,74 +213,75 @@ impl Site {
         )
     }
 
-    /// The first of its hosts that is no wildcard.
+    /// The first of its hosts that is not a wildcard.
     pub(crate) fn first_host(&self) -> Option<&str> {
         self.config.hosts.iter().find(|host| !host.is_wildcard()).map(|host| host.as_str())
     }
 
     /// Whether one of its hosts matches `host`, which has no port.
     pub(crate) fn has_host(&self, host: &str) -> bool {
-        self.config.hosts.iter().any(|known| known.matches(host))
+        self.config.hosts.iter().any(|pattern| pattern.matches(host))
     }
 
-    /// The largest request body for these rules, and the key that sets it. `of_edge` is `accept.body_size`.
-    pub(crate) fn find_body_size(&self, matched: Matched, of_edge: u64) -> (u64, &'static str) {
-        let of_rule = self.rules.body_size(matched).map(|size| (size, "site.rule.body_size"));
-        let of_site = self.config.body_size.map(|size| (size.get(), "site.body_size"));
-        of_rule.or(of_site).unwrap_or((of_edge, "accept.body_size"))
+    /// The max request body size for these rules, and the configuration key that sets it.
+    /// `edge_limit` is `accept.body_size`.
+    pub(crate) fn find_body_size(&self, matched: RuleSet, edge_limit: u64) -> (u64, &'static str) {
+        let from_rule = self.rules.body_size(matched).map(|size| (size, "site.rule.body_size"));
+        let from_site = self.config.body_size.map(|size| (size.get(), "site.body_size"));
+        from_rule.or(from_site).unwrap_or((edge_limit, "accept.body_size"))
     }
 
-    /// Whether any of its responses may be on disk: a rule counts more than the site.
+    /// Whether any of its responses may be on disk: a rule takes precedence over the site.
     pub(crate) fn may_use_disk(&self) -> bool {
         let allows = || self.config.rule.iter().any(|rule| rule.disk == Some(true));
         self.config.disk != Some(false) || allows()
     }
 
-    /// The limits of all its rules.
+    /// The rate limits of all its rules.
     pub(crate) fn limits(&self) -> impl Iterator<Item = &decide::Limit> {
         let limits = self.access_rules.iter().filter_map(|layers| layers.limits.as_ref()?.as_ref());
         limits.flat_map(Limits::iter)
     }
 
-    /// The path that a rule gives to requests that match these rules.
-    pub(crate) fn rewrite(&self, matched: Matched) -> Option<&Rewrite> {
+    /// The rewrite for requests that match these rules.
+    pub(crate) fn rewrite(&self, matched: RuleSet) -> Option<&Rewrite> {
         matched
-            .places()
+            .indices()
             .rev()
-            .find_map(|place| self.access_rules.get(place)?.rewrite.as_ref())?
+            .find_map(|index| self.access_rules.get(index)?.rewrite.as_ref())?
             .as_ref()
     }
 
-    /// Where the last of these rules that has a redirect for the request sends its client.
+    /// The status and `Location` from the last of these rules that has a redirect for the request.
     pub(crate) fn find_redirect(
         &self,
-        matched: Matched,
-        asked: &Asked<'_>,
+        matched: RuleSet,
+        url: &Asked<'_>,
     ) -> Option<(StatusCode, HeaderValue)> {
-        for layers in matched.places().rev().filter_map(|place| self.access_rules.get(place)) {
+        for layers in matched.indices().rev().filter_map(|index| self.access_rules.get(index)) {
             let table = layers.redirects.as_ref();
-            if let Some(found) = table.and_then(|table| table.find_redirect(asked)) {
+            if let Some(found) = table.and_then(|table| table.find_redirect(url)) {
                 return Some(found);
             }
             if let Some(rule) = &layers.redirect {
-                return rule.as_ref().and_then(|rule| Some((rule.status, rule.location(asked)?)));
+                return rule.as_ref().and_then(|rule| Some((rule.status, rule.location(url)?)));
             }
         }
         None
     }
 
     /// The security headers for a request that matches these rules.
-    pub(crate) fn security_headers(&self, matched: Matched) -> &[FieldChange] {
-        let mut places = matched.places().rev();
-        places.find_map(|place| self.security_headers.get(place)?.as_deref()).unwrap_or_default()
+    pub(crate) fn security_headers(&self, matched: RuleSet) -> &[HeaderEdit] {
+        let mut indices = matched.indices().rev();
+        indices.find_map(|index| self.security_headers.get(index)?.as_deref()).unwrap_or_default()
     }
 
-    /// The pages in place of errors for requests that match these rules.
-    pub(crate) fn error_pages(&self, matched: Matched) -> Option<&BTreeMap<String, String>> {
-        matched.places().rev().find_map(|place| self.config.rule.get(place)?.error_pages.as_ref())
+    /// The error pages for requests that match these rules.
+    pub(crate) fn error_pages(&self, matched: RuleSet) -> Option<&BTreeMap<String, String>> {
+        matched.indices().rev().find_map(|index| self.config.rule.get(index)?.error_pages.as_ref())
     }
 
-    /// The paths of all such pages.
+    /// The paths of all its error pages.
     pub(crate) fn all_error_pages(&self) -> BTreeSet<&str> {
         let pages = self.config.rule.iter().filter_map(|rule| rule.error_pages.as_ref());
         pages.flat_map(BTreeMap::values).map(String::as_str).collect()
@@ -287,21 +289,21 @@ impl Site {
 
     /// How stored responses are used for requests that match these rules, if the purge state is too
     /// old now.
-    pub(crate) fn lost(&self, matched: Matched, now: Instant) -> Option<ControlLoss> {
+    pub(crate) fn control_loss(&self, matched: RuleSet, now: Instant) -> Option<ControlLoss> {
         let control = self.control.as_ref()?;
-        let plan = control.plan(&self.rules, matched);
-        (!control.lag.is_within(plan, now)).then(|| control.lag.loss(plan))
+        let policy = control.policy_for(&self.rules, matched);
+        (!control.lag.is_within(policy, now)).then(|| control.lag.loss_action(policy))
     }
 
     /// The oldest purge state that these requests accept.
-    pub(crate) fn max_control_lag(&self, matched: Matched) -> Duration {
+    pub(crate) fn max_control_lag(&self, matched: RuleSet) -> Duration {
         let control = self.control.as_ref();
-        control.map_or(Duration::MAX, |control| control.plan(&self.rules, matched).limit.shown())
+        control.map_or(Duration::MAX, |control| control.policy_for(&self.rules, matched).limit.measured())
     }
 
     /// The age of the purge state, as text for `Cache-Status`.
-    pub(crate) fn lag_in_words(&self, now: Instant) -> Option<String> {
-        self.control.as_ref().map(|control| control.lag.words(now))
+    pub(crate) fn describe_lag(&self, now: Instant) -> Option<String> {
+        self.control.as_ref().map(|control| control.lag.format_detail(now))
     }
 
     /// The start of a `Cache-Status` member for this key at the edge with this name.
@@ -315,64 +317,65 @@ impl Site {
     }
 }
 
-/// `Strict-Transport-Security` (RFC 6797) from the configuration of a site. One of the origin counts more.
-pub(crate) fn hsts(site: &SiteConfig) -> Option<FieldChange> {
+/// Builds `Strict-Transport-Security` (RFC 6797). The origin's own header takes precedence.
+pub(crate) fn build_hsts(site: &SiteConfig) -> Option<HeaderEdit> {
     let seconds = site.hsts.get().as_secs();
     let value = HeaderValue::from_str(&format!("max-age={seconds}")).ok().filter(|_| seconds > 0);
-    value.map(|value| (STRICT_TRANSPORT_SECURITY, Change::Offer(value)))
+    value.map(|value| (STRICT_TRANSPORT_SECURITY, HeaderAction::SetIfAbsent(value)))
 }
 
-/// What the rules of a site decide before its cache is asked. Limits go on counting as `before` a change.
-pub(crate) fn build_access_rules(site: &SiteConfig, before: Option<&Site>) -> Box<[Layers]> {
+/// Compiles the access control settings of each rule. Rate limits keep their counters from
+/// `previous`.
+pub(crate) fn build_access_rules(site: &SiteConfig, previous: Option<&Site>) -> Box<[Layers]> {
     let layers = site
         .rule
         .iter()
-        .map(|rule| Layers::of(&spell_paths(rule), |path| normalize_path(path).into_owned()));
+        .map(|rule| Layers::of(&normalize_paths(rule), |path| normalize_path(path).into_owned()));
     let mut layers: Vec<Layers> = layers.collect();
     for (rule, layers) in site.rule.iter().zip(&mut layers) {
-        let same = before.and_then(|before| {
-            let place = before.config.rule.iter().position(|old| old.name == rule.name)?;
-            before.access_rules.get(place)
+        let old_layers = previous.and_then(|previous| {
+            let index = previous.config.rule.iter().position(|old| old.name == rule.name)?;
+            previous.access_rules.get(index)
         });
-        same.into_iter().for_each(|same| layers.go_on_after(same));
+        old_layers.into_iter().for_each(|old_layers| layers.go_on_after(old_layers));
     }
-    let is_open = layers.iter().all(Layers::is_empty) && !site.rule.iter().any(changes_responses);
-    if is_open { Box::default() } else { layers.into() }
+    let is_unrestricted = layers.iter().all(Layers::is_empty) && !site.rule.iter().any(changes_responses);
+    if is_unrestricted { Box::default() } else { layers.into() }
 }
 
-/// Whether a rule changes responses for each client anew.
+/// Whether a rule changes each response per client, after the cache.
 fn changes_responses(rule: &SiteRule) -> bool {
     rule.security_headers.is_some()
         || rule.error_pages.is_some()
         || rule.variables == Some(true) && !rule.response_set.is_empty()
 }
 
-/// See [`Site::gated_rules`].
-pub(crate) fn list_gated_rules(site: &SiteConfig, access_rules: &[Layers]) -> Matched {
+/// See [`Site::access_control_rules`].
+pub(crate) fn list_access_control_rules(site: &SiteConfig, access_rules: &[Layers]) -> RuleSet {
     let rules = site.rule.iter().zip(access_rules).enumerate();
-    let gated =
+    let selected =
         rules.filter(|(_, (rule, layers))| !layers.is_at_most_table() || changes_responses(rule));
-    gated.map(|(place, _)| place).collect()
+    selected.map(|(index, _)| index).collect()
 }
 
 /// The security headers of each rule. Headers from the origin take precedence.
-pub(crate) fn build_security_headers(site: &SiteConfig) -> Box<[Option<Box<[FieldChange]>>]> {
+pub(crate) fn build_security_headers(site: &SiteConfig) -> Box<[Option<Box<[HeaderEdit]>>]> {
     if site.rule.iter().all(|rule| rule.security_headers.is_none()) {
         return Box::default();
     }
-    let offer = |(name, value): (&str, &str)| {
+    let set_if_absent = |(name, value): (&str, &str)| {
         let name = HeaderName::from_bytes(name.as_bytes()).ok()?;
-        Some((name, Change::Offer(HeaderValue::from_str(value).ok()?)))
+        Some((name, HeaderAction::SetIfAbsent(HeaderValue::from_str(value).ok()?)))
     };
-    let of_rule = |rule: &SiteRule| {
-        let fields = rule.security_headers.as_ref()?.all();
-        Some(fields.into_iter().filter_map(offer).collect())
+    let from_rule = |rule: &SiteRule| {
+        let headers = rule.security_headers.as_ref()?.all();
+        Some(headers.into_iter().filter_map(set_if_absent).collect())
     };
-    site.rule.iter().map(of_rule).collect()
+    site.rule.iter().map(from_rule).collect()
 }
 
 /// The cache policy from the configuration of a site.
-pub(crate) fn policy(site: &SiteConfig) -> Policy {
+pub(crate) fn build_policy(site: &SiteConfig) -> Policy {
     let mut policy = match site.profile {
         Profile::Cdn => Policy::cdn(),
         Profile::Rfc => Policy::rfc(),
@@ -400,10 +403,10 @@ pub(crate) fn policy(site: &SiteConfig) -> Policy {
         policy.stale_if_disconnected = stale.get();
     }
     if let Some(negative) = &site.negative {
-        let ranges = negative.iter().map(|(of, lifetime)| (of.first(), of.last(), lifetime.get()));
+        let ranges = negative.iter().map(|(statuses, lifetime)| (statuses.first(), statuses.last(), lifetime.get()));
         policy.negative = Negative::new(ranges);
     }
-    let set = |switch: &mut bool, said: Option<bool>| *switch = said.unwrap_or(*switch);
+    let set = |switch: &mut bool, configured: Option<bool>| *switch = configured.unwrap_or(*switch);
     set(&mut policy.stale_beside_s_maxage, site.stale_with_s_maxage);
     set(&mut policy.targeted, site.obey_cdn_cache_control);
     set(&mut policy.surrogate_control, site.obey_surrogate_control);
@@ -422,8 +425,8 @@ pub(crate) fn policy(site: &SiteConfig) -> Policy {
 pub(crate) struct Sites {
     by_host: HashMap<String, Arc<Site>, FixedState>,
     has_wildcards: bool,
-    /// The origins that sites bring themselves.
-    own_upstreams: Vec<Arc<Upstream>>,
+    /// The origins that sites define themselves.
+    site_upstreams: Vec<Arc<Upstream>>,
     /// Shields find the site of every request here.
     by_name: HashMap<String, Arc<Site>, FixedState>,
     default: Option<Arc<Site>>,
@@ -439,7 +442,7 @@ impl Sites {
             default: None,
             all: Vec::default(),
             has_wildcards: false,
-            own_upstreams: Vec::new(),
+            site_upstreams: Vec::new(),
         };
         for site in configured {
             let config = &site.config;
@@ -448,12 +451,12 @@ impl Sites {
                 sites.has_wildcards |= host.is_wildcard();
             }
             sites
-                .own_upstreams
-                .extend(site.origins.iter().filter(|origin| origin.is_of_site()).cloned());
+                .site_upstreams
+                .extend(site.origins.iter().filter(|origin| origin.is_site_defined()).cloned());
             let external = site.external.iter().flat_map(|external| &external.origins);
             let is_new =
-                |one: &&Arc<Upstream>| !site.origins.iter().any(|own| Arc::ptr_eq(own, one));
-            sites.own_upstreams.extend(external.filter(is_new).cloned());
+                |upstream: &&Arc<Upstream>| !site.origins.iter().any(|existing| Arc::ptr_eq(existing, upstream));
+            sites.site_upstreams.extend(external.filter(is_new).cloned());
             if config.default {
                 sites.default = Some(Arc::clone(&site));
             }
@@ -469,7 +472,7 @@ impl Sites {
         if self.by_host.is_empty() {
             return self.default.as_ref();
         }
-        let claimed = host().and_then(|host| {
+        let matching = host().and_then(|host| {
             let host = host.trim_end_matches('.');
             self.by_host.get(host).or_else(|| {
                 if !self.has_wildcards && !host.bytes().any(|byte| byte.is_ascii_uppercase()) {
@@ -482,20 +485,20 @@ impl Sites {
                     .or_else(|| parents.find_map(|parent| self.by_host.get(&format!("*{parent}"))))
             })
         });
-        claimed.or(self.default.as_ref())
+        matching.or(self.default.as_ref())
     }
 
-    /// The site that names `host`, which is in lower case.
-    pub(crate) fn claimed(&self, host: &str) -> Option<&Arc<Site>> {
+    /// The site that lists exactly `host`, which is in lower case.
+    pub(crate) fn by_host(&self, host: &str) -> Option<&Arc<Site>> {
         self.by_host.get(host.trim_end_matches('.'))
     }
 
-    pub(crate) fn named(&self, name: &str) -> Option<&Arc<Site>> {
+    pub(crate) fn by_name(&self, name: &str) -> Option<&Arc<Site>> {
         self.by_name.get(name)
     }
 
-    pub(crate) fn own_upstreams(&self) -> &[Arc<Upstream>] {
-        &self.own_upstreams
+    pub(crate) fn site_upstreams(&self) -> &[Arc<Upstream>] {
+        &self.site_upstreams
     }
 
     pub(crate) fn all(&self) -> &[Arc<Site>] {
@@ -572,7 +575,7 @@ mod tests {
     fn documented_defaults_are_those_of_the_profiles() {
         use serde_json::{Value, json};
 
-        use crate::site::resilience::Resilience;
+        use crate::site::resilience::SiteResilience;
 
         let schema: Value =
             serde_json::from_str(include_str!("../../config/schema/site.json")).unwrap();
@@ -588,8 +591,8 @@ mod tests {
             let plain: SiteConfig = serde_json::from_value(plain).unwrap();
             let full: SiteConfig = serde_json::from_value(full).unwrap();
             assert_ne!(full, plain);
-            assert_eq!(comparable(policy(&full)), comparable(policy(&plain)), "{profile}");
-            assert_eq!(Resilience::of(&full), Resilience::of(&plain), "{profile}");
+            assert_eq!(comparable(build_policy(&full)), comparable(build_policy(&plain)), "{profile}");
+            assert_eq!(SiteResilience::from_config(&full), SiteResilience::from_config(&plain), "{profile}");
         }
     }
 
@@ -598,7 +601,7 @@ mod tests {
         assert_ne!(comparable(Policy::cdn()), comparable(Policy::rfc()));
         for profile in [Profile::Cdn, Profile::Rfc] {
             for wanted in [Policy::cdn(), Policy::rfc()] {
-                let got = policy(&spelled_out(profile, &wanted));
+                let got = build_policy(&spelled_out(profile, &wanted));
                 assert_eq!(comparable(got), comparable(wanted), "{profile:?}");
             }
         }

@@ -1,6 +1,6 @@
-//! HTTPS for clients: certificates by name, session tickets, and how handshakes have ended.
+//! HTTPS for clients: certificates by name, session tickets, and handshake counters.
 //!
-//! Certificates and tickets are those of [`ClientTls`], which front doors have, too.
+//! Certificates and tickets come from [`ClientTls`], which front doors use, too.
 
 use std::num::NonZeroU16;
 use std::sync::Arc;
@@ -20,14 +20,14 @@ use crate::error::RunError;
 
 /// What all cores need for HTTPS.
 pub(crate) struct Tls {
-    /// Its limits.
+    /// Limits from the configuration.
     pub(crate) limits: TlsConfig,
     /// Certificates by name.
     pub(crate) names: Arc<Names>,
-    /// All that clients get.
-    pub(crate) shown: ClientTls,
-    /// In the order of [`Ending::ALL`].
-    pub(crate) endings: [AtomicU64; Ending::ALL.len()],
+    /// Certificates and session tickets for clients.
+    pub(crate) client_tls: ClientTls,
+    /// Handshake counters, in the order of [`TlsHandshakeOutcome::ALL`].
+    pub(crate) handshakes: [AtomicU64; TlsHandshakeOutcome::ALL.len()],
     /// Open connections.
     pub(crate) connections: AtomicU64,
     /// HTTP/3, if that is offered.
@@ -42,35 +42,34 @@ impl Tls {
     pub(crate) fn new(config: &EdgeConfig, now: SystemTime) -> Result<Option<Arc<Self>>, RunError> {
         let Some(tls) = &config.tls else { return Ok(None) };
         let state = config.control.as_ref().and_then(|control| control.state.as_deref());
-        let now = since_1970(now);
-        let shown = ClientTls::read(tls, &config.certificate, state, now, sys::wall)?;
+        let now = unix_time(now);
+        let client_tls = ClientTls::read(tls, &config.certificate, state, now, sys::wall)?;
         let port = tls.public_port.map_or(tls.listen.port(), NonZeroU16::get);
         Ok(Some(Arc::new(Self {
             limits: tls.clone(),
-            names: Arc::clone(&shown.names),
-            endings: Default::default(),
+            names: Arc::clone(&client_tls.names),
+            handshakes: Default::default(),
             connections: AtomicU64::new(0),
-            http3: Http3::new(tls, &shown, port)?,
-            shown,
+            http3: Http3::new(tls, &client_tls, port)?,
+            client_tls,
         })))
     }
 
     pub(crate) fn config(&self) -> Arc<ServerConfig> {
-        Arc::clone(&self.shown.config)
+        Arc::clone(&self.client_tls.config)
     }
 
-    /// Counts a handshake.
-    pub(crate) fn count(&self, ending: Ending) {
-        let counted = Ending::ALL.iter().zip(&self.endings).find(|(one, _)| **one == ending);
-        if let Some((_, count)) = counted {
+    pub(crate) fn count_handshake(&self, outcome: TlsHandshakeOutcome) {
+        let counter = TlsHandshakeOutcome::ALL.iter().zip(&self.handshakes).find(|(other, _)| **other == outcome);
+        if let Some((_, count)) = counter {
             count.fetch_add(1, Ordering::Relaxed);
         }
     }
 
     /// Counts a connection until the guard is dropped.
-    pub(crate) fn open(self: &Arc<Self>) -> Open {
+    pub(crate) fn track_connection(self: &Arc<Self>) -> TlsConnectionGuard {
         self.connections.fetch_add(1, Ordering::Relaxed);
-        Open(Arc::clone(self))
+        TlsConnectionGuard(Arc::clone(self))
     }
 }
 
@@ -89,46 +88,45 @@ pub(crate) fn read_client_roots(site: &SiteConfig) -> Result<Option<Arc<ClientRo
 }
 
 /// An open connection.
-pub(crate) struct Open(Arc<Tls>);
+pub(crate) struct TlsConnectionGuard(Arc<Tls>);
 
-impl Drop for Open {
+impl Drop for TlsConnectionGuard {
     fn drop(&mut self) {
         self.0.connections.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
-pub(crate) fn since_1970(now: SystemTime) -> Duration {
+pub(crate) fn unix_time(now: SystemTime) -> Duration {
     now.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default()
 }
 
-/// How a handshake has ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Ending {
+pub(crate) enum TlsHandshakeOutcome {
     /// A new session.
     Full,
-    /// A session goes on.
+    /// A resumed session.
     Resumed,
-    /// `tls.handshake_timeout` was over.
-    Late,
-    /// The client sent something else, or refuses what it got.
+    /// `tls.handshake_timeout` expired.
+    TimedOut,
+    /// The client sent invalid data, or rejected the handshake.
     Failed,
-    /// There is no certificate for the name that the client asked for.
+    /// There is no certificate for the requested server name.
     NoCertificate,
     /// The client spoke HTTP without TLS.
     ClearText,
-    /// The client left, as port scanners and some load balancers do.
-    Gone,
+    /// The client closed the connection, as port scanners and some load balancers do.
+    ClientClosed,
 }
 
-impl Ending {
+impl TlsHandshakeOutcome {
     pub(crate) const ALL: [Self; 7] = [
         Self::Full,
         Self::Resumed,
-        Self::Late,
+        Self::TimedOut,
         Self::Failed,
         Self::NoCertificate,
         Self::ClearText,
-        Self::Gone,
+        Self::ClientClosed,
     ];
 
     /// Its name in metrics.
@@ -136,11 +134,11 @@ impl Ending {
         match self {
             Self::Full => "full",
             Self::Resumed => "resumed",
-            Self::Late => "handshake_timeout",
+            Self::TimedOut => "handshake_timeout",
             Self::Failed => "failed",
             Self::NoCertificate => "no_certificate",
             Self::ClearText => "clear_text",
-            Self::Gone => "client_left",
+            Self::ClientClosed => "client_left",
         }
     }
 }
@@ -196,7 +194,7 @@ mod tests {
     #[test]
     fn sessions_resume_after_a_restart_if_there_is_a_folder_for_secrets() {
         let folder = tempfile::tempdir().unwrap();
-        let now = since_1970(SystemClock.now().wall);
+        let now = unix_time(SystemClock.now().wall);
         let authority = Authority::new("test", Scope::Everything, now).unwrap();
         let identity = authority.issue(&["a.example"], Duration::from_secs(86_400), now).unwrap();
         let file = folder.path().join("both.pem");
@@ -211,7 +209,7 @@ mod tests {
             let before = edge(folder.path(), state);
             assert_eq!(shake(&client, &before), HandshakeKind::Full);
             assert_eq!(shake(&client, &before), HandshakeKind::Resumed);
-            before.shown.renew(since_1970(SystemClock.now().wall));
+            before.client_tls.renew(unix_time(SystemClock.now().wall));
             assert_eq!(shake(&client, &edge(folder.path(), state)), after_restart, "{state}");
         }
     }

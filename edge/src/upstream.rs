@@ -1,36 +1,37 @@
 //! An origin server from the view of this edge: its address, connections and limits.
 //!
-//! - [`exchange`] one request, up to the response head · [`request`] its form · [`body`] response
-//!   bodies
-//! - [`connect`] a connection for a request · [`origin_tls`] files for its TLS · [`networks`] where it may be
-//! - [`http1`] HTTP/1.1 · [`http2`](mod@http2) HTTP/2 · [`s3`] private buckets
+//! - [`exchange`] one request, up to the response head · [`request`] the request type · [`body`]
+//!   response bodies
+//! - [`connect`] a connection for a request · [`origin_tls`] TLS files · [`networks`] allowed
+//!   origin addresses
+//! - [`http1`] HTTP/1.1 · [`build_http2_pool`](mod@http2) HTTP/2 · [`s3`] private buckets
 //! - [`pinned`] connections that belong to one client · [`pin_key`] their owners
-//! - [`field_lines`] the headers of a request, as text
-//! - [`repeat`] which requests may be sent more than once · [`subrequest`] those of the edge itself
-//! - [`resilience`] breaker, retries, limits, deadlines · [`checks`] active health checks
-//! - [`stale_patience`] how long a client with a stale alternative waits
-//! - [`shields`], [`shield_response`] other edges as upstreams · [`peer_edges`] the edges of this
-//!   CDN
+//! - [`request_headers`] the headers of a request, as text
+//! - [`idempotency`] which requests are idempotent · [`subrequest`] the edge's own requests
+//! - [`resilience`] breaker, retries, limits, deadlines · [`health_check`] active health checks
+//! - [`stale_timeout`] how long a client waits before it gets a stale response
+//! - [`shields`], [`shield_response`] other edges as upstreams · [`shield_protocol`] headers
+//!   between edges
 
 pub(crate) mod body;
-pub(crate) mod checks;
+pub(crate) mod health_check;
 mod connect;
 pub(crate) mod exchange;
-pub(crate) mod field_lines;
+pub(crate) mod request_headers;
 mod http1;
 mod http2;
 pub(crate) mod networks;
 pub(crate) mod origin_tls;
-pub(crate) mod peer_edges;
+pub(crate) mod shield_protocol;
 pub(crate) mod pin_key;
 pub(crate) mod pinned;
-pub(crate) mod repeat;
+pub(crate) mod idempotency;
 pub(crate) mod request;
 pub(crate) mod resilience;
 pub(crate) mod s3;
 pub(crate) mod shield_response;
 pub(crate) mod shields;
-pub(crate) mod stale_patience;
+pub(crate) mod stale_timeout;
 pub(crate) mod subrequest;
 
 use std::collections::HashMap;
@@ -55,18 +56,18 @@ use tracing::{info, warn};
 
 use crate::error::{FetchError, RunError};
 use crate::http::host::without_port;
-use crate::http::least_rate::LeastRate;
+use crate::http::min_rate::MinRate;
 use crate::http::request_body::RequestBody;
 use crate::sys::clock::SharedClock;
-use crate::upstream::http2::connections::Connections;
+use crate::upstream::http2::pool::Http2Pool;
 use crate::upstream::networks::AllowedNetworks;
 use crate::upstream::origin_tls::OriginTls;
-use crate::upstream::peer_edges::TIME;
+use crate::upstream::shield_protocol::TIMEOUT_HEADER;
 use crate::upstream::pinned::PinnedConnections;
-use crate::upstream::resilience::bulkhead::{Bulkhead, Size};
+use crate::upstream::resilience::bulkhead::{Bulkhead, BulkheadLimits};
 use crate::upstream::resilience::deadline::Deadline;
-use crate::upstream::resilience::guard::Guard;
-use crate::upstream::resilience::silence::Silence;
+use crate::upstream::resilience::guard::UpstreamGuard;
+use crate::upstream::resilience::silence::SilenceDetector;
 use crate::upstream::s3::Bucket;
 
 /// An origin server.
@@ -81,35 +82,35 @@ pub(crate) struct Upstream {
     pub(crate) base_path: String,
     /// Set if it is a private bucket.
     pub(crate) bucket: Option<Bucket>,
-    /// Its share among the origins of a site.
+    /// Its load balancing weight among the origins of a site.
     pub(crate) weight: u16,
-    /// Where it may be, if the control plane has named it.
+    /// The networks that it may be in, if the control plane has defined it.
     pub(crate) allowed: Option<AllowedNetworks>,
     /// The `Host` in requests to it.
     pub(crate) authority: HeaderValue,
-    /// Makes its connections ones of TLS; `None`: they are clear text.
+    /// TLS settings of its connections; `None`: plaintext.
     pub(crate) tls: Option<OriginTls>,
-    /// The scheme that it is told for all clients, whatever they use.
+    /// The scheme reported to it for all clients, whichever they use.
     pub(crate) client_scheme: Option<&'static str>,
-    /// What this edge shows its shields; `None`: this is an origin.
+    /// The certificate that this edge presents to a shield; `None`: this is an origin.
     pub(crate) certificate: Option<Identity>,
-    pub(crate) limits: Limits,
+    pub(crate) limits: UpstreamLimits,
     pub(crate) bulkhead: Arc<Bulkhead>,
-    pub(crate) guard: Arc<Guard>,
-    pub(crate) silence: Silence,
+    pub(crate) guard: Arc<UpstreamGuard>,
+    pub(crate) silence: SilenceDetector,
     /// The configuration of its health checks, if any.
-    pub(crate) checks: Health,
-    /// The field that tells it the time limit of a response.
+    pub(crate) health_check: Health,
+    /// The request header that carries the response timeout.
     pub(crate) deadline_header: Option<HeaderName>,
     pub(crate) pools: Pools<RequestBody>,
     pub(crate) pinned: PinnedConnections,
-    /// Set if it may choose HTTP/2, or speaks it in clear text.
-    pub(crate) http2: Option<Connections>,
-    /// The longest request body that is buffered.
+    /// Set if it may negotiate HTTP/2, or uses h2c.
+    pub(crate) http2: Option<Http2Pool>,
+    /// Max size of a request body that is buffered for retries.
     pub(crate) retry_buffer: u64,
     /// Whether requests that cannot be repeated use idle connections, too.
     pub(crate) always_reuse: bool,
-    pub(crate) counters: Arc<Counters>,
+    pub(crate) counters: Arc<UpstreamCounters>,
     pub(crate) clock: SharedClock,
     /// Whether the last exchange failed, so that only changes are logged.
     failing: AtomicBool,
@@ -121,22 +122,22 @@ impl fmt::Debug for Upstream {
     }
 }
 
-/// Time limits of the steps.
+/// Timeouts and size limits of an exchange.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Limits {
+pub(crate) struct UpstreamLimits {
     pub(crate) connect: Duration,
     pub(crate) queue: Duration,
     pub(crate) between_bytes: Duration,
-    /// The same for a stream.
+    /// Replaces `between_bytes` for a streaming response.
     pub(crate) between_events: Duration,
     pub(crate) total: Duration,
     pub(crate) head: HeadLimits,
     /// The minimum transfer rate of bodies.
-    pub(crate) least_rate: LeastRate,
+    pub(crate) min_rate: MinRate,
 }
 
-impl Limits {
-    fn of(config: &UpstreamConfig) -> Self {
+impl UpstreamLimits {
+    fn from_config(config: &UpstreamConfig) -> Self {
         Self {
             connect: config.connect_timeout.get(),
             queue: config.queue_timeout.get(),
@@ -147,14 +148,14 @@ impl Limits {
                 fields: usize::from(config.max_headers.get()),
                 bytes: config.max_header_size.to_usize(),
             },
-            least_rate: LeastRate { bytes: config.min_rate.get(), grace: config.rate_grace.get() },
+            min_rate: MinRate { bytes: config.min_rate.get(), grace: config.rate_grace.get() },
         }
     }
 }
 
 /// Counters of requests and their results.
 #[derive(Debug, Default)]
-pub(crate) struct Counters {
+pub(crate) struct UpstreamCounters {
     pub(crate) requests: AtomicU64,
     pub(crate) body_bytes: AtomicU64,
     pub(crate) connections: AtomicU64,
@@ -162,117 +163,117 @@ pub(crate) struct Counters {
     pub(crate) errors: [AtomicU64; FetchError::TOKENS.len()],
 }
 
-impl Counters {
-    pub(crate) fn failed(&self, error: &FetchError) {
+impl UpstreamCounters {
+    pub(crate) fn count_error(&self, error: &FetchError) {
         let token = error.token();
-        let counted = FetchError::TOKENS.iter().zip(&self.errors).find(|(name, _)| **name == token);
-        if let Some((_, count)) = counted {
+        let entry = FetchError::TOKENS.iter().zip(&self.errors).find(|(name, _)| **name == token);
+        if let Some((_, count)) = entry {
             count.fetch_add(1, Ordering::Relaxed);
         }
     }
 }
 
-/// The upstreams of an earlier configuration.
+/// The upstreams of the previous configuration.
 #[derive(Clone, Copy)]
-pub(crate) struct Earlier<'a> {
+pub(crate) struct PreviousUpstreams<'a> {
     pub(crate) config: &'a EdgeConfig,
     pub(crate) upstreams: &'a [Arc<Upstream>],
 }
 
 type ByName<'a> = HashMap<&'a str, (&'a UpstreamConfig, &'a Arc<Upstream>)>;
 
-impl<'a> Earlier<'a> {
+impl<'a> PreviousUpstreams<'a> {
     fn index_by_name(self) -> ByName<'a> {
-        // `Upstream::all` keeps the order of the configuration.
+        // `Upstream::build_all` keeps the order of the configuration.
         let pairs = self.config.origin.iter().zip(self.upstreams);
         pairs.map(|pair| (pair.1.name.as_str(), pair)).collect()
     }
 
-    /// The upstream with the name of `origin`, and whether it can go on as it is.
+    /// The upstream with the name of `origin`, and whether it can be reused unchanged.
     fn find(
         self,
         by_name: &ByName<'a>,
         origin: &UpstreamConfig,
         config: &EdgeConfig,
     ) -> Option<(&'a Arc<Upstream>, bool)> {
-        let &(before, known) = by_name.get(origin.name.as_str())?;
+        let &(before, existing) = by_name.get(origin.name.as_str())?;
         let address = |config: &EdgeConfig| config.peers.get(&origin.name).cloned();
         let is_same = before == origin
             && address(self.config) == address(config)
             && self.config.shield == config.shield;
-        Some((known, is_same))
+        Some((existing, is_same))
     }
 }
 
 impl Upstream {
-    /// The origins and shields of an edge. Those of an `earlier` configuration go on if theirs is the same;
-    /// otherwise their counters do.
+    /// Builds the origins and shields of an edge. An upstream in `previous` is reused if its
+    /// configuration is unchanged; otherwise only its counters are.
     ///
     /// # Errors
     /// As for [`Self::new`].
-    pub(crate) fn all(
+    pub(crate) fn build_all(
         config: &EdgeConfig,
         certificate: &Identity,
         cores: usize,
         clock: &SharedClock,
-        earlier: Option<Earlier<'_>>,
+        previous: Option<PreviousUpstreams<'_>>,
     ) -> Result<Vec<Arc<Self>>, RunError> {
-        let earlier = earlier.map(|earlier| (earlier, earlier.index_by_name()));
-        let new = |origin: &UpstreamConfig| match earlier
+        let previous = previous.map(|previous| (previous, previous.index_by_name()));
+        let new = |origin: &UpstreamConfig| match previous
             .as_ref()
-            .and_then(|(earlier, by_name)| earlier.find(by_name, origin, config))
+            .and_then(|(previous, by_name)| previous.find(by_name, origin, config))
         {
-            Some((known, true)) => Ok(Arc::clone(known)),
-            known => {
-                let known = known.map(|(known, _)| &**known);
+            Some((existing, true)) => Ok(Arc::clone(existing)),
+            existing => {
+                let existing = existing.map(|(existing, _)| &**existing);
                 let address = config.peers.get(&origin.name);
                 let liveness = address.and_then(|address| {
                     watch_shield(config.shield.as_ref(), &origin.name, address, certificate)
                 });
                 let shield = liveness.map(|liveness| (liveness, certificate));
-                Self::new(origin.name.as_str(), origin, address, shield, cores, clock, known)
+                Self::new(origin.name.as_str(), origin, address, shield, cores, clock, existing)
                     .map(Arc::new)
             }
         };
         config.origin.iter().map(new).collect()
     }
 
-    /// An origin that the site `site` brings as `name`.
+    /// Builds the origin that `site` defines as `name`.
     ///
     /// # Errors
     /// As for [`Self::new`].
-    pub(crate) fn of_site(
+    pub(crate) fn for_site(
         site: &str,
         name: &str,
         config: &UpstreamConfig,
         allowed: Option<AllowedNetworks>,
         cores: usize,
         clock: &SharedClock,
-        known: Option<&Self>,
+        existing: Option<&Self>,
     ) -> Result<Arc<Self>, RunError> {
         let name = format!("{site}/{}", name.strip_prefix("http://").unwrap_or(name));
-        Ok(Arc::new(Self { allowed, ..Self::new(&name, config, None, None, cores, clock, known)? }))
+        Ok(Arc::new(Self { allowed, ..Self::new(&name, config, None, None, cores, clock, existing)? }))
     }
 
-    /// Whether a site has brought it. No name in the edge's file has a slash.
-    pub(crate) fn is_of_site(&self) -> bool {
+    /// Whether a site defines it. No origin name in the edge's file has a slash.
+    pub(crate) fn is_site_defined(&self) -> bool {
         self.name.contains('/')
     }
 
     /// Whether both are known to be the same server.
     pub(crate) fn is_same_server(&self, other: &Self) -> bool {
         let fold = |address: &str| address.replace("localhost:", "127.0.0.1:");
-        let name = |one: &Self| {
-            fold(one.authority.to_str().ok().filter(|_| !one.is_unix).unwrap_or(&one.address))
+        let name = |upstream: &Self| {
+            fold(upstream.authority.to_str().ok().filter(|_| !upstream.is_unix).unwrap_or(&upstream.address))
         };
         fold(&self.address) == fold(&other.address) || name(self) == name(other)
     }
 
-    /// Goes on with the counters of `known`, and with what an operator has told its breaker.
+    /// Carries over the counters of `existing`, and a breaker state that an operator has forced.
     ///
     /// # Errors
-    /// If `[peers]` does not contain its name, its authority is not a valid field value, or a file of
-    /// `[origin.tls]` cannot be used.
+    /// If `[peers]` does not contain its name, its authority is not a valid header value, or a file
+    /// of `[origin.tls]` cannot be used.
     fn new(
         name: &str,
         config: &UpstreamConfig,
@@ -280,14 +281,14 @@ impl Upstream {
         shield: Option<(Liveness, &Identity)>,
         cores: usize,
         clock: &SharedClock,
-        known: Option<&Self>,
+        existing: Option<&Self>,
     ) -> Result<Self, RunError> {
-        let breaks =
+        let config_error =
             |rule| RunError::Config { key: "origin.name".to_owned(), value: name.to_owned(), rule };
         let config = &config.clone().with_url_defaults();
         let url = config.url.as_ref();
         let address = url.map(|url| url.address.as_str()).or(peer.map(Address::as_str));
-        let address = address.ok_or_else(|| breaks("must be a name in [peers]"))?;
+        let address = address.ok_or_else(|| config_error("must be a name in [peers]"))?;
         let is_unix = url.is_some_and(|url| url.transport == Transport::Unix);
         let base_path = url.map_or("", |url| &url.base_path);
         let bucket = config.s3.as_ref().map(|s3| Bucket::open(name, s3, base_path)).transpose()?;
@@ -295,13 +296,13 @@ impl Upstream {
         let host = without_port(authority).unwrap_or(authority);
         let tls = config.secured().map(|tls| OriginTls::open(name, tls, host));
         let tls = tls.transpose()?;
-        // Browsers leave out the default port, and applications compare the field with their own name.
+        // Browsers omit the default port, and applications compare `Host` with their own name.
         let default_port = tls.as_ref().map_or("", |_| ":443");
         let authority = authority.strip_suffix(default_port).unwrap_or(authority);
         let (liveness, certificate) = shield.unzip();
         let is_shield = liveness.is_some();
         let deadline_header = config.deadline_header.as_ref().filter(|_| !is_shield);
-        let invalid = |_| breaks("its deadline_header is not a valid header name");
+        let invalid = |_| config_error("its deadline_header is not a valid header name");
         let deadline_header =
             deadline_header.map(HeaderName::try_from).transpose().map_err(invalid)?;
         Ok(Self {
@@ -314,67 +315,67 @@ impl Upstream {
             weight: config.weight.map_or(1, u16::from),
             allowed: None,
             authority: HeaderValue::from_str(authority)
-                .map_err(|_invalid| breaks("its authority is not a valid Host"))?,
+                .map_err(|_invalid| config_error("its authority is not a valid Host"))?,
             tls,
             certificate: certificate.cloned(),
             client_scheme: config.secured().and_then(|tls| tls.client_scheme).map(Scheme::token),
-            limits: Limits::of(config),
-            bulkhead: Bulkhead::new(Size::of(config)),
-            guard: Guard::new(
+            limits: UpstreamLimits::from_config(config),
+            bulkhead: Bulkhead::new(BulkheadLimits::from_config(config)),
+            guard: UpstreamGuard::new(
                 name,
                 config,
                 liveness,
                 clock.mono(),
-                known.map(|known| &*known.guard),
+                existing.map(|existing| &*existing.guard),
             ),
-            silence: Silence::new(clock.mono()),
-            checks: config.health.clone(),
-            deadline_header: deadline_header.or(is_shield.then_some(TIME)),
+            silence: SilenceDetector::new(clock.mono()),
+            health_check: config.health.clone(),
+            deadline_header: deadline_header.or(is_shield.then_some(TIMEOUT_HEADER)),
             pools: Pools::new(cores, config.max_idle.get(), config.idle_timeout.get()),
             pinned: PinnedConnections::new(config.max_requests.get(), config.idle_timeout.get()),
-            http2: http2(config, cores),
+            http2: build_http2_pool(config, cores),
             retry_buffer: config.retry_buffer.get(),
             always_reuse: config.always_reuse,
-            counters: known.map(|known| Arc::clone(&known.counters)).unwrap_or_default(),
+            counters: existing.map(|existing| Arc::clone(&existing.counters)).unwrap_or_default(),
             clock: Arc::clone(clock),
             failing: AtomicBool::new(false),
         })
     }
 
     /// The deadline and the timeout for the response headers. A gRPC server sends them with its first message.
-    pub(crate) fn limit_response(
+    pub(crate) fn response_timeouts(
         &self,
         deadline: Deadline,
         is_grpc_call: bool,
         now: Instant,
     ) -> (Deadline, Duration) {
-        let first_byte = self.guard.first_byte(now);
-        let of_call = self.limits.between_events.max(first_byte);
-        if is_grpc_call { (Deadline::after(now, of_call), of_call) } else { (deadline, first_byte) }
+        let first_byte = self.guard.first_byte_timeout(now);
+        let grpc_timeout = self.limits.between_events.max(first_byte);
+        if is_grpc_call { (Deadline::after(now, grpc_timeout), grpc_timeout) } else { (deadline, first_byte) }
     }
 
     /// Closes connections that were idle for too long.
-    pub(crate) fn reap(&self, now: Instant) {
+    pub(crate) fn close_idle(&self, now: Instant) {
         self.pools.reap(now);
-        self.pinned.reap(now);
+        self.pinned.close_idle(now);
         if let Some(http2) = &self.http2 {
-            http2.reap(now);
+            http2.close_idle(now);
         }
     }
 
-    /// Takes over changed files of `[origin.tls]` for new connections, and lets those of HTTP/2 end with their
-    /// requests. `now` counts since 1970. Reads files.
-    pub(crate) fn renew(&self, now: Duration) {
+    /// Reloads changed files of `[origin.tls]` for new connections, and drains the HTTP/2
+    /// connections. `now` is since the Unix epoch. Reads files.
+    pub(crate) fn reload_files(&self, now: Duration) {
         self.bucket.iter().for_each(|bucket| bucket.reload_key(&self.name));
-        let is_new = self.tls.as_ref().is_some_and(|tls| tls.renew(now));
+        let is_new = self.tls.as_ref().is_some_and(|tls| tls.reload(now));
         if let Some(http2) = self.http2.as_ref().filter(|_| is_new) {
-            http2.retire();
+            http2.drain();
         }
     }
 
     /// The number of idle connections.
-    pub(crate) fn idle(&self) -> usize {
-        self.pools.idle() + self.http2.as_ref().map_or(0, Connections::idle)
+    pub(crate) fn idle_count(&self) -> usize {
+        self.pools.idle() + self.http2.as_ref().map_or(0, Http2Pool::idle_count)
     }
 
     /// Records a new connection.
@@ -383,15 +384,15 @@ impl Upstream {
     }
 
     /// Records a failed exchange.
-    pub(crate) fn failed(&self, error: &FetchError) {
-        self.counters.failed(error);
-        if !error.is_of_client() && !self.failing.swap(true, Ordering::Relaxed) {
+    pub(crate) fn record_failure(&self, error: &FetchError) {
+        self.counters.count_error(error);
+        if !error.is_client_error() && !self.failing.swap(true, Ordering::Relaxed) {
             warn!(target: "event", origin = self.name, %error, "origin requests started to fail");
         }
     }
 
     /// Records a successful exchange.
-    pub(crate) fn recovered(&self) {
+    pub(crate) fn record_success(&self) {
         if self.failing.load(Ordering::Relaxed) && self.failing.swap(false, Ordering::Relaxed) {
             info!(target: "event", origin = self.name, "origin requests succeed again");
         }
@@ -401,8 +402,8 @@ impl Upstream {
 /// The `Host` for the server at `address`.
 fn format_authority(config: &UpstreamConfig, address: &str) -> String {
     let is_http_url = config.url.is_some() && config.secured().is_none();
-    let own = address.strip_suffix(":80").filter(|_| is_http_url).unwrap_or(address);
-    let server = config.authority.as_ref().map_or(own, Address::as_str);
+    let default = address.strip_suffix(":80").filter(|_| is_http_url).unwrap_or(address);
+    let server = config.authority.as_ref().map_or(default, Address::as_str);
     let s3 = config.s3.as_ref().filter(|s3| s3.style == BucketStyle::Host);
     s3.and_then(|s3| s3.bucket.as_ref())
         .map_or_else(|| server.to_owned(), |bucket| format!("{bucket}.{server}"))
@@ -425,8 +426,8 @@ fn watch_shield(
     }))
 }
 
-/// Connections for an origin that may choose HTTP/2.
-fn http2(config: &UpstreamConfig, cores: usize) -> Option<Connections> {
+/// The pool for an origin that may use HTTP/2.
+fn build_http2_pool(config: &UpstreamConfig, cores: usize) -> Option<Http2Pool> {
     let has_http2 = config.h2c || config.secured().is_some_and(|tls| tls.http2);
-    has_http2.then(|| Connections::new(cores, config.max_idle.get(), config.idle_timeout.get()))
+    has_http2.then(|| Http2Pool::new(cores, config.max_idle.get(), config.idle_timeout.get()))
 }

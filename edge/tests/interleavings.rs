@@ -63,14 +63,14 @@ use std::sync::Arc;
 use loom::sync::atomic::{AtomicBool, Ordering};
 use loom::thread;
 
-use crate::epochs::{Epochs, Limits, Mark, PurgeState, Tags};
-use crate::selector::{Resource, Selector, Strength};
+use crate::epochs::{Epochs, EpochLimits, PurgeMark, PurgeState, Tags};
+use crate::selector::{Resource, Selector, PurgeStrength};
 
 const RESOURCE: Resource<'static> = Resource { site: "s", host: "", target: "/a" };
 const PREFIX: Selector<'static> = Selector::Prefix { site: Some("s"), path: "/" };
 
 fn epochs() -> Arc<Epochs> {
-    Epochs::new(Limits { selectors: 8, shards: 1 }, 3)
+    Epochs::new(EpochLimits { selectors: 8, shards: 1 }, 3)
 }
 
 /// Runs `test` in all interleavings with at most three preemptions: few bugs need more, and more
@@ -86,10 +86,10 @@ fn purged_responses_are_never_current_after_the_purge() {
     for selector in [Selector::All, Selector::Url(RESOURCE), PREFIX] {
         in_every_order(move || {
             let (epochs, reported) = (epochs(), Arc::new(AtomicBool::new(false)));
-            let mark = Arc::new(Mark::new(epochs.stamp().epoch(), Tags::default()));
+            let mark = Arc::new(PurgeMark::new(epochs.stamp().epoch(), Tags::default()));
             let (applying, tells) = (Arc::clone(&epochs), Arc::clone(&reported));
             let purge = thread::spawn(move || {
-                applying.apply([selector], Strength::Hard);
+                applying.apply([selector], PurgeStrength::Hard);
                 tells.store(true, Ordering::Release);
             });
             for _ in 0..2 {
@@ -109,12 +109,12 @@ fn fetches_that_start_after_a_purge_survive_it() {
         let (epochs, reported) = (epochs(), Arc::new(AtomicBool::new(false)));
         let (applying, tells) = (Arc::clone(&epochs), Arc::clone(&reported));
         let purge = thread::spawn(move || {
-            applying.apply([PREFIX], Strength::Hard);
+            applying.apply([PREFIX], PurgeStrength::Hard);
             tells.store(true, Ordering::Release);
         });
         let knows = reported.load(Ordering::Acquire);
         let stamp = epochs.stamp();
-        let mark = Mark::new(stamp.epoch(), Tags::default());
+        let mark = PurgeMark::new(stamp.epoch(), Tags::default());
         purge.join().unwrap();
         let standing = epochs.purge_state(&mark, || RESOURCE);
         assert!(!knows || standing == PurgeState::Current);
@@ -125,11 +125,11 @@ fn fetches_that_start_after_a_purge_survive_it() {
 #[test]
 fn sweeps_hide_no_purge_from_concurrent_checks() {
     for (strength, want) in
-        [(Strength::Hard, PurgeState::Purged), (Strength::Soft, PurgeState::Outdated)]
+        [(PurgeStrength::Hard, PurgeState::Purged), (PurgeStrength::Soft, PurgeState::Outdated)]
     {
         in_every_order(move || {
             let epochs = epochs();
-            let mark = Arc::new(Mark::new(epochs.stamp().epoch(), Tags::default()));
+            let mark = Arc::new(PurgeMark::new(epochs.stamp().epoch(), Tags::default()));
             epochs.apply([PREFIX], strength);
             let (sweeping, stored) = (Arc::clone(&epochs), Arc::clone(&mark));
             let sweep = thread::spawn(move || {
@@ -149,13 +149,13 @@ fn sweeps_keep_purges_for_running_fetches() {
     in_every_order(|| {
         let epochs = epochs();
         let stamp = epochs.stamp();
-        epochs.apply([PREFIX], Strength::Hard);
+        epochs.apply([PREFIX], PurgeStrength::Hard);
         let sweeping = Arc::clone(&epochs);
         let sweep = thread::spawn(move || {
             // An empty store: the sweep has nothing to mark.
             sweeping.end_sweep(sweeping.begin_sweep(), None);
         });
-        let mark = Mark::new(stamp.epoch(), Tags::default());
+        let mark = PurgeMark::new(stamp.epoch(), Tags::default());
         assert_eq!(epochs.purge_state(&mark, || RESOURCE), PurgeState::Purged);
         sweep.join().unwrap();
         assert_eq!(epochs.purge_state(&mark, || RESOURCE), PurgeState::Purged);
@@ -166,13 +166,13 @@ fn sweeps_keep_purges_for_running_fetches() {
 #[test]
 fn folding_hides_no_purge_from_concurrent_checks() {
     in_every_order(|| {
-        let epochs = Epochs::new(Limits { selectors: 2, shards: 1 }, 3);
-        let mark = Mark::new(epochs.stamp().epoch(), Tags::default());
-        epochs.apply([Selector::Url(RESOURCE)], Strength::Hard);
+        let epochs = Epochs::new(EpochLimits { selectors: 2, shards: 1 }, 3);
+        let mark = PurgeMark::new(epochs.stamp().epoch(), Tags::default());
+        epochs.apply([Selector::Url(RESOURCE)], PurgeStrength::Hard);
         let applying = Arc::clone(&epochs);
         let fold = thread::spawn(move || {
-            applying.apply([Selector::Tag("b"), Selector::Tag("c")], Strength::Hard);
-            assert!(applying.folded() > 0);
+            applying.apply([Selector::Tag("b"), Selector::Tag("c")], PurgeStrength::Hard);
+            assert!(applying.folded_count() > 0);
         });
         assert_eq!(epochs.purge_state(&mark, || RESOURCE), PurgeState::Purged);
         fold.join().unwrap();

@@ -30,7 +30,7 @@ pub(crate) async fn run_edge(
     check_sandbox(&reloads.running()).map_err(|why| EdgeError(why.into()))?;
     let Edge { acme, identity, .. } = reloads.running();
     let orders = acme.as_ref().map(EdgeOrders::open).transpose().map_err(wrap_error)?;
-    let bound = meridian_edge::bind(&reloads.running()).map_err(wrap_error)?.reloaded_by(reloads);
+    let bound = meridian_edge::bind(&reloads.running()).map_err(wrap_error)?.with_reloader(reloads);
     let Some(orders) = orders else {
         return keep_joined(identity, bound.replicas(), bound.serve(stop))
             .await

@@ -1,4 +1,4 @@
-//! `cors`: answers preflight requests, and says which web pages may read a response.
+//! `check_cors`: responds to preflight requests, and adds CORS headers to other responses.
 
 use std::sync::Arc;
 
@@ -6,50 +6,50 @@ use http::{Method, Request, Response, StatusCode, header};
 use meridian_control_node::client_body::ClientBody;
 use meridian_edge_access::cors::{Cors, Fields};
 
-use crate::access_rules::passage::Passage;
+use crate::access_rules::decision::AccessDecision;
 use crate::downstream::body::Body;
-use crate::http::extra_fields::{Change, Extra};
+use crate::http::header_edits::{HeaderAction, AccessEffects};
 use crate::respond;
 use crate::site::Site;
 use crate::site::outcome::Outcome;
 use crate::state::Core;
 
-pub(crate) fn cors(
+pub(crate) fn check_cors(
     core: &Arc<Core>,
     site: &Arc<Site>,
     rule: &Cors,
     request: &Request<ClientBody>,
-) -> Option<Passage> {
-    let (method, fields) = (request.method(), request.headers());
+) -> Option<AccessDecision> {
+    let (method, headers) = (request.method(), request.headers());
     let is_preflight = *method == Method::OPTIONS
-        && fields.contains_key(header::ORIGIN)
-        && fields.contains_key(header::ACCESS_CONTROL_REQUEST_METHOD);
+        && headers.contains_key(header::ORIGIN)
+        && headers.contains_key(header::ACCESS_CONTROL_REQUEST_METHOD);
     if !is_preflight {
-        return Some(Passage::Open(said(rule, rule.fields(fields))));
+        return Some(AccessDecision::Allow(build_effects(rule, rule.fields(headers))));
     }
-    let Some(more) = rule.preflight(fields) else {
+    let Some(preflight) = rule.preflight(headers) else {
         let detail = "CORS: this origin is not allowed to read responses of this site";
         let (edge, error) = (&core.edge.name, "http_request_denied");
         let status = StatusCode::FORBIDDEN;
-        let response = respond::own_error(edge, error, method, status, "wrong_origin", detail);
-        return Some(Passage::Answer(core.counted(site, Outcome::Denied, response)));
+        let response = respond::proxy_error(edge, error, method, status, "wrong_origin", detail);
+        return Some(AccessDecision::Respond(core.count_response(site, Outcome::Denied, response)));
     };
     let mut response = Response::new(Body::empty());
     *response.status_mut() = StatusCode::NO_CONTENT;
-    let all = rule.fields(fields).into_iter().chain(more);
+    let all = rule.fields(headers).into_iter().chain(preflight);
     response.headers_mut().extend(all.filter_map(|(name, value)| Some((name, value?))));
-    response.headers_mut().extend(rule.vary().map(|by| (header::VARY, by)));
-    Some(Passage::Answer(core.counted(site, Outcome::Preflight, response)))
+    response.headers_mut().extend(rule.vary().map(|vary| (header::VARY, vary)));
+    Some(AccessDecision::Respond(core.count_response(site, Outcome::Preflight, response)))
 }
 
-/// What the rule says counts more than what the site's own server does.
-fn said(rule: &Cors, fields: Fields) -> Extra {
-    let mut extra = Extra::default();
-    for (name, value) in fields {
-        extra.push(name, value.map_or(Change::Remove, Change::Set));
+/// The rule's headers override the origin's.
+fn build_effects(rule: &Cors, headers: Fields) -> AccessEffects {
+    let mut effects = AccessEffects::default();
+    for (name, value) in headers {
+        effects.push(name, value.map_or(HeaderAction::Remove, HeaderAction::Set));
     }
-    if let Some(by) = rule.vary() {
-        extra.push(header::VARY, Change::Add(by));
+    if let Some(vary) = rule.vary() {
+        effects.push(header::VARY, HeaderAction::Add(vary));
     }
-    extra
+    effects
 }

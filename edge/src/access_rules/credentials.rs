@@ -1,5 +1,5 @@
-//! What a client has presented. Each URL that its request takes is checked against this, whatever a rewrite, a
-//! function or an earlier check has removed from the request.
+//! The credentials that a client has presented. Each URL of its request is checked against them,
+//! even if a rewrite, a function or an earlier check has removed them from the request.
 
 use std::borrow::Cow;
 use std::net::IpAddr;
@@ -10,7 +10,7 @@ use meridian_edge_access::countries::Country;
 
 use crate::state::Core;
 
-/// See the module. It has no `Debug`, which would show them.
+/// Does not implement `Debug`, which would leak secrets.
 #[derive(Clone, Default)]
 pub(crate) struct Credentials {
     authorization: Option<HeaderValue>,
@@ -78,6 +78,6 @@ impl Credentials {
         address: IpAddr,
     ) -> Option<Country> {
         self.country
-            .unwrap_or_else(|| core.edge.settings().countries.of(headers, is_trusted, address))
+            .unwrap_or_else(|| core.edge.settings().geoip.find_country(headers, is_trusted, address))
     }
 }

@@ -1,7 +1,8 @@
-//! `error_pages`: pages of the site in place of errors, those of the edge itself as well.
+//! `error_pages`: replaces error responses, including the edge's own, with pages of the site.
 //!
-//! The edge fetches the pages before it needs them ([`crate::seeding::error_page`]), and uses them whatever their TTL,
-//! unless they were purged. A page that access rules protect is shown only to clients that have passed them.
+//! The edge prefetches the pages ([`crate::seeding::error_page`]), and uses them regardless of
+//! their TTL, unless they were purged. A page that access rules protect is shown only to clients
+//! that have passed them.
 
 use std::sync::Arc;
 
@@ -11,20 +12,20 @@ use meridian_config::site_rule::error_pages::page_for;
 use meridian_edge_rules::cache_status::CacheStatus;
 use meridian_edge_rules::exchange::RequestView;
 
-use crate::access_rules::progress::Progress;
+use crate::access_rules::progress::AccessProgress;
 use crate::downstream::body::Body;
 use crate::http::destination::Destination;
 use crate::respond;
 use crate::seeding::error_page::PageRequest;
 use crate::site::access_rules::AccessRules;
 use crate::site::function::SiteFunction;
-use crate::site::rules::Matched;
+use crate::site::rules::RuleSet;
 use crate::site::visitor::Visitor;
 use crate::site::{Site, evaluate};
 use crate::state::Core;
 
-/// Fields about the body, which those of the page replace.
-const OF_BODY: [HeaderName; 10] = [
+/// Headers that describe the body, and are replaced with it.
+const BODY_HEADERS: [HeaderName; 10] = [
     header::ACCEPT_RANGES,
     header::CONTENT_DISPOSITION,
     header::CONTENT_ENCODING,
@@ -39,13 +40,13 @@ const OF_BODY: [HeaderName; 10] = [
 
 /// Marks a response whose body a rule has chosen. No page replaces it.
 #[derive(Clone, Copy)]
-pub(super) struct HasOwnPage;
+pub(super) struct HasCustomBody;
 
 /// The pages for errors of one request.
 pub(crate) struct ErrorPages {
     core: Arc<Core>,
     site: Arc<Site>,
-    matched: Matched,
+    matched: RuleSet,
     /// The access rules that the request has passed.
     passed: AccessRules,
     visitor: Visitor,
@@ -53,11 +54,11 @@ pub(crate) struct ErrorPages {
 }
 
 impl ErrorPages {
-    /// `None`: no rule that matches has any.
-    pub(crate) fn of(
+    /// `None` if no matching rule has error pages.
+    pub(crate) fn for_request(
         core: &Arc<Core>,
         site: &Arc<Site>,
-        progress: &Progress,
+        progress: &AccessProgress,
         method: &Method,
         visitor: &Visitor,
     ) -> Option<Self> {
@@ -68,59 +69,59 @@ impl ErrorPages {
             core,
             site,
             matched,
-            passed: progress.clearance.passed,
+            passed: progress.access.passed,
             visitor: *visitor,
             method,
         })
     }
 
-    /// Puts the page for its status into a response, if there is one.
-    pub(crate) fn put(&self, response: &mut Response<Body>) {
-        if response.extensions().get::<HasOwnPage>().is_none()
-            && let Some(page) = self.page(response.status())
+    /// Replaces the body with the page for the response's status, if there is one.
+    pub(crate) fn apply(&self, response: &mut Response<Body>) {
+        if response.extensions().get::<HasCustomBody>().is_none()
+            && let Some(page) = self.find_page(response.status())
         {
             let (head, body) = page.into_parts();
-            response.body_mut().put(body);
-            let fields = response.headers_mut();
-            for name in OF_BODY {
-                fields.remove(&name);
+            response.body_mut().replace(body);
+            let headers = response.headers_mut();
+            for name in BODY_HEADERS {
+                headers.remove(&name);
             }
-            let own = head.headers.into_iter().filter_map(|(name, value)| Some((name?, value)));
-            let about = [
+            let page_headers = head.headers.into_iter().filter_map(|(name, value)| Some((name?, value)));
+            let copied = [
                 header::CONTENT_TYPE,
                 header::CONTENT_LENGTH,
                 header::CONTENT_LANGUAGE,
                 header::CONTENT_ENCODING,
             ];
-            fields.extend(own.filter(|(name, _)| about.contains(name)));
+            headers.extend(page_headers.filter(|(name, _)| copied.contains(name)));
         }
     }
 
     /// Whether the client has passed everything that protects the page at `target`.
     fn may_show(&self, target: &Uri, headers: &HeaderMap) -> bool {
         let (site, target) = (&self.site, &Destination::resolve(target));
-        let matched = evaluate::matched(site, &Method::GET, target, headers, &self.visitor);
+        let matched = evaluate::match_rules(site, &Method::GET, target, headers, &self.visitor);
         let required =
             AccessRules::select(site, matched, &Method::GET, target, headers, &self.visitor);
         // An auth service decides for each URL.
-        let (limits, miss_auth, auth) = (Matched::NONE, Matched::NONE, required.auth);
+        let (limits, miss_auth, auth) = (RuleSet::NONE, RuleSet::NONE, required.auth);
         let missing = AccessRules { limits, miss_auth, auth, ..required.without(self.passed) };
         let is_guarded = evaluate::find_function(site, &Method::GET, target, headers)
             .is_some_and(SiteFunction::may_guard);
         missing == AccessRules::default() && !is_guarded
     }
 
-    fn page(&self, status: StatusCode) -> Option<Response<Body>> {
+    fn find_page(&self, status: StatusCode) -> Option<Response<Body>> {
         let Self { core, site, matched, method, .. } = self;
         let path = page_for(site.error_pages(*matched)?, status.as_u16())?;
         let request = PageRequest::new(core, site, path).ok()?;
-        let PageRequest { target, headers: fields, client, .. } = &request;
+        let PageRequest { target, headers, client, .. } = &request;
         let effective: Uri = client.target.parse().ok()?;
-        if !self.may_show(target, fields) || !self.may_show(&effective, fields) {
+        if !self.may_show(target, headers) || !self.may_show(&effective, headers) {
             return None;
         }
         let page = request.find_page()?;
-        let view = RequestView { method, headers: fields };
+        let view = RequestView { method, headers };
         let (age, status) = (page.stored().head().current_age(core.now()), CacheStatus::default());
         Some(respond::from_stored(core, site, &view, page.stored(), age, &status))
     }

@@ -16,27 +16,27 @@ use meridian_control_node::client_body::ClientBody;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
 use crate::access_rules::credentials::Credentials;
-use crate::access_rules::passage::{Grant, Passage, client};
+use crate::access_rules::decision::{Grant, AccessDecision, client_address};
 use crate::downstream::body::Body;
 use crate::downstream::request_state::RequestState;
 use crate::http::destination::Destination;
-use crate::http::extra_fields::Change;
+use crate::http::header_edits::HeaderAction;
 use crate::http::unkeyed_input::list_method_overrides;
-use crate::http::withheld::Withheld;
+use crate::http::withheld_headers::WithheldHeaders;
 use crate::respond;
 use crate::site::Site;
 use crate::site::forward_auth::AuthService;
 use crate::site::outcome::Outcome;
 use crate::state::Core;
-use crate::upstream::field_lines::FieldLines;
+use crate::upstream::request_headers::RequestHeaderLines;
 use crate::upstream::request::OriginRequest;
 use crate::upstream::subrequest::send_subrequest;
 
-/// What the service gets of the client's headers, apart from its credentials.
-const SENT: [&str; 5] =
+/// The client's headers that the service receives, apart from its credentials.
+const FORWARDED_HEADERS: [&str; 5] =
     ["accept", "accept-language", "user-agent", "x-requested-with", "proxy-authorization"];
 
-type Verdict = Result<Grant, Box<Response<Body>>>;
+type AuthResult = Result<Grant, Box<Response<Body>>>;
 
 /// Checks a request before the cache, for the rule at index `rule`.
 pub(super) fn check_request(
@@ -46,11 +46,11 @@ pub(super) fn check_request(
     request: &Request<ClientBody>,
     state: &RequestState<'_>,
     credentials: &Credentials,
-) -> Passage {
+) -> AccessDecision {
     let headers = credentials.restore(request.headers());
-    let check = Check::new(core, site, Some(rule), request, &headers, state);
-    Passage::Later(Box::pin(async move {
-        check.run().await.map_or_else(|refusal| Passage::Answer(*refusal), Passage::Granted)
+    let check = AuthCheck::new(core, site, Some(rule), request, &headers, state);
+    AccessDecision::Wait(Box::pin(async move {
+        check.run().await.map_or_else(|rejection| AccessDecision::Respond(*rejection), AccessDecision::Granted)
     }))
 }
 
@@ -60,36 +60,36 @@ pub(crate) fn check_miss(
     site: &Arc<Site>,
     request: &Request<ClientBody>,
     state: &RequestState<'_>,
-) -> impl Future<Output = Verdict> + Send + use<> {
-    let headers = Withheld::of(request.extensions()).restore(request.headers());
-    Check::new(core, site, state.miss_auth.map(usize::from), request, &headers, state).run()
+) -> impl Future<Output = AuthResult> + Send + use<> {
+    let headers = WithheldHeaders::from_extensions(request.extensions()).restore(request.headers());
+    AuthCheck::new(core, site, state.miss_auth.map(usize::from), request, &headers, state).run()
 }
 
 /// One request to an auth service.
-struct Check {
+struct AuthCheck {
     core: Arc<Core>,
     site: Arc<Site>,
     service: Option<Arc<AuthService>>,
     client: IpAddr,
     method: Method,
-    /// Those to ask about, or why no answer would say what the origin does.
+    /// The methods to check, or why the origin's behavior cannot be predicted.
     methods: Result<Vec<Method>, &'static str>,
     url: String,
     headers: Vec<(HeaderName, HeaderValue)>,
 }
 
-impl Check {
+impl AuthCheck {
     fn new(
         core: &Arc<Core>,
         site: &Arc<Site>,
         rule: Option<usize>,
         request: &Request<ClientBody>,
-        of_client: &HeaderMap,
+        client_headers: &HeaderMap,
         state: &RequestState<'_>,
     ) -> Self {
         let (method, target) = (request.method(), Destination::resolve(request.uri()));
         let (scheme, client) =
-            (state.scheme(request.headers()), client(core, request.headers(), state));
+            (state.scheme(request.headers()), client_address(core, request.headers(), state));
         let host = target.authority(request.headers()).unwrap_or_default();
         let path = &*target.format_target();
         let methods = match target.is_ambiguous() {
@@ -97,7 +97,7 @@ impl Check {
             false => list_methods(method, request.headers()),
         };
         let (url, address) = (format!("{scheme}://{host}{path}"), client.to_string());
-        let described = [
+        let forwarded = [
             ("x-forwarded-proto", scheme),
             ("x-forwarded-host", host),
             ("x-forwarded-uri", path),
@@ -106,54 +106,54 @@ impl Check {
             ("x-original-uri", path),
             ("x-original-url", &url),
         ];
-        let described = described
+        let forwarded = forwarded
             .map(|(name, value)| Some((HeaderName::from_static(name), value.parse().ok()?)));
         let is_sent =
-            |name: &HeaderName| name == header::AUTHORIZATION || SENT.contains(&name.as_str());
-        let sent = of_client.iter().filter(|(name, _)| is_sent(name));
+            |name: &HeaderName| name == header::AUTHORIZATION || FORWARDED_HEADERS.contains(&name.as_str());
+        let sent = client_headers.iter().filter(|(name, _)| is_sent(name));
         let mut headers: Vec<_> = sent.map(|(name, value)| (name.clone(), value.clone())).collect();
         let cookies: Vec<_> =
-            of_client.get_all(header::COOKIE).iter().map(HeaderValue::as_bytes).collect();
+            client_headers.get_all(header::COOKIE).iter().map(HeaderValue::as_bytes).collect();
         let cookies =
             HeaderValue::from_bytes(&cookies.join(&b"; "[..])).ok().filter(|line| !line.is_empty());
         headers.extend(cookies.map(|line| (header::COOKIE, line)));
-        headers.extend(described.into_iter().flatten());
+        headers.extend(forwarded.into_iter().flatten());
         let service = rule.and_then(|rule| site.auth.find_service(rule)).cloned();
         let (core, site, method) = (Arc::clone(core), Arc::clone(site), method.clone());
         Self { core, site, service, client, method, methods, url, headers }
     }
 
-    async fn run(self) -> Verdict {
-        let service = self.service.as_ref().ok_or_else(|| self.fail("it is not configured"))?;
-        let methods = self.methods.as_ref().map_err(|why| {
-            let refusal =
-                respond::problem(&self.method, StatusCode::BAD_REQUEST, "bad_request", why);
-            Box::new(self.core.counted(&self.site, Outcome::Refused, refusal))
+    async fn run(self) -> AuthResult {
+        let service = self.service.as_ref().ok_or_else(|| self.report_failure("it is not configured"))?;
+        let methods = self.methods.as_ref().map_err(|reason| {
+            let rejection =
+                respond::problem(&self.method, StatusCode::BAD_REQUEST, "bad_request", reason);
+            Box::new(self.core.count_response(&self.site, Outcome::Rejected, rejection))
         })?;
         let mut granted = Grant::default();
         for method in methods {
-            let Grant { identity, extra } = self.check_method(service, method).await?;
+            let Grant { identity, effects } = self.check_method(service, method).await?;
             granted.identity = identity;
-            granted.extra.join(extra);
+            granted.effects.merge(effects);
         }
         Ok(granted)
     }
 
-    async fn check_method(&self, service: &AuthService, method: &Method) -> Verdict {
+    async fn check_method(&self, service: &AuthService, method: &Method) -> AuthResult {
         let failure = match self.send(service, method).await {
             Ok(response) if response.status().is_success() => {
-                return Ok(grant(service, response.headers()));
+                return Ok(build_grant(service, response.headers()));
             }
             Ok(response) if (300..500).contains(&response.status().as_u16()) => {
-                return Err(Box::new(self.refuse(service, response)));
+                return Err(Box::new(self.build_rejection(service, response)));
             }
             Ok(response) => format!("status {}", response.status()),
-            Err(why) => why,
+            Err(reason) => reason,
         };
-        let refusal = self.fail(&failure);
+        let rejection = self.report_failure(&failure);
         match service.config.on_error {
             OnAuthError::Pass => Ok(Grant::default()),
-            OnAuthError::Fail => Err(refusal),
+            OnAuthError::Fail => Err(rejection),
         }
     }
 
@@ -163,10 +163,10 @@ impl Check {
         method: &Method,
     ) -> Result<Response<Bytes>, String> {
         let (core, AuthService { upstream, target, config, .. }) = (&self.core, service);
-        let asked = upstream.guard.asked(self.client, &self.url);
-        let call = upstream.guard.admit(asked, self.site.resilience.is_on, true, core.mono());
+        let asked = upstream.guard.call_key(self.client, &self.url);
+        let call = upstream.guard.admit(asked, self.site.resilience.is_enabled, true, core.mono());
         let call = call.map_err(|error| error.to_string())?;
-        let mut headers = FieldLines::default();
+        let mut headers = RequestHeaderLines::default();
         headers.push(&header::HOST, &upstream.authority);
         headers.extend(self.headers.iter().cloned());
         for name in ["x-forwarded-method", "x-original-method"] {
@@ -178,7 +178,7 @@ impl Check {
     }
 
     /// The service's response for the client, or the redirect of `on_401`.
-    fn refuse(&self, service: &AuthService, response: Response<Bytes>) -> Response<Body> {
+    fn build_rejection(&self, service: &AuthService, response: Response<Bytes>) -> Response<Body> {
         let (mut head, mut body) = response.into_parts();
         let login =
             service.config.on_401.as_ref().filter(|_| head.status == StatusCode::UNAUTHORIZED);
@@ -190,29 +190,30 @@ impl Check {
         }
         head.headers.insert(header::CONTENT_LENGTH, body.len().into());
         head.headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
-        let mut refusal = Response::new(if self.method == Method::HEAD {
+        let mut rejection = Response::new(if self.method == Method::HEAD {
             Body::empty()
         } else {
-            Body::whole(body)
+            Body::full(body)
         });
-        (*refusal.status_mut(), *refusal.headers_mut()) = (head.status, head.headers);
-        self.core.counted(&self.site, Outcome::Denied, refusal)
+        (*rejection.status_mut(), *rejection.headers_mut()) = (head.status, head.headers);
+        self.core.count_response(&self.site, Outcome::Denied, rejection)
     }
 
-    fn fail(&self, why: &str) -> Box<Response<Body>> {
+    fn report_failure(&self, reason: &str) -> Box<Response<Body>> {
         let detail = "the auth service of this site has failed";
         self.core.edge.log_limit(
             "site.rule.forward_auth",
             Some(&self.site),
-            &format!("{detail}: {why}"),
+            &format!("{detail}: {reason}"),
         );
         let response =
             respond::problem(&self.method, StatusCode::SERVICE_UNAVAILABLE, "auth_failed", detail);
-        Box::new(self.core.counted(&self.site, Outcome::Refused, response))
+        Box::new(self.core.count_response(&self.site, Outcome::Rejected, response))
     }
 }
 
-/// The method of a request, and the one that its headers put in its place: only some origins obey those.
+/// The request's method, and the one from its method override headers, which only some origins
+/// obey.
 fn list_methods(method: &Method, headers: &HeaderMap) -> Result<Vec<Method>, &'static str> {
     let mut methods = vec![method.clone()];
     for value in list_method_overrides(headers).filter(|value| !value.is_empty()) {
@@ -228,14 +229,14 @@ fn list_methods(method: &Method, headers: &HeaderMap) -> Result<Vec<Method>, &'s
     Ok(methods)
 }
 
-fn grant(service: &AuthService, headers: &HeaderMap) -> Grant {
+fn build_grant(service: &AuthService, headers: &HeaderMap) -> Grant {
     let mut grant = Grant::default();
     for name in &service.copy_headers {
         grant.identity.push((name.clone(), headers.get_all(name).iter().cloned().collect()));
     }
     // Services refresh sessions this way.
     for cookie in headers.get_all(header::SET_COOKIE) {
-        grant.extra.push(header::SET_COOKIE, Change::Add(cookie.clone()));
+        grant.effects.push(header::SET_COOKIE, HeaderAction::Add(cookie.clone()));
     }
     grant
 }

@@ -1,28 +1,31 @@
-//! The last step before the cache: the function of a site handles the request.
+//! The last step before the cache: the site's function handles the request.
 //!
-//! What it fetches goes the way of any request of this client ([`subrequest`]): access rules, key, store, shared fetch, origin. What it
-//! returns is for this client alone, and never stored.
+//! Its fetches take the same path as any request of this client ([`subrequest`]): access rules,
+//! cache key, cache, shared fetch, origin. Its response is for this client only, and is never
+//! cached.
 //!
-//! - [`fields`] what it sees and may change · [`visit`] what it asks for while it runs · [`bodies`] those that it
-//!   does not read · [`decoded`] those that it reads · [`tee`] clones · [`answer`] from what it returned to the response, without the
-//!   fields of [`originals`]
-//! - [`fetch_plan`] the server and cache key of a fetch · [`cache_api`] its own entries in the cache
+//! - [`headers`]: the headers that it sees and may change
+//! - [`invocation`]: the host calls that it makes while it runs
+//! - [`bodies`], [`decode`], [`tee`]: bodies that it passes on, reads or clones
+//! - [`response`]: builds the client's response, without the headers in [`body_headers`]
+//! - [`fetch_plan`]: the server and cache key of a fetch
+//! - [`cache_api`]: its own cache entries
 //!
 //! # Invariants
-//! - A site's function runs once for a request of a client, at the edge where that came in.
-//! - Conditions and ranges of the client are answered from what the function returned: otherwise a client could ask
-//!   past it.
+//! - A site's function runs once per client request, at the client's edge.
+//! - The client's conditions and ranges are evaluated on the function's response: otherwise a
+//!   client could use them to bypass the function.
 
-mod answer;
+mod response;
 mod bodies;
 mod cache_api;
-pub(crate) mod decoded;
+pub(crate) mod decode;
 mod fetch_plan;
-mod fields;
-mod originals;
+mod headers;
+mod body_headers;
 pub(crate) mod subrequest;
 mod tee;
-mod visit;
+mod invocation;
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
@@ -33,19 +36,19 @@ use meridian_edge_access::countries::Country;
 use meridian_edge_function::call::{Call, CallBody, Failure, FetchOptions, Outcome as Ended};
 use parking_lot::Mutex;
 
-use crate::access_rules::function::bodies::Bodies;
-use crate::access_rules::function::fields::Fields;
-use crate::access_rules::function::subrequest::{Answering, SubrequestHandler};
-use crate::access_rules::function::visit::Visit;
-use crate::access_rules::passage::client;
-use crate::access_rules::progress::{AccessCheck, Clearance};
+use crate::access_rules::function::bodies::BodyTable;
+use crate::access_rules::function::headers::ClientHeaders;
+use crate::access_rules::function::subrequest::{SubrequestFuture, SubrequestHandler};
+use crate::access_rules::function::invocation::Invocation;
+use crate::access_rules::decision::client_address;
+use crate::access_rules::progress::{AccessCheck, AccessContext};
 use crate::downstream::body::Body;
-use crate::downstream::inner::{Fetches, Inner};
+use crate::downstream::function_subrequest::{FetchCounter, FunctionSubrequest};
 use crate::downstream::request_state::RequestState;
 use crate::functions::cache_sources::CacheSources;
-use crate::functions::record::Ending;
+use crate::functions::activity::FunctionOutcome;
 use crate::functions::request_cf::format_request_cf;
-use crate::functions::version::Version;
+use crate::functions::version::FunctionVersion;
 use crate::http::destination::Destination;
 use crate::respond;
 use crate::site::Site;
@@ -53,7 +56,7 @@ use crate::site::evaluate::find_function;
 use crate::site::function::SiteFunction;
 use crate::state::Core;
 
-/// The function that has to handle a request. `None`: the request is not for it, or it has had it.
+/// The function that has to handle a request. `None`: none matches, or it has already run.
 pub(super) fn select_function<'s>(
     site: &'s Site,
     method: &Method,
@@ -63,164 +66,166 @@ pub(super) fn select_function<'s>(
 ) -> Option<&'s SiteFunction> {
     site.function.as_ref()?;
     #[cfg(test)]
-    crate::access_rules::passage::LOOKS.set(crate::access_rules::passage::LOOKS.get() + 1);
-    let has_begun = state.inner.as_ref().is_some_and(|inner| inner.begun.contains(&site.name));
+    crate::access_rules::decision::LAYER_CHECKS.set(crate::access_rules::decision::LAYER_CHECKS.get() + 1);
+    let has_run = state.inner.as_ref().is_some_and(|subrequest| subrequest.call_chain.contains(&site.name));
     let has_url = target.path().starts_with('/'); // unlike OPTIONS *
-    let may_run = state.child.is_none() && !has_begun && has_url;
+    let may_run = state.child.is_none() && !has_run && has_url;
     if may_run { find_function(site, method, target, headers) } else { None }
 }
 
-/// Lets the function of `site` handle the request, if it has to. `clearance`: from its access rules, if any.
+/// Starts the site's function, if it applies to the request. `access`: the result of the access
+/// rules, if any.
 pub(crate) fn handle(
     core: &Arc<Core>,
     site: &Arc<Site>,
     request: &mut Request<ClientBody>,
     state: &RequestState<'_>,
-    clearance: Option<&Clearance>,
+    access: Option<&AccessContext>,
     handler: SubrequestHandler,
-) -> Option<Answering> {
+) -> Option<SubrequestFuture> {
     let destination = Destination::resolve(request.uri());
     let function = select_function(site, request.method(), &destination, request.headers(), state)?;
-    let begun = state.inner.as_ref().map(|inner| &*inner.begun).unwrap_or_default();
-    let begun = begun.iter().chain([&site.name]).cloned().collect();
+    let entered_sites = state.inner.as_ref().map(|subrequest| &*subrequest.call_chain).unwrap_or_default();
+    let entered_sites = entered_sites.iter().chain([&site.name]).cloned().collect();
     let fetches =
-        state.inner.as_ref().map_or_else(Arc::default, |inner| Arc::clone(&inner.fetches));
-    let clearance = clearance.cloned().unwrap_or_default();
-    let begins = Begins { core, site, function, begun, fetches, clearance, handler };
-    Some(begins.with(std::mem::take(request), state))
+        state.inner.as_ref().map_or_else(Arc::default, |subrequest| Arc::clone(&subrequest.fetches));
+    let access = access.cloned().unwrap_or_default();
+    let begins = CallSetup { core, site, function, entered_sites, fetches, access, handler };
+    Some(begins.start(std::mem::take(request), state))
 }
 
 /// What a call needs besides the request.
-struct Begins<'a> {
+struct CallSetup<'a> {
     core: &'a Arc<Core>,
     site: &'a Arc<Site>,
     function: &'a SiteFunction,
-    begun: Arc<[String]>,
-    fetches: Arc<Fetches>,
-    clearance: Clearance,
+    entered_sites: Arc<[String]>,
+    fetches: Arc<FetchCounter>,
+    access: AccessContext,
     handler: SubrequestHandler,
 }
 
-impl Begins<'_> {
-    fn with(self, mut request: Request<ClientBody>, state: &RequestState<'_>) -> Answering {
-        let Self { core, site, function, begun, fetches, clearance, handler } = self;
+impl CallSetup<'_> {
+    fn start(self, mut request: Request<ClientBody>, state: &RequestState<'_>) -> SubrequestFuture {
+        let Self { core, site, function, entered_sites, fetches, access, handler } = self;
         let scheme = state.scheme(request.headers());
-        let client = client(core, request.headers(), state);
+        let client = client_address(core, request.headers(), state);
         let country =
-            clearance.credentials.find_country(core, request.headers(), state.peer.trusted, client);
+            access.credentials.find_country(core, request.headers(), state.peer.trusted, client);
         let destination = Destination::resolve(request.uri());
         let authority = destination.authority(request.headers()).unwrap_or("localhost");
         let authority = if authority.is_empty() { "localhost" } else { authority }.to_owned();
         let target = destination.format_target();
         let sees_ranges = function.config.sees_ranges;
-        let fields = Fields::take(&mut request, &authority, client, sees_ranges);
+        let headers = ClientHeaders::take(&mut request, &authority, client, sees_ranges);
         let credentials =
-            clearance.credentials.for_subrequests(request.uri(), &fields.shown, country);
-        let version = function.version(client);
+            access.credentials.for_subrequests(request.uri(), &headers.visible, country);
+        let version = function.select_version(client);
         let (method, http) = (request.method().clone(), request.version());
         let (bodies, body) =
-            Bodies::of_client(request.into_body(), &fields.shown, core.edge.functions.max_body);
+            BodyTable::with_client_body(request.into_body(), &headers.visible, core.edge.functions.max_body);
         let has_body = !matches!(body, CallBody::Empty);
         let call = Call {
             method: method.clone(),
             url: [scheme, "://", &authority, &target].concat(),
-            headers: fields.shown.clone(),
+            headers: headers.visible.clone(),
             body,
             client: Some(client),
-            cf: Some(describe_client(function, &fields, state, http, country)),
+            cf: Some(describe_client(function, &headers, state, http, country)),
             options: FetchOptions::default(),
         };
-        let sources = state.inner.as_ref().and_then(|inner| inner.sources.clone()).or_else(|| {
-            let stamp = version.as_ref()?.names_caches.then(|| core.edge.epochs.stamp())?;
+        let sources = state.inner.as_ref().and_then(|subrequest| subrequest.sources.clone()).or_else(|| {
+            let stamp = version.as_ref()?.uses_cache_api.then(|| core.edge.epochs.stamp())?;
             let retired = site.retired.get().filter(|retired| retired.epoch() < stamp.epoch());
-            let stamp = retired.map_or(stamp, |retired| core.edge.epochs.hold(retired.epoch()));
+            let stamp = retired.map_or(stamp, |retired| core.edge.epochs.hold_stamp(retired.epoch()));
             Some(Arc::new(CacheSources::new(stamp)))
         });
         // Headers that the function of another site has set stay in the key.
-        let inner = Inner {
+        let subrequest = FunctionSubrequest {
             scheme,
-            begun,
-            said: state.said().cloned(),
+            call_chain: entered_sites,
+            function_key: state.said().cloned(),
             credentials: Vec::new(),
             fetches,
             options: None,
             sources,
             failure: OnceLock::new(),
         };
-        let visit = Visit {
+        let visit = Invocation {
             core: Arc::clone(core),
             site: Arc::clone(site),
             state: RequestState { is_plain: false, ..state.detach() },
-            inner,
-            clearance: Clearance { credentials, ..clearance },
+            subrequest,
+            access: AccessContext { credentials, ..access },
             handler,
             method,
             target,
             authority,
             http,
-            fields,
+            headers,
             has_body,
             bodies,
             version: version.clone(),
-            got: Mutex::default(),
+            calls: Mutex::default(),
         };
-        Box::pin(answered(Arc::new(visit), version, call))
+        Box::pin(call_function(Arc::new(visit), version, call))
     }
 }
 
 /// `request.cf`. Behind a front door, the connection is not the client's.
 fn describe_client(
     function: &SiteFunction,
-    fields: &Fields,
+    headers: &ClientHeaders,
     state: &RequestState<'_>,
     http: http::Version,
     country: Option<Country>,
 ) -> String {
     let (http, tls) = match state.peer.connection.is_from_node.load(Ordering::Relaxed) {
-        true => (fields.find_front_version().unwrap_or(http), None),
-        false => (http, state.peer.connection.tls()),
+        true => (headers.find_front_version().unwrap_or(http), None),
+        false => (http, state.peer.connection.tls_version()),
     };
     format_request_cf(&function.colo, http, tls, country.as_ref().map(Country::as_str))
 }
 
-/// Calls the function, and makes a response of what it returned.
-async fn answered(visit: Arc<Visit>, version: Option<Arc<Version>>, call: Call) -> Response<Body> {
+/// Calls the function, and builds the response from its result.
+async fn call_function(visit: Arc<Invocation>, version: Option<Arc<FunctionVersion>>, call: Call) -> Response<Body> {
     let core = &visit.core;
     let Some(version) = version else {
         let why = Failure::Lost("the code of the function has not arrived yet");
-        return failed(&visit, &why).await;
+        return handle_failure(&visit, &why).await;
     };
     let host = Arc::clone(&visit) as _;
     let Ended { result, cost } =
-        core.edge.functions.of(core.index).call(&version.code, call, host).await;
-    let ending = result.as_ref().map_or_else(Ending::of, |_reply| Ending::Answered);
-    core.meters.edge.record(|| version.counters.count(ending, cost.cpu));
-    visit.note_fetches();
+        core.edge.functions.runtime_for(core.index).call(&version.code, call, host).await;
+    let outcome = result.as_ref().map_or_else(FunctionOutcome::from_error, |_reply| FunctionOutcome::Answered);
+    core.meters.edge.record(|| version.counters.record_call(outcome, cost.cpu));
+    visit.record_fetches();
     let reply = match result {
-        Ok(reply) => answer::response(&visit, reply, cost.cpu).await,
+        Ok(reply) => response::build_response(&visit, reply, cost.cpu).await,
         Err(failure) => Err(failure),
     };
     match reply {
-        Ok(response) => visit.counted(response),
+        Ok(response) => visit.count_response(response),
         Err(failure) => {
-            visit.say(&format!("{}: {failure}", failure.word()));
-            failed(&visit, &failure).await
+            visit.write_log(&format!("{}: {failure}", failure.word()));
+            handle_failure(&visit, &failure).await
         }
     }
 }
 
-/// What the client gets if the function gave no answer: the one without it, or an error.
-async fn failed(visit: &Visit, failure: &Failure) -> Response<Body> {
-    let Visit { core, site, .. } = visit;
-    let may_pass = site.function.as_deref().is_some_and(SiteFunction::may_pass);
+/// If the function has failed, serves the request without it where that is allowed, or returns an
+/// error.
+async fn handle_failure(visit: &Invocation, failure: &Failure) -> Response<Body> {
+    let Invocation { core, site, .. } = visit;
+    let may_pass = site.function.as_deref().is_some_and(SiteFunction::passes_on_error);
     if may_pass
-        && (visit.method.is_safe() || !visit.has_asked())
-        && let Some(request) = visit.as_it_came()
+        && (visit.method.is_safe() || !visit.has_fetched())
+        && let Some(request) = visit.original_request()
     {
-        let inner = Some(Arc::new(visit.inner.clone()));
-        let state = RequestState { inner, ..visit.state.clone() };
-        let clearance = Clearance { check: AccessCheck::Passed, ..visit.clearance.clone() };
-        return (visit.handler)(core, site, request, state, clearance).await;
+        let subrequest = Some(Arc::new(visit.subrequest.clone()));
+        let state = RequestState { inner: subrequest, ..visit.state.clone() };
+        let access = AccessContext { check: AccessCheck::Passed, ..visit.access.clone() };
+        return (visit.handler)(core, site, request, state, access).await;
     }
     let (status, detail) = match failure {
         Failure::Shed(_) => {
@@ -235,6 +240,6 @@ async fn failed(visit: &Visit, failure: &Failure) -> Response<Body> {
     };
     let (edge, error) = (&core.edge.name, "proxy_internal_error");
     let response =
-        respond::own_error(edge, error, &visit.method, status, "function_failed", detail);
-    visit.counted(response)
+        respond::proxy_error(edge, error, &visit.method, status, "function_failed", detail);
+    visit.count_response(response)
 }

@@ -1,134 +1,134 @@
-//! `limits`: refuses clients that ask too often.
+//! `check_request`: rate limits per client.
 //!
-//! A limit that counts hits is asked before the cache. One that does not is asked where a request leaves for an
-//! origin or a shield ([`upstream`]): only there it is known that the store does not answer it.
+//! A limit that counts hits is checked before the cache lookup. Any other is checked when a request
+//! goes to an origin or a shield ([`check_miss`]): only then is it known to be a miss.
 
 use http::{HeaderValue, Request, Response, StatusCode, header};
 use meridian_control_node::client_body::ClientBody;
 use meridian_edge_access::limit::decide::{Limit, Limits, Reason, Refusal, Seen, admit};
 use meridian_edge_access::limit::fields::{of_passed, of_refused, retry_after};
 
-use crate::access_rules::passage::client;
+use crate::access_rules::decision::client_address;
 use crate::downstream::body::Body;
 use crate::downstream::request_state::RequestState;
 use crate::http::destination::Destination;
-use crate::http::extra_fields::{Change, Extra};
-use crate::http::withheld::Withheld;
+use crate::http::header_edits::{HeaderAction, AccessEffects};
+use crate::http::withheld_headers::WithheldHeaders;
 use crate::respond;
 use crate::site::Site;
 use crate::site::outcome::Outcome;
-use crate::site::rules::Matched;
+use crate::site::rules::RuleSet;
 use crate::state::Core;
 
-/// Counts a request for all limits that hold for it, not only for those of the last rule.
-pub(crate) fn limits(
+/// Counts a request against all limits that apply to it, not only those of the last rule.
+pub(crate) fn check_request(
     core: &Core,
     site: &Site,
-    rules: &Matched,
+    rules: &RuleSet,
     request: &Request<ClientBody>,
     state: &RequestState<'_>,
-) -> Result<Option<Extra>, Box<Response<Body>>> {
-    counted(core, site, rules, request, state, true)
+) -> Result<Option<AccessEffects>, Box<Response<Body>>> {
+    apply_limits(core, site, rules, request, state, true)
 }
 
-/// The same for limits that do not count hits, when a request leaves for upstream.
-pub(crate) fn upstream(
+/// Checks the limits that do not count hits, before a request goes upstream.
+pub(crate) fn check_miss(
     core: &Core,
     site: &Site,
     request: &Request<ClientBody>,
     state: &RequestState<'_>,
-) -> Result<Extra, Box<Response<Body>>> {
+) -> Result<AccessEffects, Box<Response<Body>>> {
     if state.limited_by.is_empty() {
-        return Ok(Extra::default());
+        return Ok(AccessEffects::default());
     }
-    counted(core, site, &state.limited_by, request, state, false).map(Option::unwrap_or_default)
+    apply_limits(core, site, &state.limited_by, request, state, false).map(Option::unwrap_or_default)
 }
 
 /// The limits of these rules.
-fn of(site: &Site, rules: Matched) -> impl Iterator<Item = &Limit> {
-    let rules = rules.places().filter_map(|place| site.access_rules.get(place));
+fn list_limits(site: &Site, rules: RuleSet) -> impl Iterator<Item = &Limit> {
+    let rules = rules.indices().filter_map(|index| site.access_rules.get(index));
     rules.filter_map(|layers| layers.limits.as_ref()?.as_ref()).flat_map(Limits::iter)
 }
 
 /// Counts a request for the limits that count hits, or for the others. `None`: there are none.
-fn counted(
+fn apply_limits(
     core: &Core,
     site: &Site,
-    rules: &Matched,
+    rules: &RuleSet,
     request: &Request<ClientBody>,
     state: &RequestState<'_>,
-    hits: bool,
-) -> Result<Option<Extra>, Box<Response<Body>>> {
-    let limits = of(site, *rules).filter(|limit| limit.config.count_hits == hits);
+    count_hits: bool,
+) -> Result<Option<AccessEffects>, Box<Response<Body>>> {
+    let limits = list_limits(site, *rules).filter(|limit| limit.config.count_hits == count_hits);
     let mut limits = limits.peekable();
     if limits.peek().is_none() {
         return Ok(None);
     }
     let destination = Destination::resolve(request.uri());
     let path = if destination.is_ambiguous() { "" } else { destination.path() };
-    let headers = Withheld::of(request.extensions()).restore(request.headers());
-    let seen = Seen {
-        address: client(core, request.headers(), state),
+    let headers = WithheldHeaders::from_extensions(request.extensions()).restore(request.headers());
+    let input = Seen {
+        address: client_address(core, request.headers(), state),
         fields: &headers,
         path,
-        now: core.mono().saturating_duration_since(core.edge.began),
+        now: core.mono().saturating_duration_since(core.edge.started_at),
     };
     let passed =
-        admit(limits, &seen).map_err(|refusal| Box::new(refused(core, site, request, &refusal)))?;
-    let mut extra = Extra::default();
-    for (limit, left) in passed.tells {
-        for (name, value) in of_passed(limit, left) {
-            value.into_iter().for_each(|value| extra.push(name.clone(), Change::Add(value)));
+        admit(limits, &input).map_err(|rejection| Box::new(build_rejection(core, site, request, &rejection)))?;
+    let mut effects = AccessEffects::default();
+    for (limit, remaining) in passed.tells {
+        for (name, value) in of_passed(limit, remaining) {
+            value.into_iter().for_each(|value| effects.push(name.clone(), HeaderAction::Add(value)));
         }
     }
-    extra.hold(passed.places.into());
-    Ok(Some(extra))
+    effects.hold_permits(passed.places.into());
+    Ok(Some(effects))
 }
 
-/// What the limits of a rule say, for `explain`.
-pub(crate) fn words(site: &Site, rule: &str) -> Vec<String> {
-    let place = site.config.rule.iter().position(|one| one.name.as_str() == rule);
-    match place.and_then(|place| site.access_rules.get(place)?.limits.as_ref()) {
+/// Describes the limits of a rule, for `explain`.
+pub(crate) fn describe_rule(site: &Site, rule: &str) -> Vec<String> {
+    let index = site.config.rule.iter().position(|other| other.name.as_str() == rule);
+    match index.and_then(|index| site.access_rules.get(index)?.limits.as_ref()) {
         None => Vec::new(),
         Some(None) => vec!["no rate limits of earlier rules".to_owned()],
-        Some(Some(limits)) => limits.iter().map(in_words).collect(),
+        Some(Some(limits)) => limits.iter().map(describe_limit).collect(),
     }
 }
 
-fn in_words(limit: &Limit) -> String {
+fn describe_limit(limit: &Limit) -> String {
     let Limit { name, config, .. } = limit;
     let rate = config.rate.map(|rate| rate.to_string());
-    let in_flight = config.in_flight.map(|most| format!("{most} in flight"));
+    let in_flight = config.in_flight.map(|max| format!("{max} in flight"));
     let allowed: Vec<String> = rate.into_iter().chain(in_flight).collect();
-    let of_hits = if config.count_hits { "" } else { ", hits not counted" };
-    format!("rate limit {name}: {} by {}{of_hits}", allowed.join(" and "), config.by)
+    let suffix = if config.count_hits { "" } else { ", hits not counted" };
+    format!("rate limit {name}: {} by {}{suffix}", allowed.join(" and "), config.by)
 }
 
-fn refused(
+fn build_rejection(
     core: &Core,
     site: &Site,
     request: &Request<ClientBody>,
-    refusal: &Refusal<'_>,
+    rejection: &Refusal<'_>,
 ) -> Response<Body> {
-    let Refusal { limit, reason } = refusal;
+    let Refusal { limit, reason } = rejection;
     let seconds = retry_after(*reason);
     let detail = match (reason, limit.config.rate, limit.config.in_flight) {
         (Reason::Rate(_), Some(rate), _) => {
             format!("the rate limit {} allows {rate}: retry in {seconds} s", limit.name)
         }
         (_, _, in_flight) => {
-            let most = in_flight.map_or(0, |most| most.get());
-            format!("the rate limit {} allows {most} concurrent requests", limit.name)
+            let max = in_flight.map_or(0, |max| max.get());
+            format!("the rate limit {} allows {max} concurrent requests", limit.name)
         }
     };
     let (edge, error) = (&core.edge.name, "http_request_denied");
     let (method, status) = (request.method(), StatusCode::TOO_MANY_REQUESTS);
     let mut response =
-        respond::own_error(edge, error, method, status, "too_many_requests", &detail);
-    let fields = response.headers_mut();
-    fields.insert(header::RETRY_AFTER, HeaderValue::from(seconds));
+        respond::proxy_error(edge, error, method, status, "too_many_requests", &detail);
+    let headers = response.headers_mut();
+    headers.insert(header::RETRY_AFTER, HeaderValue::from(seconds));
     for (name, value) in of_refused(limit, *reason) {
-        fields.extend(value.map(|value| (name, value)));
+        headers.extend(value.map(|value| (name, value)));
     }
-    core.counted(site, Outcome::Limited, response)
+    core.count_response(site, Outcome::Limited, response)
 }

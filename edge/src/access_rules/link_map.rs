@@ -10,13 +10,13 @@ use http::header::{self, HeaderMap, HeaderValue};
 use http::{Method, Request, Response, StatusCode, Uri};
 use meridian_edge_access::target::Asked;
 
-use crate::access_rules::progress::Progress;
+use crate::access_rules::progress::AccessProgress;
 use crate::downstream::request_state::RequestState;
 use crate::http::destination::Destination;
 use crate::http::links::{LINK_HEADERS, Link, normalise_target, split_link};
 use crate::http::proxy_headers::PublicUrl;
 use crate::site::origin_links::is_site_host;
-use crate::site::rules::Matched;
+use crate::site::rules::RuleSet;
 use crate::site::visitor::Visitor;
 use crate::site::{Site, evaluate};
 
@@ -28,18 +28,18 @@ pub(crate) struct LinkMap {
     host: Option<HeaderValue>,
     /// Empty unless a rewrite depends on headers, which saves hits an allocation.
     headers: HeaderMap,
-    matched: Matched,
+    matched: RuleSet,
     visitor: Visitor,
     public_url: PublicUrl,
 }
 
 impl LinkMap {
     /// `None` if no rule has rewritten the request.
-    pub(crate) fn of<B>(
+    pub(crate) fn for_request<B>(
         site: &Site,
         request: &Request<B>,
         state: &RequestState<'_>,
-        progress: &Progress,
+        progress: &AccessProgress,
     ) -> Option<Self> {
         if progress.rewritten_by.is_empty() {
             return None;
@@ -50,7 +50,7 @@ impl LinkMap {
         Some(Self {
             method: request.method().clone(),
             scheme,
-            target: progress.clearance.credentials.rewritten_from.clone()?,
+            target: progress.access.credentials.rewritten_from.clone()?,
             host: headers.get(header::HOST).cloned(),
             headers: if needs_headers { headers.clone() } else { HeaderMap::new() },
             matched: progress.rewritten_by,
@@ -84,26 +84,26 @@ impl LinkMap {
         if link.authority.is_some_and(|authority| !is_site_host(site, authority, Some(host))) {
             return None;
         }
-        let (rewrite, own) = (site.rewrite(self.matched)?, Destination::resolve(&self.target));
-        let asked = Asked { scheme: self.scheme, host, path: own.path(), query: own.query() };
+        let (rewrite, destination) = (site.rewrite(self.matched)?, Destination::resolve(&self.target));
+        let url = Asked { scheme: self.scheme, host, path: destination.path(), query: destination.query() };
         let prefix = self.public_url.prefix().unwrap_or_default().trim_end_matches('/');
-        let at_origin = link.resolve(&format!("{prefix}{}", rewrite.target(&asked)));
-        let at_client = link.resolve(&format!("{prefix}{}", self.target.path_and_query()?));
+        let origin_link = link.resolve(&format!("{prefix}{}", rewrite.target(&url)));
+        let client_link = link.resolve(&format!("{prefix}{}", self.target.path_and_query()?));
         // An origin that knows the proxy's prefix puts it before its own paths.
-        let (prefix, target) = match at_origin.strip_prefix(prefix) {
+        let (prefix, target) = match origin_link.strip_prefix(prefix) {
             Some(rest) if rest.starts_with('/') => (prefix, rest),
-            Some(_) | None => ("", at_origin.as_str()),
+            Some(_) | None => ("", origin_link.as_str()),
         };
         let host = link.authority.unwrap_or(host);
-        let source = rewrite.guess_sources(&asked, target).into_iter().find(|source| {
+        let source = rewrite.guess_sources(&url, target).into_iter().find(|source| {
             let rewritten = self.rewrite_target(site, method, host, source);
             rewritten.is_some_and(|to| trim_query(&to) == trim_query(target))
         });
         let mapped = format!("{prefix}{}", source.as_deref().unwrap_or(target));
-        (mapped != at_client).then(|| link.replace_target(&mapped))
+        (mapped != client_link).then(|| link.replace_target(&mapped))
     }
 
-    /// What the site's rules make of this client's request for `target`, if they rewrite it.
+    /// The rewritten `target` for this client, if the site's rules rewrite it.
     fn rewrite_target(
         &self,
         site: &Site,
@@ -115,8 +115,8 @@ impl LinkMap {
         let url: Uri = format!("{}://{host}{target}", self.scheme).parse().ok()?;
         let url = Destination::resolve(&url);
         let rewrite =
-            site.rewrite(evaluate::matched(site, method, &url, &self.headers, &self.visitor))?;
-        let to = rewrite.target(&evaluate::asked(self.scheme, &url, &self.headers));
+            site.rewrite(evaluate::match_rules(site, method, &url, &self.headers, &self.visitor))?;
+        let to = rewrite.target(&evaluate::request_url(self.scheme, &url, &self.headers));
         Some(normalise_target(&to))
     }
 }

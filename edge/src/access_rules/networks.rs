@@ -1,4 +1,4 @@
-//! `networks`: refuses clients by their address and country.
+//! `check_network`: refuses clients by their address and country.
 
 use std::sync::Arc;
 
@@ -7,24 +7,24 @@ use meridian_control_node::client_body::ClientBody;
 use meridian_edge_access::networks::{Denial, Networks};
 
 use crate::access_rules::credentials::Credentials;
-use crate::access_rules::passage::{Passage, client};
+use crate::access_rules::decision::{AccessDecision, client_address};
 use crate::downstream::request_state::RequestState;
 use crate::respond;
 use crate::site::Site;
 use crate::site::outcome::Outcome;
 use crate::state::Core;
 
-pub(super) fn networks(
+pub(super) fn check_network(
     core: &Arc<Core>,
     site: &Arc<Site>,
     rule: &Networks,
     request: &mut Request<ClientBody>,
     state: &RequestState<'_>,
     credentials: &Credentials,
-) -> Option<Passage> {
-    let fields = request.headers();
-    let address = client(core, fields, state);
-    let country = || credentials.find_country(core, fields, state.peer.trusted, address);
+) -> Option<AccessDecision> {
+    let headers = request.headers();
+    let address = client_address(core, headers, state);
+    let country = || credentials.find_country(core, headers, state.peer.trusted, address);
     let detail = match rule.denial(address, country)? {
         Denial::Listed => "access from your network or country is denied",
         Denial::NotListed => "access is allowed only from other networks or countries",
@@ -32,6 +32,6 @@ pub(super) fn networks(
     };
     let (edge, error, status) = (&core.edge.name, "http_request_denied", StatusCode::FORBIDDEN);
     let response =
-        respond::own_error(edge, error, request.method(), status, "wrong_network", detail);
-    Some(Passage::Answer(core.counted(site, Outcome::Denied, response)))
+        respond::proxy_error(edge, error, request.method(), status, "wrong_network", detail);
+    Some(AccessDecision::Respond(core.count_response(site, Outcome::Denied, response)))
 }

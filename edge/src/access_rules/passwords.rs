@@ -1,9 +1,10 @@
-//! `passwords`: Basic authentication. The credentials of a client that may enter are taken out of its request, so
-//! that its response is cached like any other.
+//! `check_basic_auth`: basic auth. Valid credentials are removed from the request, so that its
+//! response is cached like any other.
 //!
 //! # Invariants
-//! - Serving threads compute no hashes. How many are computed and wait is limited (`[password_checks]`).
-//! - A wrong name and a wrong password take the same way.
+//! - Serving threads compute no hashes. Running and queued hashes are limited
+//!   (`[password_checks]`).
+//! - A wrong user name and a wrong password take the same code path.
 
 use std::net::{IpAddr, Ipv6Addr};
 use std::sync::Arc;
@@ -19,52 +20,52 @@ use meridian_edge_access::passwords::{Credentials as BasicCredentials, Passwords
 use tokio::sync::OwnedSemaphorePermit;
 
 use crate::access_rules::credentials::Credentials;
-use crate::access_rules::passage::{Passage, client};
+use crate::access_rules::decision::{AccessDecision, client_address};
 use crate::downstream::body::Body;
 use crate::downstream::request_state::RequestState;
-use crate::http::extra_fields::Extra;
+use crate::http::header_edits::AccessEffects;
 use crate::respond;
 use crate::site::Site;
 use crate::site::outcome::Outcome;
 use crate::state::Core;
 
-pub(super) fn passwords(
+pub(super) fn check_basic_auth(
     core: &Arc<Core>,
     site: &Arc<Site>,
     rule: &Passwords,
     request: &mut Request<ClientBody>,
     state: &RequestState<'_>,
     presented: &mut Credentials,
-) -> Option<Passage> {
+) -> Option<AccessDecision> {
     let authorization = presented.take_authorization(request.headers_mut());
-    let (method, fields) = (request.method(), request.headers());
-    let refusal = || Refusal::new(core, site, rule, method);
-    let shown = authorization.and_then(|value| BasicCredentials::read(value.as_bytes()));
-    let Some(credentials) = shown else {
-        return Some(refusal().because("this page needs a user name and a password"));
+    let (method, headers) = (request.method(), request.headers());
+    let rejection = || Rejection::new(core, site, rule, method);
+    let parsed = authorization.and_then(|value| BasicCredentials::read(value.as_bytes()));
+    let Some(credentials) = parsed else {
+        return Some(rejection().unauthorized("this page needs a user name and a password"));
     };
     let Some((hash, is_user)) = rule.hash_for(&credentials.user) else {
-        return Some(refusal().because("this page has no users"));
+        return Some(rejection().unauthorized("this page has no users"));
     };
     let checks = &core.edge.password_checks;
-    let mark = checks.remembered.mark(&credentials, hash);
-    if is_user && checks.remembered.knows(&mark, uptime(core)) {
+    let fingerprint = checks.remembered.mark(&credentials, hash);
+    if is_user && checks.remembered.knows(&fingerprint, uptime(core)) {
         return None;
     }
-    let customer = customer(client(core, fields, state));
-    if let Some(wait) = checks.attempts.wait(customer, uptime(core)) {
-        return Some(refusal().for_now(wait));
+    let network = client_network(client_address(core, headers, state));
+    if let Some(wait) = checks.attempts.wait(network, uptime(core)) {
+        return Some(rejection().too_many_attempts(wait));
     }
-    let Ok(place) = Arc::clone(&checks.queue).try_acquire_owned() else {
-        return Some(refusal().busy());
+    let Ok(permit) = Arc::clone(&checks.queue).try_acquire_owned() else {
+        return Some(rejection().queue_full());
     };
-    let (refusal, password, hash) = (refusal(), credentials.password, Arc::clone(hash));
-    let check = Check { refusal, customer, password, hash, is_user, mark, place };
-    Some(Passage::Later(Box::pin(check.run())))
+    let (rejection, password, hash) = (rejection(), credentials.password, Arc::clone(hash));
+    let check = HashCheck { rejection, network, password, hash, is_user, fingerprint, permit };
+    Some(AccessDecision::Wait(Box::pin(check.run())))
 }
 
-/// What a rule demands, for `explain`.
-pub(crate) fn words(rule: &SiteRule) -> Option<String> {
+/// Describes the rule, for `explain`.
+pub(crate) fn describe_rule(rule: &SiteRule) -> Option<String> {
     let passwords = rule.basic_auth.as_ref()?;
     Some(match passwords.all().count() {
         0 if passwords.is_open() => "no basic auth".to_owned(),
@@ -73,99 +74,99 @@ pub(crate) fn words(rule: &SiteRule) -> Option<String> {
 }
 
 /// A password whose hash has to be computed.
-struct Check {
-    refusal: Refusal,
-    customer: IpAddr,
+struct HashCheck {
+    rejection: Rejection,
+    network: IpAddr,
     password: Vec<u8>,
     hash: Arc<str>,
-    /// Whether the hash is that of the user, and not only one to take the same time.
+    /// `false`: the user is unknown, and the hash is computed only to take the same time.
     is_user: bool,
-    mark: Mark,
-    /// In the queue.
-    place: OwnedSemaphorePermit,
+    fingerprint: Mark,
+    /// The slot in the queue.
+    permit: OwnedSemaphorePermit,
 }
 
-impl Check {
-    async fn run(self) -> Passage {
-        let Self { refusal, customer, password, hash, is_user, mark, place } = self;
-        let core = &refusal.core;
+impl HashCheck {
+    async fn run(self) -> AccessDecision {
+        let Self { rejection, network, password, hash, is_user, fingerprint, permit } = self;
+        let core = &rejection.core;
         let checks = &core.edge.password_checks;
         let Ok(worker) = Arc::clone(&checks.workers).acquire_owned().await else {
-            return refusal.busy();
+            return rejection.queue_full();
         };
-        // A browser asks for a page and its files at once: one hash is enough for all.
-        if is_user && checks.remembered.knows(&mark, uptime(core)) {
-            return Passage::Open(Extra::default());
+        // A browser requests a page and its assets concurrently: one hash is enough for all.
+        if is_user && checks.remembered.knows(&fingerprint, uptime(core)) {
+            return AccessDecision::Allow(AccessEffects::default());
         }
-        if let Some(wait) = checks.attempts.wait(customer, uptime(core)) {
-            return refusal.for_now(wait);
+        if let Some(wait) = checks.attempts.wait(network, uptime(core)) {
+            return rejection.too_many_attempts(wait);
         }
         let work = move || {
-            let fits = hash::fits(&hash, &password);
-            drop((worker, place)); // here, as the client may have left meanwhile
-            fits
+            let is_valid = hash::fits(&hash, &password);
+            drop((worker, permit)); // here, as the client may have left meanwhile
+            is_valid
         };
-        let fits = sys::blocking(work).await.unwrap_or(false);
-        if fits && is_user {
-            checks.remembered.keep(mark, uptime(core));
-            return Passage::Open(Extra::default());
+        let is_valid = sys::blocking(work).await.unwrap_or(false);
+        if is_valid && is_user {
+            checks.remembered.keep(fingerprint, uptime(core));
+            return AccessDecision::Allow(AccessEffects::default());
         }
-        checks.attempts.count(customer, uptime(core));
-        refusal.because("the user name or the password is wrong")
+        checks.attempts.count(network, uptime(core));
+        rejection.unauthorized("the user name or the password is wrong")
     }
 }
 
-/// Who is refused, and by what.
-struct Refusal {
+/// Builds the response for a rejected request.
+struct Rejection {
     core: Arc<Core>,
     site: Arc<Site>,
     method: Method,
     challenge: String,
 }
 
-impl Refusal {
+impl Rejection {
     fn new(core: &Arc<Core>, site: &Arc<Site>, rule: &Passwords, method: &Method) -> Self {
         let (core, site) = (Arc::clone(core), Arc::clone(site));
         Self { core, site, method: method.clone(), challenge: rule.challenge.clone() }
     }
 
-    /// Browsers ask for a password then.
-    fn because(&self, detail: &str) -> Passage {
+    /// A 401, which makes browsers prompt for a password.
+    fn unauthorized(&self, detail: &str) -> AccessDecision {
         let status = StatusCode::UNAUTHORIZED;
         let mut response = respond::problem(&self.method, status, "unauthorized", detail);
         let challenge = HeaderValue::from_str(&self.challenge).ok();
         let challenge = challenge.unwrap_or(HeaderValue::from_static("Basic"));
         response.headers_mut().insert(WWW_AUTHENTICATE, challenge);
-        self.counted(Outcome::Denied, response)
+        self.respond(Outcome::Denied, response)
     }
 
     /// After too many wrong passwords of this client.
-    fn for_now(&self, wait: Duration) -> Passage {
+    fn too_many_attempts(&self, wait: Duration) -> AccessDecision {
         let status = StatusCode::TOO_MANY_REQUESTS;
         let detail = "too many wrong passwords came from this address: try again later";
         let mut response = respond::problem(&self.method, status, "too_many_attempts", detail);
         response.headers_mut().insert(RETRY_AFTER, HeaderValue::from(wait.as_secs().max(1)));
-        self.counted(Outcome::Limited, response)
+        self.respond(Outcome::Limited, response)
     }
 
-    fn busy(&self) -> Passage {
+    fn queue_full(&self) -> AccessDecision {
         let status = StatusCode::SERVICE_UNAVAILABLE;
         let detail = "too many passwords are being checked: try again later";
         let response = respond::problem(&self.method, status, "password_checks_full", detail);
-        self.counted(Outcome::Limited, response)
+        self.respond(Outcome::Limited, response)
     }
 
-    fn counted(&self, outcome: Outcome, response: Response<Body>) -> Passage {
-        Passage::Answer(self.core.counted(&self.site, outcome, response))
+    fn respond(&self, outcome: Outcome, response: Response<Body>) -> AccessDecision {
+        AccessDecision::Respond(self.core.count_response(&self.site, outcome, response))
     }
 }
 
 fn uptime(core: &Core) -> Duration {
-    core.mono().saturating_duration_since(core.edge.began)
+    core.mono().saturating_duration_since(core.edge.started_at)
 }
 
-/// The address by which attempts are counted: with IPv6 a customer has 64 bits of addresses.
-fn customer(address: IpAddr) -> IpAddr {
+/// The address by which attempts are counted: an IPv6 client has a whole /64.
+fn client_network(address: IpAddr) -> IpAddr {
     match address {
         IpAddr::V4(_) => address,
         IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),

@@ -1,4 +1,4 @@
-//! `respond`: answers with the fixed response of a rule.
+//! `build_response`: serves the fixed response of a rule.
 
 use std::sync::Arc;
 
@@ -6,37 +6,37 @@ use bytes::Bytes;
 use http::{Method, Response, StatusCode, header};
 use meridian_edge_access::respond::Respond;
 
-use crate::access_rules::error_pages::HasOwnPage;
-use crate::access_rules::passage::Passage;
+use crate::access_rules::error_pages::HasCustomBody;
+use crate::access_rules::decision::AccessDecision;
 use crate::downstream::body::Body;
 use crate::site::Site;
 use crate::site::outcome::Outcome;
-use crate::site::rules::Matched;
+use crate::site::rules::RuleSet;
 use crate::state::Core;
 
 /// `matched`: the rules whose response headers apply.
-pub(super) fn respond(
+pub(super) fn build_response(
     core: &Core,
     site: &Site,
     rule: &Respond,
-    matched: Matched,
+    matched: RuleSet,
     method: &Method,
-) -> Passage {
+) -> AccessDecision {
     let mut response = Response::new(Body::empty());
     *response.status_mut() = rule.status;
     if let Some((body, media_type)) = &rule.content {
         if *method != Method::HEAD {
-            *response.body_mut() = Body::whole(Bytes::from_owner(Arc::clone(body)));
+            *response.body_mut() = Body::full(Bytes::from_owner(Arc::clone(body)));
         }
         response.headers_mut().insert(header::CONTENT_TYPE, media_type.clone());
-        response.extensions_mut().insert(HasOwnPage);
+        response.extensions_mut().insert(HasCustomBody);
     }
     let headers = response.headers_mut();
     if rule.status != StatusCode::NO_CONTENT {
         let length = rule.content.as_ref().map_or(0, |(body, _)| body.len());
         headers.insert(header::CONTENT_LENGTH, length.into());
     }
-    let changes = site.rules.of_response(matched, &site.policy, rule.status, headers);
-    changes.amendment.apply(headers, Default::default());
-    Passage::Answer(core.counted(site, Outcome::Responded, response))
+    let changes = site.rules.response_effects(matched, &site.policy, rule.status, headers);
+    changes.edits.apply(headers, Default::default());
+    AccessDecision::Respond(core.count_response(site, Outcome::Responded, response))
 }

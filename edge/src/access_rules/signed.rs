@@ -1,5 +1,5 @@
-//! `signed`: refuses URLs without a valid signature, and takes the signature out of the others. So neither the key
-//! nor the origin has it.
+//! `check_signature`: rejects URLs without a valid signature, and removes valid ones, so that
+//! neither the cache key nor the origin sees them.
 
 use std::sync::Arc;
 use std::time::UNIX_EPOCH;
@@ -13,42 +13,43 @@ use meridian_edge_access::signature::{
 };
 
 use crate::access_rules::credentials::Credentials;
-use crate::access_rules::passage::{Passage, client};
-use crate::access_rules::progress::Progress;
+use crate::access_rules::decision::{AccessDecision, client_address};
+use crate::access_rules::progress::AccessProgress;
 use crate::downstream::request_state::RequestState;
 use crate::http::destination::Destination;
-use crate::http::unkeyed_input::{Replaced, remove_path_overrides};
+use crate::http::unkeyed_input::{OverriddenParts, remove_path_overrides};
 use crate::respond;
 use crate::site::Site;
 use crate::site::outcome::Outcome;
 use crate::site::signatures::replace_target;
 use crate::state::Core;
 
-pub(super) fn signed(
+pub(super) fn check_signature(
     core: &Arc<Core>,
     site: &Arc<Site>,
     rule: &Signed,
     request: &mut Request<ClientBody>,
     state: &RequestState<'_>,
-    progress: &mut Progress,
-) -> Option<Passage> {
-    let credentials = &mut progress.clearance.credentials;
+    progress: &mut AccessProgress,
+) -> Option<AccessDecision> {
+    let credentials = &mut progress.access.credentials;
     collect_signatures(rule, request, credentials);
-    // A signature opens only its own path. Some load balancers always add such a header, so it is not refused.
+    // A signature is valid only for its own path. Some load balancers always add such a header, so
+    // it is not rejected.
     remove_path_overrides(request.headers_mut());
-    if let Some(seen_as) = &mut progress.seen_as {
-        *seen_as = seen_as.map(|place| remove_parameter(place, &rule.parameter));
+    if let Some(client_targets) = &mut progress.client_targets {
+        *client_targets = client_targets.map(|url| remove_parameter(url, &rule.parameter));
     }
     let check =
         |target: &Uri| check_target(core, rule, &credentials.signatures, target, request, state);
-    let mut refusal = check(request.uri()).err()?;
+    let mut rejection = check(request.uri()).err()?;
     if let Some(from) = &credentials.rewritten_from {
         let other = check(from).err()?;
-        if refusal == Refusal::Invalid {
-            refusal = other; // it may say more, such as that the signature has expired
+        if rejection == Refusal::Invalid {
+            rejection = other; // it may be more specific, such as an expired signature
         }
     }
-    Some(refuse(core, site, request.method(), refusal))
+    Some(reject(core, site, request.method(), rejection))
 }
 
 /// A signature in the path must be valid for the client's URL even if no rule demands one there. Otherwise any page
@@ -59,20 +60,20 @@ pub(super) fn check_path_signature(
     request: &Request<ClientBody>,
     state: &RequestState<'_>,
     credentials: &Credentials,
-) -> Option<Passage> {
-    if Replaced::by(request.headers()).path {
-        return Some(refuse(core, site, request.method(), Refusal::OtherPath));
+) -> Option<AccessDecision> {
+    if OverriddenParts::from_headers(request.headers()).path {
+        return Some(reject(core, site, request.method(), Refusal::OtherPath));
     }
     let in_path = credentials.signatures.get(..1).unwrap_or_default();
-    let mut refusal = Refusal::Invalid;
+    let mut rejection = Refusal::Invalid;
     for rule in site.access_rules.iter().filter_map(|layers| layers.signed.as_ref()?.as_ref()) {
         match check_target(core, rule, in_path, request.uri(), request, state) {
             Ok(()) => return None,
             Err(Refusal::Invalid) => {} // another rule may have the key
-            Err(why) => refusal = why,
+            Err(error) => rejection = error,
         }
     }
-    Some(refuse(core, site, request.method(), refusal))
+    Some(reject(core, site, request.method(), rejection))
 }
 
 fn check_target(
@@ -84,24 +85,24 @@ fn check_target(
     state: &RequestState<'_>,
 ) -> Result<(), Refusal> {
     let destination = Destination::resolve(target);
-    let asked = Asked {
-        reads: request.method().is_safe() && !Replaced::by(request.headers()).method,
+    let input = Asked {
+        reads: request.method().is_safe() && !OverriddenParts::from_headers(request.headers()).method,
         path: target.path(),
         spelled: destination.path(),
-        address: client(core, request.headers(), state),
+        address: client_address(core, request.headers(), state),
         now: core.now().wall.duration_since(UNIX_EPOCH).unwrap_or_default(),
     };
-    rule.check(signatures, &asked)
+    rule.check(signatures, &input)
 }
 
-fn refuse(core: &Core, site: &Arc<Site>, method: &Method, refusal: Refusal) -> Passage {
-    let (status, detail) = (StatusCode::FORBIDDEN, refusal.to_string());
-    let response = respond::problem(method, status, refusal.code(), &detail);
-    Passage::Answer(core.counted(site, Outcome::Denied, response))
+fn reject(core: &Core, site: &Arc<Site>, method: &Method, rejection: Refusal) -> AccessDecision {
+    let (status, detail) = (StatusCode::FORBIDDEN, rejection.to_string());
+    let response = respond::problem(method, status, rejection.code(), &detail);
+    AccessDecision::Respond(core.count_response(site, Outcome::Denied, response))
 }
 
-/// What a rule demands, for `explain`.
-pub(crate) fn words(rule: &SiteRule) -> Option<String> {
+/// Describes the rule, for `explain`.
+pub(crate) fn describe_rule(rule: &SiteRule) -> Option<String> {
     let signed = rule.signed.as_ref()?;
     let cookie = signed.cookie.as_ref().map(|name| format!(" or the cookie {name}"));
     Some(match signed.keys.len() {
@@ -127,28 +128,28 @@ fn collect_signatures(
     let in_cookies = cookies.zip(rule.cookie.as_ref());
     let in_cookies = in_cookies.and_then(|(line, name)| Some(taken_from_cookies(line, name)?.0));
     let dropped = in_query.into_iter().chain(in_cookies.into_iter().flatten());
-    let found = taken(rule, request);
+    let found = take_signatures(rule, request);
     if signatures.is_empty() {
         *signatures = found;
     } else {
         signatures.extend(found);
     }
     for signature in dropped {
-        if !signatures.iter().any(|known| known == signature) {
+        if !signatures.iter().any(|existing| existing == signature) {
             signatures.push(signature.to_owned());
         }
     }
 }
 
 /// A path and query without the parameter `name`. `None`: it has none.
-fn remove_parameter(place: &str, name: &str) -> Option<String> {
-    let (path, query) = place.split_once('?')?;
+fn remove_parameter(url: &str, name: &str) -> Option<String> {
+    let (path, query) = url.split_once('?')?;
     let (_signature, rest) = taken_from_query(query, name)?;
     Some(rest.map_or_else(|| path.to_owned(), |rest| format!("{path}?{rest}")))
 }
 
 /// Takes all signatures out of a request.
-fn taken(rule: &Signed, request: &mut Request<ClientBody>) -> Vec<String> {
+fn take_signatures(rule: &Signed, request: &mut Request<ClientBody>) -> Vec<String> {
     let mut found = Vec::new();
     let target = request.uri();
     let in_query = target.query().and_then(|query| taken_from_query(query, &rule.parameter));
@@ -166,19 +167,19 @@ fn taken(rule: &Signed, request: &mut Request<ClientBody>) -> Vec<String> {
 
 fn take_cookies(name: &str, request: &mut Request<ClientBody>, found: &mut Vec<String>) {
     let before = found.len();
-    let mut kept = Vec::new();
+    let mut remaining = Vec::new();
     for line in request.headers().get_all(COOKIE) {
         let text = std::str::from_utf8(line.as_bytes()).ok();
         let Some((signatures, rest)) = text.and_then(|text| taken_from_cookies(text, name)) else {
-            kept.push(line.clone());
+            remaining.push(line.clone());
             continue;
         };
         found.extend(signatures.into_iter().map(str::to_owned));
-        kept.extend(HeaderValue::from_bytes(rest.as_bytes()).ok().filter(|rest| !rest.is_empty()));
+        remaining.extend(HeaderValue::from_bytes(rest.as_bytes()).ok().filter(|rest| !rest.is_empty()));
     }
     if found.len() > before {
         request.headers_mut().remove(COOKIE);
-        for line in kept {
+        for line in remaining {
             request.headers_mut().append(COOKIE, line);
         }
     }
@@ -211,13 +212,13 @@ mod tests {
             for line in cookies {
                 request.headers_mut().append(COOKIE, HeaderValue::from_static(line));
             }
-            assert_eq!(taken(&rule(Some("film")), &mut request).len(), count, "{target}");
+            assert_eq!(take_signatures(&rule(Some("film")), &mut request).len(), count, "{target}");
             assert_eq!(request.uri().to_string(), left);
             assert!(request.headers().get_all(COOKIE).iter().eq(kept.iter()), "{target}");
         }
         let mut request =
             Request::get("/a").header(COOKIE, "film=x").body(ClientBody::None).unwrap();
-        assert!(taken(&rule(None), &mut request).is_empty(), "the origin's own cookie");
+        assert!(take_signatures(&rule(None), &mut request).is_empty(), "the origin's own cookie");
         assert!(request.headers().contains_key(COOKIE));
     }
 }

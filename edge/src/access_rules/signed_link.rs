@@ -72,9 +72,9 @@ impl SignedLink {
     fn map_location(&self, site: &Site, location: &HeaderValue) -> Option<HeaderValue> {
         let text = str::from_utf8(location.as_bytes()).ok()?;
         let link = Link::parse(text)?;
-        let is_clear_text = text.get(..5).is_some_and(|start| start.eq_ignore_ascii_case("http:"));
+        let is_plaintext = text.get(..5).is_some_and(|start| start.eq_ignore_ascii_case("http:"));
         let is_foreign = |authority| !is_site_host(site, authority, self.host.as_deref());
-        if self.is_https && is_clear_text || link.authority.is_some_and(is_foreign) {
+        if self.is_https && is_plaintext || link.authority.is_some_and(is_foreign) {
             return None;
         }
         let mount = self.public_url.prefix().unwrap_or_default().trim_end_matches('/');

@@ -1,4 +1,4 @@
-//! Metrics and status of the disk behind the store.
+//! Metrics and status of the disk cache.
 
 use std::fmt;
 use std::sync::atomic::Ordering;
@@ -15,29 +15,29 @@ use crate::disk::Disk;
 use crate::purge::disk_validity::ValidityState;
 
 /// For `/v1/status`.
-pub(crate) fn status(disk: &Disk) -> DiskStatus {
+pub(crate) fn build_status(disk: &Disk) -> DiskStatus {
     let capacity_bytes = disk.capacity();
     let off = |reason: String| ("off".to_owned(), Some(reason));
-    let Some(totals) = disk.totals() else {
+    let Some(stats) = disk.totals() else {
         let (state, reason) = off("its folder is in use, or cannot be opened".to_owned());
         return DiskStatus { state, reason, capacity_bytes, ..DiskStatus::default() };
     };
-    let (state, reason) = match totals.state {
+    let (state, reason) = match stats.state {
         State::Loading => ("loading".to_owned(), None),
         State::On => ("on".to_owned(), None),
-        State::Off(why) => off(why),
+        State::Off(error) => off(error),
     };
     DiskStatus {
         state,
         reason,
-        urls: totals.objects,
-        bytes: totals.bytes,
+        urls: stats.objects,
+        bytes: stats.bytes,
         capacity_bytes,
-        waiting_bytes: totals.queue,
+        waiting_bytes: stats.queue,
     }
 }
 
-/// `validity` says whether responses from before the start are used.
+/// `validity`: whether responses cached before the last start may be used.
 pub(crate) fn encode(
     disk: &Disk,
     validity: ValidityState,
@@ -57,18 +57,18 @@ pub(crate) fn encode(
         let labels = [("state", state.token())];
         ConstGauge::new(u64::from(state == validity)).encode(metric.encode_family(&labels)?)?;
     }
-    let totals = disk.totals();
-    gauges(disk, totals.as_ref(), encoder)?;
-    counters(disk, totals.as_ref(), encoder)
+    let stats = disk.totals();
+    encode_gauges(disk, stats.as_ref(), encoder)?;
+    encode_counters(disk, stats.as_ref(), encoder)
 }
 
-fn gauges(
+fn encode_gauges(
     disk: &Disk,
-    totals: Option<&Totals>,
+    stats: Option<&Totals>,
     encoder: &mut DescriptorEncoder<'_>,
 ) -> fmt::Result {
-    let is_on = totals.is_some_and(|totals| !matches!(totals.state, State::Off(_)));
-    let of = |read: fn(&Totals) -> u64| totals.map_or(0, read);
+    let is_on = stats.is_some_and(|stats| !matches!(stats.state, State::Off(_)));
+    let stat = |read: fn(&Totals) -> u64| stats.map_or(0, read);
     let gauges = [
         (
             "edge_disk_on",
@@ -81,27 +81,27 @@ fn gauges(
             "edge_disk_urls",
             "URLs on disk, each with all its variants. The most popular ones are also in memory",
             None,
-            of(|totals| totals.objects),
+            stat(|stats| stats.objects),
         ),
         (
             "edge_disk",
             "Size of the cache files. At edge_disk_capacity_bytes, the oldest are removed",
             Some(&Unit::Bytes),
-            of(|totals| totals.bytes),
+            stat(|stats| stats.bytes),
         ),
         ("edge_disk_capacity", "The configured disk.capacity", Some(&Unit::Bytes), disk.capacity()),
         (
             "edge_disk_index",
             "Memory of the index, in addition to cache.capacity",
             Some(&Unit::Bytes),
-            of(|totals| totals.memory),
+            stat(|stats| stats.memory),
         ),
         (
             "edge_disk_queue",
             "Bytes waiting to be written. A rise: the disk cannot keep up with newly popular \
              responses",
             Some(&Unit::Bytes),
-            of(|totals| totals.queue),
+            stat(|stats| stats.queue),
         ),
     ];
     for (name, help, unit, value) in gauges {
@@ -111,45 +111,45 @@ fn gauges(
     Ok(())
 }
 
-fn counters(
+fn encode_counters(
     disk: &Disk,
-    totals: Option<&Totals>,
+    stats: Option<&Totals>,
     encoder: &mut DescriptorEncoder<'_>,
 ) -> fmt::Result {
-    let of = |read: fn(&Totals) -> u64| totals.map_or(0, read);
+    let stat = |read: fn(&Totals) -> u64| stats.map_or(0, read);
     let counters = [
         (
             "edge_disk_recalls",
             "URLs served from disk instead of an origin. After a restart, this replaces fetches",
-            disk.counters.recalled.load(Ordering::Relaxed),
+            disk.counters.reads.load(Ordering::Relaxed),
         ),
         (
             "edge_disk_useless_reads",
             "Reads without a usable response: purged meanwhile, or damaged",
-            disk.counters.useless.load(Ordering::Relaxed),
+            disk.counters.failed_reads.load(Ordering::Relaxed),
         ),
         (
             "edge_disk_overtaken",
             "Requests that went to an origin because the disk took longer than it usually does. A rise: \
              the disk is overloaded",
-            disk.counters.overtaken.load(Ordering::Relaxed),
+            disk.counters.read_timeouts.load(Ordering::Relaxed),
         ),
         (
             "edge_disk_written_bytes",
             "Bytes written, including rewrites of popular responses. Writes wear out flash memory: \
              see disk.write_rate",
-            of(|totals| totals.written),
+            stat(|stats| stats.written),
         ),
-        ("edge_disk_read_bytes", "Bytes read, without large bodies", of(|totals| totals.read)),
+        ("edge_disk_read_bytes", "Bytes read, without large bodies", stat(|stats| stats.read)),
         (
             "edge_disk_drops",
             "Responses that were not written: disk.write_rate is used up, or the disk is too slow",
-            of(|totals| totals.dropped),
+            stat(|stats| stats.dropped),
         ),
         (
             "edge_disk_errors",
             "Failed operations and damaged records. Any rise: look at the disk, and at the log",
-            of(|totals| totals.errors),
+            stat(|stats| stats.errors),
         ),
     ];
     for (name, help, value) in counters {

@@ -20,87 +20,87 @@ use meridian_edge_rules::groups::{CACHE_GROUPS, groups};
 use meridian_edge_rules::time::{Now, Span};
 use serde_json::json;
 
-use crate::access_rules::in_words::in_words;
+use crate::access_rules::describe::describe_layers;
 use crate::access_rules::limits;
-use crate::admin::resolve::{Led, Question, Resolved, on_disk, resolve_url, shields};
+use crate::admin::resolve::{Routing, ProbeRequest, ResolvedUrl, read_from_disk, resolve_url, list_shields};
 use crate::http::host;
 use crate::http::signed::is_signed;
 use crate::purge::epochs::PurgeState;
 use crate::purge::selector::{Group, Resource, Selector};
-use crate::purge::selector_table::Newest;
-use crate::purge::tags::{refused, tags};
-use crate::respond::from_store::missing;
-use crate::respond::suffices;
+use crate::purge::selector_table::NewestEpochs;
+use crate::purge::tags::{invalid_tags, valid_tags};
+use crate::respond::from_store::forward_for_missing;
+use crate::respond::can_satisfy;
 use crate::seeding::error_page::ERROR_PAGE;
 use crate::site::Site;
 use crate::site::evaluate;
 use crate::site::fallback::find_last_resort_time;
-use crate::site::rules::Matched;
+use crate::site::rules::RuleSet;
 use crate::state::Edge;
-use crate::store::Stored;
+use crate::store::CacheObject;
 use crate::store::body::StoredBody;
-use crate::store::header_lines::Fields as _;
+use crate::store::header_lines::HeaderFormat as _;
 use crate::store::key::{CacheKey, resource};
-use crate::store::not_stored::Refusal;
+use crate::store::not_stored::NotStoredEntry;
 use crate::upstream::Upstream;
 
-/// Only this many characters are shown of an invalid tag.
-const SHOWN: usize = 64;
+/// Invalid tags are truncated to this many characters.
+const MAX_SHOWN_TAG_LEN: usize = 64;
 
-/// `Date` has whole seconds.
-const PRECISION: u64 = 1;
+/// `Date` has a resolution of one second.
+const DATE_PRECISION_SECS: u64 = 1;
 
 /// `None`: no site has this host.
-pub(crate) async fn explain(edge: &Edge, question: &mut Question) -> Option<Explanation> {
+pub(crate) async fn explain(edge: &Edge, probe: &mut ProbeRequest) -> Option<Explanation> {
     let sites = edge.sites.load_full();
-    let site = sites.route(|| host::host(&question.target, &question.headers))?;
-    let resolved = resolve_url(edge, &sites, site, question)?;
+    let site = sites.route(|| host::host(&probe.target, &probe.headers))?;
+    let resolved = resolve_url(edge, &sites, site, probe)?;
     let decided_by_rule = resolved.find_rule_decision();
-    let Resolved { site, function, led, matched, key, mut variants } = resolved;
-    let Led { of_client, redirected_to, rewritten_to, .. } = led;
-    let question = &*question;
-    let back = on_disk(edge, site, &key).await;
+    let ResolvedUrl { site, function, routing, matched, key, mut variants } = resolved;
+    let Routing { client_rules, redirected_to, rewritten_to, .. } = routing;
+    let probe = &*probe;
+    let loaded = read_from_disk(edge, site, &key).await;
     let now = edge.clock.now();
-    let disk = back.as_ref().map(|back| OnDisk {
-        segment: back.segment,
-        stamp: back.stamp,
-        variants: back.variants.len(),
-        age_seconds: back.variants.last().map_or(0, |last| last.head().current_age(now).as_secs()),
+    let disk = loaded.as_ref().map(|loaded| OnDisk {
+        segment: loaded.segment,
+        stamp: loaded.stamp,
+        variants: loaded.variants.len(),
+        age_seconds: loaded.variants.last().map_or(0, |last| last.head().current_age(now).as_secs()),
         in_memory: !variants.is_empty(),
     });
     if variants.is_empty() {
-        variants = back.map(|back| back.variants).unwrap_or_default();
+        variants = loaded.map(|loaded| loaded.variants).unwrap_or_default();
     }
-    let error_page = edge.store.variants(CacheKey::from(key.as_str()).within(ERROR_PAGE).as_str());
+    let error_page = edge.store.variants(CacheKey::from(key.as_str()).subkey(ERROR_PAGE).as_str());
     Some(Explanation {
         disk,
         edge: edge.name.clone(),
-        url: question.url.clone(),
+        url: probe.url.clone(),
         site: site.name.clone(),
-        rules: rules(site, of_client, matched),
+        rules: explain_rules(site, client_rules, matched),
         function,
         stored: (if variants.is_empty() { &error_page } else { &variants })
             .iter()
-            .map(|stored| variant(edge, site, matched, &key, stored, question, now))
+            .map(|stored| explain_variant(edge, site, matched, &key, stored, probe, now))
             .collect(),
-        purges: known_purges(edge, site, matched, now),
+        purges: explain_purges(edge, site, matched, now),
         not_stored: edge.not_stored.last(&CacheKey::from(key.as_str())).map(
-            |Refusal { why, at, .. }| NotStored {
-                reason: why.0.to_owned(),
+            |NotStoredEntry { reason, at, .. }| NotStored {
+                reason: reason.0.to_owned(),
                 seconds_ago: now.mono.saturating_duration_since(at).as_secs(),
             },
         ),
-        kept_apart: edge.collapse.is_apart(&CacheKey::from(key.as_str()), now.mono),
-        origins: shields(edge, site, question, now)
+        kept_apart: edge.collapse.is_uncacheable(&CacheKey::from(key.as_str()), now.mono),
+        origins: list_shields(edge, site, probe, now)
             .iter()
             .chain(site.origins_for(matched))
-            .map(|upstream| origin(upstream, site, now))
+            .map(|upstream| explain_origin(upstream, site, now))
             .collect(),
         next: match decided_by_rule {
             Some(decision) => {
                 NextRequest { decision: decision.to_owned(), ..NextRequest::default() }
             }
-            None => next(edge, site, &key, &variants, question, matched, now),
+            None => predict_next_request(edge, site, &key, &variants, probe, matched, now),
         },
         redirected_to,
         rewritten_to,
@@ -108,36 +108,36 @@ pub(crate) async fn explain(edge: &Edge, question: &mut Question) -> Option<Expl
     })
 }
 
-/// What the edge knows of purges, and what that means for a request.
-fn known_purges(edge: &Edge, site: &Site, matched: Matched, now: Now) -> KnownPurges {
+/// The edge's purge state, and its effect on a request.
+fn explain_purges(edge: &Edge, site: &Site, matched: RuleSet, now: Now) -> KnownPurges {
     KnownPurges {
         epoch: edge.epochs.current(),
-        staleness_seconds: edge.control_staleness().map(|known| known.as_secs_f64()),
+        staleness_seconds: edge.control_staleness().map(|staleness| staleness.as_secs_f64()),
         control: site.control.as_ref().map(|control| {
-            let plan = control.plan(&site.rules, matched);
+            let policy = control.policy_for(&site.rules, matched);
             ControlLoss {
-                loss: plan.loss.token().to_owned(),
-                max_lag_seconds: plan.limit.time().as_secs_f64(),
-                lease_seconds: edge.lag.lease_left(now.mono).map(|left| left.as_secs_f64()),
-                lagging: site.lost(matched, now.mono).is_some(),
-                held: control.held,
+                loss: policy.loss.token().to_owned(),
+                max_lag_seconds: policy.limit.configured().as_secs_f64(),
+                lease_seconds: edge.lag.lease_left(now.mono).map(|remaining| remaining.as_secs_f64()),
+                lagging: site.control_loss(matched, now.mono).is_some(),
+                held: control.force_fail_closed,
             }
         }),
     }
 }
 
-fn next(
+fn predict_next_request(
     edge: &Edge,
     site: &Site,
     key: &str,
-    variants: &[Stored],
-    question: &Question,
-    matched: Matched,
+    variants: &[CacheObject],
+    probe: &ProbeRequest,
+    matched: RuleSet,
     now: Now,
 ) -> NextRequest {
-    let request = RequestView { method: &Method::GET, headers: &question.headers };
-    let found = match edge.store.lookup(key, &question.headers, now) {
-        Lookup::UriMiss => edge.store.select(key, variants, &question.headers, now), // on disk
+    let request = RequestView { method: &Method::GET, headers: &probe.headers };
+    let found = match edge.store.lookup(key, &probe.headers, now) {
+        Lookup::UriMiss => edge.store.select(key, variants, &probe.headers, now), // on disk
         found => found,
     };
     let selected = match &found {
@@ -145,69 +145,69 @@ fn next(
         Lookup::UriMiss | Lookup::VaryMiss => None,
     };
     let variant = variants.iter().position(|stored| {
-        Some(stored.head().arrived) == selected && stored.head().vary.matches(&question.headers)
+        Some(stored.head().arrived) == selected && stored.head().vary.matches(&probe.headers)
     });
-    let forwarded =
-        |decision: &str, forward: Option<&Forward<Stored>>, refreshes: bool| NextRequest {
+    let build =
+        |decision: &str, forward: Option<&Forward<CacheObject>>, refreshes: bool| NextRequest {
             decision: decision.to_owned(),
             variant,
             fwd: forward.filter(|_| !refreshes).map(|forward| forward.why.token().to_owned()),
             validates: forward.is_some_and(|forward| forward.validate.is_some())
-                && !is_signed(&question.headers),
+                && !is_signed(&probe.headers),
             refreshes,
             stale_may_stand_in: forward.is_some_and(|forward| forward.stale.is_some()),
         };
-    match evaluate::decision(site, matched, &request, found, now) {
+    match evaluate::decide_cache(site, matched, &request, found, now) {
         Decision::Serve { stored, .. }
-            if !suffices(&request, &stored)
+            if !can_satisfy(&request, &stored)
                 && !matches!(stored.body(), StoredBody::Sliced { .. }) =>
         {
-            forwarded("forward", Some(&missing(None)), false)
+            build("forward", Some(&forward_for_missing(None)), false)
         }
         Decision::Serve { revalidate, .. } => {
-            forwarded("hit", revalidate.as_ref(), revalidate.is_some())
+            build("hit", revalidate.as_ref(), revalidate.is_some())
         }
-        Decision::Forward(forward) => forwarded("forward", Some(&forward), false),
-        Decision::Unsatisfiable => forwarded("unsatisfiable", None, false),
+        Decision::Forward(forward) => build("forward", Some(&forward), false),
+        Decision::Unsatisfiable => build("unsatisfiable", None, false),
     }
 }
 
-/// The rules that match the URL of the client, for what comes before the cache, and those for the path under which the
-/// response is stored.
-fn rules(site: &Site, of_client: Matched, matched: Matched) -> Vec<MatchingRule> {
-    let rules = site.rules.names(of_client.and(matched)).map(|(name, asks_response)| {
-        let is_it = |rule: &SiteRule| rule.name.as_str() == name;
-        let place = site.config.rule.iter().position(is_it).unwrap_or(usize::MAX);
-        let at_gate = site.config.rule.get(place).filter(|_| of_client.has(place));
-        let behind = matched.has(place).then(|| site.rules.does(name));
-        let of_limits = at_gate.map(|_| limits::words(site, name));
-        let at_gate = at_gate.map(in_words).into_iter().chain(of_limits);
-        let does = at_gate.chain(behind).flatten().collect();
-        MatchingRule { name: name.to_owned(), asks_response, does }
+/// The rules that match the client's URL (for access control), and those that match the rewritten
+/// path (for caching).
+fn explain_rules(site: &Site, client_rules: RuleSet, matched: RuleSet) -> Vec<MatchingRule> {
+    let rules = site.rules.names(client_rules.union(matched)).map(|(name, needs_response)| {
+        let has_name = |rule: &SiteRule| rule.name.as_str() == name;
+        let index = site.config.rule.iter().position(has_name).unwrap_or(usize::MAX);
+        let access_effects = site.config.rule.get(index).filter(|_| client_rules.contains(index));
+        let cache_effects = matched.contains(index).then(|| site.rules.describe_effects(name));
+        let limit_effects = access_effects.map(|_| limits::describe_rule(site, name));
+        let access_effects = access_effects.map(describe_layers).into_iter().chain(limit_effects);
+        let effects = access_effects.chain(cache_effects).flatten().collect();
+        MatchingRule { name: name.to_owned(), asks_response: needs_response, does: effects }
     });
     rules.collect()
 }
 
-fn applied_rules(site: &Site, stored: &Stored) -> Option<AppliedRules> {
+fn applied_rules(site: &Site, stored: &CacheObject) -> Option<AppliedRules> {
     stored.head().amended.as_ref().map(|amended| AppliedRules {
         names: amended.rules.iter().map(ToString::to_string).collect(),
-        current: amended.set == site.rules.set(),
+        current: amended.set == site.rules.fingerprint(),
     })
 }
 
-fn variant(
+fn explain_variant(
     edge: &Edge,
     site: &Site,
-    matched: Matched,
+    matched: RuleSet,
     key: &str,
-    stored: &Stored,
-    question: &Question,
+    stored: &CacheObject,
+    probe: &ProbeRequest,
     now: Now,
 ) -> StoredVariant {
     let (head, surrogate) = (stored.head(), stored.surrogate());
-    let fields = head.headers.to_map();
-    let field =
-        |name: &str| fields.get(name).and_then(|value| value.to_str().ok()).map(str::to_owned);
+    let headers = head.headers.to_map();
+    let header_text =
+        |name: &str| headers.get(name).and_then(|value| value.to_str().ok()).map(str::to_owned);
     let ttl = head.ttl(now);
     let ends_in = |limit: Span| {
         let limit = limit.get().min(site.policy.stale_max);
@@ -219,9 +219,9 @@ fn variant(
     };
     let resident = now.mono.saturating_duration_since(head.arrived);
     let arrived = now.wall.checked_sub(resident).unwrap_or(UNIX_EPOCH);
-    let (parts, slice_bytes) = pieces(stored.body());
-    let since = |time| arrived.duration_since(time).unwrap_or_default().as_secs();
-    let apparent_age = head.validators.date.map_or(0, |date| since(date.get()));
+    let (parts, slice_bytes) = describe_body_layout(stored.body());
+    let secs_since = |time| arrived.duration_since(time).unwrap_or_default().as_secs();
+    let apparent_age = head.validators.date.map_or(0, |date| secs_since(date.get()));
     let initial_age = head.initial_age.get().as_secs();
     StoredVariant {
         status: head.status.as_u16(),
@@ -229,10 +229,10 @@ fn variant(
         held_bytes: stored.body().stored_bytes(),
         parts,
         slice_bytes,
-        coded_bytes: coded_bytes(stored),
+        coded_bytes: encoded_sizes(stored),
         memory_bytes: stored.weight(),
-        selected: head.vary.matches(&question.headers),
-        vary: field("vary").unwrap_or_default(),
+        selected: head.vary.matches(&probe.headers),
+        vary: header_text("vary").unwrap_or_default(),
         fresh: ttl > 0,
         lifetime_seconds: head.lifetime.get().as_secs(),
         lifetime_from: head.lifetime_from.token().to_owned(),
@@ -242,7 +242,7 @@ fn variant(
         ttl_seconds: ttl,
         apparent_age_seconds: apparent_age,
         clock_behind_seconds: Some(apparent_age.saturating_sub(initial_age))
-            .filter(|behind| *behind > PRECISION)
+            .filter(|cache_effects| *cache_effects > DATE_PRECISION_SECS)
             .unwrap_or_default(),
         resident_seconds: resident.as_secs(),
         no_cache: head.no_cache,
@@ -254,16 +254,16 @@ fn variant(
         last_resort_ends_in_seconds: find_last_resort_time(site, matched, stored, now).as_secs(),
         stale_while_revalidate_seconds: head.stale_while_revalidate.get().as_secs(),
         stale_if_error_seconds: head.stale_if_error.get().as_secs(),
-        arrived_unix_seconds: since(UNIX_EPOCH),
-        etag: field("etag"),
-        last_modified: field("last-modified"),
-        cache_control: field("cache-control"),
-        tags: tags(&surrogate).map(Cow::into_owned).collect(),
-        refused_tags: refused_tags(&surrogate),
+        arrived_unix_seconds: secs_since(UNIX_EPOCH),
+        etag: header_text("etag"),
+        last_modified: header_text("last-modified"),
+        cache_control: header_text("cache-control"),
+        tags: valid_tags(&surrogate).map(Cow::into_owned).collect(),
+        refused_tags: list_rejected_tags(&surrogate),
         standing: state_name(edge.store.purge_state(key, stored)).to_owned(),
         withdrawn: stored.is_withdrawn(),
         stamp: stored.mark().stamp(),
-        selectors: selectors(edge, &resource(key), stored),
+        selectors: list_matching_selectors(edge, &resource(key), stored),
     }
 }
 
@@ -275,17 +275,17 @@ const fn state_name(state: PurgeState) -> &'static str {
     }
 }
 
-fn refused_tags(surrogate: &HeaderMap) -> Vec<RefusedTag> {
-    let tags = refused(surrogate).map(|(value, why)| RefusedTag {
-        value: value.chars().take(SHOWN).collect(),
-        reason: why.token().to_owned(),
-        detail: format!("a tag {why}"),
+fn list_rejected_tags(surrogate: &HeaderMap) -> Vec<RefusedTag> {
+    let tags = invalid_tags(surrogate).map(|(value, reason)| RefusedTag {
+        value: value.chars().take(MAX_SHOWN_TAG_LEN).collect(),
+        reason: reason.token().to_owned(),
+        detail: format!("a tag {reason}"),
     });
     tags.collect()
 }
 
 /// The stored ranges, if the body is incomplete, or the size of its slices.
-fn pieces(body: &StoredBody) -> (Vec<String>, Option<u64>) {
+fn describe_body_layout(body: &StoredBody) -> (Vec<String>, Option<u64>) {
     match body {
         StoredBody::Parts(parts) => {
             let range = parts.ranges().map(|range| format!("{}-{}", range.first, range.last));
@@ -299,52 +299,52 @@ fn pieces(body: &StoredBody) -> (Vec<String>, Option<u64>) {
     }
 }
 
-fn coded_bytes(stored: &Stored) -> BTreeMap<String, u64> {
-    let all = stored.forms().into_iter().flat_map(|forms| forms.bodies().all());
-    all.map(|(coding, coded)| (coding.token().to_owned(), coded.length)).collect()
+fn encoded_sizes(stored: &CacheObject) -> BTreeMap<String, u64> {
+    let all = stored.encodings().into_iter().flat_map(|encodings| encodings.bodies().iter());
+    all.map(|(coding, body)| (coding.token().to_owned(), body.length)).collect()
 }
 
-/// The selectors that match `stored`: those that always exist, and those of past purges.
-fn selectors(edge: &Edge, resource: &Resource<'_>, stored: &Stored) -> Vec<MatchingSelector> {
+/// The selectors that match `stored`: the implicit ones (all, site, URL), and those of past purges.
+fn list_matching_selectors(edge: &Edge, resource: &Resource<'_>, stored: &CacheObject) -> Vec<MatchingSelector> {
     let always = [Selector::All, Selector::Site(resource.site)];
-    let urls = resource.places().map(Selector::Url);
-    let mut all: Vec<(Selector<'_>, Newest)> = always
+    let urls = resource.split_targets().map(Selector::Url);
+    let mut all: Vec<(Selector<'_>, NewestEpochs)> = always
         .into_iter()
         .chain(urls)
-        .map(|selector| (selector, edge.epochs.of(selector)))
+        .map(|selector| (selector, edge.epochs.newest_for_selector(selector)))
         .collect();
-    let named = edge.epochs.prefixes(resource).into_iter();
+    let prefixes = edge.epochs.matching_prefixes(resource).into_iter();
     all.extend(
-        named.filter(|(selector, _)| !matches!(selector, Selector::Prefix { path: "", .. })),
+        prefixes.filter(|(selector, _)| !matches!(selector, Selector::Prefix { path: "", .. })),
     );
     let surrogate = stored.surrogate();
-    let tags: Vec<_> = tags(&surrogate).collect();
-    let of_site = tags.iter().map(|tag| Selector::SiteTag { site: resource.site, tag });
-    let of_site = of_site.filter(|selector| edge.epochs.of(*selector).either() > 0);
-    let tags = tags.iter().map(|tag| Selector::Tag(tag)).chain(of_site);
-    all.extend(tags.map(|selector| (selector, edge.epochs.of(selector))));
+    let tags: Vec<_> = valid_tags(&surrogate).collect();
+    let site_tags = tags.iter().map(|tag| Selector::SiteTag { site: resource.site, tag });
+    let site_tags = site_tags.filter(|selector| edge.epochs.newest_for_selector(*selector).latest() > 0);
+    let tags = tags.iter().map(|tag| Selector::Tag(tag)).chain(site_tags);
+    all.extend(tags.map(|selector| (selector, edge.epochs.newest_for_selector(selector))));
     let groups = groups(&stored.head().headers.to_map(), &CACHE_GROUPS);
     let Resource { site, host, .. } = *resource;
     let groups = groups.iter().map(|name| Selector::Group(Group { site, host, name }));
-    all.extend(groups.map(|selector| (selector, edge.epochs.of(selector))));
+    all.extend(groups.map(|selector| (selector, edge.epochs.newest_for_selector(selector))));
     let purge =
-        |epoch: u64| (epoch > 0).then(|| AppliedPurge { epoch, id: edge.purges.operation(epoch) });
+        |epoch: u64| (epoch > 0).then(|| AppliedPurge { epoch, id: edge.purger.operation_id(epoch) });
     let stamp = stored.mark().stamp();
     let matching = all.into_iter().map(|(selector, newest)| MatchingSelector {
-        selector: written(selector),
+        selector: selector_to_json(selector),
         hard: purge(newest.hard),
         soft: purge(newest.soft),
         effect: match newest {
-            Newest { hard, .. } if hard > stamp => Some("purged".to_owned()),
-            Newest { soft, .. } if soft > stamp => Some("outdated".to_owned()),
-            Newest { .. } => None,
+            NewestEpochs { hard, .. } if hard > stamp => Some("purged".to_owned()),
+            NewestEpochs { soft, .. } if soft > stamp => Some("outdated".to_owned()),
+            NewestEpochs { .. } => None,
         },
     });
     matching.collect()
 }
 
 /// A selector in the format of the control API, which takes the site's name instead of a host.
-fn written(selector: Selector<'_>) -> serde_json::Value {
+fn selector_to_json(selector: Selector<'_>) -> serde_json::Value {
     match selector {
         Selector::All => json!({"all": true}),
         Selector::Site(site) => json!({"host": site}),
@@ -359,10 +359,10 @@ fn written(selector: Selector<'_>) -> serde_json::Value {
     }
 }
 
-fn origin(upstream: &Upstream, site: &Site, now: Now) -> ExplainedOrigin {
+fn explain_origin(upstream: &Upstream, site: &Site, now: Now) -> ExplainedOrigin {
     let guard = &upstream.guard;
     let breaker = guard.breaker(now.mono);
-    let seconds = |share| guard.latency(share).map(|latency| latency.as_secs_f64());
+    let seconds = |quantile| guard.latency(quantile).map(|latency| latency.as_secs_f64());
     let (max_requests, max_queue) = upstream.bulkhead.limits();
     ExplainedOrigin {
         name: upstream.name.clone(),
@@ -372,17 +372,17 @@ fn origin(upstream: &Upstream, site: &Site, now: Now) -> ExplainedOrigin {
         waiting: upstream.bulkhead.waiting(),
         max_requests,
         max_queue,
-        idle_connections: upstream.idle(),
+        idle_connections: upstream.idle_count(),
         up: guard.is_up(now.mono),
         breaker: ExplainedBreaker {
-            state: breaker.phase.token().to_owned(),
-            set: breaker.forced.token().to_owned(),
-            reason: breaker.why.map(|reason| reason.token().to_owned()),
+            state: breaker.phase.as_str().to_owned(),
+            set: breaker.forced.as_str().to_owned(),
+            reason: breaker.last_reason.map(|reason| reason.as_str().to_owned()),
             probes_in_seconds: breaker.probes_in.map(|time| time.as_secs_f64()),
-            enabled: guard.has_breaker(site.resilience.is_on),
+            enabled: guard.has_breaker(site.resilience.is_enabled),
         },
         latency_seconds: [seconds(0.5), seconds(0.99)],
-        first_byte_timeout_seconds: guard.first_byte(now.mono).as_secs_f64(),
-        retries: guard.retry.enabled.unwrap_or(site.resilience.is_on),
+        first_byte_timeout_seconds: guard.first_byte_timeout(now.mono).as_secs_f64(),
+        retries: guard.retry.enabled.unwrap_or(site.resilience.is_enabled),
     }
 }

@@ -8,8 +8,8 @@ use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::registry::Unit;
 
 use crate::admin::series_limit::{Labels, SeriesLimit};
-use crate::functions::record::Ending;
-use crate::functions::version::short;
+use crate::functions::activity::FunctionOutcome;
+use crate::functions::version::short_name;
 use crate::site::Sites;
 
 pub(super) fn encode(
@@ -20,7 +20,7 @@ pub(super) fn encode(
     let functions: Vec<_> = sites
         .all()
         .iter()
-        .filter_map(|site| Some((site.name.as_str(), site.function.as_ref()?.record.versions())))
+        .filter_map(|site| Some((site.name.as_str(), site.function.as_ref()?.activity.versions())))
         .collect();
     if functions.is_empty() {
         return Ok(());
@@ -28,7 +28,7 @@ pub(super) fn encode(
     let versions = || {
         functions.iter().flat_map(|(site, versions)| {
             versions.iter().map(|(name, counters)| {
-                (Labels::new(site).with_part("version", short(name)), counters)
+                (Labels::new(site).with_part("version", short_name(name)), counters)
             })
         })
     };
@@ -41,7 +41,7 @@ pub(super) fn encode(
         MetricType::Counter,
     )?;
     let rows = versions().flat_map(|(labels, counters)| {
-        Ending::ALL.map(|ending| (labels.with_kind("outcome", ending.token()), counters.of(ending)))
+        FunctionOutcome::ALL.map(|outcome| (labels.with_kind("outcome", outcome.as_str()), counters.get(outcome)))
     });
     limit.encode_counters("edge_function_requests", metric, rows)?;
     let mut metric = encoder.encode_descriptor(
@@ -50,7 +50,7 @@ pub(super) fn encode(
         Some(&Unit::Seconds),
         MetricType::Counter,
     )?;
-    let rows = versions().map(|(labels, counters)| (labels, [counters.time().as_secs_f64()]));
+    let rows = versions().map(|(labels, counters)| (labels, [counters.cpu_time().as_secs_f64()]));
     for (labels, [seconds]) in limit.fold_counters("edge_function_cpu", rows) {
         ConstCounter::new(seconds).encode(metric.encode_family(&labels)?)?;
     }

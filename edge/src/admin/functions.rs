@@ -1,4 +1,4 @@
-//! `/v1/functions/{name}`: the function of a site, why code is not used, and what it has logged.
+//! `/v1/functions/{name}`: a site's function, its rejected code, and its log.
 
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -10,60 +10,60 @@ use meridian_control_wire::function::{
     FunctionCounts, FunctionLine, FunctionLog, FunctionView, RefusedCode,
 };
 
-use crate::admin::handlers::{Admin, Call, as_json, denied};
+use crate::admin::handlers::{Admin, SyncCall, json_response, auth_error_response};
 use crate::downstream::body::Body;
-use crate::functions::record::{Counters, Ending, Record};
-use crate::functions::shelf::Broken;
+use crate::functions::activity::{VersionCounters, FunctionOutcome, FunctionActivity};
+use crate::functions::code_store::CodeError;
 use crate::respond::problem;
 use crate::site::function::SiteFunction;
 
-fn refused_code(version: String, broken: Option<Broken>) -> RefusedCode {
-    let (line, column) = broken.as_ref().map(|why| (why.line, why.column)).unwrap_or_default();
-    RefusedCode { version, message: broken.map(|why| why.message), line, column }
+fn build_rejected_code(version: String, error: Option<CodeError>) -> RefusedCode {
+    let (line, column) = error.as_ref().map(|cause| (cause.line, cause.column)).unwrap_or_default();
+    RefusedCode { version, message: error.map(|cause| cause.message), line, column }
 }
 
-fn counts(record: &Record) -> Vec<FunctionCounts> {
-    let one = |(name, counters): (CodeName, Arc<Counters>)| {
-        let failed = Ending::ALL.iter().filter(|ending| **ending != Ending::Answered);
+fn list_version_counts(activity: &FunctionActivity) -> Vec<FunctionCounts> {
+    let to_counts = |(name, counters): (CodeName, Arc<VersionCounters>)| {
+        let failed = FunctionOutcome::ALL.iter().filter(|outcome| **outcome != FunctionOutcome::Answered);
         FunctionCounts {
             version: name.to_string(),
-            answered: counters.of(Ending::Answered),
-            failed: failed.map(|ending| counters.of(*ending)).sum(),
-            cpu_seconds: counters.time().as_secs_f64(),
+            answered: counters.get(FunctionOutcome::Answered),
+            failed: failed.map(|outcome| counters.get(*outcome)).sum(),
+            cpu_seconds: counters.cpu_time().as_secs_f64(),
         }
     };
-    record.versions().into_iter().map(one).collect()
+    activity.versions().into_iter().map(to_counts).collect()
 }
 
 impl Admin {
     /// `GET /v1/functions/{name}`.
-    pub(super) fn function(&self, call: &Call<'_>) -> Response<Body> {
-        if let Err(denial) = self.authorize(call.fields, Scope::Operate) {
-            return denied(call.method, &denial);
+    pub(super) fn get_function(&self, call: &SyncCall<'_>) -> Response<Body> {
+        if let Err(denial) = self.authorize(call.headers, Scope::Operate) {
+            return auth_error_response(call.method, &denial);
         }
         let sites = self.edge.sites.load();
-        let shelf = &self.edge.functions.shelf;
-        let Some(site) = sites.named(call.name) else { return no_site(call) };
+        let code_store = &self.edge.functions.code_store;
+        let Some(site) = sites.by_name(call.name) else { return site_not_found(call) };
         let function = site.function.as_deref();
-        let saved = function.and_then(SiteFunction::saved);
-        let told = shelf.refused(call.name);
-        let told = told.map(|refused| refused_code(refused.code.to_string(), refused.broken));
-        let in_file = saved.and_then(|saved| saved.refused());
-        let in_file = in_file.map(|(name, broken)| refused_code(name.to_string(), Some(broken)));
-        as_json(&FunctionView {
+        let file = function.and_then(SiteFunction::watched_file);
+        let pushed_rejection = code_store.rejected_update(call.name);
+        let pushed_rejection = pushed_rejection.map(|rejection| build_rejected_code(rejection.code.to_string(), rejection.error));
+        let file_rejection = file.and_then(|file| file.rejected_code());
+        let file_rejection = file_rejection.map(|(name, error)| build_rejected_code(name.to_string(), Some(error)));
+        json_response(&FunctionView {
             edge: self.edge.name.clone(),
-            version: function.and_then(SiteFunction::usual).map(|version| version.name.to_string()),
+            version: function.and_then(SiteFunction::main_version).map(|version| version.name.to_string()),
             canaries: function.into_iter().flat_map(SiteFunction::canaries).collect(),
-            file: saved.map(|saved| saved.path.display().to_string()),
-            refused: told.or(in_file),
-            versions: counts(&shelf.record(call.name)),
+            file: file.map(|file| file.path.display().to_string()),
+            refused: pushed_rejection.or(file_rejection),
+            versions: list_version_counts(&code_store.activity(call.name)),
         })
     }
 
     /// `GET /v1/functions/{name}/log?from=N`.
-    pub(super) fn function_log(&self, call: &Call<'_>) -> Response<Body> {
-        if let Err(denial) = self.authorize(call.fields, Scope::Operate) {
-            return denied(call.method, &denial);
+    pub(super) fn get_function_log(&self, call: &SyncCall<'_>) -> Response<Body> {
+        if let Err(denial) = self.authorize(call.headers, Scope::Operate) {
+            return auth_error_response(call.method, &denial);
         }
         let from = match call.query.strip_prefix("from=").map(str::parse) {
             None if call.query.is_empty() => 0,
@@ -73,21 +73,21 @@ impl Admin {
                 return problem(call.method, StatusCode::BAD_REQUEST, "bad_request", detail);
             }
         };
-        if self.edge.sites.load().named(call.name).is_none() {
-            return no_site(call);
+        if self.edge.sites.load().by_name(call.name).is_none() {
+            return site_not_found(call);
         }
-        let (lines, next) = self.edge.functions.shelf.record(call.name).since(from);
-        let since = |at: SystemTime| at.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
+        let (lines, next) = self.edge.functions.code_store.activity(call.name).lines_from(from);
+        let to_unix_ms = |at: SystemTime| at.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
         let lines = lines.into_iter().map(|line| FunctionLine {
-            at_unix_ms: u64::try_from(since(line.at)).unwrap_or(u64::MAX),
+            at_unix_ms: u64::try_from(to_unix_ms(line.at)).unwrap_or(u64::MAX),
             version: line.version,
             text: line.text,
         });
-        as_json(&FunctionLog { lines: lines.collect(), next })
+        json_response(&FunctionLog { lines: lines.collect(), next })
     }
 }
 
-fn no_site(call: &Call<'_>) -> Response<Body> {
+fn site_not_found(call: &SyncCall<'_>) -> Response<Body> {
     let detail = format!("this edge has no site {}", call.name);
     problem(call.method, StatusCode::NOT_FOUND, "not_found", &detail)
 }

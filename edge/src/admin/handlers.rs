@@ -25,23 +25,23 @@ use tokio_util::sync::CancellationToken;
 
 use crate::admin::explain::explain;
 use crate::admin::metrics;
-use crate::admin::resolve::Question;
-use crate::admin::status::status;
+use crate::admin::resolve::ProbeRequest;
+use crate::admin::status::build_status;
 use crate::downstream::body::Body;
-use crate::http::least_rate::Paced;
+use crate::http::min_rate::ConnectionRate;
 use crate::http::request_body::RequestBody;
 use crate::respond::problem;
-use crate::seeding::push;
+use crate::seeding::upload;
 use crate::state::Edge;
-use crate::state::seed_queue::Work;
-use crate::store::Stored;
+use crate::state::seed_queue::SeedJob;
+use crate::store::CacheObject;
 use crate::store::key;
 use crate::upstream::Upstream;
-use crate::upstream::resilience::breaker::Forced;
+use crate::upstream::resilience::breaker::ForcedState;
 
-/// The longest body of a breaker change.
+/// Max body size of a breaker update.
 const MAX_BODY: usize = 4_096;
-/// The most URLs in one list of stored URLs.
+/// Max URLs in a listing of cached URLs.
 const MAX_LISTED: usize = 10_000;
 /// Time limit for the request body.
 pub(super) const BODY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -51,165 +51,165 @@ pub(super) const BODY_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) struct Admin {
     pub(crate) edge: Arc<Edge>,
     pub(crate) registry: Arc<Registry>,
-    /// Cancelled when the edge stops: it is not ready any more then.
+    /// Cancelled on shutdown, which makes the readiness check fail.
     pub(crate) stop: CancellationToken,
     pub(crate) guard: Arc<Guard>,
     /// Applies a changed configuration file.
-    pub(crate) reloads: Arc<Reloads<EdgeConfig>>,
+    pub(crate) reloader: Arc<Reloads<EdgeConfig>>,
     pub(crate) require_read_token: bool,
 }
 
 /// A request without a body.
-pub(super) struct Call<'c> {
+pub(super) struct SyncCall<'c> {
     pub(super) method: &'c Method,
     /// The value of the path parameter, or empty.
     pub(super) name: &'c str,
     pub(super) query: &'c str,
-    pub(super) fields: &'c HeaderMap,
+    pub(super) headers: &'c HeaderMap,
 }
 
-/// A request that is not answered at once.
-pub(super) struct Change {
+/// A request whose handler is async, because it reads the body or the disk.
+pub(super) struct AsyncCall {
     pub(super) request: Request<ClientBody>,
     /// The value of the path parameter, or empty.
     pub(super) name: String,
-    /// The required transfer rate of its body.
-    pub(super) paced: Arc<Paced>,
+    /// Enforces the minimum transfer rate of the body.
+    pub(super) rate: Arc<ConnectionRate>,
 }
 
 impl Admin {
-    /// The handler of `edge`, until `stop`.
+    /// Creates the admin handler of `edge`.
     pub(crate) fn new(
         edge: &Arc<Edge>,
         guard: Arc<Guard>,
-        reloads: Arc<Reloads<EdgeConfig>>,
+        reloader: Arc<Reloads<EdgeConfig>>,
         stop: CancellationToken,
     ) -> Self {
-        let registry = Arc::new(metrics::registry(Arc::clone(edge)));
-        let require_read_token = reloads.running().require_read_token;
-        Self { edge: Arc::clone(edge), registry, stop, guard, reloads, require_read_token }
+        let registry = Arc::new(metrics::build_registry(Arc::clone(edge)));
+        let require_read_token = reloader.running().require_read_token;
+        Self { edge: Arc::clone(edge), registry, stop, guard, reloader, require_read_token }
     }
 
-    /// Stores an uploaded response: see [`crate::seeding::push`].
-    pub(super) async fn put(self, change: Change) -> Response<Body> {
-        let Change { request, paced, .. } = change;
+    /// Stores an uploaded response: see [`crate::seeding::upload`].
+    pub(super) async fn upload_response(self, call: AsyncCall) -> Response<Body> {
+        let AsyncCall { request, rate, .. } = call;
         let (method, edge) = (request.method().clone(), &self.edge);
-        let refused = |status, code, detail: &str| problem(&method, status, code, detail);
-        let by = match self.authorize(request.headers(), Scope::Publish) {
-            Ok(by) => by,
-            Err(denial) => return denied(&method, &denial),
+        let reject = |status, code, detail: &str| problem(&method, status, code, detail);
+        let actor = match self.authorize(request.headers(), Scope::Publish) {
+            Ok(actor) => actor,
+            Err(denial) => return auth_error_response(&method, &denial),
         };
         let query = request.uri().query().unwrap_or_default();
-        let announced =
-            parameters(query).and_then(|said| push::announced(edge, &said, request.headers()));
-        let mut push = match announced {
-            Ok(push) => push,
-            Err(rule) => return refused(StatusCode::BAD_REQUEST, "bad_request", &rule),
+        let parsed =
+            parse_query(query).and_then(|params| upload::parse_upload(edge, &params, request.headers()));
+        let mut upload = match parsed {
+            Ok(upload) => upload,
+            Err(message) => return reject(StatusCode::BAD_REQUEST, "bad_request", &message),
         };
         let Some(length) = request.body().size_hint().exact() else {
-            let rule = "an upload needs a Content-Length";
-            return refused(StatusCode::LENGTH_REQUIRED, "length_required", rule);
+            let message = "an upload needs a Content-Length";
+            return reject(StatusCode::LENGTH_REQUIRED, "length_required", message);
         };
-        let most = edge.settings().cache.max_body.get();
-        if length > most {
-            let rule = format!("{length} bytes exceed cache.max_body = {most}");
-            return refused(StatusCode::PAYLOAD_TOO_LARGE, "content_too_large", &rule);
+        let max = edge.settings().cache.max_body.get();
+        if length > max {
+            let message = format!("{length} bytes exceed cache.max_body = {max}");
+            return reject(StatusCode::PAYLOAD_TOO_LARGE, "content_too_large", &message);
         }
-        let body = RequestBody::of(request.into_body(), length, &paced);
-        let _held = match body.gathered(length, &edge.body_memory).await {
+        let body = RequestBody::new(request.into_body(), length, &rate);
+        let _reservation = match body.buffer(length, &edge.body_memory).await {
             Ok(RequestBody::Empty) => None,
-            Ok(RequestBody::Whole(body, held)) => {
-                push.body = body;
-                Some(held)
+            Ok(RequestBody::Buffered(body, reservation)) => {
+                upload.body = body;
+                Some(reservation)
             }
             Ok(RequestBody::Client { .. }) => {
-                let rule = "accept.body_memory is exhausted: try again later";
-                return refused(StatusCode::SERVICE_UNAVAILABLE, "no_room", rule);
+                let message = "accept.body_memory is exhausted: try again later";
+                return reject(StatusCode::SERVICE_UNAVAILABLE, "no_room", message);
             }
             Err(error) => {
-                return refused(StatusCode::BAD_REQUEST, "bad_request", &error.to_string());
+                return reject(StatusCode::BAD_REQUEST, "bad_request", &error.to_string());
             }
         };
-        let url = push.url.url.clone();
-        match edge.pulls.order(Work::Keep(Box::new(push))).await {
+        let url = upload.url.url.clone();
+        match edge.seed_queue.submit(SeedJob::Upload(Box::new(upload))).await {
             SeedOutcome::Stored { bytes, sha256, .. } => {
-                tracing::info!(by, url, bytes, "response uploaded");
-                let mut answer = as_json(&StoredReceipt { bytes, sha256, url });
-                *answer.status_mut() = StatusCode::CREATED;
-                answer
+                tracing::info!(by = actor, url, bytes, "response uploaded");
+                let mut response = json_response(&StoredReceipt { bytes, sha256, url });
+                *response.status_mut() = StatusCode::CREATED;
+                response
             }
-            SeedOutcome::Failed { why, again: true } => {
-                refused(StatusCode::SERVICE_UNAVAILABLE, "not_stored", &why)
+            SeedOutcome::Failed { why: reason, again: true } => {
+                reject(StatusCode::SERVICE_UNAVAILABLE, "not_stored", &reason)
             }
-            SeedOutcome::Failed { why, again: false } => {
-                refused(StatusCode::UNPROCESSABLE_ENTITY, "not_stored", &why)
+            SeedOutcome::Failed { why: reason, again: false } => {
+                reject(StatusCode::UNPROCESSABLE_ENTITY, "not_stored", &reason)
             }
         }
     }
 
     /// `GET /v1/origins/{name}/breaker`.
-    pub(super) fn breaker(&self, call: &Call<'_>) -> Response<Body> {
-        match self.origin(call.name) {
-            Some(upstream) => as_json(&self.breaker_of(&upstream)),
-            None => no_origin(call.method, call.name),
+    pub(super) fn get_breaker(&self, call: &SyncCall<'_>) -> Response<Body> {
+        match self.find_origin(call.name) {
+            Some(upstream) => json_response(&self.build_breaker_view(&upstream)),
+            None => origin_not_found(call.method, call.name),
         }
     }
 
     /// `PUT /v1/origins/{name}/breaker`.
-    pub(super) async fn set_breaker(self, change: Change) -> Response<Body> {
-        let Change { request, name, .. } = change;
+    pub(super) async fn set_breaker(self, call: AsyncCall) -> Response<Body> {
+        let AsyncCall { request, name, .. } = call;
         let method = request.method().clone();
-        let by = match self.authorize(request.headers(), Scope::Operate) {
-            Ok(by) => by,
-            Err(denial) => return denied(&method, &denial),
+        let actor = match self.authorize(request.headers(), Scope::Operate) {
+            Ok(actor) => actor,
+            Err(denial) => return auth_error_response(&method, &denial),
         };
-        let Some(upstream) = self.origin(&name) else { return no_origin(&method, &name) };
-        let rule = "must be {\"state\":\"auto\"}, \"open\" or \"closed\"";
-        let order = read_order(request.into_body()).await;
-        let Some(forced) = order.and_then(|order| Forced::of(&order.state)) else {
-            return problem(&method, StatusCode::BAD_REQUEST, "bad_request", rule);
+        let Some(upstream) = self.find_origin(&name) else { return origin_not_found(&method, &name) };
+        let detail = "must be {\"state\":\"auto\"}, \"open\" or \"closed\"";
+        let update = read_breaker_request(request.into_body()).await;
+        let Some(forced) = update.and_then(|update| ForcedState::parse(&update.state)) else {
+            return problem(&method, StatusCode::BAD_REQUEST, "bad_request", detail);
         };
-        tracing::info!(by, origin = upstream.name, state = forced.token(), "breaker set");
+        tracing::info!(by = actor, origin = upstream.name, state = forced.as_str(), "breaker set");
         upstream.guard.force(forced, self.edge.clock.mono());
-        as_json(&self.breaker_of(&upstream))
+        json_response(&self.build_breaker_view(&upstream))
     }
 
-    fn origin(&self, name: &str) -> Option<Arc<Upstream>> {
+    fn find_origin(&self, name: &str) -> Option<Arc<Upstream>> {
         let name = percent_encoding::percent_decode_str(name).decode_utf8_lossy(); // as in `blog%2Fapp`
         self.edge.list_upstreams().into_iter().find(|upstream| upstream.name == name)
     }
 
-    fn breaker_of(&self, upstream: &Upstream) -> BreakerView {
+    fn build_breaker_view(&self, upstream: &Upstream) -> BreakerView {
         let breaker = upstream.guard.breaker(self.edge.clock.mono());
         BreakerView {
             origin: upstream.name.clone(),
-            phase: breaker.phase.token().to_owned(),
+            phase: breaker.phase.as_str().to_owned(),
             probes: breaker.probes,
             probes_in_seconds: breaker.probes_in.map(|time| time.as_secs_f64()),
-            reason: breaker.why.map(|reason| reason.token().to_owned()),
-            state: breaker.forced.token().to_owned(),
+            reason: breaker.last_reason.map(|reason| reason.as_str().to_owned()),
+            state: breaker.forced.as_str().to_owned(),
         }
     }
 
-    /// The name of the token that authorizes a change; loopback needs none, unless reads do. A token for
-    /// sites keeps its limit there too.
-    pub(super) fn authorize(&self, fields: &HeaderMap, scope: Scope) -> Result<String, Denied> {
+    /// Returns the name of the token that authorizes a change. Loopback needs no token, unless
+    /// `require_read_token` is set. A site-scoped token stays restricted over loopback too.
+    pub(super) fn authorize(&self, headers: &HeaderMap, scope: Scope) -> Result<String, Denied> {
         let tokens = &self.edge.settings().tokens;
         if self.guard.is_loopback()
             && !self.require_read_token
-            && tokens.find_site_token(fields).is_none()
+            && tokens.find_site_token(headers).is_none()
         {
             return Ok("loopback".to_owned());
         }
-        tokens.authorize(fields, scope).map(ToOwned::to_owned)
+        tokens.authorize(headers, scope).map(ToOwned::to_owned)
     }
 
-    pub(super) fn ready(&self, call: &Call<'_>) -> Response<Body> {
+    pub(super) fn get_readiness(&self, call: &SyncCall<'_>) -> Response<Body> {
         if self.stop.is_cancelled() {
             let detail = "this edge is stopping";
             return problem(call.method, StatusCode::SERVICE_UNAVAILABLE, "stopping", detail);
         }
-        if let Some(reason) = &*self.edge.counters.control_refusal.lock() {
+        if let Some(reason) = &*self.edge.counters.control_rejection.lock() {
             let detail = format!("the control plane refuses this edge: {reason}");
             return problem(call.method, StatusCode::SERVICE_UNAVAILABLE, "refused", &detail);
         }
@@ -217,15 +217,15 @@ impl Admin {
             let detail = "this edge waits for the sites and purges of the control plane";
             return problem(call.method, StatusCode::SERVICE_UNAVAILABLE, "attaching", detail);
         }
-        text("text/plain", "ready\n".to_owned())
+        text_response("text/plain", "ready\n".to_owned())
     }
 
-    pub(super) fn metrics(&self, call: &Call<'_>) -> Response<Body> {
+    pub(super) fn get_metrics(&self, call: &SyncCall<'_>) -> Response<Body> {
         let mut encoded = String::new();
         match prometheus_client::encoding::text::encode(&mut encoded, &self.registry) {
             Ok(()) => {
-                let (content_type, encoded) = metrics_format::negotiated(call.fields, encoded);
-                text(content_type, encoded)
+                let (content_type, encoded) = metrics_format::negotiated(call.headers, encoded);
+                text_response(content_type, encoded)
             }
             Err(error) => {
                 tracing::error!(%error, "cannot encode the metrics");
@@ -235,61 +235,61 @@ impl Admin {
         }
     }
 
-    pub(super) fn status(&self, call: &Call<'_>) -> Response<Body> {
-        as_json(&status(&self.edge, self.ready(call).status().is_success()))
+    pub(super) fn get_status(&self, call: &SyncCall<'_>) -> Response<Body> {
+        json_response(&build_status(&self.edge, self.get_readiness(call).status().is_success()))
     }
 
     /// `GET /v1/uncounted`, for the console.
-    pub(super) fn uncounted(&self, _call: &Call<'_>) -> Response<Body> {
-        as_json(&UncountedMark { mark: self.edge.counters.uncounted.text().to_owned() })
+    pub(super) fn get_uncounted_marker(&self, _call: &SyncCall<'_>) -> Response<Body> {
+        json_response(&UncountedMark { mark: self.edge.counters.uncounted.as_str().to_owned() })
     }
 
-    pub(super) fn store(&self, _call: &Call<'_>) -> Response<Body> {
-        let counts = self.edge.store.counts();
-        as_json(&StoreView {
+    pub(super) fn get_store(&self, _call: &SyncCall<'_>) -> Response<Body> {
+        let counts = self.edge.store.stats();
+        json_response(&StoreView {
             bytes: counts.bytes,
             capacity: self.edge.settings().cache.capacity.get(),
-            cursor: self.edge.cursors.need(),
+            cursor: self.edge.cursors.required_cursor(),
             evicted: counts.evicted,
-            fetches: self.edge.collapse.flights(),
+            fetches: self.edge.collapse.flight_count(),
             in_flight_bytes: self.edge.memory.in_flight(),
             urls: counts.urls,
         })
     }
 
     /// `?most=N`: stored URLs in the format of seeds. A full store keeps the most popular ones.
-    pub(super) fn stored(&self, call: &Call<'_>) -> Response<Body> {
-        let most = match call.query.strip_prefix("most=").map(str::parse) {
+    pub(super) fn list_stored(&self, call: &SyncCall<'_>) -> Response<Body> {
+        let max = match call.query.strip_prefix("most=").map(str::parse) {
             None if call.query.is_empty() => MAX_LISTED,
-            Some(Ok(most)) if most <= MAX_LISTED => most,
+            Some(Ok(max)) if max <= MAX_LISTED => max,
             _ => {
                 let detail = format!("the only parameter is most=N, at most {MAX_LISTED}");
                 return problem(call.method, StatusCode::BAD_REQUEST, "bad_request", &detail);
             }
         };
         let sites = self.edge.sites.load();
-        let seed = |stored: Stored| {
-            let place = key::resource(stored.key()).places().last()?; // where clients see it
-            let hosts = sites.named(place.site).and_then(|site| site.first_host());
-            let host = Some(place.host).filter(|host| !host.is_empty());
-            let host = host.or(hosts);
+        let seed = |stored: CacheObject| {
+            let resource = key::resource(stored.key()).split_targets().last()?; // the client-facing URL
+            let site_host = sites.by_name(resource.site).and_then(|site| site.first_host());
+            let host = Some(resource.host).filter(|host| !host.is_empty());
+            let host = host.or(site_host);
             let scheme = key::scheme(stored.key());
             let host = host.map(|host| format!("{scheme}://{host}")).unwrap_or_default();
-            let is_whole = stored.body().is_whole() && stored.head().status == StatusCode::OK;
-            let url = SeedUrl::new(format!("{host}{}", place.target)).ok().filter(|_| is_whole)?;
+            let is_complete = stored.body().is_complete() && stored.head().status == StatusCode::OK;
+            let url = SeedUrl::new(format!("{host}{}", resource.target)).ok().filter(|_| is_complete)?;
             Some(SeedUrl { size: Some(stored.body().len()), ..url })
         };
-        as_json(&self.edge.store.list().take(most).filter_map(seed).collect::<Vec<_>>())
+        json_response(&self.edge.store.list().take(max).filter_map(seed).collect::<Vec<_>>())
     }
 
-    /// `GET /v1/explain`. May ask the disk.
-    pub(super) async fn explain(self, change: Change) -> Response<Body> {
-        let (method, uri) = (change.request.method().clone(), change.request.uri().clone());
-        match question(uri.query().unwrap_or_default()) {
-            Ok(mut question) => match explain(&self.edge, &mut question).await {
-                Some(answer) => as_json(&answer),
+    /// `GET /v1/explain`. May read from disk.
+    pub(super) async fn get_explanation(self, call: AsyncCall) -> Response<Body> {
+        let (method, uri) = (call.request.method().clone(), call.request.uri().clone());
+        match parse_probe(uri.query().unwrap_or_default()) {
+            Ok(mut probe) => match explain(&self.edge, &mut probe).await {
+                Some(explanation) => json_response(&explanation),
                 None => {
-                    let detail = format!("no site has the host of {}", question.url);
+                    let detail = format!("no site has the host of {}", probe.url);
                     problem(&method, StatusCode::MISDIRECTED_REQUEST, "misdirected", &detail)
                 }
             },
@@ -299,7 +299,7 @@ impl Admin {
 }
 
 /// The names and values of a query in form encoding.
-pub(super) fn parameters(query: &str) -> Result<Vec<(String, String)>, String> {
+pub(super) fn parse_query(query: &str) -> Result<Vec<(String, String)>, String> {
     let pairs = parse_params(query).map(|param| {
         let value = param.decode_value(Plus::Space);
         let value = value.map_err(|_invalid| format!("{} is not UTF-8", param.name))?;
@@ -309,10 +309,10 @@ pub(super) fn parameters(query: &str) -> Result<Vec<(String, String)>, String> {
 }
 
 /// `?url=U[&header=Name: value]...`
-fn question(query: &str) -> Result<Question, String> {
+fn parse_probe(query: &str) -> Result<ProbeRequest, String> {
     let mut url = None;
     let mut headers = HeaderMap::new();
-    for (name, value) in parameters(query)? {
+    for (name, value) in parse_query(query)? {
         match name.as_str() {
             "url" => url = Some(value),
             "header" => add_header(&mut headers, &value)?,
@@ -320,38 +320,38 @@ fn question(query: &str) -> Result<Question, String> {
         }
     }
     let url = url.ok_or("url is missing: use /v1/explain?url=http://host/path")?;
-    let target = target(&url)?;
-    Ok(Question { url, target, headers, said: None })
+    let target = parse_target(&url)?;
+    Ok(ProbeRequest { url, target, headers, function_key: None })
 }
 
 /// Adds a header that is written as `Name: value`.
 pub(super) fn add_header(headers: &mut HeaderMap, value: &str) -> Result<(), String> {
-    let (field, value) = value
+    let (name, value) = value
         .split_once(':')
         .ok_or_else(|| format!("header = {value:?}: must be \"Name: value\""))?;
-    let bad = |_| format!("header = {field:?}: must be a header name");
-    let field = header::HeaderName::try_from(field.trim()).map_err(bad)?;
+    let invalid_name = |_| format!("header = {name:?}: must be a header name");
+    let name = header::HeaderName::try_from(name.trim()).map_err(invalid_name)?;
     let value = HeaderValue::from_str(value.trim()).map_err(|_invalid| {
-        format!("header {field}: the value must not have control characters")
+        format!("header {name}: the value must not have control characters")
     })?;
-    headers.try_append(field, value).map(drop).map_err(|_full| "too many headers".to_owned())
+    headers.try_append(name, value).map(drop).map_err(|_full| "too many headers".to_owned())
 }
 
-/// A URL, or a path of the default site, as operators write it.
-pub(super) fn target(url: &str) -> Result<Uri, String> {
-    let is_whole = url.starts_with('/') || url.contains("://");
-    let target = if is_whole { url.parse() } else { format!("/{url}").parse() };
+/// Parses a URL, or a path of the default site, as given by an operator.
+pub(super) fn parse_target(url: &str) -> Result<Uri, String> {
+    let is_absolute = url.starts_with('/') || url.contains("://");
+    let target = if is_absolute { url.parse() } else { format!("/{url}").parse() };
     target.map_err(|error| format!("url = {url:?}: {error}"))
 }
 
 /// The breaker change in `body`, if it is valid.
-async fn read_order(body: ClientBody) -> Option<BreakerOrder> {
+async fn read_breaker_request(body: ClientBody) -> Option<BreakerOrder> {
     let body = timeout(BODY_TIMEOUT, Limited::new(body, MAX_BODY).collect()).await.ok()?.ok()?;
     let bytes: Bytes = body.to_bytes();
     serde_json::from_slice(&bytes).ok()
 }
 
-pub(super) fn denied(method: &Method, denied: &Denied) -> Response<Body> {
+pub(super) fn auth_error_response(method: &Method, denied: &Denied) -> Response<Body> {
     let (status, code) = match denied {
         Denied::NoToken | Denied::UnknownToken => (StatusCode::UNAUTHORIZED, "unauthorized"),
         Denied::MissingScope { .. } | Denied::OtherSite { .. } => {
@@ -366,22 +366,22 @@ pub(super) fn denied(method: &Method, denied: &Denied) -> Response<Body> {
     response
 }
 
-fn no_origin(method: &Method, name: &str) -> Response<Body> {
+fn origin_not_found(method: &Method, name: &str) -> Response<Body> {
     let detail = format!("this edge has no origin {name}");
     problem(method, StatusCode::NOT_FOUND, "not_found", &detail)
 }
 
-pub(super) fn text(content_type: &'static str, text: String) -> Response<Body> {
-    let mut response = Response::new(Body::whole(text.into()));
-    let fields = response.headers_mut();
-    fields.insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
-    fields.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+pub(super) fn text_response(content_type: &'static str, text: String) -> Response<Body> {
+    let mut response = Response::new(Body::full(text.into()));
+    let headers = response.headers_mut();
+    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
+    headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
     response
 }
 
-pub(super) fn as_json(answer: &impl Serialize) -> Response<Body> {
-    match serde_json::to_string(answer) {
-        Ok(answer) => text("application/json", answer),
+pub(super) fn json_response(value: &impl Serialize) -> Response<Body> {
+    match serde_json::to_string(value) {
+        Ok(value) => text_response("application/json", value),
         Err(error) => {
             tracing::error!(%error, "cannot encode a response");
             let detail = "the response cannot be encoded";

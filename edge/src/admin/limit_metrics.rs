@@ -1,4 +1,4 @@
-//! Metrics of the limits of sites.
+//! Metrics of the rate limits of sites.
 
 use std::fmt;
 use std::sync::atomic::Ordering;
@@ -10,7 +10,7 @@ use prometheus_client::metrics::MetricType;
 use crate::admin::series_limit::{Labels, SeriesLimit};
 use crate::site::Sites;
 
-/// Nothing for sites without limits.
+/// Writes nothing if no site has a rate limit.
 pub(crate) fn encode(
     sites: &Sites,
     series: &mut SeriesLimit,

@@ -29,7 +29,7 @@ use crate::admin::seed_metrics;
 use crate::admin::series_limit::{Labels, SeriesLimit};
 use crate::admin::shield_metrics;
 use crate::admin::tls_metrics;
-use crate::downstream::connection::Overdue;
+use crate::downstream::connection::TimeoutKind;
 use crate::downstream::counters::RecheckResult;
 use crate::site::outcome::Outcome;
 use crate::state::Edge;
@@ -37,64 +37,64 @@ use crate::store::deltas::DeltaStatus;
 use crate::sys::process_metrics;
 
 /// A registry that reads the counters of `edge` on each request.
-pub(crate) fn registry(edge: Arc<Edge>) -> Registry {
+pub(crate) fn build_registry(edge: Arc<Edge>) -> Registry {
     let mut registry = Registry::default();
-    registry.register_collector(Box::new(process_metrics::Reader(Arc::clone(&edge.runtimes))));
+    registry.register_collector(Box::new(process_metrics::ProcessCollector(Arc::clone(&edge.runtimes))));
     let max = edge.settings().max_label_values;
     let limits =
-        Limits { sites: SeriesLimit::new("site", max), origins: SeriesLimit::new("upstream", max) };
-    registry.register_collector(Box::new(Reader(edge, Mutex::new(limits))));
+        SeriesLimits { sites: SeriesLimit::new("site", max), origins: SeriesLimit::new("upstream", max) };
+    registry.register_collector(Box::new(EdgeCollector(edge, Mutex::new(limits))));
     traces::register(registry.sub_registry_with_prefix("edge"));
     registry
 }
 
-struct Reader(Arc<Edge>, Mutex<Limits>);
+struct EdgeCollector(Arc<Edge>, Mutex<SeriesLimits>);
 
-struct Limits {
+struct SeriesLimits {
     sites: SeriesLimit,
     origins: SeriesLimit,
 }
 
-impl fmt::Debug for Reader {
+impl fmt::Debug for EdgeCollector {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Reader")
     }
 }
 
-impl Collector for Reader {
+impl Collector for EdgeCollector {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let (mut limits, sites) = (self.1.lock(), self.0.sites.load_full());
         limits.sites.update_owners(sites.all().iter().map(|site| site.name.as_str()));
-        self.requests(&mut limits.sites, &mut encoder)?;
-        response_metrics::encode(&sites, &mut limits.sites, self.0.access.lost(), &mut encoder)?;
+        self.encode_requests(&mut limits.sites, &mut encoder)?;
+        response_metrics::encode(&sites, &mut limits.sites, self.0.access_log.dropped_lines(), &mut encoder)?;
         limit_metrics::encode(&sites, &mut limits.sites, &mut encoder)?;
-        self.connections(&mut encoder)?;
+        self.encode_connections(&mut encoder)?;
         if let Some(tls) = &self.0.tls {
             let max_names = self.0.settings().max_label_values;
             tls_metrics::encode(tls, max_names, self.0.clock.now().wall, &mut encoder)?;
         }
         if let Some(expires) = self.0.certificate.expires() {
-            tls_metrics::encode_own(expires, self.0.clock.now().wall, &mut encoder)?;
+            tls_metrics::encode_node_certificate(expires, self.0.clock.now().wall, &mut encoder)?;
         }
-        self.store(&mut encoder)?;
+        self.encode_store(&mut encoder)?;
         if let Some(disk) = &self.0.disk {
             let state = self.0.disk_validity.state(self.0.clock.mono());
             disk_metrics::encode(disk, state, &mut encoder)?;
         }
         self.encode_rechecks(&mut encoder)?;
-        self.estimate(&mut encoder)?;
-        self.compression(&mut encoder)?;
+        self.encode_estimates(&mut encoder)?;
+        self.encode_compression(&mut encoder)?;
         self.encode_deltas(&mut encoder)?;
         self.encode_origins(&mut limits.origins, &mut encoder)?;
-        self.purges(&mut encoder)?;
+        self.encode_purges(&mut encoder)?;
         memory_metrics::encode(&self.0.memory.status.lock().clone(), &mut encoder)?;
         function_metrics::encode(&sites, &mut limits.sites, &mut encoder)?;
-        let pinned = self.0.store.counts().pinned;
-        seed_metrics::encode(&self.0.pulls.counters, pinned, &mut encoder)?;
-        if let Some(nodes) = &self.0.nodes {
+        let pinned = self.0.store.stats().pinned;
+        seed_metrics::encode(&self.0.seed_queue.counters, pinned, &mut encoder)?;
+        if let Some(nodes) = &self.0.shield_protocol {
             shield_metrics::encode(&nodes.counters, &mut encoder)?;
         }
-        self.control(&mut limits.sites, &mut encoder)
+        self.encode_control_plane(&mut limits.sites, &mut encoder)
     }
 }
 
@@ -102,12 +102,12 @@ pub(crate) fn load(value: &AtomicU64) -> u64 {
     value.load(Ordering::Relaxed)
 }
 
-fn counter(encoder: &mut DescriptorEncoder<'_>, name: &str, help: &str, value: u64) -> fmt::Result {
+fn write_counter(encoder: &mut DescriptorEncoder<'_>, name: &str, help: &str, value: u64) -> fmt::Result {
     let metric = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
     ConstCounter::new(value).encode(metric)
 }
 
-fn gauge(
+fn write_gauge(
     encoder: &mut DescriptorEncoder<'_>,
     name: &str,
     help: &str,
@@ -118,8 +118,8 @@ fn gauge(
     ConstGauge::new(value).encode(metric)
 }
 
-impl Reader {
-    fn requests(
+impl EdgeCollector {
+    fn encode_requests(
         &self,
         limit: &mut SeriesLimit,
         encoder: &mut DescriptorEncoder<'_>,
@@ -134,8 +134,8 @@ impl Reader {
         )?;
         let rows = sites.all().iter().flat_map(|site| {
             Outcome::ALL.map(|outcome| {
-                let value = site.counters.iter().map(|core| core.outcome(outcome)).sum::<u64>();
-                (Labels::new(&site.name).with_kind("cache", outcome.token()), value)
+                let value = site.counters.iter().map(|core| core.read_outcome(outcome)).sum::<u64>();
+                (Labels::new(&site.name).with_kind("cache", outcome.as_str()), value)
             })
         });
         limit.encode_counters("edge_requests", metric, rows)?;
@@ -151,7 +151,7 @@ impl Reader {
             (Labels::new(&site.name), value)
         });
         limit.encode_counters("edge_server_errors", metric, rows)?;
-        counter(
+        write_counter(
             encoder,
             "edge_misdirected_requests",
             "Requests for an unknown host. A rise: a DNS name that belongs to no site points here",
@@ -159,35 +159,35 @@ impl Reader {
         )
     }
 
-    fn connections(&self, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
+    fn encode_connections(&self, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
         let metrics = &self.0.counters;
         let open = u64::try_from(metrics.connections.load(Ordering::Relaxed)).unwrap_or(0);
-        gauge(
+        write_gauge(
             encoder,
             "edge_connections",
             "Open client connections. Near accept.max_connections, new clients wait",
             None,
             open,
         )?;
-        gauge(
+        write_gauge(
             encoder,
             "edge_requests_in_flight",
             "Requests in flight. A rise: slow clients or a slow origin",
             None,
-            self.0.loads.iter().map(|load| load.requests()).sum(),
+            self.0.loads.iter().map(|load| load.request_count()).sum(),
         )?;
-        counter(
+        write_counter(
             encoder,
             "edge_connections_accepted",
             "Client connections since the start. Near the count of requests: no keep-alive",
             load(&metrics.accepted),
         )?;
-        gauge(
+        write_gauge(
             encoder,
             "edge_tunnels",
             "Open tunnels. Near accept.max_tunnels, new ones are refused",
             None,
-            self.0.tunnels.taken(),
+            self.0.tunnels.in_use(),
         )?;
         let mut metric = encoder.encode_descriptor(
             "edge_tunnel",
@@ -206,17 +206,17 @@ impl Reader {
             None,
             MetricType::Counter,
         )?;
-        for (limit, count) in Overdue::ALL.iter().zip(&metrics.overdue) {
-            let labels = [("limit", limit.token())];
+        for (limit, count) in TimeoutKind::ALL.iter().zip(&metrics.timeouts) {
+            let labels = [("limit", limit.as_str())];
             ConstCounter::new(load(count)).encode(metric.encode_family(&labels)?)?;
         }
         Ok(())
     }
 
-    fn store(&self, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
-        let counts = self.0.store.counts();
+    fn encode_store(&self, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
+        let counts = self.0.store.stats();
         let bytes = Some(&Unit::Bytes);
-        gauge(
+        write_gauge(
             encoder,
             "edge_store",
             "Memory of cached responses, including headers. At edge_store_capacity_bytes, the \
@@ -224,28 +224,28 @@ impl Reader {
             bytes,
             counts.bytes,
         )?;
-        gauge(
+        write_gauge(
             encoder,
             "edge_store_capacity",
             "The configured cache.capacity",
             bytes,
             self.0.settings().cache.capacity.get(),
         )?;
-        gauge(
+        write_gauge(
             encoder,
             "edge_store_urls",
             "Cached URLs, each with all its variants",
             None,
             counts.urls,
         )?;
-        counter(
+        write_counter(
             encoder,
             "edge_store_evictions",
             "URLs that were evicted or not admitted because the cache was full. A steady rise: \
              more cache.capacity would raise the hit ratio",
             counts.evicted,
         )?;
-        gauge(
+        write_gauge(
             encoder,
             "edge_in_flight",
             "Memory of bodies that are arriving, or evicted but still being sent. At cache.in_flight, large ones \
@@ -253,7 +253,7 @@ impl Reader {
             bytes,
             self.0.memory.in_flight(),
         )?;
-        gauge(
+        write_gauge(
             encoder,
             "edge_memory_files",
             "Large cached bodies that the kernel sends without copying. At cache.memory_files, or \
@@ -261,7 +261,7 @@ impl Reader {
             None,
             self.0.memory_files.used(),
         )?;
-        gauge(
+        write_gauge(
             encoder,
             "edge_request_bodies",
             "Memory of buffered request bodies. At accept.body_memory, new ones are forwarded \
@@ -269,12 +269,12 @@ impl Reader {
             bytes,
             self.0.body_memory.used(),
         )?;
-        gauge(
+        write_gauge(
             encoder,
             "edge_fetches",
             "Collapsed fetches in flight. A rise: the origin is slow",
             None,
-            self.0.collapse.flights(),
+            self.0.collapse.flight_count(),
         )
     }
 
@@ -288,14 +288,14 @@ impl Reader {
             MetricType::Counter,
         )?;
         for (result, count) in RecheckResult::ALL.iter().zip(&counters.rechecks) {
-            let labels = [("result", result.token())];
+            let labels = [("result", result.as_str())];
             ConstCounter::new(load(count)).encode(metric.encode_family(&labels)?)?;
         }
         let help = "Rechecks of withdrawn pages in flight. A rise: the origin is slow";
-        gauge(encoder, "edge_rechecks_running", help, None, load(&counters.rechecks_running))
+        write_gauge(encoder, "edge_rechecks_running", help, None, load(&counters.rechecks_running))
     }
 
-    fn compression(&self, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
+    fn encode_compression(&self, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
         let (compressor, counts) = (&self.0.compressor, &self.0.compressor.counters);
         let mut metric = encoder.encode_descriptor(
             "edge_compressions",
@@ -305,9 +305,9 @@ impl Reader {
             MetricType::Counter,
         )?;
         for coding in Coding::ALL {
-            let made = counts.made.get(coding.index()).map_or(0, load);
+            let created = counts.compressed.get(coding.index()).map_or(0, load);
             let labels = [("coding", coding.token())];
-            ConstCounter::new(made).encode(metric.encode_family(&labels)?)?;
+            ConstCounter::new(created).encode(metric.encode_family(&labels)?)?;
         }
         let counters = [
             (
@@ -320,7 +320,7 @@ impl Reader {
                 "edge_compression_useless",
                 "Bodies that compression did not make smaller. A rise: compression.types contains \
                  a media type that is already compressed",
-                &counts.useless,
+                &counts.no_saving,
             ),
             (
                 "edge_compression_shed",
@@ -335,14 +335,14 @@ impl Reader {
             ),
         ];
         for (name, help, value) in counters {
-            counter(encoder, name, help, load(value))?;
+            write_counter(encoder, name, help, load(value))?;
         }
-        gauge(
+        write_gauge(
             encoder,
             "edge_compression_queue",
             "Bodies that wait for compression. At compression.queue, further ones stay uncompressed",
             None,
-            compressor.length(),
+            compressor.queue_len(),
         )
     }
 
@@ -361,13 +361,13 @@ impl Reader {
         }
         let help =
             "Deltas created. A rise without a release means that responses are evicted early";
-        counter(encoder, "edge_deltas", help, load(&counts.deltas_made))?;
+        write_counter(encoder, "edge_deltas", help, load(&counts.deltas))?;
         let help = "Bytes that deltas saved, compared with the smallest other cached encoding";
-        counter(encoder, "edge_delta_saved_bytes", help, load(&counts.delta_saved))
+        write_counter(encoder, "edge_delta_saved_bytes", help, load(&counts.delta_saved))
     }
 
-    fn purges(&self, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
-        let (epochs, counts) = (&self.0.epochs, &self.0.purges.counters);
+    fn encode_purges(&self, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
+        let (epochs, counts) = (&self.0.epochs, &self.0.purger.counters);
         let counters = [
             (
                 "edge_purge_operations",
@@ -382,7 +382,7 @@ impl Reader {
             (
                 "edge_purge_unreadable_selectors",
                 "Purge selectors that no request can match. Check which client sends them",
-                load(&counts.unreadable),
+                load(&counts.invalid),
             ),
             (
                 "edge_purge_drops",
@@ -399,7 +399,7 @@ impl Reader {
                 "edge_purge_folded_selectors",
                 "Selectors merged into their site, or into everything, because the table was full, \
                  which causes additional fetches. A rise: increase purge.max_selectors",
-                epochs.folded(),
+                epochs.folded_count(),
             ),
             ("edge_purge_swept", "Purged responses removed from the cache", load(&counts.swept)),
             (
@@ -409,14 +409,14 @@ impl Reader {
             ),
         ];
         for (name, help, value) in counters {
-            counter(encoder, name, help, value)?;
+            write_counter(encoder, name, help, value)?;
         }
         let gauges = [
             ("edge_purge_epoch", "Number of the newest purge", epochs.current()),
             (
                 "edge_purge_selectors",
                 "Selectors in the purge table. At purge.max_selectors, the oldest are folded into broader ones",
-                epochs.selectors(),
+                epochs.selector_count(),
             ),
             (
                 "edge_purge_stream_open",
@@ -425,13 +425,13 @@ impl Reader {
             ),
         ];
         for (name, help, value) in gauges {
-            gauge(encoder, name, help, None, value)?;
+            write_gauge(encoder, name, help, None, value)?;
         }
-        self.stream(encoder)
+        self.encode_change_stream(encoder)
     }
 
     /// Metrics of the change stream, except the purges themselves.
-    fn stream(&self, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
+    fn encode_change_stream(&self, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
         let counters = [
             (
                 "edge_purge_streams",
@@ -447,11 +447,11 @@ impl Reader {
                 "edge_site_refusals",
                 "Rejected site changes that do not fit this edge's configuration. The log has the \
                  violations; the last valid version stays active",
-                load(&self.0.counters.site_refusals),
+                load(&self.0.counters.site_rejections),
             ),
         ];
         for (name, help, value) in counters {
-            counter(encoder, name, help, value)?;
+            write_counter(encoder, name, help, value)?;
         }
         Ok(())
     }

@@ -13,47 +13,47 @@ use meridian_control_wire::site_purge::{OwnSite, confine_order};
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 
-use crate::admin::handlers::{Admin, BODY_TIMEOUT, Change, as_json, denied};
+use crate::admin::handlers::{Admin, BODY_TIMEOUT, AsyncCall, json_response, auth_error_response};
 use crate::downstream::body::Body;
 use crate::respond::problem;
 use crate::site::purge_selectors::has_site;
 
-/// The longest purge: the selectors that the format allows, with every character escaped.
-const MAX_ORDER: usize = 1 << 20;
+/// Fits the largest purge: the max number of selectors, with every character escaped.
+const MAX_JSON_BODY: usize = 1 << 20;
 
 impl Admin {
     /// `POST /v1/purges`.
-    pub(super) async fn purge(self, change: Change) -> Response<Body> {
-        let method = change.request.method().clone();
-        let grant = match self.grant_purge(change.request.headers()) {
+    pub(super) async fn purge(self, call: AsyncCall) -> Response<Body> {
+        let method = call.request.method().clone();
+        let grant = match self.authorize_purge(call.request.headers()) {
             Ok(grant) => grant,
-            Err(denial) => return denied(&method, &denial),
+            Err(denial) => return auth_error_response(&method, &denial),
         };
-        let order: PurgeOrder = match order(change.request.into_body()).await {
-            Ok(order) => order,
-            Err(rule) => return problem(&method, StatusCode::BAD_REQUEST, "bad_request", &rule),
+        let spec: PurgeOrder = match read_json(call.request.into_body()).await {
+            Ok(spec) => spec,
+            Err(detail) => return problem(&method, StatusCode::BAD_REQUEST, "bad_request", &detail),
         };
-        let order = match self.confine_purge(&grant, order) {
-            Ok(order) => order,
-            Err(denial) => return denied(&method, &denial),
+        let spec = match self.restrict_purge(&grant, spec) {
+            Ok(spec) => spec,
+            Err(denial) => return auth_error_response(&method, &denial),
         };
-        let mut unmatched = order.selectors.clone();
+        let mut unmatched = spec.selectors.clone();
         unmatched.retain(|selector| !has_site(&self.edge.sites.load(), selector));
-        match self.edge.purge_alone(&order) {
+        match self.edge.purge_locally(&spec) {
             Ok(receipt) => {
-                self.edge.journal.keep_own().await;
+                self.edge.journal.sync_local_purge().await;
                 tracing::info!(
                     by = grant.name,
                     epoch = receipt.epoch,
                     "purge applied at this edge only"
                 );
-                as_json(&EdgePurgeResult { receipt, unmatched })
+                json_response(&EdgePurgeResult { receipt, unmatched })
             }
-            Err(rule) => problem(&method, StatusCode::CONFLICT, "has_control_plane", rule),
+            Err(detail) => problem(&method, StatusCode::CONFLICT, "has_control_plane", detail),
         }
     }
 
-    fn grant_purge(&self, headers: &HeaderMap) -> Result<Grant, Denied> {
+    fn authorize_purge(&self, headers: &HeaderMap) -> Result<Grant, Denied> {
         match self.authorize(headers, Scope::Purge) {
             Err(Denied::OtherSite { .. }) => {
                 self.edge.settings().tokens.grant(headers, Scope::Purge).cloned()
@@ -62,41 +62,41 @@ impl Admin {
         }
     }
 
-    fn confine_purge(&self, grant: &Grant, order: PurgeOrder) -> Result<PurgeOrder, Denied> {
-        let Some(names) = &grant.sites else { return Ok(order) };
+    fn restrict_purge(&self, grant: &Grant, spec: PurgeOrder) -> Result<PurgeOrder, Denied> {
+        let Some(names) = &grant.sites else { return Ok(spec) };
         let sites = self.edge.sites.load();
-        let own = names.iter().filter_map(|name| sites.named(name.as_str()));
-        let own: Vec<_> =
-            own.map(|site| OwnSite { name: &site.name, hosts: &site.config.hosts }).collect();
-        let is_own = |host: &str| {
+        let allowed = names.iter().filter_map(|name| sites.by_name(name.as_str()));
+        let allowed: Vec<_> =
+            allowed.map(|site| OwnSite { name: &site.name, hosts: &site.config.hosts }).collect();
+        let is_allowed = |host: &str| {
             sites
                 .route(|| Some(host))
-                .is_some_and(|site| own.iter().any(|own| own.name == site.name))
+                .is_some_and(|site| allowed.iter().any(|allowed| allowed.name == site.name))
         };
-        confine_order(order, &own, is_own).map_err(|why| grant.deny(&why))
+        confine_order(spec, &allowed, is_allowed).map_err(|reason| grant.deny(&reason))
     }
 
     /// `POST /v1/sweeps`.
-    pub(super) async fn sweep(self, change: Change) -> Response<Body> {
-        let method = change.request.method().clone();
-        // It removes only what is purged already.
-        if let Err(denial) = self.authorize(change.request.headers(), Scope::Operate) {
-            return denied(&method, &denial);
+    pub(super) async fn sweep(self, call: AsyncCall) -> Response<Body> {
+        let method = call.request.method().clone();
+        // A sweep only removes responses that are already purged.
+        if let Err(denial) = self.authorize(call.request.headers(), Scope::Operate) {
+            return auth_error_response(&method, &denial);
         }
         if let Err(error) = self.edge.sweep(self.stop.clone()).await {
             tracing::error!(%error, "sweep failed");
             let status = StatusCode::INTERNAL_SERVER_ERROR;
             return problem(&method, status, "internal", "the sweep failed");
         }
-        let swept = self.edge.purges.counters.swept.load(Ordering::Relaxed);
+        let swept = self.edge.purger.counters.swept.load(Ordering::Relaxed);
         let replaced = self.edge.store.replaced.load(Ordering::Relaxed);
-        as_json(&SweepReceipt { removed: swept + replaced })
+        json_response(&SweepReceipt { removed: swept + replaced })
     }
 }
 
-/// Reads an order, which is JSON.
-pub(super) async fn order<T: DeserializeOwned>(body: ClientBody) -> Result<T, String> {
-    let body = timeout(BODY_TIMEOUT, Limited::new(body, MAX_ORDER).collect()).await;
+/// Reads a JSON request body.
+pub(super) async fn read_json<T: DeserializeOwned>(body: ClientBody) -> Result<T, String> {
+    let body = timeout(BODY_TIMEOUT, Limited::new(body, MAX_JSON_BODY).collect()).await;
     let body = body.map_err(|_elapsed| "the request body took too long".to_owned())?;
     let body = body.map_err(|error| error.to_string())?.to_bytes();
     serde_json::from_slice(&body).map_err(|error| error.to_string())

@@ -6,25 +6,25 @@ use meridian_config::shared::Scope;
 use meridian_control_node::reload::answer;
 use meridian_control_node::upgrade;
 
-use crate::admin::handlers::{Admin, Change, denied};
+use crate::admin::handlers::{Admin, AsyncCall, auth_error_response};
 use crate::downstream::body::Body;
 
 impl Admin {
-    pub(super) async fn reload(self, change: Change) -> Response<Body> {
-        let method = change.request.method().clone();
-        let by = match self.authorize(change.request.headers(), Scope::Operate) {
-            Ok(by) => by,
-            Err(denial) => return denied(&method, &denial),
+    pub(super) async fn reload(self, call: AsyncCall) -> Response<Body> {
+        let method = call.request.method().clone();
+        let actor = match self.authorize(call.request.headers(), Scope::Operate) {
+            Ok(actor) => actor,
+            Err(denial) => return auth_error_response(&method, &denial),
         };
-        answer::<Bytes>(self.reloads.reload_apart(by).await).map(Body::whole)
+        answer::<Bytes>(self.reloader.reload_apart(actor).await).map(Body::full)
     }
 
-    pub(super) async fn upgrade(self, change: Change) -> Response<Body> {
-        let method = change.request.method().clone();
-        let by = match self.authorize(change.request.headers(), Scope::Operate) {
-            Ok(by) => by,
-            Err(denial) => return denied(&method, &denial),
+    pub(super) async fn upgrade(self, call: AsyncCall) -> Response<Body> {
+        let method = call.request.method().clone();
+        let actor = match self.authorize(call.request.headers(), Scope::Operate) {
+            Ok(actor) => actor,
+            Err(denial) => return auth_error_response(&method, &denial),
         };
-        upgrade::answer::<Bytes>(by).await.map(Body::whole)
+        upgrade::answer::<Bytes>(actor).await.map(Body::full)
     }
 }

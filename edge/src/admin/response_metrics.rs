@@ -1,4 +1,4 @@
-//! Metrics of what clients have got, by site: status, bytes, duration.
+//! Metrics of responses to clients, by site: status, bytes, duration.
 
 use std::fmt;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use prometheus_client::registry::Unit;
 
 use crate::admin::series_limit::{Labels, SeriesLimit, to_count};
 use crate::site::counters::SiteCounters;
-use crate::site::response_counters::{Durations, LIMITS, STATUSES};
+use crate::site::response_counters::{DurationHistogram, BUCKET_BOUNDS, STATUS_CLASSES};
 use crate::site::{Site, Sites};
 
 pub(super) fn encode(
@@ -22,9 +22,9 @@ pub(super) fn encode(
     lost: u64,
     encoder: &mut DescriptorEncoder<'_>,
 ) -> fmt::Result {
-    responses(sites, limit, encoder)?;
+    encode_responses(sites, limit, encoder)?;
     encode_misses(sites, limit, encoder)?;
-    durations(sites, limit, encoder)?;
+    encode_durations(sites, limit, encoder)?;
     let metric = encoder.encode_descriptor(
         "edge_access_log_lost",
         "Access log lines that were not written. A rise: the disk is full, the file cannot be \
@@ -35,11 +35,11 @@ pub(super) fn encode(
     ConstCounter::new(lost).encode(metric)
 }
 
-fn read(count: &AtomicU64) -> u64 {
+fn load_counter(count: &AtomicU64) -> u64 {
     count.load(Ordering::Relaxed)
 }
 
-fn responses(
+fn encode_responses(
     sites: &Sites,
     limit: &mut SeriesLimit,
     encoder: &mut DescriptorEncoder<'_>,
@@ -52,8 +52,8 @@ fn responses(
         MetricType::Counter,
     )?;
     let rows = sites.all().iter().flat_map(|site| {
-        STATUSES.into_iter().enumerate().map(move |(at, class)| {
-            let count = |core: &Arc<SiteCounters>| core.responses.read_class(at);
+        STATUS_CLASSES.into_iter().enumerate().map(move |(index, class)| {
+            let count = |core: &Arc<SiteCounters>| core.responses.read_class(index);
             (
                 Labels::new(&site.name).with_kind("status", class),
                 site.counters.iter().map(count).sum::<u64>(),
@@ -68,7 +68,7 @@ fn responses(
         MetricType::Counter,
     )?;
     let rows = sites.all().iter().map(|site| {
-        let sent = site.counters.iter().map(|core| read(&core.responses.sent)).sum::<u64>();
+        let sent = site.counters.iter().map(|core| load_counter(&core.responses.bytes_sent)).sum::<u64>();
         (Labels::new(&site.name), sent)
     });
     limit.encode_counters("edge_sent", metric, rows)
@@ -95,7 +95,7 @@ fn encode_misses(
     limit.encode_counters("edge_misses", metric, rows)
 }
 
-fn durations(
+fn encode_durations(
     sites: &Sites,
     limit: &mut SeriesLimit,
     encoder: &mut DescriptorEncoder<'_>,
@@ -108,28 +108,28 @@ fn durations(
         Some(&Unit::Seconds),
         MetricType::Histogram,
     )?;
-    type Read = fn(&SiteCounters) -> &Durations;
+    type Read = fn(&SiteCounters) -> &DurationHistogram;
     let kinds: [(&str, Read); 2] =
         [("hit", |core| &core.responses.hits), ("miss", |core| &core.responses.misses)];
     let rows = sites.all().iter().flat_map(|site| {
         kinds.map(|(cache, kind)| {
-            (Labels::new(&site.name).with_kind("cache", cache), added(site, kind))
+            (Labels::new(&site.name).with_kind("cache", cache), sum_histogram(site, kind))
         })
     });
     for (labels, [sum, counts @ ..]) in limit.fold_counters("edge_request_duration", rows) {
-        let bounds = LIMITS.iter().map(Duration::as_secs_f64).chain([f64::INFINITY]);
-        let classes: Vec<(f64, u64)> = bounds.zip(counts.map(to_count)).collect();
-        let count = classes.iter().map(|(_, count)| count).sum();
+        let bounds = BUCKET_BOUNDS.iter().map(Duration::as_secs_f64).chain([f64::INFINITY]);
+        let buckets: Vec<(f64, u64)> = bounds.zip(counts.map(to_count)).collect();
+        let count = buckets.iter().map(|(_, count)| count).sum();
         metric
             .encode_family(&labels)?
-            .encode_histogram::<NoLabelSet>(sum, count, &classes, None)?;
+            .encode_histogram::<NoLabelSet>(sum, count, &buckets, None)?;
     }
     Ok(())
 }
 
-/// The seconds of all cores, followed by the count of each class.
-fn added(site: &Site, read: fn(&SiteCounters) -> &Durations) -> [f64; LIMITS.len() + 2] {
-    let mut totals = [0.0; LIMITS.len() + 2];
+/// Sums over all cores: the total seconds, followed by the count of each bucket.
+fn sum_histogram(site: &Site, read: fn(&SiteCounters) -> &DurationHistogram) -> [f64; BUCKET_BOUNDS.len() + 2] {
+    let mut totals = [0.0; BUCKET_BOUNDS.len() + 2];
     for core in site.counters.iter() {
         let (seconds, counts) = read(core).read();
         let values = [seconds].into_iter().chain(counts.map(|count| count as f64));

@@ -23,7 +23,7 @@ use meridian_control_wire::uncounted::UncountedMark;
 use meridian_control_wire::upgrade::UpgradeReceipt;
 use serde_json::Value;
 
-use crate::admin::handlers::{Admin, Call, Change, as_json, text};
+use crate::admin::handlers::{Admin, SyncCall, AsyncCall, json_response, text_response};
 use crate::downstream::body::Body;
 
 /// An endpoint and its handler.
@@ -34,14 +34,13 @@ pub(super) struct Route {
 }
 
 pub(super) enum Handler {
-    /// Answers at once.
-    Read(fn(&Admin, &Call<'_>) -> Response<Body>),
-    /// Reads the request body first, or asks the disk.
-    Change(fn(Admin, Change) -> Later),
+    /// Responds synchronously.
+    Immediate(fn(&Admin, &SyncCall<'_>) -> Response<Body>),
+    /// Reads the request body or the disk first.
+    Async(fn(Admin, AsyncCall) -> ResponseFuture),
 }
 
-/// A response on its way.
-type Later = Pin<Box<dyn Future<Output = Response<Body>> + Send>>;
+type ResponseFuture = Pin<Box<dyn Future<Output = Response<Body>> + Send>>;
 
 impl AsRef<Endpoint> for Route {
     fn as_ref(&self) -> &Endpoint {
@@ -50,7 +49,7 @@ impl AsRef<Endpoint> for Route {
 }
 
 /// The OpenAPI document of the edge's admin API.
-pub(crate) fn document() -> Value {
+pub(crate) fn build_openapi() -> Value {
     openapi::document("Meridian edge admin API", ROUTES.iter().map(|route| &route.endpoint))
 }
 
@@ -63,7 +62,7 @@ pub(super) const ROUTES: &[Route] = &[
     Route {
         endpoint: Endpoint::get("/v1/status", "Returns the status of this edge")
             .returns::<EdgeStatus>(),
-        handler: Handler::Read(Admin::status),
+        handler: Handler::Immediate(Admin::get_status),
     },
     Route {
         endpoint: Endpoint::get("/v1/explain", "Explains what this edge does with a URL")
@@ -72,17 +71,17 @@ pub(super) const ROUTES: &[Route] = &[
                 Parameter::query("header", "A request header, `Name: value`; may be repeated"),
             ])
             .returns::<Explanation>(),
-        handler: Handler::Change(|admin, change| Box::pin(admin.explain(change))),
+        handler: Handler::Async(|admin, change| Box::pin(admin.get_explanation(change))),
     },
     Route {
         endpoint: Endpoint::get("/v1/store", "Counts the cached responses").returns::<StoreView>(),
-        handler: Handler::Read(Admin::store),
+        handler: Handler::Immediate(Admin::get_store),
     },
     Route {
         endpoint: Endpoint::get("/v1/stored", "Lists cached URLs")
             .parameters(&[Parameter::query("most", "Maximum number of URLs, up to 10000")])
             .returns::<Vec<SeedUrl>>(),
-        handler: Handler::Read(Admin::stored),
+        handler: Handler::Immediate(Admin::list_stored),
     },
     Route {
         endpoint: Endpoint::change(
@@ -99,14 +98,14 @@ pub(super) const ROUTES: &[Route] = &[
         .takes_content("application/octet-stream")
         .statuses(&[201])
         .returns::<StoredReceipt>(),
-        handler: Handler::Change(|admin, change| Box::pin(admin.put(change))),
+        handler: Handler::Async(|admin, change| Box::pin(admin.upload_response(change))),
     },
     Route {
         endpoint: Endpoint::get("/v1/sites/{name}", "Shows the configuration of a site")
             .access(OPERATE)
             .parameters(&[Parameter::query("secrets", "`stored`: no placeholders for secrets")])
             .returns::<Value>(),
-        handler: Handler::Read(Admin::site),
+        handler: Handler::Immediate(Admin::get_site),
     },
     Route {
         endpoint: Endpoint::get("/v1/traffic", "Shows why requests miss, top lists and history")
@@ -117,7 +116,7 @@ pub(super) const ROUTES: &[Route] = &[
                 Parameter::query("minutes", "Minutes of history; default: a day"),
             ])
             .returns::<EdgeTraffic>(),
-        handler: Handler::Read(Admin::traffic),
+        handler: Handler::Immediate(Admin::get_traffic),
     },
     Route {
         endpoint: Endpoint::get("/v1/traffic/tail", "Lists the requests since the last poll")
@@ -132,13 +131,13 @@ pub(super) const ROUTES: &[Route] = &[
                 Parameter::query("client", "A client address"),
             ])
             .returns::<TailPage>(),
-        handler: Handler::Read(Admin::tail),
+        handler: Handler::Immediate(Admin::get_tail),
     },
     Route {
         endpoint: Endpoint::get("/v1/trials/{name}", "Shows the trial of a site")
             .access(OPERATE)
             .returns::<TrialReport>(),
-        handler: Handler::Change(|admin, change| Box::pin(admin.trial(change))),
+        handler: Handler::Async(|admin, change| Box::pin(admin.handle_trial(change))),
     },
     Route {
         endpoint: Endpoint::change(
@@ -149,12 +148,12 @@ pub(super) const ROUTES: &[Route] = &[
         )
         .takes::<TrialOrder>()
         .returns::<TrialReport>(),
-        handler: Handler::Change(|admin, change| Box::pin(admin.trial(change))),
+        handler: Handler::Async(|admin, change| Box::pin(admin.handle_trial(change))),
     },
     Route {
         endpoint: Endpoint::change("DELETE", "/v1/trials/{name}", OPERATE, "Ends a trial")
             .returns::<TrialReport>(),
-        handler: Handler::Change(|admin, change| Box::pin(admin.trial(change))),
+        handler: Handler::Async(|admin, change| Box::pin(admin.handle_trial(change))),
     },
     Route {
         endpoint: Endpoint::change(
@@ -165,7 +164,7 @@ pub(super) const ROUTES: &[Route] = &[
         )
         .takes::<OutageQuery>()
         .returns::<OutageVerdicts>(),
-        handler: Handler::Change(|admin, change| Box::pin(admin.report_outage(change))),
+        handler: Handler::Async(|admin, change| Box::pin(admin.report_outage(change))),
     },
     Route {
         endpoint: Endpoint::change(
@@ -176,13 +175,13 @@ pub(super) const ROUTES: &[Route] = &[
         )
         .takes::<RehearsalOrder>()
         .returns::<Rehearsal>(),
-        handler: Handler::Change(|admin, change| Box::pin(admin.start_rehearsal(change))),
+        handler: Handler::Async(|admin, change| Box::pin(admin.start_rehearsal(change))),
     },
     Route {
         endpoint: Endpoint::get("/v1/functions/{name}", "Shows the function of a site")
             .access(OPERATE)
             .returns::<FunctionView>(),
-        handler: Handler::Read(Admin::function),
+        handler: Handler::Immediate(Admin::get_function),
     },
     Route {
         endpoint: Endpoint::get(
@@ -192,7 +191,7 @@ pub(super) const ROUTES: &[Route] = &[
         .access(OPERATE)
         .parameters(&[Parameter::query("from", "The number of the first line")])
         .returns::<FunctionLog>(),
-        handler: Handler::Read(Admin::function_log),
+        handler: Handler::Immediate(Admin::get_function_log),
     },
     Route {
         endpoint: Endpoint::change(
@@ -203,7 +202,7 @@ pub(super) const ROUTES: &[Route] = &[
         )
         .takes::<PurgeOrder>()
         .returns::<EdgePurgeResult>(),
-        handler: Handler::Change(|admin, change| Box::pin(admin.purge(change))),
+        handler: Handler::Async(|admin, change| Box::pin(admin.purge(change))),
     },
     Route {
         endpoint: Endpoint::change(
@@ -213,7 +212,7 @@ pub(super) const ROUTES: &[Route] = &[
             "Removes purged responses from the cache now, and counts them",
         )
         .returns::<SweepReceipt>(),
-        handler: Handler::Change(|admin, change| Box::pin(admin.sweep(change))),
+        handler: Handler::Async(|admin, change| Box::pin(admin.sweep(change))),
     },
     Route {
         endpoint: Endpoint::change(
@@ -223,7 +222,7 @@ pub(super) const ROUTES: &[Route] = &[
             "Applies the changed configuration file, and names the keys that need a restart",
         )
         .returns::<ReloadReceipt>(),
-        handler: Handler::Change(|admin, change| Box::pin(admin.reload(change))),
+        handler: Handler::Async(|admin, change| Box::pin(admin.reload(change))),
     },
     Route {
         endpoint: Endpoint::change(
@@ -233,7 +232,7 @@ pub(super) const ROUTES: &[Route] = &[
             "Starts the binary that is now on disk, and hands over to it",
         )
         .returns::<UpgradeReceipt>(),
-        handler: Handler::Change(|admin, change| Box::pin(admin.upgrade(change))),
+        handler: Handler::Async(|admin, change| Box::pin(admin.upgrade(change))),
     },
     Route {
         endpoint: Endpoint::change(
@@ -244,12 +243,12 @@ pub(super) const ROUTES: &[Route] = &[
         )
         .takes::<SignatureOrder>()
         .returns::<SignatureView>(),
-        handler: Handler::Change(|admin, change| Box::pin(admin.sign(change))),
+        handler: Handler::Async(|admin, change| Box::pin(admin.sign(change))),
     },
     Route {
         endpoint: Endpoint::get("/v1/origins/{name}/breaker", "Shows the breaker of an origin")
             .returns::<BreakerView>(),
-        handler: Handler::Read(Admin::breaker),
+        handler: Handler::Immediate(Admin::get_breaker),
     },
     Route {
         endpoint: Endpoint::change(
@@ -260,7 +259,7 @@ pub(super) const ROUTES: &[Route] = &[
         )
         .takes::<BreakerOrder>()
         .returns::<BreakerView>(),
-        handler: Handler::Change(|admin, change| Box::pin(admin.set_breaker(change))),
+        handler: Handler::Async(|admin, change| Box::pin(admin.set_breaker(change))),
     },
     Route {
         endpoint: Endpoint::get(
@@ -268,25 +267,25 @@ pub(super) const ROUTES: &[Route] = &[
             "Returns the Meridian-Uncounted value that excludes a request from all statistics",
         )
         .returns::<UncountedMark>(),
-        handler: Handler::Read(Admin::uncounted),
+        handler: Handler::Immediate(Admin::get_uncounted_marker),
     },
     Route {
         endpoint: Endpoint::get("/v1/openapi.json", "Describes this API").returns::<Value>(),
-        handler: Handler::Read(|_admin, _call| as_json(&document())),
+        handler: Handler::Immediate(|_admin, _call| json_response(&build_openapi())),
     },
     Route {
         endpoint: Endpoint::get("/metrics", "Metrics of this edge")
             .returns_content("application/openmetrics-text"),
-        handler: Handler::Read(Admin::metrics),
+        handler: Handler::Immediate(Admin::get_metrics),
     },
     Route {
         endpoint: Endpoint::get("/healthz", "Succeeds while the edge runs")
             .returns_content("text/plain"),
-        handler: Handler::Read(|_admin, _call| text("text/plain", "ok\n".to_owned())),
+        handler: Handler::Immediate(|_admin, _call| text_response("text/plain", "ok\n".to_owned())),
     },
     Route {
         endpoint: Endpoint::get("/readyz", "Succeeds while the edge accepts clients")
             .returns_content("text/plain"),
-        handler: Handler::Read(Admin::ready),
+        handler: Handler::Immediate(Admin::get_readiness),
     },
 ];

@@ -9,17 +9,17 @@ use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Unit;
 
-use crate::state::seed_queue::Counters;
+use crate::state::seed_queue::SeedCounters;
 
 /// `pinned`: the number of URLs, their bytes, and those dropped because memory was full.
 pub(crate) fn encode(
-    counters: &Counters,
+    counters: &SeedCounters,
     pinned: (u64, u64, u64),
     encoder: &mut DescriptorEncoder<'_>,
 ) -> fmt::Result {
     let outcomes = [
         ("fetched", &counters.fetched),
-        ("sent", &counters.sent),
+        ("sent", &counters.uploaded),
         ("present", &counters.present),
         ("failed", &counters.failed),
     ];

@@ -55,9 +55,8 @@ impl<'a> Labels<'a> {
 }
 
 /// The labels of a series as they are exported.
-type Pairs<'a> = Vec<(&'static str, &'a str)>;
+type LabelPairs<'a> = Vec<(&'static str, &'a str)>;
 
-/// See the module.
 #[derive(Debug)]
 pub(super) struct SeriesLimit {
     label: &'static str,
@@ -84,8 +83,8 @@ impl SeriesLimit {
 
     /// Frees the slots of removed owners, and fills them in the order of `owners`.
     pub(super) fn update_owners<'a>(&mut self, owners: impl Iterator<Item = &'a str> + Clone) {
-        let mut before = mem::take(&mut self.admitted);
-        self.admitted.extend(owners.clone().filter_map(|owner| before.take(owner)));
+        let mut previous = mem::take(&mut self.admitted);
+        self.admitted.extend(owners.clone().filter_map(|owner| previous.take(owner)));
         for owner in owners {
             self.admit(owner);
         }
@@ -97,7 +96,7 @@ impl SeriesLimit {
             || self.admitted.len() < self.max && self.admitted.insert(owner.to_owned())
     }
 
-    fn list_pairs<'a>(&self, labels: Labels<'a>) -> Pairs<'a> {
+    fn list_pairs<'a>(&self, labels: Labels<'a>) -> LabelPairs<'a> {
         [Some((self.label, labels.owner)), labels.part, labels.kind].into_iter().flatten().collect()
     }
 
@@ -106,19 +105,19 @@ impl SeriesLimit {
         &mut self,
         name: &'static str,
         rows: impl Iterator<Item = (Labels<'a>, [f64; N])>,
-    ) -> Vec<(Pairs<'a>, [f64; N])> {
-        let Overflow { mut totals, counted: before } =
+    ) -> Vec<(LabelPairs<'a>, [f64; N])> {
+        let Overflow { mut totals, counted: previous } =
             self.overflows.remove(name).unwrap_or_default();
         let (mut series, mut counted) = (Vec::new(), HashMap::default());
         for (labels, mut values) in rows {
             let is_admitted = self.admit(labels.owner);
             for (index, value) in values.iter_mut().enumerate().filter(|(_, value)| **value > 0.0) {
                 let id = self.hasher.hash_one((labels, index));
-                // A lower value is that of a new owner with the same name.
-                let known = before.get(&id).copied().filter(|known| *known <= *value);
-                let now = if is_admitted { known } else { Some(*value) };
-                counted.extend(now.map(|now| (id, now)));
-                *value -= known.unwrap_or(0.0);
+                // A lower value comes from a new owner with the same name.
+                let counted_before = previous.get(&id).copied().filter(|counted_before| *counted_before <= *value);
+                let counted_now = if is_admitted { counted_before } else { Some(*value) };
+                counted.extend(counted_now.map(|counted_now| (id, counted_now)));
+                *value -= counted_before.unwrap_or(0.0);
             }
             if is_admitted {
                 series.push((self.list_pairs(labels), values));
@@ -158,16 +157,16 @@ impl SeriesLimit {
     where
         ConstGauge<T>: EncodeMetric,
     {
-        let (mut own, mut others) = (Vec::new(), BTreeMap::<Labels<'a>, T>::new());
+        let (mut admitted, mut others) = (Vec::new(), BTreeMap::<Labels<'a>, T>::new());
         for (labels, value) in rows {
             if self.admit(labels.owner) {
-                own.push((labels, value));
+                admitted.push((labels, value));
             } else {
                 let merged = others.entry(labels.to_other());
-                merged.and_modify(|known| *known = merge(labels, *known, value)).or_insert(value);
+                merged.and_modify(|current| *current = merge(labels, *current, value)).or_insert(value);
             }
         }
-        for (labels, value) in own.into_iter().chain(others) {
+        for (labels, value) in admitted.into_iter().chain(others) {
             ConstGauge::new(value).encode(metric.encode_family(&self.list_pairs(labels))?)?;
         }
         Ok(())

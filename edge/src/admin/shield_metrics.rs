@@ -7,9 +7,9 @@ use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::ConstCounter;
 
-use crate::upstream::peer_edges::Counters;
+use crate::upstream::shield_protocol::ShieldCounters;
 
-pub(crate) fn encode(counters: &Counters, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
+pub(crate) fn encode(counters: &ShieldCounters, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
     let needs = [
         ("met", &counters.met),
         ("caught_up", &counters.caught_up),
@@ -31,7 +31,7 @@ pub(crate) fn encode(counters: &Counters, encoder: &mut DescriptorEncoder<'_>) -
         ("current", &counters.filled),
         ("older", &counters.older),
         ("unknown", &counters.unknown),
-        ("refused", &counters.refused),
+        ("refused", &counters.rejected),
     ];
     let mut metric = encoder.encode_descriptor(
         "edge_shield_fetches",

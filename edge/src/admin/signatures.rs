@@ -1,5 +1,5 @@
-//! `POST /v1/signatures`: signs a URL with the first key of the rule that demands it. So operators sign without
-//! knowing the key, which no answer shows.
+//! `POST /v1/signatures`: signs a URL with the first key of the rule that requires a signature.
+//! Operators can thus sign without knowing the key, which no response reveals.
 
 use http::{HeaderMap, Response, StatusCode};
 use meridian_config::network::Network;
@@ -8,60 +8,60 @@ use meridian_control_wire::edge_admin::{SignatureOrder, SignatureView};
 use meridian_edge_access::signature::Grant;
 use meridian_edge_access::signature::in_path::{add_signature, check_directory};
 
-use crate::admin::handlers::{Admin, Change, as_json, denied, target};
-use crate::admin::purges::order;
+use crate::admin::handlers::{Admin, AsyncCall, json_response, auth_error_response, parse_target};
+use crate::admin::purges::read_json;
 use crate::downstream::body::Body;
 use crate::http::host;
 use crate::respond::problem;
-use crate::site::signatures::demanded;
+use crate::site::signatures::find_signature_policy;
 use crate::state::Edge;
 
-/// Why nothing is signed.
-enum Refusal {
-    /// The order breaks a rule.
-    Order(String),
-    /// No signature is demanded there.
-    Undemanded(String),
+/// Why a URL was not signed.
+enum SignError {
+    /// The request is invalid.
+    BadRequest(String),
+    /// No rule requires a signature for this URL.
+    NotRequired(String),
 }
 
 impl Admin {
-    pub(super) async fn sign(self, change: Change) -> Response<Body> {
-        let method = change.request.method().clone();
-        let by = match self.authorize(change.request.headers(), Scope::Operate) {
-            Ok(by) => by,
-            Err(denial) => return denied(&method, &denial),
+    pub(super) async fn sign(self, call: AsyncCall) -> Response<Body> {
+        let method = call.request.method().clone();
+        let actor = match self.authorize(call.request.headers(), Scope::Operate) {
+            Ok(actor) => actor,
+            Err(denial) => return auth_error_response(&method, &denial),
         };
-        let order: Result<SignatureOrder, String> = order(change.request.into_body()).await;
-        match order.map_err(Refusal::Order).and_then(|order| signature(&self.edge, &order)) {
+        let request: Result<SignatureOrder, String> = read_json(call.request.into_body()).await;
+        match request.map_err(SignError::BadRequest).and_then(|request| sign_url(&self.edge, &request)) {
             Ok(view) => {
-                tracing::info!(by, "URL signed");
-                as_json(&view)
+                tracing::info!(by = actor, "URL signed");
+                json_response(&view)
             }
-            Err(Refusal::Order(rule)) => {
-                problem(&method, StatusCode::BAD_REQUEST, "bad_request", &rule)
+            Err(SignError::BadRequest(message)) => {
+                problem(&method, StatusCode::BAD_REQUEST, "bad_request", &message)
             }
-            Err(Refusal::Undemanded(detail)) => {
+            Err(SignError::NotRequired(detail)) => {
                 problem(&method, StatusCode::NOT_FOUND, "not_found", &detail)
             }
         }
     }
 }
 
-fn signature(edge: &Edge, order: &SignatureOrder) -> Result<SignatureView, Refusal> {
-    let SignatureOrder { url, expires, address, prefix, in_path } = order;
-    let target = target(url).map_err(Refusal::Order)?;
+fn sign_url(edge: &Edge, request: &SignatureOrder) -> Result<SignatureView, SignError> {
+    let SignatureOrder { url, expires, address, prefix, in_path } = request;
+    let target = parse_target(url).map_err(SignError::BadRequest)?;
     if let Some(Err(rule)) = address.as_ref().map(|address| address.parse::<Network>()) {
-        return Err(Refusal::Order(format!("address {rule}")));
+        return Err(SignError::BadRequest(format!("address {rule}")));
     }
     if let Some(directory) = in_path {
         if *prefix {
-            return Err(Refusal::Order("in_path cannot be combined with prefix".to_owned()));
+            return Err(SignError::BadRequest("in_path cannot be combined with prefix".to_owned()));
         }
-        check_directory(directory, target.path()).map_err(Refusal::Order)?;
+        check_directory(directory, target.path()).map_err(SignError::BadRequest)?;
     }
-    let (sites, no_fields) = (edge.sites.load(), HeaderMap::new());
-    let site = sites.route(|| host::host(&target, &no_fields));
-    let rule = site.and_then(|site| demanded(site, &target));
+    let (sites, no_headers) = (edge.sites.load(), HeaderMap::new());
+    let site = sites.route(|| host::host(&target, &no_headers));
+    let rule = site.and_then(|site| find_signature_policy(site, &target));
     let path = in_path.as_deref().unwrap_or(target.path());
     let (is_prefix, address) = (*prefix || in_path.is_some(), address.as_deref());
     let grant = Grant { path, is_prefix, expires: *expires, address };
@@ -71,5 +71,5 @@ fn signature(edge: &Edge, order: &SignatureOrder) -> Result<SignatureView, Refus
         let path = in_path.is_some().then(|| add_signature(&signature, target.path()));
         Some(SignatureView { signature, parameter, cookie, path })
     })
-    .ok_or_else(|| Refusal::Undemanded(format!("no site rule with `signed` matches {url}")))
+    .ok_or_else(|| SignError::NotRequired(format!("no site rule with `signed` matches {url}")))
 }

@@ -10,7 +10,7 @@ use meridian_control_wire::seed::Moment;
 use meridian_control_wire::traffic::Cause;
 
 use crate::admin::disk_metrics;
-use crate::admin::metrics::estimate::Estimates;
+use crate::admin::metrics::estimate::HitRatioEstimates;
 use crate::admin::metrics::load;
 use crate::site::Site;
 use crate::site::outcome::Outcome;
@@ -18,53 +18,53 @@ use crate::state::Edge;
 use crate::state::problems;
 use crate::sys::process_metrics;
 use crate::upstream::Upstream;
-use crate::upstream::resilience::breaker::Reason;
+use crate::upstream::resilience::breaker::TransitionReason;
 
 /// The current state of `edge`; `ready` as in `/readyz`.
-pub(crate) fn status(edge: &Edge, ready: bool) -> EdgeStatus {
-    let stored = edge.store.counts();
-    let sites: Vec<SiteStatus> = edge.sites.load().all().iter().map(|site| of_site(site)).collect();
+pub(crate) fn build_status(edge: &Edge, ready: bool) -> EdgeStatus {
+    let cache = edge.store.stats();
+    let sites: Vec<SiteStatus> = edge.sites.load().all().iter().map(|site| build_site_status(site)).collect();
     let connections = edge.counters.connections.load(Ordering::Relaxed);
-    let Estimates { by_memory, by_disk } = Estimates::of(edge);
-    let uptime = edge.clock.mono().saturating_duration_since(edge.began);
+    let HitRatioEstimates { by_memory, by_disk } = HitRatioEstimates::for_edge(edge);
+    let uptime = edge.clock.mono().saturating_duration_since(edge.started_at);
     EdgeStatus {
         name: edge.name.clone(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
         uptime_seconds: uptime.as_secs_f64(),
         ready,
         problems: Some(problems::list(edge)),
-        requests: of_all(&sites),
-        requests_in_flight: edge.loads.iter().map(|load| load.requests()).sum(),
+        requests: sum_request_counts(&sites),
+        requests_in_flight: edge.loads.iter().map(|load| load.request_count()).sum(),
         misdirected_requests: load(&edge.counters.misdirected),
         client_connections: u64::try_from(connections).unwrap_or(0),
         sites,
         store: CacheStatus {
-            bytes: stored.bytes,
+            bytes: cache.bytes,
             capacity_bytes: edge.settings().cache.capacity.get(),
-            urls: stored.urls,
-            evictions: stored.evicted,
-            pinned_urls: stored.pinned.0,
+            urls: cache.urls,
+            evictions: cache.evicted,
+            pinned_urls: cache.pinned.0,
         },
         memory: edge.memory.status.lock().clone(),
-        disk: edge.disk.as_deref().map(disk_metrics::status),
+        disk: edge.disk.as_deref().map(disk_metrics::build_status),
         hit_ratio_estimates: by_memory,
         disk_hit_ratio_estimates: by_disk,
-        origins: edge.list_upstreams().iter().map(|upstream| of_origin(edge, upstream)).collect(),
+        origins: edge.list_upstreams().iter().map(|upstream| build_origin_status(edge, upstream)).collect(),
         purges: PurgeStatus {
-            applied: load(&edge.purges.counters.applied),
+            applied: load(&edge.purger.counters.applied),
             epoch: edge.epochs.current(),
         },
-        control: edge.ready_after.is_some().then(|| of_control(edge)),
+        control: edge.ready_after.is_some().then(|| build_control_status(edge)),
         certificate_expires: edge.certificate.expires().map(Moment::at),
         process: process_metrics::status(&edge.runtimes),
     }
 }
 
-fn of_site(site: &Site) -> SiteStatus {
+fn build_site_status(site: &Site) -> SiteStatus {
     let mut requests = RequestCounts::default();
     for outcome in Outcome::ALL {
-        let count: u64 = site.counters.iter().map(|core| core.outcome(outcome)).sum();
-        requests.by_outcome.insert(outcome.token().to_owned(), count);
+        let count: u64 = site.counters.iter().map(|core| core.read_outcome(outcome)).sum();
+        requests.by_outcome.insert(outcome.as_str().to_owned(), count);
         requests.total += count;
         requests.hits += if outcome.is_hit() { count } else { 0 };
     }
@@ -73,52 +73,52 @@ fn of_site(site: &Site) -> SiteStatus {
         requests.by_cause.extend((count > 0).then(|| (cause.name().to_owned(), count)));
     }
     requests.server_errors = site.counters.iter().map(|core| load(&core.server_errors)).sum();
-    requests.hit_ratio = ratio(&requests);
+    requests.hit_ratio = hit_ratio(&requests);
     SiteStatus { name: site.name.clone(), requests }
 }
 
 /// The sum over all sites.
-fn of_all(sites: &[SiteStatus]) -> RequestCounts {
-    let mut all = RequestCounts::default();
+fn sum_request_counts(sites: &[SiteStatus]) -> RequestCounts {
+    let mut total = RequestCounts::default();
     for SiteStatus { requests, .. } in sites {
-        all.total += requests.total;
-        all.hits += requests.hits;
-        all.server_errors += requests.server_errors;
+        total.total += requests.total;
+        total.hits += requests.hits;
+        total.server_errors += requests.server_errors;
         for (outcome, count) in &requests.by_outcome {
-            *all.by_outcome.entry(outcome.clone()).or_default() += count;
+            *total.by_outcome.entry(outcome.clone()).or_default() += count;
         }
         for (cause, count) in &requests.by_cause {
-            *all.by_cause.entry(cause.clone()).or_default() += count;
+            *total.by_cause.entry(cause.clone()).or_default() += count;
         }
     }
-    all.hit_ratio = ratio(&all);
-    all
+    total.hit_ratio = hit_ratio(&total);
+    total
 }
 
-fn ratio(requests: &RequestCounts) -> Option<f64> {
+fn hit_ratio(requests: &RequestCounts) -> Option<f64> {
     (requests.total > 0).then(|| requests.hits as f64 / requests.total as f64)
 }
 
-fn of_origin(edge: &Edge, upstream: &Upstream) -> OriginStatus {
+fn build_origin_status(edge: &Edge, upstream: &Upstream) -> OriginStatus {
     let (guard, now) = (&upstream.guard, edge.clock.mono());
     let breaker = guard.breaker(now);
-    let changes = Reason::ALL.iter().zip(&guard.counters.changes);
+    let changes = TransitionReason::ALL.iter().zip(&guard.counters.changes);
     OriginStatus {
         name: upstream.name.clone(),
         shield: upstream.is_shield,
         up: guard.is_up(now),
         breaker: BreakerStatus {
-            state: breaker.phase.token().to_owned(),
-            set: breaker.forced.token().to_owned(),
-            reason: breaker.why.map(|reason| reason.token().to_owned()),
-            refusals: load(&guard.counters.refused),
+            state: breaker.phase.as_str().to_owned(),
+            set: breaker.forced.as_str().to_owned(),
+            reason: breaker.last_reason.map(|reason| reason.as_str().to_owned()),
+            refusals: load(&guard.counters.rejected),
             probes: breaker.probes,
-            changes: changes.map(|(why, count)| (why.token().to_owned(), load(count))).collect(),
+            changes: changes.map(|(cause, count)| (cause.as_str().to_owned(), load(count))).collect(),
         },
-        requests: load(&guard.counters.asked),
+        requests: load(&guard.counters.requests),
         attempts: load(&upstream.counters.requests),
         retries: load(&guard.counters.retried),
-        retries_denied: load(&guard.counters.unbudgeted),
+        retries_denied: load(&guard.counters.retries_denied),
         replays: load(&guard.counters.replayed),
         failures: upstream.counters.errors.iter().map(load).sum(),
         requests_in_flight: upstream.bulkhead.in_flight().into(),
@@ -128,13 +128,13 @@ fn of_origin(edge: &Edge, upstream: &Upstream) -> OriginStatus {
     }
 }
 
-fn of_control(edge: &Edge) -> ControlStatus {
+fn build_control_status(edge: &Edge) -> ControlStatus {
     let lease = edge.lag.lease_left(edge.clock.mono());
     ControlStatus {
         reachable: load(&edge.counters.control_reachable) == 1,
-        refused: edge.counters.control_refusal.lock().clone(),
+        refused: edge.counters.control_rejection.lock().clone(),
         stream_open: load(&edge.counters.stream_open) == 1,
-        staleness_seconds: edge.control_staleness().map(|known| known.as_secs_f64()),
-        lease_seconds: lease.map(|left| left.as_secs_f64()),
+        staleness_seconds: edge.control_staleness().map(|staleness| staleness.as_secs_f64()),
+        lease_seconds: lease.map(|remaining| remaining.as_secs_f64()),
     }
 }

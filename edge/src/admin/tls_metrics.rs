@@ -12,7 +12,7 @@ use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Unit;
 
 use crate::admin::series_limit::OTHER;
-use crate::tls::{Ending, Tls, since_1970};
+use crate::tls::{TlsHandshakeOutcome, Tls, unix_time};
 
 pub(crate) fn encode(
     tls: &Tls,
@@ -36,8 +36,8 @@ pub(crate) fn encode(
         None,
         MetricType::Counter,
     )?;
-    for (ending, count) in Ending::ALL.iter().zip(&tls.endings) {
-        let labels = [("result", ending.token())];
+    for (outcome, count) in TlsHandshakeOutcome::ALL.iter().zip(&tls.handshakes) {
+        let labels = [("result", outcome.token())];
         ConstCounter::new(count.load(Ordering::Relaxed)).encode(metric.encode_family(&labels)?)?;
     }
     let mut metric = encoder.encode_descriptor(
@@ -47,7 +47,7 @@ pub(crate) fn encode(
         Some(&Unit::Seconds),
         MetricType::Gauge,
     )?;
-    let now = since_1970(now).as_secs_f64();
+    let now = unix_time(now).as_secs_f64();
     let mut expiries: Vec<_> = tls.names.expiries().into_iter().collect();
     if expiries.len() > max_names {
         // Alerts need the names that expire first.
@@ -62,8 +62,8 @@ pub(crate) fn encode(
     tls.http3.as_ref().map_or(Ok(()), |http3| encode_http3(http3, encoder))
 }
 
-/// `expires`: when the certificate of this node does, since 1970.
-pub(crate) fn encode_own(
+/// `expires`: the expiry of this node's certificate, since the Unix epoch.
+pub(crate) fn encode_node_certificate(
     expires: Duration,
     now: SystemTime,
     encoder: &mut DescriptorEncoder<'_>,
@@ -75,7 +75,7 @@ pub(crate) fn encode_own(
         Some(&Unit::Seconds),
         MetricType::Gauge,
     )?;
-    ConstGauge::new(expires.as_secs_f64() - since_1970(now).as_secs_f64()).encode(metric)
+    ConstGauge::new(expires.as_secs_f64() - unix_time(now).as_secs_f64()).encode(metric)
 }
 
 fn encode_http3(http3: &Http3, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
@@ -95,8 +95,8 @@ fn encode_http3(http3: &Http3, encoder: &mut DescriptorEncoder<'_>) -> fmt::Resu
         None,
         MetricType::Counter,
     )?;
-    for (opening, count) in Opening::ALL.iter().zip(&http3.openings) {
-        let labels = [("result", opening.token())];
+    for (outcome, count) in Opening::ALL.iter().zip(&http3.openings) {
+        let labels = [("result", outcome.token())];
         ConstCounter::new(count.load(Ordering::Relaxed)).encode(metric.encode_family(&labels)?)?;
     }
     let mut metric = encoder.encode_descriptor(

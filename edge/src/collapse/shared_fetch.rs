@@ -1,92 +1,92 @@
 //! How a request shares fetches: it joins a running one or leads a new one, waits for the result,
-//! and tries the next if the answer does not match.
+//! and tries the next if the response does not match.
 
 use std::future::ready;
 
 use crate::collapse::flight::{FetchResult, WaiterGuard};
-use crate::collapse::{Lead, Role};
+use crate::collapse::{LeaderGuard, CollapseRole};
 
-/// What the store holds for a request.
+/// Result of a cache lookup.
 #[derive(Debug)]
-pub(crate) enum Found<A> {
-    Answer(A),
-    /// Out of date by now: look again.
+pub(crate) enum LookupResult<A> {
+    Hit(A),
+    /// The result is already out of date: repeat the lookup.
     Outdated,
-    Nothing,
+    Miss,
 }
 
-impl<A> Found<A> {
-    pub(crate) fn map<B>(self, with: impl FnOnce(A) -> B) -> Found<B> {
+impl<A> LookupResult<A> {
+    pub(crate) fn map<B>(self, convert: impl FnOnce(A) -> B) -> LookupResult<B> {
         match self {
-            Self::Answer(answer) => Found::Answer(with(answer)),
-            Self::Outdated => Found::Outdated,
-            Self::Nothing => Found::Nothing,
+            Self::Hit(response) => LookupResult::Hit(convert(response)),
+            Self::Outdated => LookupResult::Outdated,
+            Self::Miss => LookupResult::Miss,
         }
     }
 }
 
-/// A request that can share fetches, and what it fetches.
+/// A request that can share fetches with others.
 pub(crate) trait SharedFetch {
-    type Answer: Send;
+    type Output: Send;
 
-    /// Limit of fetches that a request waits for, as each takes time from its client.
+    /// Max fetches that a request waits for, as each adds latency.
     const MAX_FETCHES: usize = 3;
 
-    /// Looks for an answer before joining or starting a fetch, unless that was done already.
-    fn look(&mut self) -> impl Future<Output = Found<Self::Answer>> + Send {
-        ready(Found::Nothing)
+    /// Looks up the cache before joining or starting a fetch, unless that was done already.
+    fn lookup(&mut self) -> impl Future<Output = LookupResult<Self::Output>> + Send {
+        ready(LookupResult::Miss)
     }
 
     /// Joins a fetch that is not in `tried`, or starts one. `None` if the request must not share.
-    fn join(&self, tried: &[u64]) -> Option<Role>;
+    fn join(&self, tried: &[u64]) -> Option<CollapseRole>;
 
-    /// Looks into the store again before leading a fetch.
-    fn look_again(&mut self) -> Found<Self::Answer>;
+    /// Repeats the cache lookup before leading a fetch.
+    fn lookup_again(&mut self) -> LookupResult<Self::Output>;
 
     /// Starts the task of the fetch.
-    fn start(&mut self, lead: Lead);
+    fn start(&mut self, leader: LeaderGuard);
 
-    /// Waits for the fetch. `None` if its answer does not match this request.
-    fn take(
+    /// Waits for the fetch. `None` if its response does not match this request.
+    fn wait_for_response(
         &mut self,
         guard: WaiterGuard,
-        leads: bool,
-    ) -> impl Future<Output = Option<Self::Answer>> + Send;
+        is_leader: bool,
+    ) -> impl Future<Output = Option<Self::Output>> + Send;
 }
 
-/// Answers a request from the store or from a shared fetch. `None` if the request needs its own
+/// Serves a request from the cache or from a shared fetch. `None` if the request needs its own
 /// upstream request.
-pub(crate) async fn join_or_lead<F: SharedFetch>(request: &mut F) -> Option<F::Answer> {
+pub(crate) async fn join_or_lead<F: SharedFetch>(request: &mut F) -> Option<F::Output> {
     let mut tried = Vec::new();
     for _ in 0..F::MAX_FETCHES {
-        match request.look().await {
-            Found::Answer(answer) => return Some(answer),
-            Found::Outdated => continue,
-            Found::Nothing => {}
+        match request.lookup().await {
+            LookupResult::Hit(response) => return Some(response),
+            LookupResult::Outdated => continue,
+            LookupResult::Miss => {}
         }
-        let (guard, leads) = match request.join(&tried)? {
-            Role::Follower(guard) => (guard, false),
-            Role::Leader(lead) | Role::Apart(lead) => {
-                // Another fetch may have ended since the last look.
-                let found = request.look_again();
-                if !matches!(found, Found::Nothing) {
-                    lead.flight.land(FetchResult::Stored);
+        let (guard, is_leader) = match request.join(&tried)? {
+            CollapseRole::Follower(guard) => (guard, false),
+            CollapseRole::Leader(leader) | CollapseRole::Uncollapsed(leader) => {
+                // Another fetch may have ended since the last lookup.
+                let found = request.lookup_again();
+                if !matches!(found, LookupResult::Miss) {
+                    leader.flight.complete(FetchResult::AlreadyCached);
                 }
                 match found {
-                    Found::Answer(answer) => return Some(answer),
-                    Found::Outdated => continue,
-                    Found::Nothing => {}
+                    LookupResult::Hit(response) => return Some(response),
+                    LookupResult::Outdated => continue,
+                    LookupResult::Miss => {}
                 }
-                let guard = lead.add_waiter();
-                request.start(lead);
+                let guard = leader.add_waiter();
+                request.start(leader);
                 (guard, true)
             }
         };
-        let number = guard.number();
-        if let Some(answer) = request.take(guard, leads).await {
-            return Some(answer);
+        let id = guard.id();
+        if let Some(response) = request.wait_for_response(guard, is_leader).await {
+            return Some(response);
         }
-        tried.push(number);
+        tried.push(id);
     }
     None
 }
@@ -99,69 +99,69 @@ mod tests {
     use http::HeaderMap;
 
     use super::*;
-    use crate::collapse::Collapse;
-    use crate::purge::epochs::{Epochs, Limits};
+    use crate::collapse::Collapser;
+    use crate::purge::epochs::{Epochs, EpochLimits};
     use crate::store::key::CacheKey;
 
     /// A request whose fetches never bring an answer.
     struct Request {
-        collapse: Arc<Collapse>,
-        stored: Found<()>,
+        collapse: Arc<Collapser>,
+        stored: LookupResult<()>,
         started: usize,
         waited_for: Vec<u64>,
     }
 
     impl Request {
-        fn new(collapse: &Arc<Collapse>, stored: Found<()>) -> Self {
+        fn new(collapse: &Arc<Collapser>, stored: LookupResult<()>) -> Self {
             Self { collapse: Arc::clone(collapse), stored, started: 0, waited_for: Vec::new() }
         }
     }
 
     impl SharedFetch for Request {
-        type Answer = ();
+        type Output = ();
 
         #[expect(clippy::disallowed_methods, reason = "any point in time will do")]
-        fn join(&self, tried: &[u64]) -> Option<Role> {
+        fn join(&self, tried: &[u64]) -> Option<CollapseRole> {
             let key = CacheKey::from("s http  /k");
-            let demand = self.collapse.epochs.demand();
+            let demand = self.collapse.epochs.required_epoch();
             Some(self.collapse.join(&key, &HeaderMap::new(), tried, demand, Instant::now()))
         }
 
-        fn look_again(&mut self) -> Found<()> {
-            std::mem::replace(&mut self.stored, Found::Nothing)
+        fn lookup_again(&mut self) -> LookupResult<()> {
+            std::mem::replace(&mut self.stored, LookupResult::Miss)
         }
 
-        fn start(&mut self, lead: Lead) {
+        fn start(&mut self, lead: LeaderGuard) {
             self.started += 1;
             drop(lead);
         }
 
-        async fn take(&mut self, guard: WaiterGuard, _leads: bool) -> Option<()> {
-            self.waited_for.push(guard.number());
+        async fn wait_for_response(&mut self, guard: WaiterGuard, _leads: bool) -> Option<()> {
+            self.waited_for.push(guard.id());
             None
         }
     }
 
-    fn collapse() -> Arc<Collapse> {
-        let epochs = Epochs::new(Limits { selectors: 100, shards: 1 }, 0);
-        Collapse::new(epochs, Duration::from_secs(30))
+    fn collapse() -> Arc<Collapser> {
+        let epochs = Epochs::new(EpochLimits { selectors: 100, shards: 1 }, 0);
+        Collapser::new(epochs, Duration::from_secs(30))
     }
 
     #[tokio::test]
     async fn leaders_check_the_store_before_fetching() {
         let collapse = collapse();
-        let mut request = Request::new(&collapse, Found::Answer(()));
+        let mut request = Request::new(&collapse, LookupResult::Hit(()));
         assert_eq!(join_or_lead(&mut request).await, Some(()));
-        assert_eq!((request.started, collapse.flights()), (0, 0));
+        assert_eq!((request.started, collapse.flight_count()), (0, 0));
     }
 
     #[tokio::test]
     async fn requests_give_up_after_three_fetches() {
         let collapse = collapse();
-        let mut request = Request::new(&collapse, Found::Nothing);
-        let Some(Role::Leader(other)) = request.join(&[]) else { panic!("nothing is under way") };
+        let mut request = Request::new(&collapse, LookupResult::Miss);
+        let Some(CollapseRole::Leader(other)) = request.join(&[]) else { panic!("nothing is under way") };
         assert_eq!(join_or_lead(&mut request).await, None);
-        assert_eq!((request.started, request.waited_for[0]), (2, other.flight.number()));
+        assert_eq!((request.started, request.waited_for[0]), (2, other.flight.id()));
         assert!(request.waited_for.is_sorted_by(|one, next| one < next), "each once");
         assert_eq!(request.waited_for.len(), 3);
     }

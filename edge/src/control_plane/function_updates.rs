@@ -1,10 +1,11 @@
-//! The code of functions, which the control plane keeps apart from sites (`code/HASH`).
+//! Loads function code, which the control plane stores separately from sites (`code/HASH`).
 //!
 //! # Invariants
-//! - A site that is there changes to another function only when the code has come and can be loaded. Until then, all
-//!   of it stays as it was.
-//! - Loading code takes time, and happens before the change is applied in its turn ([`prepare`]). Large code
-//!   is loaded in the background, so that purges do not wait for it. Its site changes afterwards.
+//! - An existing site switches to another function only once the code has arrived and loads. Until
+//!   then, the whole site stays unchanged.
+//! - Loading code takes time, and happens before the change is applied ([`preload_code`]). Large
+//!   code is loaded in the background, so that purges do not wait for it. Its site changes
+//!   afterwards.
 
 use std::collections::HashMap;
 use std::path::PathBuf;
@@ -15,49 +16,50 @@ use meridian_config::units::{CODE, CodeName};
 use meridian_control_wire::frame::Frame;
 use serde_json::Value;
 
-use crate::functions::shelf::{Broken, Refused, Shelf};
-use crate::functions::version::short;
+use crate::functions::code_store::{CodeError, RejectedUpdate, CodeStore};
+use crate::functions::version::short_name;
 use crate::state::Edge;
 
-/// Why a site keeps its last function.
+/// Why a site keeps its previous function.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Unready {
-    #[error("the code {} of its function has not arrived yet", short(.0))]
-    Waits(CodeName),
-    #[error("its function {} is being loaded", short(.0))]
+pub(super) enum FunctionNotReady {
+    #[error("the code {} of its function has not arrived yet", short_name(.0))]
+    Missing(CodeName),
+    #[error("its function {} is being loaded", short_name(.0))]
     Loading(CodeName),
-    #[error("its function {} cannot be loaded: {}", short(.0), .1)]
-    Broken(CodeName, Broken),
+    #[error("its function {} cannot be loaded: {}", short_name(.0), .1)]
+    Invalid(CodeName, CodeError),
     #[error("function.file: the configuration of this edge does not name {}", .0.display())]
-    File(PathBuf),
+    UnknownFile(PathBuf),
 }
 
-impl Unready {
-    /// What to remember of it for a site with this value.
-    pub(super) fn refused(&self, site: &Value) -> Option<Refused> {
-        let (code, broken) = match self {
-            Self::Waits(code) | Self::Loading(code) => (code, None),
-            Self::Broken(code, broken) => (code, Some(broken.clone())),
-            Self::File(_) => return None,
+impl FunctionNotReady {
+    /// The rejected update to remember for a site with this value.
+    pub(super) fn to_rejected_update(&self, site: &Value) -> Option<RejectedUpdate> {
+        let (code, error) = match self {
+            Self::Missing(code) | Self::Loading(code) => (code, None),
+            Self::Invalid(code, error) => (code, Some(error.clone())),
+            Self::UnknownFile(_) => return None,
         };
-        Some(Refused { code: code.clone(), broken, site: site.clone() })
+        Some(RejectedUpdate { code: code.clone(), error, site: site.clone() })
     }
 }
 
-/// Takes over new code, and loads what `frames` bring or name, before [`super::site_updates::SiteBook`] applies them.
-/// `may_queue`: the sites are applied again after a load in the background.
-pub(super) async fn prepare(edge: &Edge, frames: &[Frame], may_queue: bool) {
-    let shelf = &edge.functions.shelf;
+/// Stores new code, and loads the code that `frames` contain or reference, before
+/// [`super::site_updates::SiteRegistry`] applies them. `may_queue`: large code may load in the
+/// background, after which its sites are applied again.
+pub(super) async fn preload_code(edge: &Edge, frames: &[Frame], may_queue: bool) {
+    let code_store = &edge.functions.code_store;
     // All code first: a site may come before its code.
     for (key, value) in frames.iter().filter_map(read_value) {
         if let Some(source) = value.as_str() {
-            shelf.tell(key, Some(source));
+            code_store.apply_register(key, Some(source));
         }
     }
     for frame in frames {
         let Some((key, value)) = read_value(frame) else { continue };
         if let Some(Ok(code)) = key.strip_prefix(CODE).map(str::parse::<CodeName>) {
-            for (site, value) in shelf.waiting_for(&code) {
+            for (site, value) in code_store.sites_waiting_for(&code) {
                 load_code(edge, &site, &value, may_queue).await;
             }
         } else if let Some(site) = key.strip_prefix("site/") {
@@ -66,14 +68,14 @@ pub(super) async fn prepare(edge: &Edge, frames: &[Frame], may_queue: bool) {
     }
 }
 
-/// Loads or queues the code that the `value` of a site names.
+/// Loads or queues the code that the site in `value` references.
 async fn load_code(edge: &Edge, site: &str, value: &Value, may_queue: bool) {
-    // An edge that starts must have its functions before it is ready.
-    let has_caught_up = edge.counters.attached.load(Ordering::Relaxed) != 0;
-    let shelf = &edge.functions.shelf;
-    for code in codes(value) {
-        if !(may_queue && has_caught_up && shelf.queue_if_large(site, &code)) {
-            shelf.judge(site, &code, &*edge.functions.loading).await;
+    // A starting edge must load its functions before it is ready.
+    let has_caught_up = edge.counters.caught_up.load(Ordering::Relaxed) != 0;
+    let code_store = &edge.functions.code_store;
+    for code in list_code_names(value) {
+        if !(may_queue && has_caught_up && code_store.queue_if_large(site, &code)) {
+            code_store.load_and_check(site, &code, &*edge.functions.loader).await;
         }
     }
 }
@@ -84,47 +86,48 @@ fn read_value(frame: &Frame) -> Option<(&str, &Value)> {
     Some((key, value.as_ref()?))
 }
 
-/// The code that a site names.
-fn codes(site: &Value) -> Vec<CodeName> {
+/// The code that a site references.
+fn list_code_names(site: &Value) -> Vec<CodeName> {
     let canaries = site.pointer("/function/canary").and_then(Value::as_array);
     let canaries = canaries.into_iter().flatten().filter_map(|canary| canary.get("code"));
     let all = site.pointer("/function/code").into_iter().chain(canaries);
     all.filter_map(|code| code.as_str()?.parse().ok()).collect()
 }
 
-/// Whether the functions of `after` can be used that `before` did not have.
+/// Checks that the functions that are new in `after` are usable.
 ///
 /// # Errors
-/// Names the first one that cannot. A site that is new takes what there is: without it its clients had nothing.
-pub(super) fn check(shelf: &Shelf, before: &EdgeConfig, after: &EdgeConfig) -> Result<(), Unready> {
-    let known: HashMap<&str, &SiteConfig> =
+/// The first one that is not. A new site is accepted even without its code: rejecting it would
+/// leave its clients with nothing.
+pub(super) fn check_functions(code_store: &CodeStore, before: &EdgeConfig, after: &EdgeConfig) -> Result<(), FunctionNotReady> {
+    let previous: HashMap<&str, &SiteConfig> =
         before.site.iter().map(|site| (site.name.as_str(), site)).collect();
-    let check = |site: &SiteConfig| check_site(shelf, known.get(site.name.as_str()).copied(), site);
+    let check = |site: &SiteConfig| check_site(code_store, previous.get(site.name.as_str()).copied(), site);
     after.site.iter().try_for_each(check)
 }
 
-/// Like [`check`], for one site that was `known` before.
+/// Like [`check_functions`], for one site and its previous version.
 pub(super) fn check_site(
-    shelf: &Shelf,
-    known: Option<&SiteConfig>,
+    code_store: &CodeStore,
+    previous: Option<&SiteConfig>,
     site: &SiteConfig,
-) -> Result<(), Unready> {
+) -> Result<(), FunctionNotReady> {
     let Some(function) = &site.function else { return Ok(()) };
-    if known.is_some_and(|known| known.function.as_ref() == Some(function)) {
+    if previous.is_some_and(|previous| previous.function.as_ref() == Some(function)) {
         return Ok(());
     }
-    if let Some(file) = function.file.as_ref().filter(|file| shelf.file(file).is_none()) {
-        return Err(Unready::File(file.clone()));
+    if let Some(file) = function.file.as_ref().filter(|file| code_store.file(file).is_none()) {
+        return Err(FunctionNotReady::UnknownFile(file.clone()));
     }
-    for code in function.codes().filter(|_| known.is_some()) {
-        if shelf.is_queued(code) {
-            return Err(Unready::Loading(code.clone()));
+    for code in function.codes().filter(|_| previous.is_some()) {
+        if code_store.is_queued(code) {
+            return Err(FunctionNotReady::Loading(code.clone()));
         }
-        if shelf.told(code).is_none() {
-            return Err(Unready::Waits(code.clone()));
+        if code_store.get(code).is_none() {
+            return Err(FunctionNotReady::Missing(code.clone()));
         }
-        if let Some(broken) = shelf.broken(code) {
-            return Err(Unready::Broken(code.clone(), broken));
+        if let Some(error) = code_store.load_error(code) {
+            return Err(FunctionNotReady::Invalid(code.clone(), error));
         }
     }
     Ok(())
@@ -136,7 +139,7 @@ mod tests {
 
     use super::*;
     use crate::functions::code_parts::{hash_code, split_code};
-    use crate::functions::version::Text;
+    use crate::functions::version::SourceCode;
 
     fn edge(function: &str) -> EdgeConfig {
         let head =
@@ -149,40 +152,40 @@ mod tests {
 
     #[test]
     fn a_site_waits_for_its_code() {
-        let (shelf, text) = (Shelf::default(), Text::of("export default {}"));
+        let (shelf, text) = (CodeStore::default(), SourceCode::new("export default {}"));
         let function = format!("[site.function]\ncode = \"{}\"", text.name);
         let (before, after) = (edge(""), edge(&function));
-        assert!(matches!(check(&shelf, &before, &after), Err(Unready::Waits(_))));
-        assert!(check(&shelf, &after, &after).is_ok(), "it has that already");
+        assert!(matches!(check_functions(&shelf, &before, &after), Err(FunctionNotReady::Missing(_))));
+        assert!(check_functions(&shelf, &after, &after).is_ok(), "it has that already");
         let mut empty = edge("");
         empty.site.clear();
-        assert!(check(&shelf, &empty, &after).is_ok(), "a new site serves what it can");
-        shelf.tell(&text.name.register(), Some("export default {}"));
-        assert!(check(&shelf, &before, &after).is_ok());
+        assert!(check_functions(&shelf, &empty, &after).is_ok(), "a new site serves what it can");
+        shelf.apply_register(&text.name.register(), Some("export default {}"));
+        assert!(check_functions(&shelf, &before, &after).is_ok());
         let unknown = edge("[site.function]\nfile = \"/etc/shadow\"");
-        assert!(matches!(check(&shelf, &before, &unknown), Err(Unready::File(_))));
+        assert!(matches!(check_functions(&shelf, &before, &unknown), Err(FunctionNotReady::UnknownFile(_))));
     }
 
     #[test]
     fn a_site_waits_for_all_parts_and_for_loading() {
-        let (shelf, split) = (Shelf::default(), split_code("export default {}").unwrap());
+        let (shelf, split) = (CodeStore::default(), split_code("export default {}").unwrap());
         let (index, part) = (hash_code(&split.index), hash_code(&split.parts[0]));
         let (before, after) = (edge(""), edge(&format!("function.code = \"{index}\"")));
-        shelf.tell(&index.register(), Some(&split.index));
-        shelf.refuse("a", check(&shelf, &before, &after).unwrap_err().refused(&json!({})));
-        assert_eq!(shelf.waiting_for(&part).len(), 1);
-        shelf.tell(&part.register(), Some(&split.parts[0]));
+        shelf.apply_register(&index.register(), Some(&split.index));
+        shelf.set_rejected_update("a", check_functions(&shelf, &before, &after).unwrap_err().to_rejected_update(&json!({})));
+        assert_eq!(shelf.sites_waiting_for(&part).len(), 1);
+        shelf.apply_register(&part.register(), Some(&split.parts[0]));
         assert!(shelf.queue_if_large("a", &index));
-        assert!(matches!(check(&shelf, &before, &after), Err(Unready::Loading(_))));
+        assert!(matches!(check_functions(&shelf, &before, &after), Err(FunctionNotReady::Loading(_))));
         shelf.dequeue(&index);
-        assert!(check(&shelf, &before, &after).is_ok());
+        assert!(check_functions(&shelf, &before, &after).is_ok());
     }
 
     #[test]
     fn finds_the_code_of_all_versions() {
         let name = |n: u8| CodeName::of(&[n; 32]);
         let site = json!({"function": {"code": name(1), "canary": [{"code": name(2)}, {"x": 1}]}});
-        assert_eq!(codes(&site), [name(1), name(2)]);
-        assert_eq!(codes(&json!({"function": 7})), []);
+        assert_eq!(list_code_names(&site), [name(1), name(2)]);
+        assert_eq!(list_code_names(&json!({"function": 7})), []);
     }
 }

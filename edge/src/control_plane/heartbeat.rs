@@ -1,11 +1,11 @@
 //! Heartbeats: the edge sends them to every control replica, so each replica has its own evidence.
 //!
-//! The answers change nothing: pings (`register`) tell the edge whether it must register again and
-//! how stale it may be. A replica that does not know the edge yet learns of it from the others
-//! shortly.
+//! Their responses are ignored: the edge learns from pings (`register`) whether it must register
+//! again and how stale it may be. A replica that does not know the edge yet soon learns of it from
+//! the others.
 //!
 //! # Invariants
-//! - A replica that does not answer does not delay the heartbeats to the others.
+//! - An unresponsive replica does not delay the heartbeats to the others.
 //! - A failed heartbeat is not retried: the next one contains newer data.
 
 use std::convert::Infallible;
@@ -21,69 +21,69 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tracing::debug;
 
-use crate::control_plane::limit_exchange::{LimitExchange, Told};
+use crate::control_plane::limit_exchange::{LimitExchange, ExchangeProgress};
 use crate::control_plane::replica_connection::{
-    CallError, Identity, Replica, ReplicaConnection, lossy,
+    ReplicaError, Identity, Replica, ReplicaConnection, body_excerpt,
 };
-use crate::control_plane::site_updates::SiteBook;
+use crate::control_plane::site_updates::SiteRegistry;
 use crate::site::counters::SiteCounters;
 use crate::state::Edge;
-use crate::upstream::resilience::breaker::Phase;
+use crate::upstream::resilience::breaker::BreakerPhase;
 
 const CATCH_UP_POLL: Duration = Duration::from_millis(5);
 
-/// What the heartbeat tasks need.
+/// Shared state of the heartbeat tasks.
 #[derive(Clone)]
 pub(crate) struct Heartbeats {
     pub(crate) edge: Arc<Edge>,
-    pub(crate) book: Arc<SiteBook>,
+    pub(crate) registry: Arc<SiteRegistry>,
     pub(crate) replicas: Arc<[Replica]>,
     /// The number of the last heartbeat. Replicas ignore lower ones, so it outlasts a change of `replicas`.
     pub(crate) sequence: Arc<AtomicU64>,
     /// `None`: not registered yet.
     pub(crate) identity: watch::Receiver<Option<Arc<Identity>>>,
-    /// The longest pause between two heartbeats.
-    pub(crate) beat: Duration,
-    /// Limits that all edges of the region count together.
+    /// Max interval between heartbeats.
+    pub(crate) interval: Duration,
+    /// Rate limits shared by all edges of the region.
     pub(crate) limits: Arc<LimitExchange>,
 }
 
-/// Whether the control plane must not steer clients to the edge yet. After an upgrade it may: they
-/// wait at the listeners that this process takes over.
+/// Whether the control plane must not steer clients to the edge yet. After an upgrade it may,
+/// because clients queue at the listeners that this process inherits.
 pub(crate) fn is_catching_up(edge: &Edge) -> bool {
     !edge.is_attached() && !handover::has_predecessor()
 }
 
 /// The current load of the edge.
-pub(crate) fn load(edge: &Edge) -> Ping {
-    let counts = edge.store.counts();
+pub(crate) fn collect_load(edge: &Edge) -> Ping {
+    let counts = edge.store.stats();
     let sites = edge.sites.load();
-    let all = |read: fn(&SiteCounters) -> u64| -> u64 {
+    let sum = |read: fn(&SiteCounters) -> u64| -> u64 {
         sites.all().iter().flat_map(|site| site.counters.iter()).map(|core| read(core)).sum()
     };
     let now = edge.clock.mono();
     let (settings, upstreams) = (edge.settings(), edge.list_upstreams());
     let origins = || upstreams.iter().filter(|upstream| !upstream.is_shield);
     let breakers = |phase| {
-        let there = origins().filter(|origin| origin.guard.breaker(now).phase == phase);
-        u32::try_from(there.count()).ok()
+        let matching = origins().filter(|origin| origin.guard.breaker(now).phase == phase);
+        u32::try_from(matching.count()).ok()
     };
     Ping {
-        active_requests: edge.loads.iter().map(|load| load.requests()).sum(),
-        requests_total: all(SiteCounters::requests),
-        hits_total: Some(all(SiteCounters::hits)),
-        stale_total: Some(all(SiteCounters::stale)),
-        errors_total: Some(all(|core| core.server_errors.load(Ordering::Relaxed))),
+        active_requests: edge.loads.iter().map(|load| load.request_count()).sum(),
+        requests_total: sum(SiteCounters::requests),
+        hits_total: Some(sum(SiteCounters::hits)),
+        stale_total: Some(sum(SiteCounters::stale)),
+        errors_total: Some(sum(|core| core.server_errors.load(Ordering::Relaxed))),
         attempts_total: Some(
             origins().map(|origin| origin.counters.requests.load(Ordering::Relaxed)).sum(),
         ),
-        breakers_open: breakers(Phase::Open),
-        breakers_half_open: breakers(Phase::HalfOpen),
+        breakers_open: breakers(BreakerPhase::Open),
+        breakers_half_open: breakers(BreakerPhase::HalfOpen),
         catching_up: is_catching_up(edge),
         store_bytes: counts.bytes,
         store_entries: counts.urls,
         store_capacity: settings.cache.capacity.get(),
-        pin_capacity: settings.pinned,
+        pin_capacity: settings.pin_capacity,
         disk: edge.journal.history(),
         ..Ping::default()
     }
@@ -92,26 +92,26 @@ pub(crate) fn load(edge: &Edge) -> Ping {
 impl Heartbeats {
     /// Sends heartbeats to every replica until it is dropped.
     pub(crate) async fn send_to_all(&self) -> Infallible {
-        let mut beating = JoinSet::new();
-        for at in 0..self.replicas.len() {
+        let mut tasks = JoinSet::new();
+        for index in 0..self.replicas.len() {
             let heartbeats = self.clone();
-            beating.spawn(async move { heartbeats.beat_at(at).await });
+            tasks.spawn(async move { heartbeats.run_for_replica(index).await });
         }
-        while let Some(ended) = beating.join_next().await {
-            if let Err(error) = ended {
+        while let Some(result) = tasks.join_next().await {
+            if let Err(error) = result {
                 tracing::error!(%error, "heartbeat task failed");
             }
         }
         std::future::pending().await
     }
 
-    async fn beat_at(mut self, at: usize) {
+    async fn run_for_replica(mut self, index: usize) {
         let replicas = Arc::clone(&self.replicas);
-        let Some(replica) = replicas.get(at) else { return };
-        let (mut connection, mut told) = (None, Told::default());
+        let Some(replica) = replicas.get(index) else { return };
+        let (mut connection, mut progress) = (None, ExchangeProgress::default());
         loop {
-            let known = self.identity.borrow_and_update().clone();
-            let Some(identity) = known else {
+            let current = self.identity.borrow_and_update().clone();
+            let Some(identity) = current else {
                 if self.identity.changed().await.is_err() {
                     return; // the registrar has ended: the edge is stopping
                 }
@@ -119,18 +119,19 @@ impl Heartbeats {
             };
             let sequence = self.sequence.fetch_add(1, Ordering::Relaxed) + 1;
             let was_catching_up = is_catching_up(&self.edge);
-            if let Err(error) = self.once(replica, &identity, &mut connection, sequence).await {
+            if let Err(error) = self.send_heartbeat(replica, &identity, &mut connection, sequence).await {
                 debug!(replica = replica.name, %error, "heartbeat failed");
             }
-            if let Err(error) = self.share_limits(&identity, &mut connection, &mut told).await {
+            if let Err(error) = self.exchange_limits(&identity, &mut connection, &mut progress).await {
                 debug!(replica = replica.name, %error, "cannot exchange rate limit counters");
             }
-            self.pause(self.beat.min(identity.beat), was_catching_up).await;
+            self.wait_for_next(self.interval.min(identity.heartbeat_interval), was_catching_up).await;
         }
     }
 
-    /// Waits for `interval`, or until the edge has caught up: it gets clients once replicas know.
-    async fn pause(&self, interval: Duration, was_catching_up: bool) {
+    /// Waits for `interval`, or until the edge has caught up: it gets clients only after replicas
+    /// learn that.
+    async fn wait_for_next(&self, interval: Duration, was_catching_up: bool) {
         if !was_catching_up {
             return sleep(interval).await;
         }
@@ -142,55 +143,55 @@ impl Heartbeats {
         drop(timeout(interval, caught_up).await);
     }
 
-    async fn once(
+    async fn send_heartbeat(
         &self,
         replica: &Replica,
         identity: &Identity,
         connection: &mut Option<ReplicaConnection>,
         sequence: u64,
-    ) -> Result<(), CallError> {
-        let mut open = match connection.take() {
-            Some(open) => open,
+    ) -> Result<(), ReplicaError> {
+        let mut conn = match connection.take() {
+            Some(conn) => conn,
             None => ReplicaConnection::open(replica).await?,
         };
         let problems = Some(self.edge.counters.problems.summary.lock().clone());
         let rollouts =
-            Some(self.book.reports.lock().collect(&self.edge.sites.load(), self.edge.clock.mono()));
-        let ping = Ping { sequence, problems, rollouts, ..load(&self.edge) };
+            Some(self.registry.reports.lock().collect(&self.edge.sites.load(), self.edge.clock.mono()));
+        let ping = Ping { sequence, problems, rollouts, ..collect_load(&self.edge) };
         let ping =
-            serde_json::to_vec(&ping).map_err(|error| CallError::Unreadable(error.to_string()))?;
+            serde_json::to_vec(&ping).map_err(|error| ReplicaError::InvalidResponse(error.to_string()))?;
         let path = format!("/v1/edge/{}/beat", identity.id);
-        let (status, body) = open.call(&path, &identity.secret, ping.into()).await?;
-        *connection = Some(open);
+        let (status, body) = conn.post(&path, &identity.secret, ping.into()).await?;
+        *connection = Some(conn);
         if status == StatusCode::NO_CONTENT {
             Ok(())
         } else {
-            Err(CallError::Refused { status, body: lossy(&body) })
+            Err(ReplicaError::Rejected { status, body: body_excerpt(&body) })
         }
     }
 
-    /// Tells a replica who asks often here, and hears it of the other edges.
-    async fn share_limits(
+    /// Sends this edge's rate limit counts to a replica, and receives those of the other edges.
+    async fn exchange_limits(
         &self,
         identity: &Identity,
         connection: &mut Option<ReplicaConnection>,
-        told: &mut Told,
-    ) -> Result<(), CallError> {
-        let Some(mut open) = connection.take() else { return Ok(()) }; // the heartbeat has failed
-        let Some(report) = self.limits.report(&self.edge, *told) else {
-            *connection = Some(open);
+        progress: &mut ExchangeProgress,
+    ) -> Result<(), ReplicaError> {
+        let Some(mut conn) = connection.take() else { return Ok(()) }; // the heartbeat has failed
+        let Some(report) = self.limits.build_report(&self.edge, *progress) else {
+            *connection = Some(conn);
             return Ok(());
         };
-        let unreadable = |error: serde_json::Error| CallError::Unreadable(error.to_string());
-        let text = serde_json::to_vec(&report).map_err(unreadable)?;
+        let invalid = |error: serde_json::Error| ReplicaError::InvalidResponse(error.to_string());
+        let json = serde_json::to_vec(&report).map_err(invalid)?;
         let path = format!("/v1/edge/{}/limits", identity.id);
-        let (status, body) = open.call(&path, &identity.secret, text.into()).await?;
-        *connection = Some(open);
+        let (status, body) = conn.post(&path, &identity.secret, json.into()).await?;
+        *connection = Some(conn);
         if status != StatusCode::OK {
-            return Err(CallError::Refused { status, body: lossy(&body) });
+            return Err(ReplicaError::Rejected { status, body: body_excerpt(&body) });
         }
-        let news = serde_json::from_slice(&body).map_err(unreadable)?;
-        *told = self.limits.hear(&self.edge, *told, &report, news);
+        let response = serde_json::from_slice(&body).map_err(invalid)?;
+        *progress = self.limits.apply_response(&self.edge, *progress, &report, response);
         Ok(())
     }
 }

@@ -1,13 +1,12 @@
-//! Limits that the edges of a region count together: tells the others who asks often here, and hears it
-//! from them. No request waits for that.
+//! Shares rate limit counts between the edges of a region. No request waits for this exchange.
 //!
-//! Each heartbeat takes with it what was counted since the last one ([`heartbeat`](super::heartbeat)).
-//! Until the others know it, each edge lets pass what the limit allows, and then all refuse until the rate
-//! is kept again. Edges that no replica connects count by themselves: a client that reaches all parts of a
-//! cut region gets the limit from each.
+//! Each heartbeat carries the counts since the previous one ([`heartbeat`](super::heartbeat)).
+//! Until the other edges receive them, each edge admits the full limit; then all reject requests
+//! until the rate is met again. Edges without a common replica count on their own, so a client that
+//! reaches every side of a partition gets the limit from each.
 //!
 //! # Invariants
-//! - A batch counts once, whatever replicas it comes from.
+//! - A batch is counted once, however many replicas deliver it.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 
@@ -19,16 +18,16 @@ use parking_lot::Mutex;
 use crate::site::Sites;
 use crate::state::Edge;
 
-/// Batches that are kept for replicas that do not answer at once.
-const MAX_KEPT: usize = 32;
+/// Max batches retained for replicas that are slow to respond.
+const MAX_BATCHES: usize = 32;
 
-/// Names of other edges that are remembered.
+/// Max number of other edges that are tracked.
 const MAX_EDGES: usize = 4_096;
 
-/// The edge's part in the exchange.
+/// This edge's side of the exchange.
 pub(crate) struct LimitExchange {
-    /// A random number of this process.
-    run: u64,
+    /// A random ID of this process.
+    run_id: u64,
     state: Mutex<State>,
 }
 
@@ -36,53 +35,53 @@ pub(crate) struct LimitExchange {
 struct State {
     /// Number of the last batch.
     last: u64,
-    kept: VecDeque<LimitBatch>,
-    received: HashMap<NodeName, Received>,
+    batches: VecDeque<LimitBatch>,
+    received: HashMap<NodeName, ReplayWindow>,
 }
 
-/// How far the exchange with one replica is.
+/// Progress of the exchange with one replica.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Told {
-    /// Number of the last batch that it has.
+pub(crate) struct ExchangeProgress {
+    /// Number of the last batch sent to the replica.
     sent: u64,
-    heard: Option<Heard>,
+    cursor: Option<Heard>,
 }
 
-/// The last batches of another edge that have arrived.
+/// Sliding window of the batches received from another edge, to detect duplicates.
 #[derive(Debug, Clone, Copy, Default)]
-struct Received {
-    run: u64,
+struct ReplayWindow {
+    run_id: u64,
     last: u64,
     /// One bit for each of the 64 batches before `last`.
-    before: u64,
+    bitmap: u64,
 }
 
-impl Received {
-    /// Notes the batch `number`. `false`: it has arrived before, or is too old to tell.
-    fn is_new(&mut self, run: u64, number: u64) -> bool {
-        if run != self.run {
-            *self = Self { run, last: number, before: 0 };
+impl ReplayWindow {
+    /// Records the batch `number`. `false`: it is a duplicate, or older than the window.
+    fn insert(&mut self, run_id: u64, number: u64) -> bool {
+        if run_id != self.run_id {
+            *self = Self { run_id, last: number, bitmap: 0 };
             return true;
         }
-        let bit = |back: u64| {
-            let place = back.checked_sub(1).and_then(|place| u32::try_from(place).ok());
-            place.and_then(|place| 1_u64.checked_shl(place)).unwrap_or(0)
+        let bit = |distance: u64| {
+            let offset = distance.checked_sub(1).and_then(|offset| u32::try_from(offset).ok());
+            offset.and_then(|offset| 1_u64.checked_shl(offset)).unwrap_or(0)
         };
         if let Some(ahead) = number.checked_sub(self.last).filter(|ahead| *ahead > 0) {
             let shift = u32::try_from(ahead).unwrap_or(u32::MAX);
-            self.before = self.before.checked_shl(shift).unwrap_or(0) | bit(ahead);
+            self.bitmap = self.bitmap.checked_shl(shift).unwrap_or(0) | bit(ahead);
             self.last = number;
             return true;
         }
         let bit = bit(self.last - number);
-        let is_new = self.before & bit == 0 && bit != 0;
-        self.before |= bit;
+        let is_new = self.bitmap & bit == 0 && bit != 0;
+        self.bitmap |= bit;
         is_new
     }
 }
 
-/// The limits of all sites that edges count together, with the names that edges have for them.
-fn shared(sites: &Sites) -> impl Iterator<Item = (String, &Limit)> {
+/// The region-wide rate limits of all sites, with their names in the exchange.
+fn list_shared_limits(sites: &Sites) -> impl Iterator<Item = (String, &Limit)> {
     sites.all().iter().flat_map(|site| {
         let shared = site.limits().filter(|limit| limit.config.region);
         shared.map(|limit| (format!("{}/{}", site.name, limit.name), limit))
@@ -91,87 +90,87 @@ fn shared(sites: &Sites) -> impl Iterator<Item = (String, &Limit)> {
 
 impl LimitExchange {
     pub(crate) fn new() -> Self {
-        Self { run: rand::random(), state: Mutex::default() }
+        Self { run_id: rand::random(), state: Mutex::default() }
     }
 
-    /// What a replica is to be told. `None`: no site of this edge has such a limit.
-    pub(crate) fn report(&self, edge: &Edge, told: Told) -> Option<LimitReport> {
+    /// Builds the report for a replica. `None`: no site of this edge has a region-wide limit.
+    pub(crate) fn build_report(&self, edge: &Edge, progress: ExchangeProgress) -> Option<LimitReport> {
         let sites = edge.sites.load();
-        let mut limits = shared(&sites).peekable();
+        let mut limits = list_shared_limits(&sites).peekable();
         limits.peek()?;
         let mut batch = LimitBatch::default();
         for (name, limit) in limits {
             if batch.bytes() > MAX_BYTES / 2 {
                 break; // the rest goes with the next heartbeat
             }
-            let untold = limit.take_untold().into_iter();
-            let untold: BTreeMap<_, _> = untold.map(|(who, n)| (who.to_string(), n)).collect();
-            if !untold.is_empty() {
-                batch.counts.insert(name, untold);
+            let unreported = limit.take_untold().into_iter();
+            let unreported: BTreeMap<_, _> = unreported.map(|(key, n)| (key.to_string(), n)).collect();
+            if !unreported.is_empty() {
+                batch.counts.insert(name, unreported);
             }
         }
         let mut state = self.state.lock();
         if !batch.counts.is_empty() {
             state.last += 1;
             batch.number = state.last;
-            state.kept.push_back(batch);
-            if state.kept.len() > MAX_KEPT {
-                state.kept.pop_front();
+            state.batches.push_back(batch);
+            if state.batches.len() > MAX_BATCHES {
+                state.batches.pop_front();
             }
         }
-        // After a long silence only the newest: a replica takes no more at once.
+        // After a long outage, send only the newest batches: a replica limits the size of a report.
         let mut bytes = 0;
         let fits = |batch: &&LimitBatch| {
             bytes += batch.bytes();
-            batch.number > told.sent && bytes <= MAX_BYTES
+            batch.number > progress.sent && bytes <= MAX_BYTES
         };
-        let mut batches: Vec<_> = state.kept.iter().rev().take_while(fits).cloned().collect();
+        let mut batches: Vec<_> = state.batches.iter().rev().take_while(fits).cloned().collect();
         batches.reverse();
-        Some(LimitReport { run: self.run, batches, heard: told.heard })
+        Some(LimitReport { run: self.run_id, batches, heard: progress.cursor })
     }
 
-    /// Adds what others have counted. Returns how far the exchange is after `report`.
-    pub(crate) fn hear(
+    /// Adds the counts of other edges. Returns the progress after `report`.
+    pub(crate) fn apply_response(
         &self,
         edge: &Edge,
-        told: Told,
+        progress: ExchangeProgress,
         report: &LimitReport,
-        news: LimitNews,
-    ) -> Told {
+        response: LimitNews,
+    ) -> ExchangeProgress {
         let sites = edge.sites.load();
-        let now = edge.clock.mono().saturating_duration_since(edge.began);
-        for batch in news.told {
+        let now = edge.clock.mono().saturating_duration_since(edge.started_at);
+        for batch in response.told {
             let is_new = {
                 let mut state = self.state.lock();
                 if state.received.len() >= MAX_EDGES && !state.received.contains_key(&batch.edge) {
                     state.received.clear();
                 }
                 let received = state.received.entry(batch.edge).or_default();
-                received.is_new(batch.run, batch.batch.number)
+                received.insert(batch.run, batch.batch.number)
             };
             if !is_new {
                 continue;
             }
-            for (name, limit) in shared(&sites) {
-                for (who, requests) in batch.batch.counts.get(&name).into_iter().flatten() {
-                    if let Ok(who) = who.parse() {
-                        limit.add_told(who, *requests, now);
+            for (name, limit) in list_shared_limits(&sites) {
+                for (key, requests) in batch.batch.counts.get(&name).into_iter().flatten() {
+                    if let Ok(key) = key.parse() {
+                        limit.add_told(key, *requests, now);
                     }
                 }
             }
         }
-        let sent = report.batches.last().map_or(told.sent, |last| last.number);
-        Told { sent, heard: Some(news.heard) }
+        let sent = report.batches.last().map_or(progress.sent, |last| last.number);
+        ExchangeProgress { sent, cursor: Some(response.heard) }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::Received;
+    use super::ReplayWindow;
 
     #[test]
     fn each_batch_counts_once() {
-        let mut received = Received::default();
+        let mut received = ReplayWindow::default();
         let rows = [
             (7, 1, true),
             (7, 1, false),
@@ -191,7 +190,7 @@ mod tests {
             (8, 2, true),
         ];
         for (run, number, want) in rows {
-            assert_eq!(received.is_new(run, number), want, "{run}, {number}");
+            assert_eq!(received.insert(run, number), want, "{run}, {number}");
         }
     }
 }

@@ -1,6 +1,7 @@
-//! Passes the purges of plugins on to the control plane, so that they reach every edge.
+//! Forwards the purges of plugins to the control plane, so that they reach every edge.
 //!
-//! The edge has no right of its own to purge: the control plane checks the sender's token, or the edge's.
+//! The edge has no purge permission of its own: the control plane checks the sender's token, or the
+//! edge's.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -11,32 +12,32 @@ use serde_json::{Value, json};
 use tokio::sync::Semaphore;
 
 use crate::control_plane::replica_connection::{
-    CallError, Replica, ReplicaConnection, ReplicaList, lossy,
+    ReplicaError, Replica, ReplicaConnection, ReplicaList, body_excerpt,
 };
 use crate::control_plane::token_file::TokenFile;
 use crate::state::purge_relay::{PurgeRelay, RelayError};
 
-/// Max purges on their way to the control plane.
+/// Max concurrent purge requests to the control plane.
 const MAX_IN_FLIGHT: usize = 64;
 
-struct Sender {
+struct RelayClient {
     replicas: ReplicaList,
     token: Arc<TokenFile>,
-    /// Index of the replica that answered last.
+    /// Index of the replica that last accepted a purge.
     last: AtomicUsize,
     permits: Semaphore,
 }
 
 pub(super) fn build_relay(replicas: ReplicaList, token: Arc<TokenFile>) -> PurgeRelay {
     let (last, permits) = (AtomicUsize::new(0), Semaphore::new(MAX_IN_FLIGHT));
-    let sender = Arc::new(Sender { replicas, token, last, permits });
-    Box::new(move |order, authorization| {
-        let (sender, body) = (Arc::clone(&sender), json!(order).to_string());
-        Box::pin(async move { sender.send(body.into(), authorization).await })
+    let client = Arc::new(RelayClient { replicas, token, last, permits });
+    Box::new(move |spec, authorization| {
+        let (client, body) = (Arc::clone(&client), json!(spec).to_string());
+        Box::pin(async move { client.send(body.into(), authorization).await })
     })
 }
 
-impl Sender {
+impl RelayClient {
     async fn send(
         &self,
         body: Bytes,
@@ -44,14 +45,14 @@ impl Sender {
     ) -> Result<Value, RelayError> {
         let full = |_| RelayError::Unavailable(format!("{MAX_IN_FLIGHT} purges are in progress"));
         let _permit = self.permits.try_acquire().map_err(full)?;
-        let whose =
+        let token_name =
             if authorization.is_some() { "this token" } else { "control.token_file of the edge" };
         let token = authorization.unwrap_or_else(|| self.token.bearer());
         let mut failure = String::new();
         let replicas = self.replicas.load();
-        let turns = replicas.iter().enumerate().cycle().skip(self.last.load(Ordering::Relaxed));
+        let rotation = replicas.iter().enumerate().cycle().skip(self.last.load(Ordering::Relaxed));
         // A purge that is accepted twice only costs fetches.
-        for (index, replica) in turns.take(replicas.len()) {
+        for (index, replica) in rotation.take(replicas.len()) {
             match post_purge(replica, &token, body.clone()).await {
                 Ok((StatusCode::ACCEPTED, receipt)) => {
                     self.last.store(index, Ordering::Relaxed);
@@ -59,12 +60,12 @@ impl Sender {
                 }
                 Ok((StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN, _)) => {
                     let detail = format!(
-                        "{whose} needs the scope purge at the control plane, for this site"
+                        "{token_name} needs the scope purge at the control plane, for this site"
                     );
                     return Err(RelayError::Denied(detail));
                 }
                 Ok((status, body)) => {
-                    failure = format!("{}: {status}: {}", replica.name, lossy(&body))
+                    failure = format!("{}: {status}: {}", replica.name, body_excerpt(&body))
                 }
                 Err(error) => failure = format!("{}: {error}", replica.name),
             }
@@ -77,6 +78,6 @@ async fn post_purge(
     replica: &Replica,
     token: &HeaderValue,
     body: Bytes,
-) -> Result<(StatusCode, Bytes), CallError> {
-    ReplicaConnection::open(replica).await?.call("/v1/purges", token, body).await
+) -> Result<(StatusCode, Bytes), ReplicaError> {
+    ReplicaConnection::open(replica).await?.post("/v1/purges", token, body).await
 }

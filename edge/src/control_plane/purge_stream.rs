@@ -2,17 +2,17 @@
 //! them. Site changes are applied in batches, which purges overtake ([`batching`]).
 //!
 //! The cursor survives a change of replica: the edge sends the next replica the cursor of the last
-//! applied change and continues from there. It survives a restart only with a disk; else the store
-//! is empty then, and the stream starts at the present.
+//! applied change and continues from there. It survives a restart only with a disk; otherwise the
+//! cache is empty then, and the stream starts at the head of the log.
 //!
-//! The edge changes the replica when the stream fails, is silent, or ends with a request to leave.
-//! It also does so if the stream lacks changes that a ping has reported: the replica may be
+//! The edge switches replicas when the stream fails, times out, or ends with a request to leave. It
+//! also does so if the stream lacks changes that a ping has reported: the replica may be
 //! partitioned from the others without knowing it.
 //!
 //! # Invariants
 //! - A cursor is stored and acknowledged only after every change up to it has been applied.
-//! - Until the stream reaches the present for the first time, the edge may have missed purges of
-//!   earlier fetches. It drops all of these at that moment.
+//! - Until the stream first catches up, the edge may have missed purges of earlier fetches. It
+//!   drops all of these fetches at that point.
 //! - The wire format limits the memory of a frame, and [`crate::purge::staleness`] that of the
 //!   cursors.
 
@@ -43,65 +43,66 @@ use tracing::{debug, error, info, warn};
 
 use crate::control_plane::purge_stream::batch::Batch;
 use crate::control_plane::replica_connection::{
-    CALL, CallError, Identity, Replica, ReplicaConnection,
+    CALL_TIMEOUT, ReplicaError, Identity, Replica, ReplicaConnection,
 };
-use crate::control_plane::replica_rotation::Ring;
-use crate::control_plane::site_updates::{Declared, SiteBook};
-use crate::purge::control_lag::Fresh;
+use crate::control_plane::replica_rotation::ReplicaRing;
+use crate::control_plane::site_updates::{RouteDeclaration, SiteRegistry};
+use crate::purge::control_lag::SyncPoint;
 use crate::state::Edge;
 
-/// Between two streams.
+/// Backoff between two streams.
 const MIN_PAUSE: Duration = Duration::from_millis(10);
 const MAX_PAUSE: Duration = Duration::from_secs(1);
-/// Upper limit for the pause that a replica may request.
-const MAX_REST: Duration = Duration::from_secs(30);
-/// The stream counts as silent after this many heartbeat intervals, but not before [`CALL`].
-const HEARTBEATS: u32 = 4;
+/// Max reconnect delay that a replica may request.
+const MAX_RETRY_AFTER: Duration = Duration::from_secs(30);
+/// The stream times out after this many heartbeat intervals without data, but not before
+/// [`CALL_TIMEOUT`].
+const MAX_MISSED_HEARTBEATS: u32 = 4;
 /// After an acknowledgement of at least this many purges, the next one waits this many times
 /// longer: an acknowledgement costs both sides as much as a dozen purges.
-const FLOOD: (u64, u32) = (8, 4);
+const ACK_THROTTLE: (u64, u32) = (8, 4);
 /// Upper limit for the heartbeat interval that a replica announces.
 const MAX_HEARTBEAT: Duration = Duration::from_secs(60);
 
 /// The stream and its progress.
-pub(crate) struct Stream {
+pub(crate) struct ChangeStream {
     edge: Arc<Edge>,
-    pub(super) book: Arc<SiteBook>,
+    pub(super) registry: Arc<SiteRegistry>,
     progress: Mutex<Progress>,
     /// Held while a batch changes the sites.
     applying: Arc<AsyncMutex<()>>,
-    /// Pause between two acknowledgements, which combines the changes of that time.
-    ack_pause: Duration,
-    /// The edge leaves a stream that has been behind for longer.
-    patience: Duration,
+    /// Min interval between acknowledgements; each covers all changes since the previous one.
+    ack_interval: Duration,
+    /// The edge leaves a stream that has lagged for longer than this.
+    lag_timeout: Duration,
 }
 
 #[derive(Default)]
 struct Progress {
-    /// Everything up to it is applied; `None`: the stream has not reached the present yet.
+    /// All changes up to this cursor are applied; `None`: the stream has not caught up yet.
     cursor: Option<Cursor>,
-    /// Configuration keys received since the last purge; before the present is reached, since the
-    /// start of the stream.
-    reported: BTreeSet<String>,
+    /// Configuration keys received since the last purge, or since the start of the stream while it
+    /// is catching up.
+    received_keys: BTreeSet<String>,
     heartbeat: Duration,
     /// Each replica has its own order of purges, so the cursors of several replicas are merged.
-    joins: bool,
+    merges_cursors: bool,
     /// Start of the stream, or its last change.
-    moved: Option<Instant>,
+    last_progress: Option<Instant>,
 }
 
 impl Progress {
     /// The new cursor once everything up to `cursor` is applied.
-    fn joined(&self, cursor: Cursor) -> Cursor {
-        match self.cursor.as_ref().filter(|_| self.joins) {
-            Some(known) => known.joined(&cursor),
+    fn merge_cursor(&self, cursor: Cursor) -> Cursor {
+        match self.cursor.as_ref().filter(|_| self.merges_cursors) {
+            Some(current) => current.joined(&cursor),
             None => cursor,
         }
     }
 }
 
 /// The replicas and the identity to use.
-pub(crate) struct Access<'a> {
+pub(crate) struct ControlAccess<'a> {
     pub(crate) replicas: &'a [Replica],
     /// `None`: the edge is not registered now.
     pub(crate) identity: watch::Receiver<Option<Arc<Identity>>>,
@@ -115,52 +116,52 @@ struct Session<'a> {
     identity: &'a Identity,
 }
 
-impl Stream {
+impl ChangeStream {
     pub(crate) fn new(
         edge: Arc<Edge>,
-        book: impl Into<Arc<SiteBook>>,
-        ack_pause: Duration,
-        patience: Duration,
+        registry: impl Into<Arc<SiteRegistry>>,
+        ack_interval: Duration,
+        lag_timeout: Duration,
     ) -> Self {
-        let cursor = edge.journal.resumed().map(|resumed| resumed.cursor.clone());
+        let cursor = edge.journal.resume_state().map(|resumed| resumed.cursor.clone());
         let progress = Mutex::new(Progress { cursor, ..Progress::default() });
-        Self { edge, book: book.into(), progress, applying: Arc::default(), ack_pause, patience }
+        Self { edge, registry: registry.into(), progress, applying: Arc::default(), ack_interval, lag_timeout }
     }
 
     fn progress(&self) -> MutexGuard<'_, Progress> {
         self.progress.lock()
     }
 
-    /// The replica has answered a ping that the edge sent at `asked`, with `told` as the state of
-    /// its routes.
-    pub(crate) fn answered(&self, pong: Pong, asked: Instant, reported: Declared) {
+    /// Handles the response to a ping sent at `sent_at`, which declared `declaration` as the state
+    /// of the routes.
+    pub(crate) fn handle_pong(&self, pong: Pong, sent_at: Instant, declaration: RouteDeclaration) {
         let lease = pong.lease.map(|lease| Duration::from_millis(lease.ms));
         // Other replicas' purges may have been missing on that replica for `stale_ms`.
-        let complete = asked.checked_sub(Duration::from_millis(pong.stale_ms));
+        let synced_at = sent_at.checked_sub(Duration::from_millis(pong.stale_ms));
         let mut staleness = self.edge.staleness();
         if pong.stale_ms > 0 {
-            staleness.had(&pong.cursor, asked);
+            staleness.on_replica_position(&pong.cursor, sent_at);
         }
-        if let Some(at) = complete {
-            staleness.answered(pong.cursor, Fresh { at, lease });
+        if let Some(at) = synced_at {
+            staleness.on_pong(pong.cursor, SyncPoint { at, lease });
         }
         drop(staleness);
-        self.look_at_gate();
-        self.book.declared(&self.edge, reported);
+        self.update_disk_validity();
+        self.registry.confirm_declaration(&self.edge, declaration);
     }
 
     /// The state of the routes for the next ping.
-    pub(crate) fn to_declare(&self) -> Declared {
-        self.book.to_declare()
+    pub(crate) fn next_declaration(&self) -> RouteDeclaration {
+        self.registry.next_declaration()
     }
 
-    /// Everything up to here is applied; `None`: the stream has not reached the present yet.
+    /// All changes up to this cursor are applied; `None`: the stream has not caught up yet.
     pub(crate) fn cursor(&self) -> Option<Cursor> {
         self.progress().cursor.clone()
     }
 
     /// Follows one replica after the other, forever. Cancel-safe.
-    pub(crate) async fn follow(&self, access: Access<'_>) -> Infallible {
+    pub(crate) async fn follow(&self, access: ControlAccess<'_>) -> Infallible {
         tokio::select! {
             biased;
             never = self.follow_replicas(access) => never,
@@ -168,166 +169,166 @@ impl Stream {
         }
     }
 
-    async fn follow_replicas(&self, mut access: Access<'_>) -> Infallible {
+    async fn follow_replicas(&self, mut access: ControlAccess<'_>) -> Infallible {
         let backoff = Backoff::new(MIN_PAUSE, MAX_PAUSE);
-        let mut ring = Ring::new(access.replicas.len(), backoff, &mut rand::rng());
-        let mut reported = false;
+        let mut ring = ReplicaRing::new(access.replicas.len(), backoff, &mut rand::rng());
+        let mut has_warned = false;
         loop {
-            let known = access.identity.wait_for(Option::is_some).await.map(|known| known.clone());
-            let (Ok(Some(identity)), Some(replica)) = (known, access.replicas.get(ring.at()))
+            let current = access.identity.wait_for(Option::is_some).await.map(|current| current.clone());
+            let (Ok(Some(identity)), Some(replica)) = (current, access.replicas.get(ring.index()))
             else {
                 return pending().await; // the registrar has ended: the edge is stopping
             };
             let session = Session { replica, identity: &identity };
-            let (acks, seen) = watch::channel(None);
-            let mut came = false;
-            let ended = tokio::select! {
-                ended = self.read(&session, &acks, &mut came) => ended,
-                never = self.acknowledge(&session, seen) => match never {},
-                _ = access.identity.changed() => continue, // registered anew: use the new identity
+            let (acks, ack_receiver) = watch::channel(None);
+            let mut got_data = false;
+            let result = tokio::select! {
+                result = self.read_stream(&session, &acks, &mut got_data) => result,
+                never = self.acknowledge(&session, ack_receiver) => match never {},
+                _ = access.identity.changed() => continue, // registered again: use the new identity
             };
             self.edge.counters.stream_open.store(0, Ordering::Relaxed);
-            if came {
-                ring.answered();
-                reported = false;
+            if got_data {
+                ring.record_success();
+                has_warned = false;
             }
-            let pause = match ended {
-                Ok(bye) => self.sent_away(&access, &mut ring, &bye),
+            let delay = match result {
+                Ok(bye) => self.handle_bye(&access, &mut ring, &bye),
                 Err(error) => {
-                    if came || !std::mem::replace(&mut reported, true) {
+                    if got_data || !std::mem::replace(&mut has_warned, true) {
                         let replica = replica.name.as_str();
-                        warn!(replica, %error, came, "change stream failed");
+                        warn!(replica, %error, came = got_data, "change stream failed");
                     }
-                    if error.doubts_identity() {
+                    if error.is_identity_rejected() {
                         access.identity_rejected.notify_one();
                     }
                     self.edge.counters.rotations.fetch_add(1, Ordering::Relaxed);
-                    ring.failed(&mut rand::rng())
+                    ring.record_failure(&mut rand::rng())
                 }
             };
-            sleep(pause).await;
+            sleep(delay).await;
         }
     }
 
-    /// The replica has ended its stream regularly. Returns the pause before the next stream.
-    fn sent_away(&self, access: &Access<'_>, ring: &mut Ring, bye: &Bye) -> Duration {
+    /// Handles a graceful end of the stream. Returns the delay before the next stream.
+    fn handle_bye(&self, access: &ControlAccess<'_>, ring: &mut ReplicaRing, bye: &Bye) -> Duration {
         info!(reason = bye.reason.token(), "the replica ended the change stream");
-        let named = |name: &NodeName| {
+        let index_of = |name: &NodeName| {
             access.replicas.iter().position(|replica| replica.name == name.as_str())
         };
-        let mut others: Vec<usize> = bye.alternatives.iter().filter_map(named).collect();
+        let mut others: Vec<usize> = bye.alternatives.iter().filter_map(index_of).collect();
         let next = match bye.reason {
             // The replica itself is healthy.
-            ByeReason::Slow | ByeReason::Replaced | ByeReason::Unregistered => ring.at(),
+            ByeReason::Slow | ByeReason::Replaced | ByeReason::Unregistered => ring.index(),
             ByeReason::Stopping | ByeReason::Broken | ByeReason::NoQuorum | ByeReason::Other => {
                 self.edge.counters.rotations.fetch_add(1, Ordering::Relaxed);
-                others.retain(|other| *other != ring.at());
-                others.choose(&mut rand::rng()).copied().unwrap_or_else(|| ring.next())
+                others.retain(|other| *other != ring.index());
+                others.choose(&mut rand::rng()).copied().unwrap_or_else(|| ring.next_index())
             }
         };
         if bye.reason == ByeReason::Unregistered {
             access.identity_rejected.notify_one();
         }
-        let asked = Duration::from_millis(bye.retry_after_ms).min(MAX_REST);
-        // The pause concerns this replica only: the edge may ask another one earlier. The jitter
-        // keeps its edges from doing so all at once.
-        let rest = if next == ring.at() {
-            asked
+        let retry_after = Duration::from_millis(bye.retry_after_ms).min(MAX_RETRY_AFTER);
+        // The delay applies to this replica only: the edge may connect to another one earlier.
+        // Jitter avoids a thundering herd.
+        let delay = if next == ring.index() {
+            retry_after
         } else {
-            rand::rng().random_range(Duration::ZERO..=asked.min(MAX_PAUSE))
+            rand::rng().random_range(Duration::ZERO..=retry_after.min(MAX_PAUSE))
         };
-        rest + ring.sent_away(next, &mut rand::rng())
+        delay + ring.switch_to(next, &mut rand::rng())
     }
 
-    /// Reads one stream to its end. `Ok`: the replica said when to reconnect.
-    async fn read(
+    /// Reads one stream to its end. `Ok`: the replica ended it gracefully, with a reconnect delay.
+    async fn read_stream(
         &self,
         session: &Session<'_>,
         acks: &watch::Sender<Option<Ack>>,
-        came: &mut bool,
-    ) -> Result<Bye, CallError> {
+        got_data: &mut bool,
+    ) -> Result<Bye, ReplicaError> {
         let Identity { id, secret, .. } = session.identity;
         drop(self.applying.lock().await); // the previous stream may have left a batch running
         let mut connection = ReplicaConnection::open(session.replica).await?;
         let cursor = self.cursor();
         let mut body =
-            connection.stream(&format!("/v1/edge/{id}/stream"), secret, cursor.as_ref()).await?;
+            connection.open_stream(&format!("/v1/edge/{id}/stream"), secret, cursor.as_ref()).await?;
         self.edge.counters.streams.fetch_add(1, Ordering::Relaxed);
         self.edge.counters.stream_open.store(1, Ordering::Relaxed);
-        self.progress().moved = Some(self.edge.clock.mono());
+        self.progress().last_progress = Some(self.edge.clock.mono());
         let (mut decoder, mut batch) = (FrameDecoder::default(), Batch::default());
         loop {
-            let silence = (self.progress().heartbeat * HEARTBEATS).max(CALL);
+            let idle_timeout = (self.progress().heartbeat * MAX_MISSED_HEARTBEATS).max(CALL_TIMEOUT);
             let batch_wait = self.compute_wait(&batch);
             let next = tokio::select! {
-                next = timeout(batch_wait.unwrap_or(silence), body.frame()) => next,
-                () = self.behind() => return Err(CallError::Behind(self.patience)),
+                next = timeout(batch_wait.unwrap_or(idle_timeout), body.frame()) => next,
+                () = self.wait_until_lagging() => return Err(ReplicaError::Lagging(self.lag_timeout)),
             };
             let bye = match next {
-                Ok(Some(piece)) => {
-                    let Ok(bytes) = piece?.into_data() else { continue };
+                Ok(Some(chunk)) => {
+                    let Ok(bytes) = chunk?.into_data() else { continue };
                     let frames = decoder.push(&bytes)?;
-                    *came |= frames.iter().any(|frame| frame.cursor().is_some());
+                    *got_data |= frames.iter().any(|frame| frame.cursor().is_some());
                     self.receive(&mut batch, frames, bytes.len()).await?
                 }
-                Ok(None) => return Err(CallError::Ended),
+                Ok(None) => return Err(ReplicaError::Ended),
                 Err(_elapsed) if batch_wait.is_some() => self.apply_batch(&mut batch).await?,
-                Err(_elapsed) => return Err(CallError::Silent(silence)),
+                Err(_elapsed) => return Err(ReplicaError::IdleTimeout(idle_timeout)),
             };
-            self.book.look_at_seal(&self.edge);
+            self.registry.apply_keyring_change(&self.edge);
             if self.edge.has_new_certificates() {
-                self.take_certificates().await;
+                self.install_certificates().await;
             }
             let cursor = self.cursor();
-            acks.send_if_modified(|last| self.note(last, cursor));
+            acks.send_if_modified(|last| self.update_ack(last, cursor));
             if let Some(bye) = bye {
                 return Ok(bye);
             }
         }
     }
 
-    /// Shows new certificates before their change is acknowledged. Heartbeats share this thread, so another one
-    /// reads them and waits for the disk.
-    async fn take_certificates(&self) {
+    /// Installs new certificates before their change is acknowledged. Runs on a blocking thread,
+    /// because it waits for the disk and heartbeats share this one.
+    async fn install_certificates(&self) {
         let edge = Arc::clone(&self.edge);
-        if let Err(error) = sys::blocking(move || edge.take_certificates()).await {
+        if let Err(error) = sys::blocking(move || edge.install_certificates()).await {
             error!(%error, "cannot install certificates");
         }
     }
 
-    /// Waits until the stream has been behind for too long without a change.
-    async fn behind(&self) {
+    /// Waits until the stream has lagged for too long without progress.
+    async fn wait_until_lagging(&self) {
         loop {
-            sleep(self.patience / 4).await;
+            sleep(self.lag_timeout / 4).await;
             let now = self.edge.clock.mono();
-            let moved = self.progress().moved;
+            let last_progress = self.progress().last_progress;
             let missing = self.edge.staleness().missing_since();
-            let since = missing.max(moved).filter(|_| missing.is_some());
-            if since.is_some_and(|since| now.saturating_duration_since(since) > self.patience) {
+            let since = missing.max(last_progress).filter(|_| missing.is_some());
+            if since.is_some_and(|since| now.saturating_duration_since(since) > self.lag_timeout) {
                 return;
             }
         }
     }
 
     /// Updates `last` if there is a newer cursor to acknowledge.
-    fn note(&self, last: &mut Option<Ack>, cursor: Option<Cursor>) -> bool {
+    fn update_ack(&self, last: &mut Option<Ack>, cursor: Option<Cursor>) -> bool {
         let Some(cursor) = cursor else { return false };
         if last.as_ref().is_some_and(|ack| ack.cursor == cursor) {
             return false;
         }
-        let (epoch, applied_operations) = (self.edge.epochs.current(), self.edge.purges.applied());
+        let (epoch, applied_operations) = (self.edge.epochs.current(), self.edge.purger.applied_count());
         *last = Some(Ack { cursor, epoch, applied_operations });
         true
     }
 
     /// Applies a frame, after [`Self::apply_batch`] has applied its site change. `Some`: the last frame of the stream.
-    fn apply(&self, frame: Frame) -> Option<Bye> {
+    fn apply_frame(&self, frame: Frame) -> Option<Bye> {
         let edge = &self.edge;
         let mut progress = self.progress();
-        let is_news = match &frame {
+        let is_progress = match &frame {
             Frame::Hello(_) | Frame::Bye(_) => false,
             Frame::Bookmark { cursor } => {
-                progress.cursor.as_ref() != Some(&progress.joined(cursor.clone()))
+                progress.cursor.as_ref() != Some(&progress.merge_cursor(cursor.clone()))
             }
             Frame::SnapBegin { .. }
             | Frame::SnapItem(_)
@@ -335,53 +336,53 @@ impl Stream {
             | Frame::Op { .. }
             | Frame::Config { .. } => true,
         };
-        if is_news {
-            progress.moved = Some(edge.clock.mono());
+        if is_progress {
+            progress.last_progress = Some(edge.clock.mono());
         }
         match frame {
             Frame::Hello(hello) => {
                 let heartbeat = Duration::from_millis(hello.heartbeat_ms);
                 progress.heartbeat = heartbeat.min(MAX_HEARTBEAT);
-                progress.joins = hello.mode == Mode::Ap;
-                progress.reported.clear();
+                progress.merges_cursors = hello.mode == Mode::Ap;
+                progress.received_keys.clear();
             }
             Frame::SnapBegin { purge_all, cursor } => {
                 edge.cursors.begin_snapshot(&cursor, edge.epochs.current(), purge_all);
-                edge.purges.counters.snapshots.fetch_add(1, Ordering::Relaxed);
+                edge.purger.counters.snapshots.fetch_add(1, Ordering::Relaxed);
                 if purge_all {
-                    progress.joins = false; // everything older has been dropped
+                    progress.merges_cursors = false; // everything older has been dropped
                     warn!(target: "event", "missed purges are no longer in the log; invalidating the whole cache");
-                    edge.purges.purge_all();
+                    edge.purger.purge_all();
                 }
             }
             Frame::SnapItem(item) => {
-                edge.purges.purge(&edge.sites.load(), &item.selectors, item.soft);
+                edge.purger.purge(&edge.sites.load(), &item.selectors, item.soft);
             }
             Frame::SnapEnd { cursor } => {
-                let reported = std::mem::take(&mut progress.reported);
-                self.keep_only(&reported);
-                self.reached(&mut progress, cursor);
+                let received_keys = std::mem::take(&mut progress.received_keys);
+                self.retain_keys(&received_keys);
+                self.set_cursor(&mut progress, cursor);
             }
             Frame::Op { cursor, operation } => {
                 if progress.cursor.is_some() {
-                    progress.reported.clear();
+                    progress.received_keys.clear();
                 }
-                edge.cursors.announce(&progress.joined(cursor.clone()), edge.epochs.current());
-                edge.purges.apply(&edge.sites.load(), &operation);
-                self.advance(&mut progress, cursor);
+                edge.cursors.announce(&progress.merge_cursor(cursor.clone()), edge.epochs.current());
+                edge.purger.apply(&edge.sites.load(), &operation);
+                self.advance_cursor(&mut progress, cursor);
             }
             Frame::Config { cursor, key, value } => {
                 edge.secrets.apply(&key, value.as_ref());
-                edge.journal.told(&key, value.as_ref());
-                progress.reported.insert(key);
-                self.advance(&mut progress, cursor);
+                edge.journal.record_register(&key, value.as_ref());
+                progress.received_keys.insert(key);
+                self.advance_cursor(&mut progress, cursor);
             }
             Frame::Bookmark { cursor } => {
-                let reported = std::mem::take(&mut progress.reported);
+                let received_keys = std::mem::take(&mut progress.received_keys);
                 if progress.cursor.is_none() {
-                    self.keep_only(&reported);
+                    self.retain_keys(&received_keys);
                 }
-                self.reached(&mut progress, cursor);
+                self.set_cursor(&mut progress, cursor);
             }
             Frame::Bye(bye) => return Some(bye),
         }
@@ -389,51 +390,51 @@ impl Stream {
     }
 
     /// Removes all registers that are not in `keys`: the control plane has removed them.
-    fn keep_only(&self, keys: &BTreeSet<String>) {
-        self.book.keep_only(&self.edge, keys);
+    fn retain_keys(&self, keys: &BTreeSet<String>) {
+        self.registry.retain_keys(&self.edge, keys);
         self.edge.secrets.keep_only(keys);
-        self.edge.journal.keep_only(keys);
+        self.edge.journal.retain_registers(keys);
     }
 
     /// Records that everything up to `cursor` is applied, unless the stream is still catching up.
-    fn advance(&self, progress: &mut Progress, cursor: Cursor) {
+    fn advance_cursor(&self, progress: &mut Progress, cursor: Cursor) {
         if progress.cursor.is_some() {
-            self.reached(progress, cursor);
+            self.set_cursor(progress, cursor);
         }
     }
 
     /// Records that everything up to `cursor` is applied.
-    fn reached(&self, progress: &mut Progress, cursor: Cursor) {
-        let cursor = progress.joined(cursor);
+    fn set_cursor(&self, progress: &mut Progress, cursor: Cursor) {
+        let cursor = progress.merge_cursor(cursor);
         let is_first = progress.cursor.is_none();
         if is_first {
             self.edge.cursors.announce(&cursor, self.edge.epochs.current());
         }
-        if is_first && (self.edge.epochs.taken() > 0 || self.edge.journal.has_old()) {
-            self.edge.purges.purge_all();
+        if is_first && (self.edge.epochs.stamps_taken() > 0 || self.edge.journal.has_history()) {
+            self.edge.purger.purge_all();
         }
         if is_first {
-            self.has_caught_up();
+            self.mark_caught_up();
         }
-        self.edge.cursors.passed(&cursor, self.edge.epochs.current());
-        self.edge.staleness().passed(&cursor);
-        self.edge.journal.passed(&cursor);
+        self.edge.cursors.mark_applied(&cursor, self.edge.epochs.current());
+        self.edge.staleness().on_delivered(&cursor);
+        self.edge.journal.record_cursor(&cursor);
         progress.cursor = Some(cursor);
-        self.look_at_gate();
+        self.update_disk_validity();
     }
 
-    /// Lets the edge use what is on its disk from before the restart, once it knows all purges.
-    fn look_at_gate(&self) {
+    /// Allows responses cached on disk before the restart, once all missed purges are applied.
+    fn update_disk_validity(&self) {
         let edge = &self.edge;
-        let Some(complete) = edge.staleness().complete() else { return };
-        if edge.disk_validity.caught_up() {
-            self.has_caught_up();
+        let Some(synced_at) = edge.staleness().synced_at() else { return };
+        if edge.disk_validity.mark_synced() {
+            self.mark_caught_up();
         }
-        edge.journal.complete(complete, || edge.moment());
+        edge.journal.record_sync(synced_at, || edge.timestamp());
     }
 
-    fn has_caught_up(&self) {
-        if self.edge.counters.attached.swap(1, Ordering::Relaxed) == 0 {
+    fn mark_caught_up(&self) {
+        if self.edge.counters.caught_up.swap(1, Ordering::Relaxed) == 0 {
             info!(target: "event", "the change stream has caught up");
         }
     }
@@ -443,37 +444,37 @@ impl Stream {
     async fn acknowledge(
         &self,
         session: &Session<'_>,
-        mut seen: watch::Receiver<Option<Ack>>,
+        mut ack_receiver: watch::Receiver<Option<Ack>>,
     ) -> Infallible {
         let mut connection = None;
         let mut backoff = Backoff::new(MIN_PAUSE * 2, MAX_PAUSE);
-        let mut reported = self.edge.purges.applied();
+        let mut acked_count = self.edge.purger.applied_count();
         loop {
-            if seen.changed().await.is_err() {
+            if ack_receiver.changed().await.is_err() {
                 return pending().await; // the stream has ended, and this task ends with it
             }
             loop {
-                let Some(ack) = seen.borrow_and_update().clone() else { break };
-                let is_kept = connection.is_some();
+                let Some(ack) = ack_receiver.borrow_and_update().clone() else { break };
+                let is_reused = connection.is_some();
                 match self.send_ack(session, &mut connection, &ack).await {
                     Ok(()) => {
                         self.edge.counters.acks.fetch_add(1, Ordering::Relaxed);
                         backoff.reset();
-                        let (flood, times) = FLOOD;
-                        let is_flood = ack.applied_operations.saturating_sub(reported) >= flood;
-                        reported = ack.applied_operations;
-                        sleep(self.ack_pause * if is_flood { times } else { 1 }).await;
+                        let (threshold, factor) = ACK_THROTTLE;
+                        let is_flood = ack.applied_operations.saturating_sub(acked_count) >= threshold;
+                        acked_count = ack.applied_operations;
+                        sleep(self.ack_interval * if is_flood { factor } else { 1 }).await;
                         break;
                     }
-                    Err(error) if is_kept => {
+                    Err(error) if is_reused => {
                         debug!(%error, "idle control connection closed");
                         connection = None;
                     }
                     Err(error) => {
                         warn!(replica = session.replica.name, %error, "acknowledgement failed");
                         connection = None;
-                        let pause = rand::rng().random_range(Duration::ZERO..=backoff.next_delay());
-                        sleep(pause).await;
+                        let delay = rand::rng().random_range(Duration::ZERO..=backoff.next_delay());
+                        sleep(delay).await;
                     }
                 }
             }
@@ -485,22 +486,22 @@ impl Stream {
         session: &Session<'_>,
         connection: &mut Option<ReplicaConnection>,
         ack: &Ack,
-    ) -> Result<(), CallError> {
-        let text: Bytes = serde_json::to_vec(ack)
-            .map_err(|error| CallError::Unreadable(error.to_string()))?
+    ) -> Result<(), ReplicaError> {
+        let json: Bytes = serde_json::to_vec(ack)
+            .map_err(|error| ReplicaError::InvalidResponse(error.to_string()))?
             .into();
-        let open = match connection {
-            Some(open) => open,
+        let conn = match connection {
+            Some(conn) => conn,
             None => connection.insert(ReplicaConnection::open(session.replica).await?),
         };
         let Identity { id, secret, .. } = session.identity;
-        let (status, body) = open.call(&format!("/v1/edge/{id}/ack"), secret, text).await?;
+        let (status, body) = conn.post(&format!("/v1/edge/{id}/ack"), secret, json).await?;
         if status.is_success() {
             Ok(())
         } else {
-            Err(CallError::Refused {
+            Err(ReplicaError::Rejected {
                 status,
-                body: crate::control_plane::replica_connection::lossy(&body),
+                body: crate::control_plane::replica_connection::body_excerpt(&body),
             })
         }
     }

@@ -1,5 +1,5 @@
-//! Registers the edge with the control plane and then pings it regularly to learn how current the
-//! edge must be. ([`heartbeat`](super::heartbeat) tells every replica that the edge is alive.)
+//! Registers the edge with the control plane, and then pings it regularly to learn how current the
+//! edge must be. ([`heartbeat`](super::heartbeat) reports liveness to every replica.)
 //!
 //! The id and secret from the registration are valid at every replica. The edge registers again
 //! only when a replica does not know it or rejects its secret. Pings and the change stream use one
@@ -9,8 +9,9 @@
 //! Requests never wait for the control plane: while it is unreachable, the edge serves with its
 //! current state, and reports this in its metrics and once in its log.
 //!
-//! A refusal is different: the control plane then accepts purges without waiting for this edge. So the edge applies
-//! `control_loss` at once, and is not ready until it has registered.
+//! A rejected registration is different: the control plane then accepts purges without waiting for
+//! this edge. So the edge applies `control_loss` immediately, and is not ready until it has
+//! registered.
 
 use std::convert::Infallible;
 use std::path::Path;
@@ -31,53 +32,53 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::{debug, error, info, warn};
 
-use crate::control_plane::heartbeat::{Heartbeats, is_catching_up, load};
+use crate::control_plane::heartbeat::{Heartbeats, is_catching_up, collect_load};
 use crate::control_plane::limit_exchange::LimitExchange;
 use crate::control_plane::purge_relay::build_relay;
-use crate::control_plane::purge_stream::{Access, Stream};
+use crate::control_plane::purge_stream::{ControlAccess, ChangeStream};
 use crate::control_plane::replica_connection::{
-    CallError, Identity, Replica, ReplicaConnection, ReplicaList, bearer, lossy,
+    ReplicaError, Identity, Replica, ReplicaConnection, ReplicaList, bearer_header, body_excerpt,
 };
-use crate::control_plane::replica_rotation::Ring;
-use crate::control_plane::seed_orders::Seeder;
+use crate::control_plane::replica_rotation::ReplicaRing;
+use crate::control_plane::seeder::Seeder;
 use crate::control_plane::token_file::{Token, TokenFile};
 use crate::error::RunError;
 use crate::state::Edge;
 
-/// Between attempts at two replicas.
+/// Backoff between attempts at two replicas.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(25), Duration::from_secs(1));
 
 /// How long a stopping edge tries to unregister.
-const LEAVE: Duration = Duration::from_secs(1);
+const UNREGISTER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// What registration needs.
+/// Runs all communication with the control plane.
 pub(crate) struct Registrar {
     edge: Arc<Edge>,
     registration: Registration,
     pub(crate) replicas: ReplicaList,
     pub(crate) token: Arc<TokenFile>,
-    beat: Duration,
-    stream: Stream,
+    interval: Duration,
+    stream: ChangeStream,
     seeder: Seeder,
     /// Received at registration; `None`: the edge has to register.
     identity: watch::Sender<Option<Arc<Identity>>>,
-    /// The stream received a rejection of the identity: check it with a ping at once.
+    /// Notified when the stream's replica rejects the identity, to trigger an immediate ping.
     identity_rejected: Notify,
 }
 
 /// State of the pings across replicas.
-struct Beats {
-    ring: Ring,
+struct PingState {
+    ring: ReplicaRing,
     /// Number of the last ping; it increases for the lifetime of the process.
     sequence: u64,
-    /// The replica that last granted a lease, or answered without one.
+    /// The replica that granted the lease in the last ping response, if any.
     lease_by: Option<u64>,
-    /// Whether any replica has answered since the start.
-    has_answered: bool,
-    /// Whether the log says that no replica answers.
-    lost: bool,
-    /// Whether a replica has told what it knows of the disk.
-    has_compared: bool,
+    /// Whether any replica has responded since the start.
+    has_succeeded: bool,
+    /// Whether the current outage of the control plane has been logged.
+    is_outage_logged: bool,
+    /// Whether the disk has been compared with the history that a replica has recorded.
+    has_checked_disk: bool,
 }
 
 impl Registrar {
@@ -85,12 +86,12 @@ impl Registrar {
     /// If the token file is invalid.
     pub(crate) fn new(
         edge: Arc<Edge>,
-        stream: Stream,
+        stream: ChangeStream,
         seeder: Seeder,
         registration: Registration,
         replicas: ReplicaList,
         token_file: &Path,
-        beat: Duration,
+        interval: Duration,
     ) -> Result<Self, RunError> {
         let token = Arc::new(TokenFile::new(Token::read(token_file)?));
         edge.purge_relay.get_or_init(|| build_relay(replicas.clone(), Arc::clone(&token)));
@@ -99,7 +100,7 @@ impl Registrar {
             registration,
             replicas,
             token,
-            beat,
+            interval,
             stream,
             seeder,
             identity: watch::Sender::new(None),
@@ -115,14 +116,14 @@ impl Registrar {
         if stop.run_until_cancelled(handover::reached(Step::Entered)).await.is_none() {
             return;
         }
-        let speaking = Speaking::begin();
+        let announcing = Speaking::begin();
         stop.run_until_cancelled(self.follow_replicas()).await;
         if handover::is_replaced() {
-            return self.edge.lag.replace(); // before the other process registers: see `silent`
+            return self.edge.lag.mark_replaced(); // before the other process registers: see `silent`
         }
-        drop(speaking);
+        drop(announcing);
         serving.wait().await;
-        self.leave().await;
+        self.unregister().await;
     }
 
     /// Runs all exchanges with the replicas, and reconnects when their list changes. Cancel-safe.
@@ -130,47 +131,47 @@ impl Registrar {
         let mut changes = self.replicas.addresses.subscribe();
         let mut heartbeats = Heartbeats {
             edge: Arc::clone(&self.edge),
-            book: Arc::clone(&self.stream.book),
+            registry: Arc::clone(&self.stream.registry),
             replicas: self.replicas.load(),
             sequence: Arc::default(),
             identity: self.identity.subscribe(),
-            beat: self.beat,
+            interval: self.interval,
             limits: Arc::new(LimitExchange::new()),
         };
-        let ring = Ring::new(heartbeats.replicas.len(), BACKOFF, &mut rand::rng());
-        let mut beats = Beats {
+        let ring = ReplicaRing::new(heartbeats.replicas.len(), BACKOFF, &mut rand::rng());
+        let mut state = PingState {
             ring,
             sequence: 0,
             lease_by: None,
-            has_answered: false,
-            lost: false,
-            has_compared: false,
+            has_succeeded: false,
+            is_outage_logged: false,
+            has_checked_disk: false,
         };
         loop {
-            let access = || Access {
+            let access = || ControlAccess {
                 replicas: &heartbeats.replicas,
                 identity: self.identity.subscribe(),
                 identity_rejected: &self.identity_rejected,
             };
             tokio::select! {
                 _ = changes.changed() => {}
-                never = self.keep_beating(&heartbeats.replicas, &mut beats) => match never {},
+                never = self.run_pings(&heartbeats.replicas, &mut state) => match never {},
                 never = heartbeats.send_to_all() => match never {},
                 never = self.stream.follow(access()) => match never {},
-                never = self.seeder.work(access()) => match never {},
+                never = self.seeder.run(access()) => match never {},
             }
             self.edge.counters.stream_open.store(0, Ordering::Relaxed);
             heartbeats.replicas = self.replicas.load();
-            beats.ring = Ring::new(heartbeats.replicas.len(), BACKOFF, &mut rand::rng());
+            state.ring = ReplicaRing::new(heartbeats.replicas.len(), BACKOFF, &mut rand::rng());
         }
     }
 
     /// Unregisters this edge, which serves no client any more, so that purges do not wait for it.
-    async fn leave(&self) {
+    async fn unregister(&self) {
         let Some(identity) = self.identity.borrow().clone() else { return };
-        let leaving = async {
+        let attempts = async {
             for replica in self.replicas.load().iter() {
-                match self.leave_by(replica, &identity).await {
+                match self.unregister_at(replica, &identity).await {
                     Ok(()) => {
                         return info!(
                             replica = replica.name,
@@ -181,39 +182,39 @@ impl Registrar {
                 }
             }
         };
-        // Without an answer, the registration expires (`health.edge_expiry`).
-        drop(timeout(LEAVE, leaving).await);
+        // Without a response, the registration expires (`health.edge_expiry`).
+        drop(timeout(UNREGISTER_TIMEOUT, attempts).await);
     }
 
-    async fn leave_by(&self, replica: &Replica, identity: &Identity) -> Result<(), CallError> {
+    async fn unregister_at(&self, replica: &Replica, identity: &Identity) -> Result<(), ReplicaError> {
         let path = format!("/v1/edges/{}", identity.id);
-        let leaving = self.edge.journal.history().map(|disk| Leaving { disk: Some(disk) });
-        let leaving = leaving.and_then(|leaving| serde_json::to_vec(&leaving).ok());
-        let body = leaving.unwrap_or_default().into();
+        let request = self.edge.journal.history().map(|disk| Leaving { disk: Some(disk) });
+        let request = request.and_then(|request| serde_json::to_vec(&request).ok());
+        let body = request.unwrap_or_default().into();
         let (status, body) =
             ReplicaConnection::open(replica).await?.delete(&path, &identity.secret, body).await?;
         if status.is_success() || status == StatusCode::FORBIDDEN || status == StatusCode::NOT_FOUND
         {
             return Ok(()); // or another edge has registered under the name
         }
-        Err(CallError::Refused { status, body: lossy(&body) })
+        Err(ReplicaError::Rejected { status, body: body_excerpt(&body) })
     }
 
     /// Pings one replica after the other, forever. Cancel-safe.
-    async fn keep_beating(&self, replicas: &[Replica], beats: &mut Beats) -> Infallible {
+    async fn run_pings(&self, replicas: &[Replica], state: &mut PingState) -> Infallible {
         loop {
-            let Some(replica) = replicas.get(beats.ring.at()) else {
+            let Some(replica) = replicas.get(state.ring.index()) else {
                 return std::future::pending().await; // `check` rejects a configuration without replicas
             };
-            let Err(error) = self.stay_with(replica, beats).await;
+            let Err(error) = self.ping_replica(replica, state).await;
             self.edge.counters.control_reachable.store(0, Ordering::Relaxed);
             self.edge.counters.rotations.fetch_add(1, Ordering::Relaxed);
-            let pause = beats.ring.failed(&mut rand::rng());
+            let delay = state.ring.record_failure(&mut rand::rng());
             // At the start, the control plane may come up a moment after its edges.
-            let is_lost = beats.ring.has_failed_whole()
-                && (beats.has_answered || beats.ring.is_patient())
-                && self.edge.counters.control_refusal.lock().is_none();
-            if is_lost && !std::mem::replace(&mut beats.lost, true) {
+            let is_outage = state.ring.have_all_failed()
+                && (state.has_succeeded || state.ring.is_at_max_backoff())
+                && self.edge.counters.control_rejection.lock().is_none();
+            if is_outage && !std::mem::replace(&mut state.is_outage_logged, true) {
                 warn!(
                     target: "event",
                     replica = replica.name, %error,
@@ -222,33 +223,33 @@ impl Registrar {
             } else {
                 debug!(replica = replica.name, %error, "ping failed");
             }
-            sleep(pause).await;
+            sleep(delay).await;
         }
     }
 
-    async fn stay_with(
+    async fn ping_replica(
         &self,
         replica: &Replica,
-        beats: &mut Beats,
-    ) -> Result<Infallible, CallError> {
+        state: &mut PingState,
+    ) -> Result<Infallible, ReplicaError> {
         let mut connection = ReplicaConnection::open(replica).await?;
         loop {
-            let known = self.identity.borrow().clone();
-            let identity = match known {
+            let current = self.identity.borrow().clone();
+            let identity = match current {
                 Some(identity) => identity,
-                None => self.register(replica, &mut connection, beats).await?,
+                None => self.register(replica, &mut connection, state).await?,
             };
-            self.beat(replica, &mut connection, &identity, beats).await?;
+            self.ping_until_rejected(replica, &mut connection, &identity, state).await?;
         }
     }
 
-    /// Resets the failure state after a successful answer.
-    fn has_answered(&self, replica: &Replica, beats: &mut Beats) {
+    /// Resets the failure state after a successful response.
+    fn record_success(&self, replica: &Replica, state: &mut PingState) {
         self.edge.counters.control_reachable.store(1, Ordering::Relaxed);
-        self.edge.disk_validity.answered(self.edge.clock.mono());
-        beats.ring.answered();
-        beats.has_answered = true;
-        if std::mem::take(&mut beats.lost) {
+        self.edge.disk_validity.record_contact(self.edge.clock.mono());
+        state.ring.record_success();
+        state.has_succeeded = true;
+        if std::mem::take(&mut state.is_outage_logged) {
             info!(target: "event", replica = replica.name, "control plane reachable again");
         }
     }
@@ -257,44 +258,44 @@ impl Registrar {
         &self,
         replica: &Replica,
         connection: &mut ReplicaConnection,
-        beats: &mut Beats,
-    ) -> Result<Arc<Identity>, CallError> {
+        state: &mut PingState,
+    ) -> Result<Arc<Identity>, ReplicaError> {
         let disk = self.edge.journal.history();
         let catching_up = is_catching_up(&self.edge);
         let registration = Registration { disk, catching_up, ..self.registration.clone() };
         let registration = serde_json::to_vec(&registration).unwrap_or_default();
         let token = self.token.bearer();
-        let (status, body) = connection.call("/v1/edges", &token, registration.into()).await?;
+        let (status, body) = connection.post("/v1/edges", &token, registration.into()).await?;
         if matches!(status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) {
-            self.record_refusal(replica, &body).await;
+            self.record_rejection(replica, &body).await;
         }
         if !status.is_success() {
-            return Err(CallError::Refused { status, body: lossy(&body) });
+            return Err(ReplicaError::Rejected { status, body: body_excerpt(&body) });
         }
-        let unreadable = |error: String| CallError::Unreadable(error);
+        let invalid = |error: String| ReplicaError::InvalidResponse(error);
         let registered: Registered =
-            serde_json::from_slice(&body).map_err(|error| unreadable(error.to_string()))?;
-        let secret = bearer(&registered.secret).map_err(|error| unreadable(error.to_string()))?;
-        let beat = registered.beat();
-        let identity = Arc::new(Identity { id: registered.id.to_string(), secret, beat });
-        if let Some(known) = registered.disk {
-            self.compare_disk(&known, beats);
+            serde_json::from_slice(&body).map_err(|error| invalid(error.to_string()))?;
+        let secret = bearer_header(&registered.secret).map_err(|error| invalid(error.to_string()))?;
+        let interval = registered.beat();
+        let identity = Arc::new(Identity { id: registered.id.to_string(), secret, heartbeat_interval: interval });
+        if let Some(recorded) = registered.disk {
+            self.check_disk_history(&recorded, state);
         }
-        self.has_answered(replica, beats);
-        *self.edge.counters.control_refusal.lock() = None;
+        self.record_success(replica, state);
+        *self.edge.counters.control_rejection.lock() = None;
         self.edge.counters.registrations.fetch_add(1, Ordering::Relaxed);
         self.identity.send_replace(Some(Arc::clone(&identity)));
         info!(replica = replica.name, "registered with the control plane");
         Ok(identity)
     }
 
-    /// Records that the control plane refuses this edge, and looks for a new token.
-    async fn record_refusal(&self, replica: &Replica, answer: &[u8]) {
-        let problem: Value = serde_json::from_slice(answer).unwrap_or_default();
+    /// Records that the control plane rejects this edge, and rereads the token file.
+    async fn record_rejection(&self, replica: &Replica, body: &[u8]) {
+        let problem: Value = serde_json::from_slice(body).unwrap_or_default();
         let detail = problem.get("detail").and_then(Value::as_str);
-        let reason = lossy(detail.map_or(answer, str::as_bytes));
-        self.edge.lag.forget();
-        if self.edge.counters.control_refusal.lock().replace(reason.clone()).is_none() {
+        let reason = body_excerpt(detail.map_or(body, str::as_bytes));
+        self.edge.lag.reset();
+        if self.edge.counters.control_rejection.lock().replace(reason.clone()).is_none() {
             error!(
                 target: "event",
                 replica = replica.name, reason,
@@ -305,50 +306,52 @@ impl Registrar {
         drop(sys::blocking(move || token.reread()).await);
     }
 
-    /// Drops everything that was stored before the start if the disk lacks purges that only this edge had made: it
-    /// was put back from an older copy, or the edge has run without it.
-    fn compare_disk(&self, known: &DiskHistory, beats: &mut Beats) {
+    /// Drops everything cached before the start if the disk lacks purges that only this edge had
+    /// applied. That happens if the disk was restored from an older copy, or the edge has run
+    /// without it.
+    fn check_disk_history(&self, recorded: &DiskHistory, state: &mut PingState) {
         let journal = &self.edge.journal;
-        let is_first = !std::mem::replace(&mut beats.has_compared, true);
-        if !journal.is_older_than(known) {
+        let is_first = !std::mem::replace(&mut state.has_checked_disk, true);
+        if !journal.is_older_than(recorded) {
             return;
         }
-        // Later, another process of this name runs without the disk. They may replace each other many times.
-        if journal.has_old() && (is_first || !known.is_unused()) {
+        // On later registrations, an unused history comes from a diskless process with the same
+        // name. The two may replace each other many times.
+        if journal.has_history() && (is_first || !recorded.is_unused()) {
             warn!(target: "event", "the disk is an older copy of the recorded one; invalidating the whole cache");
-            self.edge.purges.purge_all();
+            self.edge.purger.purge_all();
         }
-        journal.go_on_after(known);
+        journal.resume_counts_after(recorded);
     }
 
     /// Pings until the control plane rejects the identity of this edge.
-    async fn beat(
+    async fn ping_until_rejected(
         &self,
         replica: &Replica,
         connection: &mut ReplicaConnection,
         identity: &Identity,
-        beats: &mut Beats,
-    ) -> Result<(), CallError> {
+        state: &mut PingState,
+    ) -> Result<(), ReplicaError> {
         let path = format!("/v1/edge/{}/ping", identity.id);
-        let beat = self.beat.min(identity.beat);
+        let interval = self.interval.min(identity.heartbeat_interval);
         loop {
-            beats.sequence += 1;
-            let declared = self.stream.to_declare();
-            let ping = self.ping(beats, declared.fail_closed);
+            state.sequence += 1;
+            let declaration = self.stream.next_declaration();
+            let ping = self.build_ping(state, declaration.fail_closed);
             let ping = serde_json::to_vec(&ping)
-                .map_err(|error| CallError::Unreadable(error.to_string()))?;
-            // Taken before sending: the answer may describe the state at this time.
-            let asked = self.edge.clock.mono();
-            let (status, body) = connection.call(&path, &identity.secret, ping.into()).await?;
+                .map_err(|error| ReplicaError::InvalidResponse(error.to_string()))?;
+            // Taken before sending: the response may describe the state at this time.
+            let sent_at = self.edge.clock.mono();
+            let (status, body) = connection.post(&path, &identity.secret, ping.into()).await?;
             match status {
                 StatusCode::OK => {
                     let pong: Pong = serde_json::from_slice(&body)
-                        .map_err(|error| CallError::Unreadable(error.to_string()))?;
-                    beats.lease_by = pong.lease.map(|lease| lease.by);
+                        .map_err(|error| ReplicaError::InvalidResponse(error.to_string()))?;
+                    state.lease_by = pong.lease.map(|lease| lease.by);
                     if pong.seeds {
                         self.seeder.wake();
                     }
-                    self.stream.answered(pong, asked, declared);
+                    self.stream.handle_pong(pong, sent_at, declaration);
                 }
                 StatusCode::UNAUTHORIZED | StatusCode::NOT_FOUND => {
                     self.identity.send_replace(None);
@@ -356,29 +359,29 @@ impl Registrar {
                 }
                 StatusCode::FORBIDDEN => {
                     // Another registration has replaced this one: by another process of this name,
-                    // or by this process in a call whose answer was lost. Two processes would
-                    // replace each other in turns, so wait first.
+                    // or by this process in a call whose response was lost. Two processes would
+                    // keep replacing each other, so back off first.
                     self.identity.send_replace(None);
-                    return Err(CallError::Refused { status, body: lossy(&body) });
+                    return Err(ReplicaError::Rejected { status, body: body_excerpt(&body) });
                 }
                 status if status.is_success() => {} // the replica has no log of purges
                 status => {
-                    return Err(CallError::Refused { status, body: lossy(&body) });
+                    return Err(ReplicaError::Rejected { status, body: body_excerpt(&body) });
                 }
             }
-            self.has_answered(replica, beats);
+            self.record_success(replica, state);
             // A notification between two pings is kept for the next wait.
-            drop(timeout(beat, self.identity_rejected.notified()).await);
+            drop(timeout(interval, self.identity_rejected.notified()).await);
         }
     }
 
-    fn ping(&self, beats: &Beats, fail_closed: FailClosed) -> Ping {
+    fn build_ping(&self, state: &PingState, fail_closed: FailClosed) -> Ping {
         Ping {
-            sequence: beats.sequence,
+            sequence: state.sequence,
             cursor: self.stream.cursor(),
             fail_closed,
-            lease_by: beats.lease_by,
-            ..load(&self.edge)
+            lease_by: state.lease_by,
+            ..collect_load(&self.edge)
         }
     }
 }

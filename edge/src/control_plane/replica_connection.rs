@@ -18,14 +18,15 @@ use meridian_control_wire::frame::WireError;
 use meridian_control_wire::secret::Secret;
 use tokio::sync::watch;
 
-/// Limit of one call to a replica, including the connection.
-pub(crate) const CALL: Duration = Duration::from_secs(2);
-/// The largest answer that the edge reads.
-const MAX_ANSWER: usize = 64 * 1024;
+/// Timeout of one call to a replica, including the connect.
+pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(2);
+/// Max size of a response body.
+const MAX_RESPONSE_SIZE: usize = 64 * 1024;
 
 const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
 
-/// A control replica: its name, its address from the name table, and what this edge shows it.
+/// A control replica: its name, its address from `[peers]`, and the certificate that this edge
+/// presents to it.
 pub(crate) struct Replica {
     pub(crate) name: String,
     pub(crate) address: String,
@@ -52,43 +53,43 @@ impl ReplicaList {
 
 /// Why a call to a replica failed.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum CallError {
-    #[error("no answer within {CALL:?}")]
+pub(crate) enum ReplicaError {
+    #[error("no answer within {CALL_TIMEOUT:?}")]
     Timeout,
     #[error("cannot connect: {0}")]
     Connect(#[from] std::io::Error),
     #[error("HTTP error: {0}")]
-    Exchange(#[from] hyper::Error),
+    Http(#[from] hyper::Error),
     #[error("status {status}: {body}")]
-    Refused { status: StatusCode, body: String },
+    Rejected { status: StatusCode, body: String },
     #[error("invalid answer: {0}")]
-    Unreadable(String),
+    InvalidResponse(String),
     #[error("invalid stream: {0}")]
     Stream(#[from] WireError),
     #[error("the stream ended")]
     Ended,
     #[error("the stream was silent for {0:?}")]
-    Silent(Duration),
+    IdleTimeout(Duration),
     #[error("the stream has been behind other replicas for {0:?}")]
-    Behind(Duration),
+    Lagging(Duration),
 }
 
-impl CallError {
-    /// Whether the replica may not know this edge. A follower may only be behind: the leader
-    /// decides.
-    pub(crate) fn doubts_identity(&self) -> bool {
+impl ReplicaError {
+    /// Whether the replica rejected this edge's identity. A follower may only be lagging: the
+    /// leader decides.
+    pub(crate) fn is_identity_rejected(&self) -> bool {
         let denials = [StatusCode::UNAUTHORIZED, StatusCode::FORBIDDEN, StatusCode::NOT_FOUND];
-        matches!(self, Self::Refused { status, .. } if denials.contains(status))
+        matches!(self, Self::Rejected { status, .. } if denials.contains(status))
     }
 }
 
-impl From<client::CallError> for CallError {
+impl From<client::CallError> for ReplicaError {
     fn from(error: client::CallError) -> Self {
         match error {
             client::CallError::Connect(source) => Self::Connect(source),
-            client::CallError::Broken { source, .. } => Self::Exchange(source),
+            client::CallError::Broken { source, .. } => Self::Http(source),
             client::CallError::Overdue { .. } => Self::Timeout,
-            error => Self::Unreadable(error.to_string()),
+            error => Self::InvalidResponse(error.to_string()),
         }
     }
 }
@@ -98,18 +99,18 @@ pub(crate) struct Identity {
     /// Its id in paths.
     pub(crate) id: String,
     pub(crate) secret: HeaderValue,
-    /// The longest interval between heartbeats that the replicas accept.
-    pub(crate) beat: Duration,
+    /// The max heartbeat interval that the replicas accept.
+    pub(crate) heartbeat_interval: Duration,
 }
 
 /// The value of `Authorization` for `secret`.
-pub(crate) fn bearer(secret: &Secret) -> Result<HeaderValue, header::InvalidHeaderValue> {
+pub(crate) fn bearer_header(secret: &Secret) -> Result<HeaderValue, header::InvalidHeaderValue> {
     let mut value = HeaderValue::from_str(&format!("Bearer {}", secret.expose()))?;
     value.set_sensitive(true);
     Ok(value)
 }
 
-pub(crate) fn lossy(body: &[u8]) -> String {
+pub(crate) fn body_excerpt(body: &[u8]) -> String {
     String::from_utf8_lossy(body.get(..body.len().min(512)).unwrap_or_default()).into_owned()
 }
 
@@ -117,70 +118,70 @@ pub(crate) fn lossy(body: &[u8]) -> String {
 pub(crate) struct ReplicaConnection(Connection);
 
 /// Deadline of a call that starts now.
-fn deadline() -> Instant {
-    sys::now() + CALL
+fn call_deadline() -> Instant {
+    sys::now() + CALL_TIMEOUT
 }
 
 impl ReplicaConnection {
-    pub(crate) async fn open(replica: &Replica) -> Result<Self, CallError> {
+    pub(crate) async fn open(replica: &Replica) -> Result<Self, ReplicaError> {
         let Replica { address, certificate, .. } = replica;
         let client = ApiClient::with_identity(address, certificate, NodeRole::Control);
-        Ok(Self(client.connect(deadline()).await?))
+        Ok(Self(client.connect(call_deadline()).await?))
     }
 
-    /// Sends `body` with POST and reads the whole answer.
-    pub(crate) async fn call(
+    /// Sends `body` with POST and reads the complete response.
+    pub(crate) async fn post(
         &mut self,
         path: &str,
         secret: &HeaderValue,
         body: Bytes,
-    ) -> Result<(StatusCode, Bytes), CallError> {
+    ) -> Result<(StatusCode, Bytes), ReplicaError> {
         let request = Request::post(path).header(AUTHORIZATION, secret).json_body(body);
-        self.exchange(request.map_err(|_invalid| CallError::Unreadable(path.to_owned()))?).await
+        self.send_request(request.map_err(|_invalid| ReplicaError::InvalidResponse(path.to_owned()))?).await
     }
 
-    /// Sends DELETE for `path`, with an optional body, and reads the whole answer.
+    /// Sends DELETE for `path`, with an optional body, and reads the complete response.
     pub(crate) async fn delete(
         &mut self,
         path: &str,
         secret: &HeaderValue,
         body: Bytes,
-    ) -> Result<(StatusCode, Bytes), CallError> {
+    ) -> Result<(StatusCode, Bytes), ReplicaError> {
         let request = Request::delete(path).header(AUTHORIZATION, secret).body(body);
-        self.exchange(request.map_err(|_invalid| CallError::Unreadable(path.to_owned()))?).await
+        self.send_request(request.map_err(|_invalid| ReplicaError::InvalidResponse(path.to_owned()))?).await
     }
 
-    async fn exchange(
+    async fn send_request(
         &mut self,
         request: Request<Bytes>,
-    ) -> Result<(StatusCode, Bytes), CallError> {
-        let response = self.0.call(request, MAX_ANSWER, deadline()).await?;
+    ) -> Result<(StatusCode, Bytes), ReplicaError> {
+        let response = self.0.call(request, MAX_RESPONSE_SIZE, call_deadline()).await?;
         Ok((response.status(), response.into_body()))
     }
 
     /// Requests the stream after `cursor` and returns its response, whose body is endless.
-    pub(crate) async fn stream(
+    pub(crate) async fn open_stream(
         &mut self,
         path: &str,
         secret: &HeaderValue,
         cursor: Option<&Cursor>,
-    ) -> Result<Incoming, CallError> {
+    ) -> Result<Incoming, ReplicaError> {
         let request = Request::get(path)
             .header(AUTHORIZATION, secret)
             .header(ACCEPT, "text/event-stream")
             .optional_header(LAST_EVENT_ID, cursor.map(Cursor::as_str))
             .body(Bytes::new())
-            .map_err(|_invalid| CallError::Unreadable(path.to_owned()))?;
-        let response = self.0.send(request, deadline()).await?;
+            .map_err(|_invalid| ReplicaError::InvalidResponse(path.to_owned()))?;
+        let response = self.0.send(request, call_deadline()).await?;
         let status = response.status();
         if status == StatusCode::OK {
             return Ok(response.into_body());
         }
-        let body = match read_body(response, MAX_ANSWER, deadline()).await {
-            Ok(response) => lossy(response.body()),
-            Err(client::CallError::Overdue { .. }) => return Err(CallError::Timeout),
+        let body = match read_body(response, MAX_RESPONSE_SIZE, call_deadline()).await {
+            Ok(response) => body_excerpt(response.body()),
+            Err(client::CallError::Overdue { .. }) => return Err(ReplicaError::Timeout),
             Err(_unreadable) => String::new(),
         };
-        Err(CallError::Refused { status, body })
+        Err(ReplicaError::Rejected { status, body })
     }
 }

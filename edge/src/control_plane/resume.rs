@@ -1,40 +1,41 @@
-//! Goes on where the last process with the same disk has ended ([`crate::purge::journal`]).
+//! Restores the control plane state that the previous process left on disk
+//! ([`crate::purge::journal`]).
 //!
-//! Registers are told once, like purges, so the journal has them, too: those that this configuration now accepts are
-//! applied again, as if a replica told them.
+//! Registers are sent only once, like purges, so the journal stores them too. Those that the
+//! current configuration accepts are applied again, as if a replica had sent them.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use tracing::info;
 
-use crate::control_plane::site_updates::SiteBook;
-use crate::purge::control_lag::Fresh;
+use crate::control_plane::site_updates::SiteRegistry;
+use crate::purge::control_lag::SyncPoint;
 use crate::state::Edge;
 
-/// Prepares `edge`, before it serves. `book` has its sites.
-pub(crate) fn resume(edge: &Edge, book: &SiteBook) {
-    book.begin_resuming();
-    if let Some(resumed) = edge.journal.resumed() {
-        for (key, value) in &resumed.told {
-            edge.functions.shelf.tell(key, value.as_str());
+/// Restores the state of `edge` before it serves. `registry` has its sites.
+pub(crate) fn resume(edge: &Edge, registry: &SiteRegistry) {
+    registry.begin_resuming();
+    if let Some(resumed) = edge.journal.resume_state() {
+        for (key, value) in &resumed.registers {
+            edge.functions.code_store.apply_register(key, value.as_str());
         }
-        book.apply_all(edge, &resumed.told);
-        for (key, value) in &resumed.told {
+        registry.apply_all(edge, &resumed.registers);
+        for (key, value) in &resumed.registers {
             edge.secrets.apply(key, Some(value));
         }
-        let keys: BTreeSet<String> = resumed.told.keys().cloned().collect();
-        book.keep_only(edge, &keys);
+        let keys: BTreeSet<String> = resumed.registers.keys().cloned().collect();
+        registry.retain_keys(edge, &keys);
         edge.secrets.keep_only(&keys);
         let applied = edge.epochs.current();
         edge.cursors.announce(&resumed.cursor, applied);
-        edge.cursors.passed(&resumed.cursor, applied);
-        edge.staleness().passed(&resumed.cursor);
-        if let Some(at) = resumed.complete {
-            // No replica has promised this process anything.
-            edge.lag.set(Fresh { at, lease: Some(Duration::ZERO) });
+        edge.cursors.mark_applied(&resumed.cursor, applied);
+        edge.staleness().on_delivered(&resumed.cursor);
+        if let Some(synced_at) = resumed.synced_at {
+            // No replica has granted this process a lease.
+            edge.lag.record_sync(SyncPoint { at: synced_at, lease: Some(Duration::ZERO) });
         }
         info!(registers = keys.len(), "resuming the change stream from before the restart");
     }
-    book.end_resuming(edge);
+    registry.end_resuming(edge);
 }

@@ -9,16 +9,16 @@ use meridian_control_wire::rollout::{Rollout, RolloutCounts, RolloutReport};
 
 use crate::site::Sites;
 
-/// The traffic before a rollout is that of one to two such periods.
+/// The baseline before a rollout covers one to two such periods.
 const PERIOD: Duration = Duration::from_secs(300);
 /// Max characters of a rejection.
-const MAX_REJECTION: usize = 300;
+const MAX_REJECTION_LEN: usize = 300;
 
 #[derive(Default)]
 pub(crate) struct RolloutReports {
     /// The counters of each site at the start of the previous and of the current period.
     baselines: BTreeMap<String, [RolloutCounts; 2]>,
-    period_began: Option<Instant>,
+    period_start: Option<Instant>,
     /// By site, with its counters at the start of the stage.
     running: BTreeMap<String, (RolloutReport, RolloutCounts)>,
     /// The id of each site's last failed rollout that has reached this edge.
@@ -26,19 +26,19 @@ pub(crate) struct RolloutReports {
 }
 
 fn read_counts(sites: &Sites, name: &str) -> RolloutCounts {
-    let cores = sites.named(name).into_iter().flat_map(|site| site.counters.iter());
+    let cores = sites.by_name(name).into_iter().flat_map(|site| site.counters.iter());
     cores
         .map(|core| core.responses.read_for_rollout())
         .fold(RolloutCounts::default(), RolloutCounts::plus)
 }
 
 impl RolloutReports {
-    /// Starts counting for the current stage of `rollout`, unless it is known.
+    /// Starts counting for the current stage of `rollout`, unless already started.
     pub(super) fn begin_stage(&mut self, sites: &Sites, site: &str, rollout: &Rollout) {
         let (Rollout { id, stage, .. }, counts) = (rollout, read_counts(sites, site));
-        let before = match self.running.get(site).filter(|(known, _)| known.id == *id) {
-            Some((known, _)) if known.stage == *stage => return,
-            Some((known, _)) => known.before,
+        let before = match self.running.get(site).filter(|(previous, _)| previous.id == *id) {
+            Some((previous, _)) if previous.stage == *stage => return,
+            Some((previous, _)) => previous.before,
             None => self.baselines.get(site).map_or(counts, |[start, _]| counts.since(*start)),
         };
         let report = RolloutReport {
@@ -51,9 +51,9 @@ impl RolloutReports {
         self.running.insert(site.to_owned(), (report, counts));
     }
 
-    pub(super) fn reject(&mut self, site: &str, why: &str) {
+    pub(super) fn reject(&mut self, site: &str, reason: &str) {
         if let Some((report, _)) = self.running.get_mut(site) {
-            report.rejection = Some(why.chars().take(MAX_REJECTION).collect());
+            report.rejection = Some(reason.chars().take(MAX_REJECTION_LEN).collect());
         }
     }
 
@@ -61,12 +61,12 @@ impl RolloutReports {
     pub(super) fn end(&mut self, site: &str, failed: Option<u64>) -> bool {
         let was_rejected =
             self.running.remove(site).is_some_and(|(report, _)| report.rejection.is_some());
-        let known = self.failed.remove(site);
+        let previous = self.failed.remove(site);
         self.failed.extend(failed.map(|id| (site.to_owned(), id)));
-        failed.is_some() && failed != known && !was_rejected
+        failed.is_some() && failed != previous && !was_rejected
     }
 
-    /// The errors of a failed rollout must not be the norm for the next one.
+    /// The errors of a failed rollout must not become the baseline of the next one.
     pub(super) fn reset_baseline(&mut self, sites: &Sites, site: &str) {
         self.baselines.insert(site.to_owned(), [read_counts(sites, site); 2]);
     }
@@ -77,12 +77,12 @@ impl RolloutReports {
 
     /// The reports for a heartbeat. Also starts the next period when it is due.
     pub(super) fn collect(&mut self, sites: &Sites, now: Instant) -> Vec<RolloutReport> {
-        if now.saturating_duration_since(*self.period_began.get_or_insert(now)) >= PERIOD {
+        if now.saturating_duration_since(*self.period_start.get_or_insert(now)) >= PERIOD {
             let next = sites.all().iter().map(|site| {
                 let [_, current] = self.baselines.get(&site.name).copied().unwrap_or_default();
                 (site.name.clone(), [current, read_counts(sites, &site.name)])
             });
-            (self.baselines, self.period_began) = (next.collect(), Some(now));
+            (self.baselines, self.period_start) = (next.collect(), Some(now));
         }
         let reports = self.running.values().map(|(report, start)| RolloutReport {
             now: read_counts(sites, &report.site).since(*start),

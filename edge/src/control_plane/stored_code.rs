@@ -1,7 +1,7 @@
-//! The code of functions on disk, for a start while no replica answers: one file for each version.
+//! Persists function code, for a start while no replica is reachable: one file for each version.
 //!
 //! # Invariants
-//! - A file whose content has another hash than its name is not used.
+//! - A file whose content hash differs from its name is not used.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -12,50 +12,49 @@ use meridian_config::atomic_file::{DEFAULT_MODE, write_atomically};
 use meridian_config::units::CodeName;
 use tracing::warn;
 
-use crate::functions::version::Text;
+use crate::functions::version::SourceCode;
 
-/// Name of the folder.
-const FOLDER: &str = "functions";
-const END: &str = "js";
+const DIR_NAME: &str = "functions";
+const EXTENSION: &str = "js";
 
-/// The folder of these files.
+/// The directory of these files.
 pub(super) struct StoredCode(PathBuf);
 
 impl StoredCode {
-    /// In the folder `state` of the edge.
-    pub(super) fn within(state: &Path) -> Self {
-        Self(state.join(FOLDER))
+    /// `state` is the edge's state directory.
+    pub(super) fn in_state_dir(state: &Path) -> Self {
+        Self(state.join(DIR_NAME))
     }
 
-    fn file(&self, name: &CodeName) -> PathBuf {
-        self.0.join(name.hash()).with_extension(END)
+    fn path_for(&self, name: &CodeName) -> PathBuf {
+        self.0.join(name.hash()).with_extension(EXTENSION)
     }
 
-    /// All code that is whole. Blocks.
-    pub(super) fn all(&self) -> Vec<Text> {
+    /// Reads all code that is intact. Blocks.
+    pub(super) fn load_all(&self) -> Vec<SourceCode> {
         let entries = fs::read_dir(&self.0).into_iter().flatten().flatten();
-        let texts = entries.filter_map(|entry| {
+        let sources = entries.filter_map(|entry| {
             let path = entry.path();
-            let name = named(&path)?;
-            let text = Text::of(&fs::read_to_string(&path).ok()?);
-            if text.name != name {
+            let name = parse_code_name(&path)?;
+            let code = SourceCode::new(&fs::read_to_string(&path).ok()?);
+            if code.name != name {
                 warn!(path = %path.display(), "ignoring the damaged stored code of a function");
                 return None;
             }
-            Some(text)
+            Some(code)
         });
-        texts.collect()
+        sources.collect()
     }
 
-    /// Keeps code, or removes it. Blocks.
-    pub(super) fn keep(&self, name: &CodeName, source: Option<&str>) {
-        let file = self.file(name);
-        let kept = match source {
+    /// Saves code, or removes it if `source` is `None`. Blocks.
+    pub(super) fn save(&self, name: &CodeName, source: Option<&str>) {
+        let file = self.path_for(name);
+        let result = match source {
             Some(_) if file.exists() => Ok(()), // it never changes
-            Some(source) => self.write(&file, source),
+            Some(source) => self.write_atomically(&file, source),
             None => fs::remove_file(&file),
         };
-        match kept {
+        match result {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
                 warn!(path = %file.display(), %error, "cannot save the code of a function for the next start");
             }
@@ -64,24 +63,24 @@ impl StoredCode {
     }
 
     /// Removes code whose register is not in `keys`. Blocks.
-    pub(super) fn keep_only(&self, keys: &BTreeSet<String>) {
+    pub(super) fn retain_keys(&self, keys: &BTreeSet<String>) {
         let entries = fs::read_dir(&self.0).into_iter().flatten().flatten();
-        for name in entries.filter_map(|entry| named(&entry.path())) {
+        for name in entries.filter_map(|entry| parse_code_name(&entry.path())) {
             if !keys.contains(&name.register()) {
-                self.keep(&name, None);
+                self.save(&name, None);
             }
         }
     }
 
-    fn write(&self, file: &Path, source: &str) -> io::Result<()> {
+    fn write_atomically(&self, file: &Path, source: &str) -> io::Result<()> {
         fs::create_dir_all(&self.0)?;
         write_atomically(file, source.as_bytes(), DEFAULT_MODE)
     }
 }
 
 /// The version whose code is in this file.
-fn named(path: &Path) -> Option<CodeName> {
-    path.extension().filter(|end| *end == END)?;
+fn parse_code_name(path: &Path) -> Option<CodeName> {
+    path.extension().filter(|extension| *extension == EXTENSION)?;
     path.file_stem()?.to_str()?.parse().ok()
 }
 
@@ -92,18 +91,18 @@ mod tests {
     #[test]
     fn keeps_whole_code_until_its_register_is_gone() {
         let home = tempfile::tempdir().unwrap();
-        let stored = StoredCode::within(home.path());
-        assert!(stored.all().is_empty());
-        let texts = ["export default 1", "export default 2"].map(Text::of);
-        texts.iter().for_each(|text| stored.keep(&text.name, Some(&text.source)));
+        let stored = StoredCode::in_state_dir(home.path());
+        assert!(stored.load_all().is_empty());
+        let texts = ["export default 1", "export default 2"].map(SourceCode::new);
+        texts.iter().for_each(|text| stored.save(&text.name, Some(&text.source)));
         let [one, two] = &texts;
         let names = |stored: &StoredCode| {
-            stored.all().into_iter().map(|text| text.name).collect::<BTreeSet<_>>()
+            stored.load_all().into_iter().map(|text| text.name).collect::<BTreeSet<_>>()
         };
         assert_eq!(names(&stored), [one.name.clone(), two.name.clone()].into());
-        stored.keep_only(&[one.name.register(), "site/a".to_owned()].into());
+        stored.retain_keys(&[one.name.register(), "site/a".to_owned()].into());
         assert_eq!(names(&stored), [one.name.clone()].into());
-        fs::write(stored.file(&one.name), "export default 3").unwrap();
-        assert!(stored.all().is_empty(), "another hash");
+        fs::write(stored.path_for(&one.name), "export default 3").unwrap();
+        assert!(stored.load_all().is_empty(), "another hash");
     }
 }

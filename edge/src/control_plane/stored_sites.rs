@@ -1,12 +1,12 @@
-//! The sites of the control plane on disk, for a start while no replica answers.
+//! Persists the sites of the control plane, for a start while no replica is reachable.
 //!
-//! `sites.json` has the sites by name. A later format states its number as `version`, which is no
-//! site; the first one has none, because the first edges would take it for a site. An edge with a seal file seals the
-//! secrets of sites here, too.
+//! `sites.json` has the sites by name. A later format states its number under the key `version`;
+//! the first one does not, because early edges would parse that key as a site. An edge with an
+//! encryption key encrypts the secrets of sites here too.
 //!
-//! With many sites, changes are appended to `sites.log` until they outnumber the sites. Its first line
-//! is the hash of the `sites.json` that it continues, so it is ignored once any release has replaced
-//! that file. Each further line is one batch: sites by name, `null` for a removed one.
+//! With many sites, changes are appended to `sites.log` until they outnumber the sites. Its first
+//! line is the hash of the `sites.json` that it continues, so it is ignored once any release has
+//! replaced that file. Each further line is one batch: sites by name, `null` for a removed one.
 
 use std::collections::BTreeMap;
 use std::fs::{self, OpenOptions};
@@ -22,8 +22,7 @@ use serde_json::{Map, Value};
 use tracing::warn;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Name of the file.
-pub(super) const FILE: &str = "sites.json";
+pub(super) const SITES_FILE: &str = "sites.json";
 
 const VERSION: u64 = 1;
 
@@ -48,7 +47,7 @@ impl StoredSites {
         &mut self,
         sites: &BTreeMap<String, Site>,
         changed: Option<&[&str]>,
-        seals: Option<&Seals>,
+        keyring: Option<&Seals>,
     ) -> io::Result<()> {
         // After an error the log may end in a partial line, so it stays unknown.
         self.log = Some(match self.log.take().zip(changed) {
@@ -57,11 +56,11 @@ impl StoredSites {
             {
                 let mut text = if count == 0 { format_header(hash) } else { Vec::new() };
                 let changes = changed.iter().map(|name| (*name, sites.get(*name)));
-                write_object(&mut text, changes, b"", seals)?;
-                append(&self.path, &text, count == 0)?;
+                write_object(&mut text, changes, b"", keyring)?;
+                append_log(&self.path, &text, count == 0)?;
                 (hash, count + changed.len())
             }
-            _ => (write(&self.path, sites, seals)?, 0),
+            _ => (write_sites(&self.path, sites, keyring)?, 0),
         });
         Ok(())
     }
@@ -69,24 +68,24 @@ impl StoredSites {
 
 /// Why the file cannot be used.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Unreadable {
+pub(super) enum StoredSitesError {
     #[error(transparent)]
     Io(#[from] io::Error),
     #[error("the file is damaged: {0}")]
-    Damaged(#[from] serde_json::Error),
+    Corrupt(#[from] serde_json::Error),
     #[error("a newer Meridian wrote them: the file has version {0}, this one reads {VERSION}")]
-    Newer(u64),
+    NewerVersion(u64),
 }
 
 /// Reads the sites, without those that this edge cannot use.
-pub(super) fn read(
+pub(super) fn read_sites(
     path: &Path,
-    seals: Option<&Seals>,
-) -> Result<BTreeMap<String, Site>, Unreadable> {
+    keyring: Option<&Seals>,
+) -> Result<BTreeMap<String, Site>, StoredSitesError> {
     let text = fs::read(path)?;
     let mut values: Map<String, Value> = serde_json::from_slice(&text)?;
     if let Some(version) = values.get("version").and_then(Value::as_u64) {
-        return Err(Unreadable::Newer(version));
+        return Err(StoredSitesError::NewerVersion(version));
     }
     let log = match fs::read(log_path(path)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
@@ -98,7 +97,7 @@ pub(super) fn read(
     values.extend(lines.split(|byte| *byte == b'\n').map_while(parse).flatten());
     let mut sites = BTreeMap::new();
     for (name, value) in values.into_iter().filter(|(_, value)| !value.is_null()) {
-        let value = match opened(seals, &name, &value) {
+        let value = match opened(keyring, &name, &value) {
             Ok(value) => value,
             Err(error) => {
                 warn!(path = %path.display(), name, %error, "ignoring a stored site");
@@ -118,16 +117,16 @@ pub(super) fn read(
 }
 
 /// Replaces the file and removes its log. Returns its hash.
-pub(super) fn write(
+pub(super) fn write_sites(
     path: &Path,
     sites: &BTreeMap<String, Site>,
-    seals: Option<&Seals>,
+    keyring: Option<&Seals>,
 ) -> io::Result<u64> {
     let mut text = Vec::new();
     let all = sites.iter().map(|(name, site)| (name.as_str(), Some(site)));
-    write_object(&mut text, all, b"\n", seals)?;
-    if let Some(folder) = path.parent() {
-        fs::create_dir_all(folder)?;
+    write_object(&mut text, all, b"\n", keyring)?;
+    if let Some(dir) = path.parent() {
+        fs::create_dir_all(dir)?;
     }
     write_atomically(path, &text, DEFAULT_MODE)?;
     // Only now that the new file is durable: the old one must not return without its log.
@@ -142,15 +141,15 @@ fn write_object<'s>(
     out: &mut Vec<u8>,
     sites: impl Iterator<Item = (&'s str, Option<&'s Site>)>,
     separator: &[u8],
-    seals: Option<&Seals>,
+    keyring: Option<&Seals>,
 ) -> io::Result<()> {
     out.push(b'{');
     for (index, (name, site)) in sites.enumerate() {
         let mut value = site.map_or(Ok(Value::Null), site_to_json)?;
         if let Value::Object(keys) = &mut value {
             keys.retain(|_, key| !key.is_null());
-            if let Some(seals) = seals {
-                conceal(seals, name, &mut value);
+            if let Some(keyring) = keyring {
+                conceal(keyring, name, &mut value);
             }
         }
         out.extend((index > 0).then_some(b','));
@@ -171,7 +170,7 @@ fn format_header(hash: u64) -> Vec<u8> {
     format!("{hash:016x}\n").into_bytes()
 }
 
-fn append(path: &Path, text: &[u8], is_new: bool) -> io::Result<()> {
+fn append_log(path: &Path, text: &[u8], is_new: bool) -> io::Result<()> {
     let mut file = OpenOptions::new().append(true).create_new(is_new).open(log_path(path))?;
     file.write_all(text)?;
     file.sync_data()?;
@@ -186,7 +185,7 @@ mod tests {
     use meridian_config::edge::Site;
     use serde_json::{Value, json};
 
-    use super::{FEW_SITES, StoredSites, log_path, read, write};
+    use super::{FEW_SITES, StoredSites, log_path, read_sites, write_sites};
 
     #[test]
     fn reads_all_sites_that_this_version_knows() {
@@ -197,17 +196,17 @@ mod tests {
         };
         let sites = ["a", "b", "version"].map(|name| (name.to_owned(), site(name)));
         let sites = BTreeMap::from(sites);
-        write(&file, &sites, None).unwrap();
-        assert_eq!(read(&file, None).unwrap(), sites);
+        write_sites(&file, &sites, None).unwrap();
+        assert_eq!(read_sites(&file, None).unwrap(), sites);
 
         let mut stored: Value = serde_json::from_slice(&fs::read(&file).unwrap()).unwrap();
         stored["a"]["profile"] = json!("of a later version");
         fs::write(&file, stored.to_string()).unwrap();
-        assert_eq!(Vec::from_iter(read(&file, None).unwrap().into_keys()), ["b", "version"]);
+        assert_eq!(Vec::from_iter(read_sites(&file, None).unwrap().into_keys()), ["b", "version"]);
 
         stored["version"] = json!(2);
         fs::write(&file, stored.to_string()).unwrap();
-        let error = read(&file, None).unwrap_err().to_string();
+        let error = read_sites(&file, None).unwrap_err().to_string();
         assert!(error.contains("newer Meridian wrote them: the file has version 2"), "{error}");
     }
 
@@ -231,11 +230,11 @@ mod tests {
         sites.extend([site("s3", "new"), site("s4", "new")]);
         stored.save(&sites, Some(&["s3", "s4"]), None).unwrap();
         assert_eq!(fs::read(&file).unwrap(), first);
-        assert_eq!(read(&file, None).unwrap(), sites);
+        assert_eq!(read_sites(&file, None).unwrap(), sites);
 
         let log = fs::read(log_path(&file)).unwrap();
         fs::write(log_path(&file), &log[..log.len() - 5]).unwrap();
-        assert_eq!(read(&file, None).unwrap(), before_last, "a batch counts whole or not at all");
+        assert_eq!(read_sites(&file, None).unwrap(), before_last, "a batch counts whole or not at all");
 
         let all: Vec<&str> = sites.keys().map(String::as_str).collect();
         stored.save(&sites, Some(&all), None).unwrap();
@@ -244,6 +243,6 @@ mod tests {
         // An earlier release replaces the file, and does not know the log.
         fs::write(log_path(&file), log).unwrap();
         fs::write(&file, "{}").unwrap();
-        assert_eq!(read(&file, None).unwrap(), BTreeMap::new());
+        assert_eq!(read_sites(&file, None).unwrap(), BTreeMap::new());
     }
 }

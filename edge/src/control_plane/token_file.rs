@@ -1,5 +1,5 @@
-//! The token with which the edge registers: `control.token_file`. It is read again at each reload, and after the
-//! control plane has refused it.
+//! The token with which the edge registers: `control.token_file`. It is read again at each reload,
+//! and after the control plane has rejected it.
 
 use std::path::{Path, PathBuf};
 
@@ -7,7 +7,7 @@ use http::HeaderValue;
 use meridian_control_wire::secret::Secret;
 use parking_lot::Mutex;
 
-use crate::control_plane::replica_connection::bearer;
+use crate::control_plane::replica_connection::bearer_header;
 use crate::error::RunError;
 
 /// A valid token and its file.
@@ -23,10 +23,10 @@ impl Token {
     /// # Errors
     /// If the file cannot be read, or its content is not a valid secret.
     pub(crate) fn read(path: &Path) -> Result<Self, RunError> {
-        let refuse = |reason: String| RunError::Token { path: path.to_owned(), reason };
-        let text = std::fs::read_to_string(path).map_err(|error| refuse(error.to_string()))?;
-        let secret = Secret::new(text.trim().to_owned()).map_err(&refuse)?;
-        let bearer = bearer(&secret).map_err(|error| refuse(error.to_string()))?;
+        let invalid = |reason: String| RunError::Token { path: path.to_owned(), reason };
+        let text = std::fs::read_to_string(path).map_err(|error| invalid(error.to_string()))?;
+        let secret = Secret::new(text.trim().to_owned()).map_err(&invalid)?;
+        let bearer = bearer_header(&secret).map_err(|error| invalid(error.to_string()))?;
         Ok(Self { path: path.to_owned(), bearer })
     }
 }

@@ -1,28 +1,29 @@
-//! What decides whether a rarely requested URL is written: its uses before it left memory, and the size of the index.
+//! Disk admission for rarely requested URLs, based on their uses before eviction from memory and on
+//! the size of the index.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::disk::recent_keys::RecentKeys;
 
-/// See the module.
 #[derive(Debug)]
-pub(super) struct Admission {
-    /// Memory forgets a URL long before its second request if the disk is much larger.
+pub(super) struct DiskAdmission {
+    /// Use counts of evicted keys. If the disk is much larger than memory, a URL is evicted long
+    /// before its second request.
     evicted: RecentKeys,
-    has_room_for_urls: AtomicBool,
+    has_index_capacity: AtomicBool,
 }
 
-/// The number of URLs on a full disk, at 16 KiB each, within limits for the memory that they take.
+/// The number of URLs on a full disk, at 16 KiB each, clamped to bound their memory.
 fn estimate_urls(capacity: u64) -> u64 {
     (capacity >> 14).clamp(1 << 20, 1 << 24)
 }
 
-impl Admission {
+impl DiskAdmission {
     pub(super) fn new(capacity: u64) -> Self {
-        Self { evicted: RecentKeys::new(estimate_urls(capacity)), has_room_for_urls: true.into() }
+        Self { evicted: RecentKeys::new(estimate_urls(capacity)), has_index_capacity: true.into() }
     }
 
-    /// The uses of a key in memory: those before its eviction, and the one that brought it back.
+    /// The uses of a key in memory: those before its eviction, plus the one that cached it again.
     pub(super) fn count_uses(&self, key: &str) -> u8 {
         self.evicted.get_count(key).saturating_add(1)
     }
@@ -33,12 +34,12 @@ impl Admission {
     }
 
     /// Without this limit, a flood of tiny responses would grow the index to gigabytes before the disk is full.
-    pub(super) fn has_room_for_urls(&self) -> bool {
-        self.has_room_for_urls.load(Ordering::Relaxed)
+    pub(super) fn has_index_capacity(&self) -> bool {
+        self.has_index_capacity.load(Ordering::Relaxed)
     }
 
-    pub(super) fn set_urls(&self, urls: u64, capacity: u64) {
-        self.has_room_for_urls.store(urls < estimate_urls(capacity), Ordering::Relaxed);
+    pub(super) fn set_url_count(&self, urls: u64, capacity: u64) {
+        self.has_index_capacity.store(urls < estimate_urls(capacity), Ordering::Relaxed);
     }
 }
 
@@ -48,7 +49,7 @@ mod tests {
 
     #[test]
     fn remembers_first_uses_for_a_disk_full_of_urls() {
-        let admission = Admission::new(1 << 30);
+        let admission = DiskAdmission::new(1 << 30);
         let keys = |name: &'static str| (0..65_536).map(move |n| format!("/{name}/{n}"));
         keys("old").for_each(|key| admission.remember_uses(&key, 1));
         let known = |name| keys(name).filter(|key| admission.count_uses(key) == 2).count();
@@ -58,10 +59,10 @@ mod tests {
 
     #[test]
     fn limits_the_index() {
-        let admission = Admission::new(100 << 30);
+        let admission = DiskAdmission::new(100 << 30);
         for (urls, has_room) in [(7_000_000, false), (6_000_000, true)] {
-            admission.set_urls(urls, 100 << 30);
-            assert_eq!(admission.has_room_for_urls(), has_room);
+            admission.set_url_count(urls, 100 << 30);
+            assert_eq!(admission.has_index_capacity(), has_room);
         }
     }
 }

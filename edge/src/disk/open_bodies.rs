@@ -5,23 +5,22 @@ use std::sync::{Arc, Weak};
 use meridian_edge_disk::RangeHolder;
 use parking_lot::Mutex;
 
-use crate::store::Stored;
+use crate::store::CacheObject;
 use crate::store::body::StoredBody;
 use crate::store::disk_body::DiskBody;
 
-/// See the module.
 #[derive(Debug, Default)]
 pub(crate) struct OpenBodies {
-    /// Apart from `all`, so that serving threads do not wait for a scan.
+    /// Separate from `all`, so that serving threads do not wait for a scan.
     added: Mutex<Vec<Weak<DiskBody>>>,
     all: Mutex<Vec<Weak<DiskBody>>>,
 }
 
 impl OpenBodies {
-    pub(super) fn add_variants(&self, variants: &[Stored]) {
-        let forms =
-            variants.iter().filter_map(Stored::forms).flat_map(|forms| forms.bodies().all());
-        let bodies = variants.iter().map(Stored::body).chain(forms.map(|(_, form)| &form.body));
+    pub(super) fn add_variants(&self, variants: &[CacheObject]) {
+        let encodings =
+            variants.iter().filter_map(CacheObject::encodings).flat_map(|encodings| encodings.bodies().iter());
+        let bodies = variants.iter().map(CacheObject::body).chain(encodings.map(|(_, encoded)| &encoded.body));
         let large = bodies.filter_map(|body| match body {
             StoredBody::Disk(body) => Some(Arc::downgrade(body)),
             _ => None,
@@ -38,7 +37,7 @@ impl OpenBodies {
 
     fn scan_bodies(&self, all: &mut Vec<Weak<DiskBody>>) {
         all.append(&mut self.added.lock());
-        all.retain(|body| body.upgrade().is_some_and(|body| !body.let_go()));
+        all.retain(|body| body.upgrade().is_some_and(|body| !body.release_if_unavailable()));
     }
 }
 

@@ -6,7 +6,6 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use foldhash::quality::RandomState;
 
-/// See the module.
 #[derive(Debug)]
 pub(crate) struct RecentKeys {
     hasher: RandomState,
@@ -42,10 +41,10 @@ impl RecentKeys {
         }
     }
 
-    /// Records a request for `key`, and returns whether there was one not long ago.
-    pub(crate) fn seen_before(&self, key: &str) -> bool {
-        let is_known = self.get_count(key) > 0;
+    /// Records a request for `key`, and returns whether there was a recent one.
+    pub(crate) fn check_and_record(&self, key: &str) -> bool {
+        let was_seen = self.get_count(key) > 0;
         self.set_count(key, 1);
-        is_known
+        was_seen
     }
 }

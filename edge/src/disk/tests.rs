@@ -69,29 +69,29 @@ impl Files for Faulty {
     }
 }
 
-fn start(folder: &Path) -> (Arc<Faulty>, Arc<Disk>) {
-    let config: EdgeConfig = toml::from_str(&format!("{CONFIG}folder = {folder:?}\n")).unwrap();
-    let place = Place::of(&config).unwrap();
+fn start(dir: &Path) -> (Arc<Faulty>, Arc<Disk>) {
+    let config: EdgeConfig = toml::from_str(&format!("{CONFIG}folder = {dir:?}\n")).unwrap();
+    let place = DirManager::from_config(&config).unwrap();
     let files = Arc::new(Faulty { fault: Mutex::new(Fault::None), changed: Condvar::new() });
     let faulty: Arc<dyn Files> = Arc::<Faulty>::clone(&files);
-    let folder = Folder::open_with(&place.options(), "e", place.boot, faulty).unwrap();
+    let dir = Folder::open_with(&place.options(), "e", place.boot_id, faulty).unwrap();
     let clock: SharedClock = Arc::new(SystemClock);
-    let epochs = Epochs::new(Limits { selectors: 100, shards: 1 }, 1);
-    let taken = Taken { folder, written: None, before: None };
+    let epochs = Epochs::new(EpochLimits { selectors: 100, shards: 1 }, 1);
+    let taken = AcquiredDir { dir, modified_at: None, handover: None };
     (files, Disk::new(place, Some(&taken), true, &clock, &epochs, Weak::new()))
 }
 
 /// Writes a response with a large body, and waits for that.
 fn write(disk: &Disk) {
     let body = StoredBody::One(Bytes::from(vec![b'x'; 100_000]));
-    let offer = disk.offer(KEY, &[stored(&disk.epochs, body, disk.clock.now())]).unwrap();
-    let write = disk.write(KEY, &offer).unwrap();
-    assert_eq!(write(), Outcome::Accepted);
+    let offer = disk.build_pending_write(KEY, &[stored(&disk.epochs, body, disk.clock.now())]).unwrap();
+    let write = disk.prepare_write(KEY, &offer).unwrap();
+    assert_eq!(write(), WriteOutcome::Accepted);
     disk.content.load_full().unwrap().flush();
 }
 
-async fn read(disk: &Disk) -> Option<Back> {
-    let validity = DiskValidity::open(disk.clock.mono());
+async fn read(disk: &Disk) -> Option<LoadedVariants> {
+    let validity = DiskValidity::new_synced(disk.clock.mono());
     disk.read(&CacheKey::from(KEY), Policy::cdn().language, &validity).await
 }
 
@@ -121,12 +121,12 @@ async fn bodies_that_cannot_be_read_are_gone_before_a_response_begins() {
     let back = read(&disk).await.unwrap();
     let StoredBody::Disk(body) = back.variants[0].body() else { panic!("it is in memory") };
     let all = || 0..body.len();
-    assert!(body.prepare(all(), LONG).await);
+    assert!(body.prefetch(all(), LONG).await);
     files.set(Fault::Hangs);
-    assert!(!body.prepare(all(), Duration::from_millis(1)).await);
+    assert!(!body.prefetch(all(), Duration::from_millis(1)).await);
     files.set(Fault::Reads);
-    assert!(!body.prepare(all(), LONG).await && body.is_gone());
-    assert!(read(&disk).await.is_none() && !disk.may_have(KEY));
+    assert!(!body.prefetch(all(), LONG).await && body.is_unavailable());
+    assert!(read(&disk).await.is_none() && !disk.may_contain(KEY));
 }
 
 #[tokio::test]
@@ -135,7 +135,7 @@ async fn a_full_disk_has_nothing() {
     let (files, disk) = start(folder.path());
     files.set(Fault::Full);
     write(&disk);
-    assert!(read(&disk).await.is_none() && !disk.may_have(KEY));
+    assert!(read(&disk).await.is_none() && !disk.may_contain(KEY));
 }
 
 #[tokio::test]
@@ -145,10 +145,10 @@ async fn what_waits_to_be_written_hides_what_it_replaces() {
     write(&disk);
     assert!(read(&disk).await.is_some());
     let newer = StoredBody::One(Bytes::from_static(b"newer"));
-    disk.keep(&[stored(&disk.epochs, newer, disk.clock.now())]);
+    disk.persist(&[stored(&disk.epochs, newer, disk.clock.now())]);
     assert!(read(&disk).await.is_none());
     disk.close();
-    disk.keeper.work(|| disk.clock.mono(), |key, offer| disk.write(key, offer));
+    disk.write_queue.run(|| disk.clock.mono(), |key, offer| disk.prepare_write(key, offer));
     disk.content.load_full().unwrap().flush();
     assert_eq!(read(&disk).await.unwrap().variants[0].body().len(), 5);
 }
@@ -165,19 +165,19 @@ fn a_disk_that_hangs_at_the_start_is_taken_over_later() {
     let clock: SharedClock = Arc::new(SystemClock);
     let (journal, disk) = open_within(
         &config,
-        Limits { selectors: 1_000, shards: 2 },
+        EpochLimits { selectors: 1_000, shards: 2 },
         &clock,
         Duration::from_millis(20),
     );
     let disk = disk.unwrap();
-    assert!(disk.is_waiting() && disk.take().is_none() && !journal.is_kept());
+    assert!(disk.is_waiting() && disk.try_acquire_dir().is_none() && !journal.is_persistent());
     fs::write(&identity, "").unwrap();
     let taken = loop {
-        match disk.take() {
+        match disk.try_acquire_dir() {
             Some(taken) => break taken,
             None => thread::yield_now(),
         }
     };
     disk.take_over(taken, &journal);
-    assert!(!disk.is_waiting() && journal.is_kept());
+    assert!(!disk.is_waiting() && journal.is_persistent());
 }

@@ -1,4 +1,5 @@
-//! Queues responses of the store for the disk, repeats refused writes, and slows large fills down to the disk's speed.
+//! Queues stored responses for the disk, retries rejected writes, and slows large fills down to the
+//! disk's speed.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -6,51 +7,51 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 use crate::disk::Disk;
-use crate::disk::keeper::Offer;
+use crate::disk::write_queue::PendingWrite;
 use crate::purge::epochs::PurgeState;
-use crate::store::behind::{Behind, Copied};
+use crate::store::lower_tier::{LowerTier, CopyState};
 use crate::store::key::resource;
-use crate::store::{Store, Stored};
+use crate::store::{Store, CacheObject};
 
 /// Fills and retries wait above this many queued bytes. That leaves half of the queue to responses that cannot wait.
-const LONG_QUEUE: u64 = 32 << 20;
-/// Retries for each call, because they run on a serving thread.
+const HIGH_WATERMARK: u64 = 32 << 20;
+/// Max retries per call, because they run on a serving thread.
 const MAX_RETRIES: usize = 1_024;
 /// The max wait for the writer, which pauses for each sync.
 const WRITER_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 impl Disk {
-    /// The variants that may be written, and the purges that they were compared with.
-    pub(super) fn offer(&self, key: &str, variants: &[Stored]) -> Option<Offer> {
+    /// Builds a write of the variants that may be persisted, stamped with the purges that they were
+    /// checked against.
+    pub(super) fn build_pending_write(&self, key: &str, variants: &[CacheObject]) -> Option<PendingWrite> {
         let now = self.clock.now();
-        let stamp = self.epochs.hold(self.epochs.current());
+        let stamp = self.epochs.hold_stamp(self.epochs.current());
         let unpurged =
-            |stored: &Stored| match self.epochs.purge_state(stored.mark(), || resource(key)) {
+            |stored: &CacheObject| match self.epochs.purge_state(stored.mark(), || resource(key)) {
                 PurgeState::Current => Some(stored.clone()),
-                PurgeState::Outdated => Some(stored.outdated(now)),
+                PurgeState::Outdated => Some(stored.to_outdated(now)),
                 PurgeState::Purged => None,
             };
-        let may_stay = |stored: &&Stored| !stored.head().memory_only && !stored.body().is_gone();
-        let lasting = variants.iter().filter(may_stay);
-        let variants: Vec<Stored> = lasting.filter_map(unpurged).collect();
-        (!variants.is_empty()).then(|| Offer::new(variants, stamp, now.mono))
+        let is_persistable = |stored: &&CacheObject| !stored.head().memory_only && !stored.body().is_unavailable();
+        let persistable = variants.iter().filter(is_persistable);
+        let variants: Vec<CacheObject> = persistable.filter_map(unpurged).collect();
+        (!variants.is_empty()).then(|| PendingWrite::new(variants, stamp, now.mono))
     }
 
-    /// Bytes that wait to be written.
     pub(crate) fn queued_bytes(&self) -> u64 {
-        let offered = self.keeper.waiting(); // first, because bytes move on from there
-        offered + self.content.load().as_ref().map_or(0, |content| content.queued_bytes())
+        let queued = self.write_queue.queued_bytes(); // read first, because bytes move from this queue to the next
+        queued + self.content.load().as_ref().map_or(0, |content| content.queued_bytes())
     }
 
-    /// Whether a large response would find room in the write queue.
+    /// Whether a large response would fit into the write queue.
     pub(crate) fn has_short_queue(&self) -> bool {
-        self.queued_bytes() < LONG_QUEUE
+        self.queued_bytes() < HIGH_WATERMARK
     }
 
-    /// Whether `key` is on its way to the disk, and cannot be read from there yet.
+    /// Whether `key` is queued for writing, and cannot be read from disk yet.
     pub(crate) fn is_writing(&self, key: &str) -> bool {
-        self.keeper.has(key)
+        self.write_queue.contains(key)
             || self.content.load().as_ref().is_some_and(|it| it.is_queued(key.as_bytes()))
     }
 
@@ -66,76 +67,77 @@ impl Disk {
         }
     }
 
-    /// Repeats refused writes of responses that `store` still has, and updates the limits. Call it regularly.
+    /// Retries rejected writes of responses that `store` still has, and updates the limits. Call it
+    /// regularly.
     pub(crate) fn maintain_writes(&self, store: &Store) {
         let content = self.content.load();
         let Some(content) = &*content else { return };
-        self.admission.set_urls(content.totals().objects, self.capacity());
+        self.admission.set_url_count(content.totals().objects, self.capacity());
         if self.queued_bytes() == 0 {
             self.is_stalled.store(false, Ordering::Relaxed);
         }
-        for _ in 0..self.keeper.count_refused().min(MAX_RETRIES) {
+        for _ in 0..self.write_queue.retry_count().min(MAX_RETRIES) {
             if !content.is_writable() || !self.has_short_queue() {
                 break;
             }
-            if let Some(key) = self.keeper.take_refused() {
-                store.offer(&key);
+            if let Some(key) = self.write_queue.pop_retry() {
+                store.persist(&key);
             }
         }
     }
 }
 
-impl Behind<Stored> for Disk {
+impl LowerTier<CacheObject> for Disk {
     fn min_uses(&self) -> u8 {
-        u8::try_from(self.place.config.effective_min_uses()).unwrap_or(u8::MAX)
+        u8::try_from(self.dir.config.effective_min_uses()).unwrap_or(u8::MAX)
     }
 
-    fn admits(&self, stored: &Stored) -> bool {
+    fn admits(&self, stored: &CacheObject) -> bool {
         let has_spare_room = || self.content.load().as_ref().is_some_and(|it| it.has_spare_room());
-        let takes_any = self.place.config.min_uses.is_none()
+        let admits_any = self.dir.config.min_uses.is_none()
             && stored.head().status.as_u16() < 400
-            && self.admission.has_room_for_urls()
+            && self.admission.has_index_capacity()
             && has_spare_room();
-        takes_any || self.admission.count_uses(stored.key()) >= self.min_uses()
+        admits_any || self.admission.count_uses(stored.key()) >= self.min_uses()
     }
 
     fn remember_uses(&self, key: &str, uses: u8) {
         self.admission.remember_uses(key, uses);
     }
 
-    fn keep(&self, variants: &[Stored]) {
-        let Some(key) = variants.first().map(Stored::key) else { return };
+    fn persist(&self, variants: &[CacheObject]) {
+        let Some(key) = variants.first().map(CacheObject::key) else { return };
         let Some(content) = self.content_for(key) else { return };
-        let all = |is: Copied| variants.iter().all(|stored| stored.copied() >= is);
-        if all(Copied::Yes) && (content.has(key.as_bytes()) || self.keeper.has(key)) {
+        let all = |min: CopyState| variants.iter().all(|stored| stored.copy_state() >= min);
+        if all(CopyState::Current) && (content.has(key.as_bytes()) || self.write_queue.contains(key)) {
             content.touch(key.as_bytes());
             return;
         }
-        // What waits to be written replaces what the disk has.
-        let can_stay = all(Copied::Older) && !self.keeper.has(key);
-        let mut offer = self.offer(key, variants);
-        if let Some(offer) = &mut offer {
-            offer.can_stay = can_stay;
+        // A queued write supersedes the record on disk.
+        let keep_old = all(CopyState::Stale) && !self.write_queue.contains(key);
+        let mut pending = self.build_pending_write(key, variants);
+        if let Some(pending) = &mut pending {
+            pending.keep_old = keep_old;
         }
-        let is_offered = offer.is_some_and(|offer| self.keeper.put(key, offer));
-        self.recalls.void(key); // what is being read is older; later reads see the offer
-        if !is_offered && !can_stay {
-            self.forget(key);
+        let is_queued = pending.is_some_and(|pending| self.write_queue.push(key, pending));
+        self.pending_reads.invalidate(key); // a running read is outdated; later reads see the queued write
+        if !is_queued && !keep_old {
+            self.invalidate(key);
         }
     }
 
-    fn forget(&self, key: &str) {
-        self.recalls.void(key);
+    fn invalidate(&self, key: &str) {
+        self.pending_reads.invalidate(key);
         if let Some(content) = self.content_for(key) {
-            self.keeper.withdraw(key, || content.remove(key.as_bytes()));
+            self.write_queue.cancel(key, || content.remove(key.as_bytes()));
         }
     }
 
     fn oldest_stamp(&self) -> Option<u64> {
         match &*self.content.load() {
             Some(content) => content.oldest_stamp(),
-            // Purges also count for what the next process finds there.
-            None => self.place.is_in_use().then_some(0),
+            // Purges also apply to the records that the next process will find there.
+            None => self.dir.is_in_use().then_some(0),
         }
     }
 }

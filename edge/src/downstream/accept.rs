@@ -1,4 +1,5 @@
-//! Listeners: connection permits, time limits, drain. [`crate::downstream::conversation`] serves each connection.
+//! Listeners: connection permits, timeouts, drain. [`crate::downstream::serve`] serves each
+//! connection.
 //!
 //! A connection needs a permit before it is accepted: connections beyond `accept.max_connections`
 //! wait in the kernel's backlog.
@@ -20,27 +21,28 @@ use tokio::time::{MissedTickBehavior, interval, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
 
-use crate::downstream::arrivals::{Slots, absorb, accept};
-use crate::downstream::connection::{Connection, Load, Overdue, Patience};
-use crate::downstream::conversation::{Answering, Handler, Speaks, converse, secured};
-use crate::downstream::handshake::Handshakes;
-use crate::downstream::idle::{Idle, Waiting};
-use crate::downstream::node_handshakes::NodeHandshakes;
+use crate::downstream::connection_limit::{ConnectionSlots, handle_accept_error, accept_with_permit};
+use crate::downstream::connection::{Connection, CoreLoad, TimeoutKind, ClientTimeouts};
+use crate::downstream::serve::{ConnectionService, Handler, HttpProtocol, serve_http, serve_tls};
+use crate::downstream::tls_acceptor::ClientTlsAcceptor;
+use crate::downstream::idle::{IdleState, ParkedConnection};
+use crate::downstream::node_acceptor::NodeTlsAcceptor;
 use crate::error::RunError;
-use crate::http::least_rate::LeastRate;
+use crate::http::min_rate::MinRate;
 use crate::site::settings::SharedSettings;
 use crate::sys::clock::SharedClock;
-use crate::sys::silent::Silent;
+use crate::sys::idle_sockets::IdleSockets;
 
-/// Interval of the check for overdue connections; a limit is exceeded by no more than this.
-pub(crate) const SWEEP: Duration = Duration::from_millis(500);
-/// A connection is idle for this time, in milliseconds, before it waits without a task.
-const RESTLESS: u64 = 1_000;
-/// A connection that is idle when so many newer ones have come waits without a task at once. Otherwise a crowd would
-/// have all its tasks at the same time, and the process would keep their memory.
-const NEWER: u64 = 128;
-/// How long clients may send a last request to a process that is replaced.
-const LAST_REQUEST: Duration = Duration::from_secs(1);
+/// Interval of the timeout check; a timeout is exceeded by no more than this.
+pub(crate) const SWEEP_INTERVAL: Duration = Duration::from_millis(500);
+/// Idle time, in milliseconds, after which a connection is parked: it then waits without a task.
+const PARK_AFTER_MS: u64 = 1_000;
+/// An idle connection is parked immediately once this many newer ones have been accepted. Otherwise
+/// a burst of clients would have all its tasks at the same time, and the process would keep their
+/// memory.
+const PARK_AFTER_ACCEPTS: u64 = 128;
+/// How long clients may send a last request to a process that is being replaced.
+const HANDOVER_GRACE: Duration = Duration::from_secs(1);
 
 /// Opens a listener that shares its port with those of the other cores.
 ///
@@ -53,35 +55,35 @@ pub(crate) fn listen(address: SocketAddr) -> Result<Reserved, RunError> {
 /// The limits and the handler of one listener.
 #[derive(Clone)]
 pub(crate) struct Listener<H> {
-    /// Its limits; a connection keeps most of those that it began with.
+    /// Its limits; a connection keeps most of those that applied when it was accepted.
     pub(crate) settings: SharedSettings,
     /// Shared by all listeners of the process.
-    pub(crate) slots: Arc<Slots>,
+    pub(crate) slots: Arc<ConnectionSlots>,
     pub(crate) clock: SharedClock,
-    pub(crate) load: Arc<Load>,
+    pub(crate) load: Arc<CoreLoad>,
     pub(crate) handler: H,
-    /// For HTTPS. `None`: clear text.
-    pub(crate) handshakes: Option<Arc<Handshakes>>,
-    /// For TLS with other nodes, at a port of clear text.
-    pub(crate) nodes: Option<Arc<NodeHandshakes>>,
+    /// For HTTPS. `None`: plaintext.
+    pub(crate) tls_acceptor: Option<Arc<ClientTlsAcceptor>>,
+    /// For TLS with other nodes on a plaintext port.
+    pub(crate) node_acceptor: Option<Arc<NodeTlsAcceptor>>,
 }
 
 /// The open connections of a listener.
-pub(crate) type Open = Arc<Mutex<HashMap<u64, Arc<Connection>>>>;
+pub(crate) type OpenConnections = Arc<Mutex<HashMap<u64, Arc<Connection>>>>;
 
 impl<H: Handler> Listener<H> {
     /// Accepts until `stop`, then drains: each connection closes after its current request, and
-    /// those left after `drain_timeout` are cut.
+    /// those left after `drain_timeout` are aborted.
     ///
     /// # Errors
     /// If the poller of idle connections fails. The connections are drained then, too.
     pub(crate) async fn run(self, socket: Reserved, stop: CancellationToken) -> io::Result<()> {
         let socket = socket.open().await?;
-        let open: Open = Arc::default();
-        let (mut tasks, mut idle) = (JoinSet::new(), Silent::new()?);
-        let mut sweep = interval(SWEEP);
+        let open: OpenConnections = Arc::default();
+        let (mut tasks, mut idle) = (JoinSet::new(), IdleSockets::new()?);
+        let mut sweep = interval(SWEEP_INTERVAL);
         sweep.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let (mut number, mut outcome) = (0_u64, Ok(()));
+        let (mut id, mut outcome) = (0_u64, Ok(()));
         loop {
             tokio::select! {
                 () = stop.cancelled() => break,
@@ -90,41 +92,41 @@ impl<H: Handler> Listener<H> {
                     self.sweep(&open);
                     self.sweep_idle(&mut idle);
                 }
-                Some(ended) = tasks.join_next() => self.keep(ended, &mut idle),
-                awake = idle.next() => {
-                    let Ok((stream, known)) = awake.map_err(|error| outcome = Err(error)) else { break };
-                    if let Some(awake) = self.woken(stream, known) {
-                        number += 1;
-                        tasks.spawn(self.conversation(awake, number, &open, stop.clone()));
+                Some(ended) = tasks.join_next() => self.park(ended, &mut idle),
+                woken = idle.next() => {
+                    let Ok((stream, state)) = woken.map_err(|error| outcome = Err(error)) else { break };
+                    if let Some(woken) = self.unpark(stream, state) {
+                        id += 1;
+                        tasks.spawn(self.serve_connection(woken, id, &open, stop.clone()));
                     }
                 }
-                accepted = accept(&socket, &self.slots) => match accepted {
+                accepted = accept_with_permit(&socket, &self.slots) => match accepted {
                     Ok((stream, client, permit)) => {
-                        number += 1;
-                        self.handler.accepted();
-                        let new = Waiting { stream, idle: Idle::new(client, permit, self.clock.millis()) };
-                        if let Some(older) = open.lock().get(&number.wrapping_sub(NEWER)) {
-                            older.rest_if_silent(0);
+                        id += 1;
+                        self.handler.count_accepted();
+                        let fresh = ParkedConnection { stream, idle: IdleState::new(client, permit, self.clock.millis()) };
+                        if let Some(older) = open.lock().get(&id.wrapping_sub(PARK_AFTER_ACCEPTS)) {
+                            older.park_if_idle(0);
                         }
-                        tasks.spawn(self.conversation(new, number, &open, stop.clone()));
+                        tasks.spawn(self.serve_connection(fresh, id, &open, stop.clone()));
                     }
-                    Err(error) => absorb(&error).await,
+                    Err(error) => handle_accept_error(&error).await,
                 },
             }
         }
         drop(socket);
         while let Some(ended) = tasks.try_join_next() {
-            self.keep(ended, &mut idle);
+            self.park(ended, &mut idle);
         }
-        // A request may just have come on one of them.
+        // A request may have just arrived on a parked connection.
         idle.wake_if(|_| true);
-        while let Some((stream, known)) = idle.next_awake() {
-            number += 1;
-            if let Some(awake) = self.woken(stream, known) {
-                tasks.spawn(self.conversation(awake, number, &open, stop.clone()));
+        while let Some((stream, state)) = idle.pop_ready() {
+            id += 1;
+            if let Some(woken) = self.unpark(stream, state) {
+                tasks.spawn(self.serve_connection(woken, id, &open, stop.clone()));
             }
-            if number.is_multiple_of(NEWER) {
-                yield_now().await; // the runtime looks at a limited number of sockets in one turn
+            if id.is_multiple_of(PARK_AFTER_ACCEPTS) {
+                yield_now().await; // the runtime polls a limited number of sockets per tick
             }
         }
         yield_now().await;
@@ -133,195 +135,195 @@ impl<H: Handler> Listener<H> {
     }
 
     /// Lets each connection finish its current requests, within `drain_timeout`.
-    async fn drain(&self, open: &Open, mut tasks: JoinSet<Option<Waiting>>) {
-        let mut patience = self.limits().drain_timeout.get();
+    async fn drain(&self, open: &OpenConnections, mut tasks: JoinSet<Option<ParkedConnection>>) {
+        let mut limit = self.limits().drain_timeout.get();
         if handover::is_replaced() {
-            see_off(open, &mut tasks).await;
-            // The disk needs the time after the drain, which counts from the stop.
-            patience = patience.saturating_sub(LAST_REQUEST).max(patience.min(LAST_REQUEST));
+            await_last_requests(open, &mut tasks).await;
+            // Leave time for the disk after the drain, whose timeout started at the stop.
+            limit = limit.saturating_sub(HANDOVER_GRACE).max(limit.min(HANDOVER_GRACE));
         }
-        retire(open);
-        let drained = timeout(patience, async { while tasks.join_next().await.is_some() {} });
+        shutdown_all(open);
+        let drained = timeout(limit, async { while tasks.join_next().await.is_some() {} });
         if drained.await.is_err() {
             warn!(connections = tasks.len(), "drain timeout exceeded; connections cut");
             tasks.shutdown().await;
         }
     }
 
-    /// The limits for clients that count now.
+    /// The current client limits.
     pub(crate) fn limits(&self) -> Arc<Accept> {
         Arc::clone(&self.settings.load().accept)
     }
 
     /// Closes connections that exceed a limit.
-    pub(crate) fn sweep(&self, open: &Open) {
-        let (limits, silence) = (self.limits(), self.settings.load().silence);
-        let patience = Patience {
+    pub(crate) fn sweep(&self, open: &OpenConnections) {
+        let (limits, stall) = (self.limits(), self.settings.load().stall_timeouts);
+        let timeouts = ClientTimeouts {
             head: limits.header_timeout.get(),
             idle: self.slots.idle_timeout(limits.idle_timeout.get()),
             send: limits.send_timeout.get(),
-            silence,
-            least_rate: LeastRate { bytes: limits.min_rate.get(), grace: limits.rate_grace.get() },
+            stall,
+            min_rate: MinRate { bytes: limits.min_rate.get(), grace: limits.rate_grace.get() },
         };
         for connection in open.lock().values() {
-            if let Some(limit) = connection.overdue(&patience) {
-                if limit == Overdue::Idle && connection.send_goaway() {
+            if let Some(limit) = connection.find_timeout(&timeouts) {
+                if limit == TimeoutKind::Idle && connection.send_goaway() {
                     continue;
                 }
-                self.handler.overdue(limit);
-                connection.cut.raise();
+                self.handler.count_timeout(limit);
+                connection.abort_signal.set();
             } else {
-                connection.rest_if_silent(RESTLESS);
+                connection.park_if_idle(PARK_AFTER_MS);
             }
         }
     }
 
-    /// Keeps the connection of a task that has ended because its client is silent.
-    fn keep(&self, ended: Result<Option<Waiting>, JoinError>, idle: &mut Silent<Idle>) {
-        let Ok(Some(silent)) = ended else { return };
-        match idle.add(silent.stream, silent.idle) {
-            Ok(()) => self.handler.connections(1),
-            Err(error) => unwatched(&error),
+    /// Parks the connection of a task that has ended because its client is idle.
+    fn park(&self, ended: Result<Option<ParkedConnection>, JoinError>, idle: &mut IdleSockets<IdleState>) {
+        let Ok(Some(parked)) = ended else { return };
+        match idle.add(parked.stream, parked.idle) {
+            Ok(()) => self.handler.count_connections(1),
+            Err(error) => log_park_failure(&error),
         }
     }
 
-    /// A connection that waits no more, if it goes on.
-    fn woken(&self, stream: io::Result<TcpStream>, idle: Idle) -> Option<Waiting> {
-        self.handler.connections(-1);
-        if idle.ends_at_once() {
-            self.handler.overdue(Overdue::Idle);
+    /// Resumes a parked connection, unless it has timed out or failed.
+    fn unpark(&self, stream: io::Result<TcpStream>, idle: IdleState) -> Option<ParkedConnection> {
+        self.handler.count_connections(-1);
+        if idle.can_close_now() {
+            self.handler.count_timeout(TimeoutKind::Idle);
             return None;
         }
-        Some(Waiting { stream: stream.inspect_err(unwatched).ok()?, idle })
+        Some(ParkedConnection { stream: stream.inspect_err(log_park_failure).ok()?, idle })
     }
 
-    /// Ends the wait of connections without a task that are idle for too long.
-    fn sweep_idle(&self, idle: &mut Silent<Idle>) {
-        let longest = self.slots.idle_timeout(self.limits().idle_timeout.get());
-        let time = self.clock.millis().saturating_sub(millis(longest));
-        idle.wake_if(|idle| idle.ends_before(time));
+    /// Wakes the parked connections that have exceeded the idle timeout.
+    fn sweep_idle(&self, idle: &mut IdleSockets<IdleState>) {
+        let max_idle = self.slots.idle_timeout(self.limits().idle_timeout.get());
+        let cutoff = self.clock.millis().saturating_sub(millis(max_idle));
+        idle.wake_if(|idle| idle.expire_if_before(cutoff));
     }
 
-    /// Adds a connection to those that are swept, until the entry is dropped.
-    pub(crate) fn enter(&self, number: u64, open: &Open) -> (Arc<Connection>, Entry<H>) {
+    /// Registers a connection for timeout checks, until the entry is dropped.
+    pub(crate) fn register(&self, id: u64, open: &OpenConnections) -> (Arc<Connection>, ConnectionEntry<H>) {
         let connection = Connection::new(
             Arc::clone(&self.clock),
             Arc::clone(&self.load),
             self.settings.load().accept.max_requests.get(),
         );
-        open.lock().insert(number, Arc::clone(&connection));
-        self.handler.connections(1);
-        (connection, Entry { open: Arc::clone(open), number, handler: self.handler.clone() })
+        open.lock().insert(id, Arc::clone(&connection));
+        self.handler.count_connections(1);
+        (connection, ConnectionEntry { open: Arc::clone(open), id, handler: self.handler.clone() })
     }
 
-    /// Serves one connection to its end, or until its client is silent.
-    fn conversation(
+    /// Serves one connection until it ends or can be parked.
+    fn serve_connection(
         &self,
-        from: Waiting,
-        number: u64,
-        open: &Open,
+        parked_conn: ParkedConnection,
+        id: u64,
+        open: &OpenConnections,
         stop: CancellationToken,
-    ) -> impl Future<Output = Option<Waiting>> + Send + 'static {
-        let Waiting { mut stream, idle } = from;
-        let Idle { client: peer, permit, served, since, http2, .. } = idle;
-        let (connection, entry) = self.enter(number, open);
-        connection.go_on_after(served);
+    ) -> impl Future<Output = Option<ParkedConnection>> + Send + 'static {
+        let ParkedConnection { mut stream, idle } = parked_conn;
+        let IdleState { client: peer, permit, served, idle_since, http2, .. } = idle;
+        let (connection, entry) = self.register(id, open);
+        connection.set_request_count(served);
         let is_new = served == 0;
-        let speaks =
-            if is_new { Speaks::Unknown } else { Speaks::again(http2, since, &connection) };
-        let (limits, handshakes) = (self.limits(), self.handshakes.clone());
-        let nodes = self.nodes.clone().filter(|_| handshakes.is_none() && is_new);
+        let protocol =
+            if is_new { HttpProtocol::Unknown } else { HttpProtocol::resume(http2, idle_since, &connection) };
+        let (limits, tls_acceptor) = (self.limits(), self.tls_acceptor.clone());
+        let node_acceptor = self.node_acceptor.clone().filter(|_| tls_acceptor.is_none() && is_new);
         async move {
             let serving = async {
-                let mut early = BytesMut::new();
+                let mut peeked = BytesMut::new();
                 let peer = if is_new {
-                    let client = client_of::<H>(&mut stream, &limits, peer, &mut early);
-                    connection.unless_retired(client).await??
+                    let client = resolve_client_addr::<H>(&mut stream, &limits, peer, &mut peeked);
+                    connection.unless_closing(client).await??
                 } else {
                     peer
                 };
                 let handler = entry.handler.clone();
-                let service = Answering { handler, connection: Arc::clone(&connection), peer };
-                let mut node = nodes.as_deref();
-                if let Some(nodes) = node {
-                    let begun = nodes.begin(&mut stream, &mut early);
-                    node = connection.unless_retired(begun).await?.then_some(nodes);
+                let service = ConnectionService { handler, connection: Arc::clone(&connection), peer };
+                let mut node = node_acceptor.as_deref();
+                if let Some(node_acceptor) = node {
+                    let is_tls = node_acceptor.detect_tls(&mut stream, &mut peeked);
+                    node = connection.unless_closing(is_tls).await?.then_some(node_acceptor);
                 }
-                match (handshakes, node) {
+                match (tls_acceptor, node) {
                     (None, None) => {
-                        let silent = converse(stream, early, speaks, &limits, service).await;
-                        if let Some(silent) = silent {
-                            return Some((silent, peer));
+                        let parked = serve_http(stream, peeked, protocol, &limits, service).await;
+                        if let Some(parked) = parked {
+                            return Some((parked, peer));
                         }
                     }
-                    // Boxed, so that connections in clear text need no memory for it.
-                    (None, Some(nodes)) => {
-                        let handshake = Box::pin(nodes.secure(stream, early, &connection));
-                        Box::pin(secured(handshake, &limits, service)).await;
+                    // Boxed, so that plaintext connections need no memory for it.
+                    (None, Some(node_acceptor)) => {
+                        let handshake = Box::pin(node_acceptor.accept(stream, peeked, &connection));
+                        Box::pin(serve_tls(handshake, &limits, service)).await;
                     }
-                    (Some(handshakes), _) => {
-                        let handshake = Box::pin(handshakes.secure(stream, early, &connection));
-                        Box::pin(secured(handshake, &limits, service)).await;
+                    (Some(tls_acceptor), _) => {
+                        let handshake = Box::pin(tls_acceptor.accept(stream, peeked, &connection));
+                        Box::pin(serve_tls(handshake, &limits, service)).await;
                     }
                 }
-                connection.become_tunnel()?.run(&stop).await;
+                connection.take_tunnel()?.run(&stop).await;
                 None
             };
-            let silent = tokio::select! {
+            let parked = tokio::select! {
                 biased; // poll the connection before the shutdown
-                silent = serving => silent,
-                () = connection.cut.raised() => None,
+                parked = serving => parked,
+                () = connection.abort_signal.wait() => None,
             };
             drop(entry);
-            let ((stream, http2), client) = silent?;
-            let (since, served) = (connection.since(), connection.requests());
-            let idle = Idle { served, http2, ..Idle::new(client, permit, since) };
-            Some(Waiting { stream, idle })
+            let ((stream, http2), client) = parked?;
+            let (idle_since, served) = (connection.phase_start(), connection.request_count());
+            let idle = IdleState { served, http2, ..IdleState::new(client, permit, idle_since) };
+            Some(ParkedConnection { stream, idle })
         }
     }
 }
 
 /// An entry in the list of open connections.
-pub(crate) struct Entry<H: Handler> {
-    open: Open,
-    number: u64,
+pub(crate) struct ConnectionEntry<H: Handler> {
+    open: OpenConnections,
+    id: u64,
     pub(crate) handler: H,
 }
 
-impl<H: Handler> Drop for Entry<H> {
+impl<H: Handler> Drop for ConnectionEntry<H> {
     fn drop(&mut self) {
-        if let Some(connection) = self.open.lock().remove(&self.number) {
-            connection.release_places(); // a fetch that goes on may keep the connection
+        if let Some(connection) = self.open.lock().remove(&self.id) {
+            connection.release_permits(); // a background fetch may keep the connection alive
         }
-        self.handler.connections(-1);
+        self.handler.count_connections(-1);
     }
 }
 
-/// Clients go to the process that replaces this one as soon as they have sent a request here. An idle connection that
-/// is closed at once could lose one that is under way.
-async fn see_off(open: &Open, tasks: &mut JoinSet<Option<Waiting>>) {
-    open.lock().values().for_each(|connection| connection.ends_soon());
-    drop(timeout(LAST_REQUEST, async { while tasks.join_next().await.is_some() {} }).await);
+/// Lets each client send one last request before it moves to the new process. Closing an idle
+/// connection immediately could lose a request that is in transit.
+async fn await_last_requests(open: &OpenConnections, tasks: &mut JoinSet<Option<ParkedConnection>>) {
+    open.lock().values().for_each(|connection| connection.close_after_next_request());
+    drop(timeout(HANDOVER_GRACE, async { while tasks.join_next().await.is_some() {} }).await);
 }
 
-fn unwatched(error: &io::Error) {
+fn log_park_failure(error: &io::Error) {
     warn!(%error, "closed a connection that cannot be watched: raise fs.epoll.max_user_watches, or free memory");
 }
 
 /// Closes each connection after its current requests.
-pub(crate) fn retire(open: &Open) {
+pub(crate) fn shutdown_all(open: &OpenConnections) {
     for connection in open.lock().values() {
         connection.shutdown_gracefully();
     }
 }
 
-/// The address of the client on a connection from `peer`: what a trusted proxy says, if it does. `None`: the
-/// connection is of no use.
-async fn client_of<H: Handler>(
+/// The client address of a connection from `peer`, taken from the PROXY header if `peer` is a
+/// trusted proxy. `None`: the connection is unusable.
+async fn resolve_client_addr<H: Handler>(
     stream: &mut TcpStream,
     limits: &Accept,
     peer: SocketAddr,
-    early: &mut BytesMut,
+    peeked: &mut BytesMut,
 ) -> Option<SocketAddr> {
     if !limits.trusted_proxies.contains(peer.ip()) {
         return Some(peer);
@@ -330,7 +332,7 @@ async fn client_of<H: Handler>(
         ProxyProtocol::Required if H::IS_ADMIN => ProxyProtocol::Optional,
         mode => mode,
     };
-    match client_behind(stream, early, mode).await {
+    match client_behind(stream, peeked, mode).await {
         Ok(client) => Some(client.unwrap_or(peer)),
         Err(error) => {
             debug!(%error, %peer, "a trusted proxy sent no readable PROXY header");

@@ -1,12 +1,14 @@
-//! The logs with a line for each request: `[access_log]`, and the older `log.access`, whose lines go to the log of
-//! the edge.
+//! The access logs: `[access_log]`, and the older `log.access`, whose lines go to the log of the
+//! edge.
 //!
-//! A serving thread only copies what a line needs ([`mod@line`]) into the queue of its core ([`queue`]). One thread makes
-//! lines from it and writes them ([`writer`], [`format`](mod@format), [`output`]).
+//! A serving thread only copies the data of a line ([`mod@line`]) into the queue of its core
+//! ([`queue`]). One thread formats and writes the lines ([`writer`], [`format`](mod@format),
+//! [`output`]).
 //!
 //! # Invariants
-//! - No request waits for a log: what cannot be written is lost and counted.
-//! - No line has credentials or cookies, and no query but with `queries`, which masks signatures.
+//! - No request waits for a log: lines that cannot be written are dropped and counted.
+//! - No line has credentials or cookies. Queries are only logged with `queries`, which masks
+//!   signatures.
 
 mod entry;
 mod escape;
@@ -15,7 +17,7 @@ pub(crate) mod line;
 mod mask;
 mod output;
 mod queue;
-mod watched;
+mod traffic_report;
 mod writer;
 
 use std::collections::BTreeSet;
@@ -32,23 +34,22 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::time::timeout;
 use tracing::warn;
 
-use crate::downstream::access_log::line::Wanted;
-use crate::downstream::access_log::queue::{Lane, Shared};
-use crate::downstream::access_log::writer::{Desk, Plan, Writer};
+use crate::downstream::access_log::line::LogTargets;
+use crate::downstream::access_log::queue::{CoreQueue, QueueShared};
+use crate::downstream::access_log::writer::{WriterContext, LogSink, Writer};
 use crate::error::RunError;
 use crate::sys::clock::SharedClock;
 
 const THREAD: &str = "access-log";
 
-/// See the module.
 #[derive(Debug)]
 pub(crate) struct AccessLog {
     /// `log.access`.
     is_traced: AtomicBool,
-    /// The share of requests with a line in `[access_log]`: the bits of an `f64`.
-    share: AtomicU64,
-    desk: Arc<Desk>,
-    /// What it follows; `None`: the thread was never needed.
+    /// The share of requests logged to `[access_log]`, as the bits of an `f64`.
+    sample_rate: AtomicU64,
+    context: Arc<WriterContext>,
+    /// The last applied configuration; `None`: the writer thread was never started.
     config: Mutex<Option<Config>>,
 }
 
@@ -59,21 +60,21 @@ impl AccessLog {
     /// As for [`Self::apply`].
     pub(crate) fn open(edge: &Edge, cores: usize, clock: &SharedClock) -> Result<Self, RunError> {
         let log = Self::new(cores, clock);
-        log.mask(&edge.site);
+        log.set_masked_parameters(&edge.site);
         log.apply(&edge.log, edge.access_log.as_ref())?;
         Ok(log)
     }
 
     /// Off until [`Self::apply`].
     fn new(cores: usize, clock: &SharedClock) -> Self {
-        let shared = Arc::new(Shared::default());
-        let lanes = (0..cores).map(|_| Lane::new(&shared)).collect();
-        let (next, signatures) = (Mutex::default(), ArcSwap::default());
-        let desk = Desk { shared, lanes, next, signatures, clock: SharedClock::clone(clock) };
+        let shared = Arc::new(QueueShared::default());
+        let queues = (0..cores).map(|_| CoreQueue::new(&shared)).collect();
+        let (next_sink, signatures) = (Mutex::default(), ArcSwap::default());
+        let context = WriterContext { shared, queues, next_sink, signatures, clock: SharedClock::clone(clock) };
         Self {
             is_traced: AtomicBool::new(false),
-            share: AtomicU64::new(0),
-            desk: Arc::new(desk),
+            sample_rate: AtomicU64::new(0),
+            context: Arc::new(context),
             config: Mutex::default(),
         }
     }
@@ -82,88 +83,88 @@ impl AccessLog {
         self.config.lock()
     }
 
-    /// Follows this configuration from now on. Blocks.
+    /// Applies this configuration. Blocks.
     ///
     /// # Errors
-    /// If the log cannot be opened. Then the last configuration still counts.
+    /// If the log cannot be opened. The previous configuration then stays in effect.
     pub(crate) fn apply(&self, log: &Log, config: Option<&Config>) -> Result<(), RunError> {
         let mut last = self.config();
         if let Some(config) = config {
-            let is_on = self.share.load(Ordering::Relaxed) > 0;
+            let is_on = self.sample_rate.load(Ordering::Relaxed) > 0;
             if !is_on || last.as_ref() != Some(config) {
                 let failed = |source| RunError::AccessLog { to: config.to.to_string(), source };
-                let plan = Plan::open(config).map_err(failed)?;
-                let lanes = self.desk.lanes.len().max(1);
+                let sink = LogSink::open(config).map_err(failed)?;
+                let queues = self.context.queues.len().max(1);
                 // While the writer is busy with one half, the other one fills.
-                self.desk
+                self.context
                     .shared
-                    .room
-                    .store(config.buffer.to_usize() / lanes / 2, Ordering::Relaxed);
+                    .capacity
+                    .store(config.buffer.to_usize() / queues / 2, Ordering::Relaxed);
                 match &*last {
-                    Some(_) => self.follow(plan),
-                    None => self.start(plan)?,
+                    Some(_) => self.switch_sink(sink),
+                    None => self.start_writer(sink)?,
                 }
-                self.share.store(config.sample.get().to_bits(), Ordering::Relaxed);
+                self.sample_rate.store(config.sample.get().to_bits(), Ordering::Relaxed);
                 *last = Some(config.clone());
             }
         } else if let Some(last) = &*last {
-            self.share.store(0, Ordering::Relaxed);
-            self.follow(Plan::off(last));
+            self.sample_rate.store(0, Ordering::Relaxed);
+            self.switch_sink(LogSink::off(last));
         }
         self.is_traced.store(log.access, Ordering::Relaxed);
         Ok(())
     }
 
-    fn follow(&self, plan: Plan) {
-        *self.desk.next.lock() = Some(plan);
-        self.desk.shared.wake();
+    fn switch_sink(&self, sink: LogSink) {
+        *self.context.next_sink.lock() = Some(sink);
+        self.context.shared.wake();
     }
 
-    fn start(&self, plan: Plan) -> Result<(), RunError> {
-        let writer = Writer::new(Arc::clone(&self.desk), plan);
+    fn start_writer(&self, sink: LogSink) -> Result<(), RunError> {
+        let writer = Writer::new(Arc::clone(&self.context), sink);
         let spawned = thread::Builder::new().name(THREAD.to_owned()).spawn(|| writer.run());
         let failed = |source| RunError::Thread { name: THREAD.to_owned(), source };
-        spawned.map(drop).map_err(failed) // `end` waits for it
+        spawned.map(drop).map_err(failed) // `flush` waits for it
     }
 
-    /// Masks the parameters of URLs that have the signatures of these sites.
-    pub(crate) fn mask<'s>(&self, sites: impl IntoIterator<Item = &'s Site>) {
+    /// Masks the query parameters that carry the signatures of these sites.
+    pub(crate) fn set_masked_parameters<'s>(&self, sites: impl IntoIterator<Item = &'s Site>) {
         let rules = sites.into_iter().flat_map(|site| &site.rule);
         let names = rules.filter_map(|rule| Some(rule.signed.as_ref()?.parameter.clone()));
         // Sorted and unique, because each logged parameter is looked up in them.
         let names: BTreeSet<String> = names.collect();
-        self.desk.signatures.store(Arc::new(names.into_iter().collect()));
+        self.context.signatures.store(Arc::new(names.into_iter().collect()));
     }
 
-    /// The logs that want a line of the next request at this core, if any does.
-    pub(crate) fn wanted(&self, core: usize) -> Option<Wanted> {
+    /// The logs that record the next request of this core, if any.
+    pub(crate) fn select_targets(&self, core: usize) -> Option<LogTargets> {
         let is_traced = self.is_traced.load(Ordering::Relaxed);
-        let share = f64::from_bits(self.share.load(Ordering::Relaxed));
-        if !is_traced && share <= 0.0 {
-            return None; // each hit asks, and most edges have no log
+        let sample_rate = f64::from_bits(self.sample_rate.load(Ordering::Relaxed));
+        if !is_traced && sample_rate <= 0.0 {
+            return None; // runs for each hit, and most edges have no log
         }
-        let is_chosen = share > 0.0 && (share >= 1.0 || rand::random::<f64>() < share);
-        let lane = self.desk.lanes.get(core).filter(|_| is_chosen).cloned();
-        (is_traced || lane.is_some()).then_some(Wanted { is_traced, lane, watch: None })
+        let is_sampled = sample_rate > 0.0 && (sample_rate >= 1.0 || rand::random::<f64>() < sample_rate);
+        let queue = self.context.queues.get(core).filter(|_| is_sampled).cloned();
+        (is_traced || queue.is_some()).then_some(LogTargets { is_traced, queue, sample: None })
     }
 
     /// Lines that were not written.
-    pub(crate) fn lost(&self) -> u64 {
-        self.desk.shared.lost.load(Ordering::Relaxed)
+    pub(crate) fn dropped_lines(&self) -> u64 {
+        self.context.shared.dropped.load(Ordering::Relaxed)
     }
 
     /// Writes everything that is queued, within `limit`.
-    pub(crate) async fn end(&self, limit: Duration) {
-        let has_begun = self.config().is_some();
+    pub(crate) async fn flush(&self, limit: Duration) {
+        let is_started = self.config().is_some();
         self.stop();
-        if has_begun && timeout(limit, self.desk.shared.ended.cancelled()).await.is_err() {
+        if is_started && timeout(limit, self.context.shared.finished.cancelled()).await.is_err() {
             warn!(?limit, "access log not flushed: its reader is too slow");
         }
     }
 
     fn stop(&self) {
-        self.desk.shared.is_ending.store(true, Ordering::SeqCst);
-        self.desk.shared.wake();
+        self.context.shared.is_stopping.store(true, Ordering::SeqCst);
+        self.context.shared.wake();
     }
 }
 

@@ -1,8 +1,8 @@
 //! Response bodies sent to clients.
 //!
-//! A response body is empty, bytes in memory, a [`Flow`](crate::collapse::arriving_body) that is
+//! A response body is empty, bytes in memory, a [`SharedBody`](crate::collapse::arriving_body) that is
 //! still arriving, [`Segments`] of both, or a forwarded upstream body. It marks its connection as
-//! busy until it is dropped ([`crate::downstream::connection::Busy`]).
+//! busy until it is dropped ([`crate::downstream::connection::RequestGuard`]).
 //!
 //! Trailers follow a forwarded or arriving body if the client accepts them. hyper 1.12 sends them
 //! over HTTP/1.1 if the request has `TE: trailers`, the response is chunked, and its `Trailer`
@@ -22,60 +22,60 @@ use meridian_edge_access::limit::in_flight::Places;
 use meridian_edge_function::stream::BodyStream;
 use meridian_edge_rules::ranges::{ByteRange, Piece};
 
-use crate::collapse::arriving_body::Reader;
-use crate::downstream::connection::Busy;
+use crate::collapse::shared_body::SharedBodyReader;
+use crate::downstream::connection::RequestGuard;
 use crate::downstream::gzip_stream::GzipStream;
-use crate::downstream::record::Record;
+use crate::downstream::record::RequestRecord;
 use crate::error::BodyError;
-use crate::http::least_rate::Waits;
-use crate::store::Stored;
-use crate::store::header_lines::has_field;
+use crate::http::min_rate::ClientWaitGuard;
+use crate::store::CacheObject;
+use crate::store::header_lines::head_contains;
 use crate::upstream::body::UpstreamBody;
 
 /// A response body.
 #[derive(Debug)]
 pub(crate) struct Body {
     kind: Kind,
-    held: Held,
-    /// Set while the rest of the body waits for the client.
-    withheld: Option<Waits>,
-    /// Of the request that it answers. Written when this body is dropped.
-    pub(crate) record: Option<Box<Record>>,
+    guard: BodyGuard,
+    /// Set while the rest of the body waits for the client's flow-control window.
+    client_wait: Option<ClientWaitGuard>,
+    /// The record of its request. Written when this body is dropped.
+    pub(crate) record: Option<Box<RequestRecord>>,
     /// The response head, if it is already written, without its final empty line.
     head: Option<Vec<u8>>,
 }
 
-/// What is given back when the body is dropped.
+/// What the body releases on drop.
 #[derive(Debug)]
-enum Held {
-    /// Places in limits of requests in flight.
-    Places(Places),
-    /// The connection, with those places.
-    Busy(Busy),
+enum BodyGuard {
+    /// Permits of concurrency limits.
+    Permits(Places),
+    /// The request's guard on its connection, which includes those permits.
+    Request(RequestGuard),
 }
 
 #[derive(Debug)]
 enum Kind {
     Empty,
-    Whole(Bytes),
+    Full(Bytes),
     /// The small body of a cached response. Sharing its buffer would cost that response 32 bytes, so it is copied.
-    Cached(Stored),
-    Pieces {
-        left: u64,
-        pieces: VecDeque<Bytes>,
+    Cached(CacheObject),
+    Chunks {
+        remaining: u64,
+        chunks: VecDeque<Bytes>,
     },
-    Arriving(Arriving),
-    Assembled {
-        left: u64,
-        now: Box<Kind>,
+    Arriving(ArrivingBody),
+    Segmented {
+        remaining: u64,
+        current: Box<Kind>,
         rest: Box<dyn Segments>,
     },
     Upstream(UpstreamBody),
     Function(Box<BodyStream>),
-    Cut(Cut),
+    Range(RangeBody),
     Compressed(Box<(Kind, GzipStream)>),
     /// Ends with this error after the earlier bytes are sent.
-    Broken(BodyError),
+    Failed(BodyError),
 }
 
 /// Parts of a body, each determined after the previous one is sent.
@@ -83,129 +83,130 @@ pub(crate) trait Segments: fmt::Debug + Send {
     /// The next segment, the end, or an error.
     fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Segment, BodyError>>>;
 
-    /// Tells where the rest is if their own source fails. Most of them have no use for it.
-    fn go_on_with(&mut self, _elsewhere: Elsewhere) {}
+    /// Sets the source of the remaining bytes if the primary one fails. Most implementations ignore
+    /// it.
+    fn set_fallback(&mut self, _fallback: FallbackSource) {}
 }
 
-/// Gets pieces of the same body from another source.
-pub(crate) type Elsewhere = Box<dyn FnOnce(Vec<Piece>) -> Box<dyn Segments> + Send>;
+/// Gets ranges of the same body from another source.
+pub(crate) type FallbackSource = Box<dyn FnOnce(Vec<Piece>) -> Box<dyn Segments> + Send>;
 
 #[derive(Debug)]
 pub(crate) enum Segment {
     /// Bytes in memory.
-    There(VecDeque<Bytes>),
-    /// As many bytes in segments of their own.
-    Assembled(u64, Box<dyn Segments>),
+    InMemory(VecDeque<Bytes>),
+    /// A nested sequence of segments with this total length.
+    Nested(u64, Box<dyn Segments>),
 }
 
 impl Body {
-    const fn of(kind: Kind) -> Self {
-        let held = Held::Places(Places::NONE);
-        Self { kind, held, withheld: None, record: None, head: None }
+    const fn new(kind: Kind) -> Self {
+        let guard = BodyGuard::Permits(Places::NONE);
+        Self { kind, guard, client_wait: None, record: None, head: None }
     }
 
     pub(crate) const fn empty() -> Self {
-        Self::of(Kind::Empty)
+        Self::new(Kind::Empty)
     }
 
-    pub(crate) const fn whole(bytes: Bytes) -> Self {
-        Self::of(Kind::Whole(bytes))
+    pub(crate) const fn full(bytes: Bytes) -> Self {
+        Self::new(Kind::Full(bytes))
     }
 
-    /// The body of `stored`, which must be in one piece of memory.
-    pub(crate) fn cached(stored: &Stored) -> Self {
-        Self::of(Kind::Cached(stored.clone()))
+    /// The body of `stored`, which must be contiguous in memory.
+    pub(crate) fn cached(stored: &CacheObject) -> Self {
+        Self::new(Kind::Cached(stored.clone()))
     }
 
-    pub(crate) fn pieces(pieces: VecDeque<Bytes>) -> Self {
-        let left = pieces.iter().map(|piece| piece.len() as u64).sum();
-        Self::of(Kind::Pieces { left, pieces })
+    pub(crate) fn from_chunks(chunks: VecDeque<Bytes>) -> Self {
+        let remaining = chunks.iter().map(|chunk| chunk.len() as u64).sum();
+        Self::new(Kind::Chunks { remaining, chunks })
     }
 
     /// A body that is still arriving, or one range of it.
     pub(crate) const fn arriving(
-        reader: Reader,
+        reader: SharedBodyReader,
         length: Option<u64>,
         range: Option<ByteRange>,
     ) -> Self {
-        let (skip, left) = match range {
+        let (skip, remaining) = match range {
             Some(range) => (range.first, Some(range.last - range.first + 1)),
             None => (0, length),
         };
-        Self::of(Kind::Arriving(Arriving { reader: Some(reader), skip, left }))
+        Self::new(Kind::Arriving(ArrivingBody { reader: Some(reader), skip, remaining }))
     }
 
-    /// The same body after an already written head.
-    pub(crate) fn behind(self, head: Vec<u8>) -> Self {
+    /// Attaches an already serialized head.
+    pub(crate) fn with_head(self, head: Vec<u8>) -> Self {
         Self { head: Some(head), ..self }
     }
 
-    /// Takes the already written head, to append the fields of this response.
+    /// Takes the already serialized head, to append the headers of this response.
     pub(crate) fn take_head(&mut self) -> Option<Vec<u8>> {
         self.head.take()
     }
 
-    /// Its bytes, if all are in one piece of memory.
-    pub(crate) fn as_whole(&self) -> Option<&[u8]> {
+    /// Its bytes, if they are contiguous in memory.
+    pub(crate) fn as_slice(&self) -> Option<&[u8]> {
         match &self.kind {
             Kind::Empty => Some(&[]),
-            Kind::Whole(bytes) => Some(bytes),
-            Kind::Cached(stored) => stored.body().pieces().first().map(|bytes| &**bytes),
+            Kind::Full(bytes) => Some(bytes),
+            Kind::Cached(stored) => stored.body().chunks().first().map(|bytes| &**bytes),
             _ => None,
         }
     }
 
-    /// Whether the already written head has a field of this name.
+    /// Whether the already serialized head has this header.
     pub(crate) fn has_in_head(&self, name: &HeaderName) -> bool {
-        self.head.as_ref().is_some_and(|head| has_field(head, name))
+        self.head.as_ref().is_some_and(|head| head_contains(head, name))
     }
 
     /// A body of `length` bytes in segments.
-    pub(crate) fn assembled(length: u64, rest: Box<dyn Segments>) -> Self {
-        Self::of(Kind::Assembled { left: length, now: Box::new(Kind::Empty), rest })
+    pub(crate) fn from_segments(length: u64, rest: Box<dyn Segments>) -> Self {
+        Self::new(Kind::Segmented { remaining: length, current: Box::new(Kind::Empty), rest })
     }
 
-    /// Tells where the rest is if the source of its segments fails.
-    pub(crate) fn go_on_with(&mut self, elsewhere: Elsewhere) {
-        if let Kind::Assembled { rest, .. } = &mut self.kind {
-            rest.go_on_with(elsewhere);
+    /// Sets the source of the remaining bytes if that of its segments fails.
+    pub(crate) fn set_fallback(&mut self, fallback: FallbackSource) {
+        if let Kind::Segmented { rest, .. } = &mut self.kind {
+            rest.set_fallback(fallback);
         }
     }
 
     /// A forwarded upstream body.
     pub(crate) fn upstream(body: UpstreamBody) -> Self {
         match body {
-            UpstreamBody::Complete(bytes) => Self::whole(bytes),
-            UpstreamBody::Arriving(_) => Self::of(Kind::Upstream(body)),
+            UpstreamBody::Complete(bytes) => Self::full(bytes),
+            UpstreamBody::Arriving(_) => Self::new(Kind::Upstream(body)),
         }
     }
 
     /// A body that a function writes, or has cloned.
-    pub(crate) fn of_function(stream: BodyStream) -> Self {
-        Self::of(Kind::Function(Box::new(stream)))
+    pub(crate) fn from_function(stream: BodyStream) -> Self {
+        Self::new(Kind::Function(Box::new(stream)))
     }
 
-    /// Keeps places in limits of requests in flight until the response is sent.
-    pub(crate) fn keep(&mut self, places: Places) {
-        self.places().append(places);
+    /// Holds permits of concurrency limits until the response is sent.
+    pub(crate) fn hold_permits(&mut self, permits: Places) {
+        self.permits_mut().append(permits);
     }
 
-    /// Takes them for what goes on after the response.
-    pub(crate) fn take_places(&mut self) -> Places {
-        std::mem::take(self.places())
+    /// Takes the permits, for work that outlives the response.
+    pub(crate) fn take_permits(&mut self) -> Places {
+        std::mem::take(self.permits_mut())
     }
 
-    fn places(&mut self) -> &mut Places {
-        match &mut self.held {
-            Held::Places(places) => places,
-            Held::Busy(busy) => &mut busy.places,
+    fn permits_mut(&mut self) -> &mut Places {
+        match &mut self.guard {
+            BodyGuard::Permits(permits) => permits,
+            BodyGuard::Request(request_guard) => &mut request_guard.permits,
         }
     }
 
-    /// Only this range of a whole body. What is before it is read, too.
-    pub(crate) fn cut(self, range: ByteRange) -> Self {
-        let cut = Cut { of: Box::new(self.kind), skip: range.first, left: range.length() };
-        Self { kind: Kind::Cut(cut), ..self }
+    /// Limits a complete body to `range`. The bytes before it are read and discarded.
+    pub(crate) fn slice(self, range: ByteRange) -> Self {
+        let range_body = RangeBody { inner: Box::new(self.kind), skip: range.first, remaining: range.length() };
+        Self { kind: Kind::Range(range_body), ..self }
     }
 
     /// Compresses it from now on.
@@ -215,34 +216,34 @@ impl Body {
     }
 
     /// Marks the connection as busy until this body is dropped.
-    pub(crate) fn hold(&mut self, mut busy: Busy) {
-        busy.places = self.take_places();
+    pub(crate) fn hold_request(&mut self, mut request_guard: RequestGuard) {
+        request_guard.permits = self.take_permits();
         // Not for stored bodies: they hold no scarce resource while they wait.
-        self.withheld = match &self.kind {
+        self.client_wait = match &self.kind {
             Kind::Empty
-            | Kind::Whole(_)
+            | Kind::Full(_)
             | Kind::Cached(_)
-            | Kind::Pieces { .. }
-            | Kind::Broken(_) => None,
+            | Kind::Chunks { .. }
+            | Kind::Failed(_) => None,
             Kind::Arriving(_)
-            | Kind::Assembled { .. }
+            | Kind::Segmented { .. }
             | Kind::Upstream(_)
             | Kind::Function(_)
-            | Kind::Cut(_)
-            | Kind::Compressed(_) => busy.withheld(),
+            | Kind::Range(_)
+            | Kind::Compressed(_) => request_guard.begin_client_wait(),
         };
-        self.held = Held::Busy(busy);
+        self.guard = BodyGuard::Request(request_guard);
     }
 
-    /// Puts `body` in its place. The record is that of the response, and stays.
-    pub(crate) fn put(&mut self, body: Self) {
+    /// Replaces the content with `body`, and keeps the request record.
+    pub(crate) fn replace(&mut self, body: Self) {
         let record = self.record.take();
         *self = Self { record, ..body };
     }
 
-    /// Sends it to the client of `request`.
-    pub(crate) fn answers(&mut self, request: Record, status: StatusCode) {
-        self.record.get_or_insert_default().answers(request, status);
+    /// Makes it the response to `request`.
+    pub(crate) fn attach_record(&mut self, request: RequestRecord, status: StatusCode) {
+        self.record.get_or_insert_default().attach_request(request, status);
     }
 }
 
@@ -254,27 +255,27 @@ impl HttpBody for Body {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
-        self.withheld = None;
-        let is_known = matches!(self.kind, Kind::Broken(_));
+        self.client_wait = None;
+        let has_failed = matches!(self.kind, Kind::Failed(_));
         let frame = self.kind.poll_frame(context);
         if let Poll::Ready(Some(Err(error))) = frame
-            && !is_known
+            && !has_failed
         {
             // hyper discards its unsent bytes on an error, so the error has to wait.
-            self.kind = Kind::Broken(error);
+            self.kind = Kind::Failed(error);
             context.waker().wake_by_ref();
             return Poll::Pending;
         }
         if let Poll::Ready(Some(Ok(_))) = &frame
             && !self.is_end_stream()
         {
-            self.withheld = match &self.held {
-                Held::Busy(busy) => busy.withheld(),
-                Held::Places(_) => None,
+            self.client_wait = match &self.guard {
+                BodyGuard::Request(request_guard) => request_guard.begin_client_wait(),
+                BodyGuard::Permits(_) => None,
             };
         }
         if let (Some(record), Poll::Ready(Some(Ok(frame)))) = (&mut self.record, &frame) {
-            record.sent += frame.data_ref().map_or(0, |data| data.len() as u64);
+            record.bytes_sent += frame.data_ref().map_or(0, |data| data.len() as u64);
         }
         frame
     }
@@ -282,33 +283,33 @@ impl HttpBody for Body {
     fn is_end_stream(&self) -> bool {
         match &self.kind {
             Kind::Empty => true,
-            Kind::Whole(bytes) => bytes.is_empty(),
+            Kind::Full(bytes) => bytes.is_empty(),
             Kind::Cached(stored) => stored.body().len() == 0,
-            Kind::Pieces { left, .. } => *left == 0,
-            Kind::Arriving(arriving) => arriving.left == Some(0),
-            Kind::Assembled { left, .. } => *left == 0,
+            Kind::Chunks { remaining, .. } => *remaining == 0,
+            Kind::Arriving(arriving) => arriving.remaining == Some(0),
+            Kind::Segmented { remaining, .. } => *remaining == 0,
             Kind::Upstream(body) => body.is_end_stream(),
             Kind::Function(stream) => stream.remaining() == Some(0),
-            Kind::Cut(cut) => cut.left == 0,
-            Kind::Compressed(_) | Kind::Broken(_) => false,
+            Kind::Range(range_body) => range_body.remaining == 0,
+            Kind::Compressed(_) | Kind::Failed(_) => false,
         }
     }
 
     fn size_hint(&self) -> SizeHint {
         match &self.kind {
             Kind::Empty => SizeHint::with_exact(0),
-            Kind::Whole(bytes) => SizeHint::with_exact(bytes.len() as u64),
+            Kind::Full(bytes) => SizeHint::with_exact(bytes.len() as u64),
             Kind::Cached(stored) => SizeHint::with_exact(stored.body().len()),
-            Kind::Pieces { left, .. } | Kind::Assembled { left, .. } => SizeHint::with_exact(*left),
+            Kind::Chunks { remaining, .. } | Kind::Segmented { remaining, .. } => SizeHint::with_exact(*remaining),
             Kind::Arriving(arriving) => {
-                arriving.left.map_or_else(SizeHint::new, SizeHint::with_exact)
+                arriving.remaining.map_or_else(SizeHint::new, SizeHint::with_exact)
             }
             Kind::Upstream(body) => body.size_hint(),
             Kind::Function(stream) => {
                 stream.remaining().map_or_else(SizeHint::new, SizeHint::with_exact)
             }
-            Kind::Cut(cut) => SizeHint::with_exact(cut.left),
-            Kind::Compressed(_) | Kind::Broken(_) => SizeHint::new(),
+            Kind::Range(range_body) => SizeHint::with_exact(range_body.remaining),
+            Kind::Compressed(_) | Kind::Failed(_) => SizeHint::new(),
         }
     }
 }
@@ -320,54 +321,54 @@ impl Kind {
     ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
         match self {
             Self::Empty => Poll::Ready(None),
-            Self::Whole(bytes) => {
+            Self::Full(bytes) => {
                 let bytes = std::mem::take(bytes);
                 *self = Self::Empty;
                 Poll::Ready((!bytes.is_empty()).then(|| Ok(Frame::data(bytes))))
             }
             Self::Cached(stored) => {
-                *self = Self::Whole(stored.body().pieces().concat().into());
+                *self = Self::Full(stored.body().chunks().concat().into());
                 self.poll_frame(context)
             }
-            Self::Pieces { left, pieces } => Poll::Ready(pieces.pop_front().map(|piece| {
-                *left -= piece.len() as u64;
-                Ok(Frame::data(piece))
+            Self::Chunks { remaining, chunks } => Poll::Ready(chunks.pop_front().map(|data| {
+                *remaining -= data.len() as u64;
+                Ok(Frame::data(data))
             })),
             Self::Arriving(arriving) => arriving.poll_frame(context),
-            Self::Assembled { left, now, rest } => poll_assembled(left, now, &mut **rest, context),
+            Self::Segmented { remaining, current, rest } => poll_segmented(remaining, current, &mut **rest, context),
             Self::Upstream(body) => Pin::new(body).poll_frame(context),
             Self::Function(stream) => {
                 let chunk = stream.poll_chunk(context).map(Result::transpose);
-                chunk.map_ok(Frame::data).map_err(|_why| BodyError::Incomplete)
+                chunk.map_ok(Frame::data).map_err(|_error| BodyError::Incomplete)
             }
-            Self::Cut(cut) => cut.poll_frame(context),
+            Self::Range(range_body) => range_body.poll_frame(context),
             Self::Compressed(both) => {
                 let (original, stream) = &mut **both;
                 stream.poll_frame(|| original.poll_frame(context))
             }
-            Self::Broken(error) => Poll::Ready(Some(Err(*error))),
+            Self::Failed(error) => Poll::Ready(Some(Err(*error))),
         }
     }
 }
 
-fn poll_assembled(
-    left: &mut u64,
-    now: &mut Kind,
+fn poll_segmented(
+    remaining: &mut u64,
+    current: &mut Kind,
     rest: &mut dyn Segments,
     context: &mut Context<'_>,
 ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
-    while *left > 0 {
-        if let Some(frame) = ready!(now.poll_frame(context)) {
+    while *remaining > 0 {
+        if let Some(frame) = ready!(current.poll_frame(context)) {
             if frame.as_ref().is_ok_and(Frame::is_trailers) {
                 continue; // the end of a segment, not of the body
             }
             let sent = frame.as_ref().ok().and_then(|frame| frame.data_ref()).map_or(0, Bytes::len);
-            *left = left.saturating_sub(sent as u64);
+            *remaining = remaining.saturating_sub(sent as u64);
             return Poll::Ready(Some(frame));
         }
-        *now = match ready!(rest.poll_next(context)) {
-            Some(Ok(Segment::There(pieces))) => Body::pieces(pieces).kind,
-            Some(Ok(Segment::Assembled(length, rest))) => Body::assembled(length, rest).kind,
+        *current = match ready!(rest.poll_next(context)) {
+            Some(Ok(Segment::InMemory(chunks))) => Body::from_chunks(chunks).kind,
+            Some(Ok(Segment::Nested(length, rest))) => Body::from_segments(length, rest).kind,
             // The body ended before its announced length.
             None => return Poll::Ready(Some(Err(BodyError::Incomplete))),
             Some(Err(error)) => return Poll::Ready(Some(Err(error))),
@@ -378,29 +379,29 @@ fn poll_assembled(
 
 /// One range of another body.
 #[derive(Debug)]
-struct Cut {
-    of: Box<Kind>,
+struct RangeBody {
+    inner: Box<Kind>,
     /// Bytes to skip before the range.
     skip: u64,
     /// Bytes left in the range.
-    left: u64,
+    remaining: u64,
 }
 
-impl Cut {
+impl RangeBody {
     fn poll_frame(
         &mut self,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
-        while self.left > 0 {
-            let mut data = match ready!(self.of.poll_frame(context)).transpose() {
+        while self.remaining > 0 {
+            let mut data = match ready!(self.inner.poll_frame(context)).transpose() {
                 Ok(Some(frame)) => match frame.into_data() {
                     Ok(data) => data,
-                    Err(_trailers) => continue, // they belong to the whole
+                    Err(_trailers) => continue, // they belong to the complete body
                 },
                 Ok(None) => return Poll::Ready(Some(Err(BodyError::Incomplete))),
                 Err(error) => return Poll::Ready(Some(Err(error))),
             };
-            within(&mut data, &mut self.skip, &mut self.left);
+            trim_to_range(&mut data, &mut self.skip, &mut self.remaining);
             if !data.is_empty() {
                 return Poll::Ready(Some(Ok(Frame::data(data))));
             }
@@ -409,34 +410,35 @@ impl Cut {
     }
 }
 
-/// Cuts `data` to what is in a range, of which these are the bytes before it and in it.
-pub(crate) fn within(data: &mut Bytes, skip: &mut u64, left: &mut u64) {
-    let over = (*skip).min(data.len() as u64);
-    *skip -= over;
-    *data = data.slice(usize::try_from(over).unwrap_or(usize::MAX)..);
-    let wanted = (*left).min(data.len() as u64);
-    *left -= wanted;
+/// Trims `data` to a range that starts after `skip` bytes and has `remaining` more, and updates
+/// both.
+pub(crate) fn trim_to_range(data: &mut Bytes, skip: &mut u64, remaining: &mut u64) {
+    let skipped = (*skip).min(data.len() as u64);
+    *skip -= skipped;
+    *data = data.slice(usize::try_from(skipped).unwrap_or(usize::MAX)..);
+    let wanted = (*remaining).min(data.len() as u64);
+    *remaining -= wanted;
     data.truncate(usize::try_from(wanted).unwrap_or(usize::MAX));
 }
 
 /// A reader of an arriving body, limited to one range.
 #[derive(Debug)]
-struct Arriving {
+struct ArrivingBody {
     /// `None` after it has returned the end, and the trailers with it.
-    reader: Option<Reader>,
+    reader: Option<SharedBodyReader>,
     /// Bytes to skip before the range.
     skip: u64,
     /// Bytes left in the range; `None`: all.
-    left: Option<u64>,
+    remaining: Option<u64>,
 }
 
-impl Arriving {
+impl ArrivingBody {
     fn poll_frame(
         &mut self,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
         loop {
-            let Some(reader) = self.reader.as_mut().filter(|_| self.left != Some(0)) else {
+            let Some(reader) = self.reader.as_mut().filter(|_| self.remaining != Some(0)) else {
                 return Poll::Ready(None);
             };
             let mut chunk = match ready!(reader.poll_next(context)) {
@@ -445,11 +447,11 @@ impl Arriving {
                 None => {
                     let trailers = reader.trailers();
                     self.reader = None;
-                    return Poll::Ready(trailers.map(|fields| Ok(Frame::trailers(fields))));
+                    return Poll::Ready(trailers.map(|headers| Ok(Frame::trailers(headers))));
                 }
             };
-            let mut all = u64::MAX;
-            within(&mut chunk, &mut self.skip, self.left.as_mut().unwrap_or(&mut all));
+            let mut unlimited = u64::MAX;
+            trim_to_range(&mut chunk, &mut self.skip, self.remaining.as_mut().unwrap_or(&mut unlimited));
             if !chunk.is_empty() {
                 return Poll::Ready(Some(Ok(Frame::data(chunk))));
             }

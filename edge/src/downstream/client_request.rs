@@ -1,4 +1,4 @@
-//! A client's request, split into the parts that the way upstream needs.
+//! A client's request, split into the parts that forwarding it upstream needs.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::{Arc, OnceLock};
@@ -16,7 +16,7 @@ use meridian_edge_rules::hop_by_hop::remove_hop_by_hop;
 use meridian_edge_rules::identity::Identity;
 use parking_lot::Mutex;
 
-use crate::downstream::inner::Inner;
+use crate::downstream::function_subrequest::FunctionSubrequest;
 use crate::downstream::login::Login;
 use crate::downstream::request_state::RequestState;
 use crate::functions::cache_options::CacheOptions;
@@ -27,16 +27,16 @@ use crate::http::host;
 use crate::http::proxy_headers::{PublicUrl, find_real_ip};
 use crate::http::signed::{has_credentials, is_signed};
 use crate::http::unkeyed_input::is_override;
-use crate::purge::seen_as::SeenAs;
+use crate::purge::client_targets::ClientTargets;
 use crate::site::Site;
 use crate::site::cache_key::{KeyInput, build_key};
-use crate::site::rules::{Matched, Values};
-use crate::site::traffic::findings::Miss;
+use crate::site::rules::{RuleSet, VariableValues};
+use crate::site::traffic::findings::MissDetail;
 use crate::site::traffic::shadow::Shadow;
 use crate::site::visitor::Visitor;
 use crate::store::key::CacheKey;
 use crate::store::ticket::{NO_TICKET, Ticket};
-use crate::upstream::peer_edges::Child;
+use crate::upstream::shield_protocol::ChildEdge;
 
 const X_FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 
@@ -46,43 +46,43 @@ pub(crate) struct ClientRequest {
     pub(crate) method: Method,
     /// Path and query, normalized as in the cache key.
     pub(crate) target: String,
-    /// Without the fields that end at this edge. The origin does not see a field that `Connection`
-    /// names, so that field must not select a variant either.
+    /// Without hop-by-hop headers. The origin does not see a header that `Connection` names, so
+    /// that header must not select a variant either.
     pub(crate) headers: HeaderMap,
-    /// Those of its headers as they arrived.
+    /// The kinds of its headers as they arrived.
     pub(crate) kinds: HeaderKinds,
     /// Host and port as the client wrote them.
     pub(crate) authority: Option<String>,
     pub(crate) version: Version,
     /// Whether the client accepts trailers (RFC 9110 §10.1.4).
-    pub(crate) takes_trailers: bool,
+    pub(crate) accepts_trailers: bool,
     pub(crate) scheme: &'static str,
     pub(crate) public_url: PublicUrl,
     pub(crate) address: IpAddr,
-    /// Whether the edge trusts its forwarding fields.
+    /// Whether the edge trusts its forwarding headers.
     pub(crate) trusted: bool,
     /// Destination of interim responses, if any.
     pub(crate) interims: Option<Arc<Interims>>,
     /// The rules of its site that match it.
-    pub(crate) matched: Matched,
+    pub(crate) matched: RuleSet,
     pub(crate) visitor: Visitor,
     /// Time of its arrival.
-    pub(crate) since: Instant,
+    pub(crate) received_at: Instant,
     /// Set if another edge of this CDN sent it.
-    pub(crate) child: Option<Arc<Child>>,
+    pub(crate) child: Option<Arc<ChildEdge>>,
     /// Whether it is plain ([`crate::request::fast_path`]): the client may get heads as they are
     /// stored.
     pub(crate) is_plain: bool,
-    /// Where the client sees the response, if that is not `target`.
-    pub(crate) seen_as: Option<Arc<SeenAs>>,
+    /// The client-facing URL, if it differs from `target`.
+    pub(crate) client_targets: Option<Arc<ClientTargets>>,
     /// See [`RequestState::said`].
-    pub(crate) said: Option<Arc<str>>,
+    pub(crate) function_key: Option<Arc<str>>,
     /// Set if a function sent it.
-    pub(crate) inner: Option<Arc<Inner>>,
+    pub(crate) subrequest: Option<Arc<FunctionSubrequest>>,
     /// See [`RequestState::is_logged_in`].
     pub(crate) login: Option<Login>,
-    /// Why it goes upstream, if its fetch has found out more than its outcome says.
-    pub(crate) miss: Mutex<Option<Miss>>,
+    /// The cause of its miss, if the fetch has found a more specific one than the outcome.
+    pub(crate) miss: Mutex<Option<MissDetail>>,
     /// Set during a trial of its site.
     pub(crate) shadow: Option<Arc<Shadow>>,
     /// Computed when a decision needs it.
@@ -99,9 +99,9 @@ impl ClientRequest {
         // Read as for the cache key, before `Connection` can remove a header.
         let public_url = state.read_public_url(&headers);
         let kinds = HeaderKinds::classify(&headers);
-        let takes_trailers = kinds.has(HeaderKinds::HOP_BY_HOP) && accepts_trailers(&headers);
-        let login = state.peer.connection.logins.join(state.sender(), version, &headers);
-        if kinds.has(HeaderKinds::HOP_BY_HOP) {
+        let takes_trailers = kinds.contains(HeaderKinds::HOP_BY_HOP) && accepts_trailers(&headers);
+        let login = state.peer.connection.logins.find_login(state.sender(), version, &headers);
+        if kinds.contains(HeaderKinds::HOP_BY_HOP) {
             remove_hop_by_hop(&mut headers);
         }
         Self {
@@ -111,7 +111,7 @@ impl ClientRequest {
             kinds,
             authority,
             version,
-            takes_trailers,
+            accepts_trailers: takes_trailers,
             scheme,
             public_url,
             address: state.peer.address.ip(),
@@ -119,12 +119,12 @@ impl ClientRequest {
             interims: None,
             matched: state.matched,
             visitor: state.visitor,
-            since: state.peer.connection.now(),
+            received_at: state.peer.connection.now(),
             child: state.child.clone(),
             is_plain: state.is_plain,
-            seen_as: state.seen_as.clone(),
-            said: state.said().cloned(),
-            inner: state.inner.clone(),
+            client_targets: state.seen_as.clone(),
+            function_key: state.said().cloned(),
+            subrequest: state.inner.clone(),
             login,
             miss: Mutex::default(),
             shadow: extensions.remove(),
@@ -143,7 +143,7 @@ impl ClientRequest {
             headers,
             authority: self.authority.clone(),
             version: Version::HTTP_11,
-            takes_trailers: false,
+            accepts_trailers: false,
             scheme: self.scheme,
             public_url: self.public_url.clone(),
             address,
@@ -151,12 +151,12 @@ impl ClientRequest {
             interims: None,
             matched: self.matched,
             visitor: Visitor { address: self.visitor.address.map(|_| address), ..self.visitor },
-            since: now,
+            received_at: now,
             child: None,
             is_plain: false,
-            seen_as: self.seen_as.clone(),
-            said: None,
-            inner: None,
+            client_targets: self.client_targets.clone(),
+            function_key: None,
+            subrequest: None,
             login: None,
             miss: Mutex::default(),
             shadow: None,
@@ -177,11 +177,11 @@ impl ClientRequest {
             .ok()
     }
 
-    /// What its cache key is made of, if it is for `destination` and matches these rules.
+    /// The inputs of its cache key, if it is for `destination` and matches these rules.
     pub(crate) fn describe_key<'a>(
         &'a self,
         destination: &'a Destination<'a>,
-        matched: Matched,
+        matched: RuleSet,
     ) -> KeyInput<'a> {
         KeyInput {
             scheme: self.scheme,
@@ -189,9 +189,9 @@ impl ClientRequest {
             destination,
             headers: &self.headers,
             matched,
-            seen_as: self.seen_as.as_deref(),
+            client_targets: self.client_targets.as_deref(),
             public_url: Some(&self.public_url),
-            function_part: self.said.as_deref(),
+            function_part: self.function_key.as_deref(),
         }
     }
 
@@ -205,9 +205,9 @@ impl ClientRequest {
     }
 
     /// Forwards interim responses to the client, if `site` allows it and the client accepts them.
-    pub(crate) fn interim(mut self, site: &Site, state: &RequestState<'_>) -> Self {
-        let is_of_site = state.inner.as_ref().is_none_or(|inner| inner.is_of(&site.name));
-        if site.interim && is_of_site && self.version >= Version::HTTP_11 {
+    pub(crate) fn with_interims(mut self, site: &Site, state: &RequestState<'_>) -> Self {
+        let is_same_site = state.inner.as_ref().is_none_or(|subrequest| subrequest.is_from_site(&site.name));
+        if site.forwards_interims && is_same_site && self.version >= Version::HTTP_11 {
             self.interims = Some(state.peer.open_interims());
         }
         self
@@ -216,55 +216,55 @@ impl ClientRequest {
     /// Forwards an interim response of upstream, without the headers that are for this edge.
     pub(crate) fn forward_interim(&self, status: StatusCode, headers: &HeaderMap) {
         let Some(interims) = &self.interims else { return };
-        let is_ours = |name: &HeaderName| {
+        let is_internal = |name: &HeaderName| {
             ["meridian-", "surrogate-", "cache-tag", "xkey", "x-cache-tags"]
                 .iter()
-                .any(|start| name.as_str().starts_with(start))
+                .any(|prefix| name.as_str().starts_with(prefix))
         };
-        let kept = headers.iter().filter(|(name, _)| !is_ours(name));
-        let mut kept = kept.map(|(name, value)| (name.clone(), value.clone())).collect();
-        remove_hop_by_hop(&mut kept);
-        interims.forward(status, kept);
+        let forwarded = headers.iter().filter(|(name, _)| !is_internal(name));
+        let mut forwarded = forwarded.map(|(name, value)| (name.clone(), value.clone())).collect();
+        remove_hop_by_hop(&mut forwarded);
+        interims.forward(status, forwarded);
     }
 
     /// Whether the request is conditional, for a range, or overrides something in the key. An
-    /// origin whose response is shared must not see such fields.
-    pub(crate) fn is_particular(&self) -> bool {
-        self.headers.keys().any(is_own) || self.has_override()
+    /// origin whose response is shared must not see such headers.
+    pub(crate) fn is_client_specific(&self) -> bool {
+        self.headers.keys().any(is_range_or_condition) || self.has_override()
     }
 
     pub(crate) fn cache_options(&self) -> Option<&CacheOptions> {
-        self.inner.as_ref()?.options.as_deref()
+        self.subrequest.as_ref()?.options.as_deref()
     }
 
     pub(crate) fn cache_sources(&self) -> Option<&CacheSources> {
-        self.inner.as_ref()?.sources.as_deref()
+        self.subrequest.as_ref()?.sources.as_deref()
     }
 
     pub(crate) fn has_credentials(&self) -> bool {
-        self.kinds.has(HeaderKinds::CREDENTIALS) && has_credentials(&self.headers)
+        self.kinds.contains(HeaderKinds::CREDENTIALS) && has_credentials(&self.headers)
     }
 
     /// Whether its credentials may sign its headers.
     pub(crate) fn is_signed(&self) -> bool {
-        self.kinds.has(HeaderKinds::CREDENTIALS) && is_signed(&self.headers)
+        self.kinds.contains(HeaderKinds::CREDENTIALS) && is_signed(&self.headers)
     }
 
-    /// Whether a field overrides a part of the cache key.
+    /// Whether a header overrides a part of the cache key.
     pub(crate) fn has_override(&self) -> bool {
         self.headers.keys().any(|name| is_override(name.as_str()))
     }
 
-    /// How long the client waits, if it is an edge that announces this.
-    pub(crate) fn time(&self) -> Duration {
-        self.child.as_ref().map_or(Duration::MAX, |child| child.time)
+    /// The client's timeout, if it is an edge that announces one.
+    pub(crate) fn child_timeout(&self) -> Duration {
+        self.child.as_ref().map_or(Duration::MAX, |child| child.timeout)
     }
 
-    /// The network of the client, as far as this edge knows: with IPv6 a customer has 64 bits of addresses,
-    /// which count as one. `is_proxy`: whether an address is that of a trusted proxy.
-    pub(crate) fn network(&self, is_proxy: impl Fn(IpAddr) -> bool) -> IpAddr {
-        let named = self.trusted.then(|| client_before(&self.headers, is_proxy)).flatten();
-        match named.unwrap_or(self.address) {
+    /// The client's address, or for IPv6 its /64, since one customer has all of those addresses.
+    /// `is_proxy`: whether an address is that of a trusted proxy.
+    pub(crate) fn client_network(&self, is_proxy: impl Fn(IpAddr) -> bool) -> IpAddr {
+        let forwarded = self.trusted.then(|| client_before(&self.headers, is_proxy)).flatten();
+        match forwarded.unwrap_or(self.address) {
             IpAddr::V6(address) if address.to_ipv4_mapped().is_none() => {
                 IpAddr::V6(Ipv6Addr::from_bits(address.to_bits() >> 64 << 64))
             }
@@ -272,9 +272,9 @@ impl ClientRequest {
         }
     }
 
-    /// What the variables of rules stand for.
-    pub(crate) fn values(&self) -> Values<'_> {
-        Values { visitor: &self.visitor, scheme: self.scheme, host: self.authority.as_deref() }
+    /// The values of rule variables.
+    pub(crate) fn variable_values(&self) -> VariableValues<'_> {
+        VariableValues { visitor: &self.visitor, scheme: self.scheme, host: self.authority.as_deref() }
     }
 
     /// The `X-Real-IP` of a trusted proxy.
@@ -302,8 +302,8 @@ impl Drop for ClientRequest {
     }
 }
 
-/// Whether a field is about the client's own range or condition (RFC 9111 §4.3.1).
-pub(crate) fn is_own(name: &HeaderName) -> bool {
+/// Whether a header carries the client's own range or condition (RFC 9111 §4.3.1).
+pub(crate) fn is_range_or_condition(name: &HeaderName) -> bool {
     matches!(
         *name,
         header::TRAILER

@@ -5,22 +5,22 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use crate::downstream::connection::Overdue;
-use crate::downstream::problem_board::ProblemBoard;
-use crate::downstream::uncounted::Mark;
+use crate::downstream::connection::TimeoutKind;
+use crate::downstream::problem_tracker::ProblemTracker;
+use crate::downstream::uncounted::UncountedMarker;
 
 const MAX_READY_DELAY: Duration = Duration::from_secs(300);
 
-/// How the recheck of a withdrawn page has ended.
+/// Result of the recheck of a withdrawn page.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RecheckResult {
     /// The page is still public.
     Restored,
-    /// It is closed to everyone.
+    /// The origin denies it to everyone.
     Confirmed,
-    /// The origin gave no usable answer.
+    /// The origin sent no usable response.
     Failed,
-    /// It could not run, or further refusals overtook it.
+    /// It could not run, or further rejections superseded it.
     Skipped,
 }
 
@@ -28,7 +28,7 @@ impl RecheckResult {
     pub(crate) const ALL: [Self; 4] =
         [Self::Restored, Self::Confirmed, Self::Failed, Self::Skipped];
 
-    pub(crate) const fn token(self) -> &'static str {
+    pub(crate) const fn as_str(self) -> &'static str {
         match self {
             Self::Restored => "restored",
             Self::Confirmed => "confirmed",
@@ -38,13 +38,12 @@ impl RecheckResult {
     }
 }
 
-/// See the module.
 #[derive(Debug, Default)]
 pub(crate) struct EdgeCounters {
     pub(crate) connections: AtomicI64,
     pub(crate) accepted: AtomicU64,
-    /// In the order of [`Overdue::ALL`].
-    pub(crate) overdue: [AtomicU64; Overdue::ALL.len()],
+    /// In the order of [`TimeoutKind::ALL`].
+    pub(crate) timeouts: [AtomicU64; TimeoutKind::ALL.len()],
     pub(crate) misdirected: AtomicU64,
     /// In the order of [`RecheckResult::ALL`].
     pub(crate) rechecks: [AtomicU64; RecheckResult::ALL.len()],
@@ -54,8 +53,8 @@ pub(crate) struct EdgeCounters {
     pub(crate) rotations: AtomicU64,
     /// 1 while the change stream is open.
     pub(crate) stream_open: AtomicU64,
-    /// 1 once the stream has reached the present.
-    pub(crate) attached: AtomicU64,
+    /// 1 once the change stream has caught up.
+    pub(crate) caught_up: AtomicU64,
     /// `control.ready_after` counts from this long after the start; `u64::MAX` while sites arrive.
     pub(crate) ready_delay_ms: AtomicU64,
     /// Streams opened.
@@ -63,14 +62,14 @@ pub(crate) struct EdgeCounters {
     /// Successful acknowledgements.
     pub(crate) acks: AtomicU64,
     pub(crate) site_changes: AtomicU64,
-    pub(crate) site_refusals: AtomicU64,
-    /// 1 while the control plane answers this edge.
+    pub(crate) site_rejections: AtomicU64,
+    /// 1 while the control plane is reachable.
     pub(crate) control_reachable: AtomicU64,
-    /// Why the control plane refuses to register this edge, while it does.
-    pub(crate) control_refusal: Mutex<Option<String>>,
-    pub(crate) problems: ProblemBoard,
-    /// What marks requests that none of this counts.
-    pub(crate) uncounted: Mark,
+    /// Why the control plane rejects this edge's registration, while it does.
+    pub(crate) control_rejection: Mutex<Option<String>>,
+    pub(crate) problems: ProblemTracker,
+    /// The marker of requests that are excluded from statistics.
+    pub(crate) uncounted: UncountedMarker,
 }
 
 impl EdgeCounters {
@@ -80,9 +79,9 @@ impl EdgeCounters {
         Duration::from_millis(self.ready_delay_ms.load(Ordering::Relaxed)).min(MAX_READY_DELAY)
     }
 
-    pub(crate) fn count_overdue(&self, limit: Overdue) {
-        let counted = Overdue::ALL.iter().zip(&self.overdue).find(|(one, _)| **one == limit);
-        if let Some((_, count)) = counted {
+    pub(crate) fn count_timeout(&self, limit: TimeoutKind) {
+        let entry = TimeoutKind::ALL.iter().zip(&self.timeouts).find(|(kind, _)| **kind == limit);
+        if let Some((_, count)) = entry {
             count.fetch_add(1, Ordering::Relaxed);
         }
     }

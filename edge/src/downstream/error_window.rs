@@ -19,12 +19,12 @@ const RECOVERY_TIME: Duration = Duration::from_secs(5);
 
 /// Events, and the errors among them.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Counts {
+pub(crate) struct ErrorCounts {
     pub(crate) total: u64,
     pub(crate) errors: u64,
 }
 
-impl Counts {
+impl ErrorCounts {
     /// Whether the errors are frequent enough to report.
     pub(crate) fn is_high(self) -> bool {
         self.errors >= MIN_ERRORS && self.errors * 100 >= self.total * MIN_PERCENT
@@ -36,51 +36,50 @@ impl Counts {
     }
 }
 
-/// See the module.
 #[derive(Debug, Default)]
 pub(crate) struct ErrorWindow {
-    last: Counts,
+    last: ErrorCounts,
     /// With their start times, oldest first.
-    buckets: VecDeque<(Instant, Counts)>,
+    buckets: VecDeque<(Instant, ErrorCounts)>,
     /// The time and the total of the last sample with a new error.
     last_error: Option<(Instant, u64)>,
 }
 
 impl ErrorWindow {
     /// Records the current values of the counters, and returns the counts in the window.
-    pub(crate) fn sample(&mut self, counters: Counts, now: Instant) -> Counts {
+    pub(crate) fn sample(&mut self, counters: ErrorCounts, now: Instant) -> ErrorCounts {
         let last = std::mem::replace(&mut self.last, counters);
         let Some((total, errors)) =
             counters.total.checked_sub(last.total).zip(counters.errors.checked_sub(last.errors))
         else {
             // The counters have restarted, as when a site was removed and added again.
             *self = Self { last: counters, ..Self::default() };
-            return Counts::default();
+            return ErrorCounts::default();
         };
         if errors > 0 {
             self.last_error = Some((now, counters.total));
         }
-        let Some((error_time, error_total)) = self.last_error else { return Counts::default() };
+        let Some((error_time, error_total)) = self.last_error else { return ErrorCounts::default() };
         let age = |time: Instant| now.saturating_duration_since(time);
         let has_recovered =
             age(error_time) >= RECOVERY_TIME && counters.total - error_total >= RECOVERY_COUNT;
         if has_recovered || age(error_time) >= WINDOW {
             *self = Self { last: counters, ..Self::default() };
-            return Counts::default();
+            return ErrorCounts::default();
         }
         self.buckets.retain(|(start, _)| age(*start) < WINDOW);
         match self.buckets.back_mut().filter(|(start, _)| age(*start) < BUCKET) {
-            Some((_, counts)) => counts.add(Counts { total, errors }),
-            None => self.buckets.push_back((now, Counts { total, errors })),
+            Some((_, counts)) => counts.add(ErrorCounts { total, errors }),
+            None => self.buckets.push_back((now, ErrorCounts { total, errors })),
         }
-        let mut sum = Counts::default();
+        let mut sum = ErrorCounts::default();
         self.buckets.iter().for_each(|(_, counts)| sum.add(*counts));
         sum
     }
 
-    /// The same for one counter: how much it has risen in the window.
-    pub(crate) fn sample_rise(&mut self, counter: u64, now: Instant) -> u64 {
-        self.sample(Counts { total: 0, errors: counter }, now).errors
+    /// Like `sample` for one counter: returns its increase within the window.
+    pub(crate) fn sample_increase(&mut self, counter: u64, now: Instant) -> u64 {
+        self.sample(ErrorCounts { total: 0, errors: counter }, now).errors
     }
 }
 
@@ -94,7 +93,7 @@ mod tests {
         let (mut window, start) = (ErrorWindow::default(), Instant::now());
         let results = samples.iter().map(|&(second, total, errors)| {
             let recent =
-                window.sample(Counts { total, errors }, start + Duration::from_secs(second));
+                window.sample(ErrorCounts { total, errors }, start + Duration::from_secs(second));
             assert!(window.buckets.len() <= 6);
             recent.is_high()
         });

@@ -1,4 +1,5 @@
-//! Compresses a body while it is sent. Each part is flushed, so a client never waits for a later one.
+//! Compresses a body while it is sent. Each chunk is flushed, so a client never waits for a later
+//! one.
 
 use std::io::Write;
 use std::mem;
@@ -15,31 +16,30 @@ use crate::error::BodyError;
 
 /// Concurrent streams of a process, at about 300 KiB each. Further responses are sent as they are.
 static STREAMS: Semaphore = Semaphore::const_new(128);
-/// It runs on a thread that serves other clients.
+/// Low, because compression runs on a thread that serves other clients.
 const MAX_LEVEL: u8 = 3;
 
-type Polled = Poll<Option<Result<Frame<Bytes>, BodyError>>>;
+type FramePoll = Poll<Option<Result<Frame<Bytes>, BodyError>>>;
 
-/// See the module.
 #[derive(Debug)]
 pub(crate) struct GzipStream {
-    /// `None` after the last part.
+    /// `None` after the last chunk.
     encoder: Option<GzEncoder<Vec<u8>>>,
-    /// They follow the end of the compressed data.
+    /// Sent after the compressed data.
     trailers: Option<HeaderMap>,
     _permit: SemaphorePermit<'static>,
 }
 
 impl GzipStream {
-    /// `None`: there are too many.
-    pub(crate) fn begin(level: u8) -> Option<Self> {
+    /// `None`: too many streams are being compressed.
+    pub(crate) fn try_new(level: u8) -> Option<Self> {
         let permit = STREAMS.try_acquire().ok()?;
         let encoder = GzEncoder::new(Vec::new(), Compression::new(level.min(MAX_LEVEL).into()));
         Some(Self { encoder: Some(encoder), trailers: None, _permit: permit })
     }
 
     /// The next frame, from that of the original body.
-    pub(super) fn poll_frame(&mut self, poll_original: impl FnOnce() -> Polled) -> Polled {
+    pub(super) fn poll_frame(&mut self, poll_original: impl FnOnce() -> FramePoll) -> FramePoll {
         let Some(encoder) = &mut self.encoder else {
             return Poll::Ready(self.trailers.take().map(|trailers| Ok(Frame::trailers(trailers))));
         };

@@ -1,7 +1,7 @@
-//! Responses to plain requests ([`crate::request::fast_path`]) other than hits, written
-//! without hyper, which would need buffers and a parser for each connection.
+//! Responses to plain requests ([`crate::request::fast_path`]) other than hits, written without
+//! hyper, which would need buffers and a parser for each connection.
 //!
-//! They have the same fields as hyper's responses.
+//! They have the same headers as hyper's responses.
 
 use std::future::poll_fn;
 use std::io;
@@ -22,68 +22,68 @@ use tokio::io::AsyncWrite;
 
 use crate::downstream::body::Body;
 use crate::downstream::connection::Connection;
-use crate::downstream::socket::{AtOnce, Pending, Rest, Watched, Written};
+use crate::downstream::http1_socket::{FastPathHandler, PendingResponse, UnsentBody, Http1Socket, DirectWrite};
 use crate::http::header_value_cache;
 use crate::sys::net::Socket;
 
-/// Room for additional fields.
-const MORE: usize = 128;
+/// Spare capacity for additional headers.
+const EXTRA_HEAD_CAPACITY: usize = 128;
 
 /// Waits for a response, and sends interim responses before it. Returns it, unless it is small and is sent like a hit.
 /// Boxed, so that idle connections need no memory for it.
 ///
 /// # Errors
 /// If the client has left.
-pub(crate) fn poll_response<S: Socket, A: AtOnce>(
-    watched: &mut Watched<S, A>,
+pub(crate) fn poll_response<S: Socket, A: FastPathHandler>(
+    socket: &mut Http1Socket<S, A>,
     connection: &Connection,
-    pending: &mut Pending,
+    pending: &mut PendingResponse,
     context: &mut Context<'_>,
 ) -> Poll<io::Result<Option<Box<Response<Body>>>>> {
     let Poll::Ready(mut response) = pending.as_mut().poll(context) else {
-        ready!(Pin::new(&mut *watched).poll_flush(context))?;
-        return watched.poll_leaving(context).map(Err);
+        ready!(Pin::new(&mut *socket).poll_flush(context))?;
+        return socket.poll_disconnect(context).map(Err);
     };
-    if !is_small(&response, connection) || !watched.can_send_written() {
+    if !is_small(&response, connection) || !socket.can_send_direct() {
         return Poll::Ready(Ok(Some(Box::new(response))));
     }
-    watched.send_written(write_small(&mut response, connection));
+    socket.send_direct(write_small(&mut response, connection));
     drop(response); // the request is over
-    connection.flushed();
+    connection.record_flush();
     Poll::Ready(Ok(None))
 }
 
 /// Sends a response. `false`: it was the last one of its connection.
 ///
 /// # Errors
-/// If the client has left, or the response broke off. The connection is unusable then.
-pub(crate) async fn send_response<S: Socket, A: AtOnce>(
-    watched: &mut Watched<S, A>,
+/// If the client has left, or the body failed. The connection is unusable then.
+pub(crate) async fn send_response<S: Socket, A: FastPathHandler>(
+    socket: &mut Http1Socket<S, A>,
     connection: &Connection,
     mut response: Box<Response<Body>>,
 ) -> io::Result<bool> {
     let is_last = ends_connection(&response, connection);
     let (head, length) = write_head(&mut response, connection, is_last);
     let length = length.map(|length| length + head.len() as u64);
-    let mut outgoing = Outgoing::new(head, response.into_body(), length.is_none().then(Vec::new));
-    poll_fn(|context| match outgoing.poll_write(watched, context) {
-        Poll::Ready(sent) => Poll::Ready(sent.map_err(|unsent| match unsent {
+    let mut writer = Outgoing::new(head, response.into_body(), length.is_none().then(Vec::new));
+    poll_fn(|context| match writer.poll_write(socket, context) {
+        Poll::Ready(sent) => Poll::Ready(sent.map_err(|failure| match failure {
             Unsent::Refused(error) => error,
             Unsent::Body(error) => io::Error::other(error),
         })),
-        Poll::Pending => match watched.poll_drain(context) {
+        Poll::Pending => match socket.poll_drain(context) {
             Poll::Ready(Err(error)) => Poll::Ready(Err(error)),
-            _ => watched.poll_leaving(context).map(Err),
+            _ => socket.poll_disconnect(context).map(Err),
         },
     })
     .await?;
-    if length.is_some_and(|length| length != outgoing.written()) {
+    if length.is_some_and(|length| length != writer.written()) {
         return Err(io::ErrorKind::InvalidData.into()); // the length of the body is not the announced one
     }
-    drop(outgoing); // the request is over
+    drop(writer); // the request is over
     poll_fn(|context| {
-        ready!(Pin::new(&mut *watched).poll_flush(context))?;
-        if is_last { Pin::new(&mut *watched).poll_shutdown(context) } else { Poll::Ready(Ok(())) }
+        ready!(Pin::new(&mut *socket).poll_flush(context))?;
+        if is_last { Pin::new(&mut *socket).poll_shutdown(context) } else { Poll::Ready(Ok(())) }
     })
     .await?;
     Ok(!is_last)
@@ -91,23 +91,23 @@ pub(crate) async fn send_response<S: Socket, A: AtOnce>(
 
 /// Whether [`write_small`] can write the response.
 pub(crate) fn is_small(response: &Response<Body>, connection: &Connection) -> bool {
-    response.body().as_whole().is_some_and(|body| body.len() <= SMALL)
+    response.body().as_slice().is_some_and(|body| body.len() <= SMALL)
         && !ends_connection(response, connection)
 }
 
-/// Writes a small response like a hit. It takes the record and the places of its body.
-pub(crate) fn write_small(response: &mut Response<Body>, connection: &Connection) -> Written {
+/// Writes a small response like a hit. Takes the record and the permits of its body.
+pub(crate) fn write_small(response: &mut Response<Body>, connection: &Connection) -> DirectWrite {
     let (mut bytes, length) = write_head(response, connection, false);
     let body = response.body_mut();
-    bytes.extend_from_slice(body.as_whole().unwrap_or_default());
+    bytes.extend_from_slice(body.as_slice().unwrap_or_default());
     let record = body.record.take().map(|record| *record).unwrap_or_default();
-    Written::new(bytes, Rest::default())
-        .recorded(record, length.unwrap_or_default())
-        .keeping(body.take_places())
+    DirectWrite::new(bytes, UnsentBody::default())
+        .with_record(record, length.unwrap_or_default())
+        .with_permits(body.take_permits())
 }
 
 fn ends_connection(response: &Response<Body>, connection: &Connection) -> bool {
-    connection.is_retiring()
+    connection.is_closing()
         || list_lines(response.headers(), &header::CONNECTION)
             .next()
             .is_some_and(|value| value == "close")
@@ -152,7 +152,7 @@ fn begin_head(
     }
     let small = length.filter(|length| *length <= SMALL as u64).unwrap_or_default();
     let mut lines = Vec::with_capacity(
-        writer::length(headers) + MORE + usize::try_from(small).unwrap_or_default(),
+        writer::length(headers) + EXTRA_HEAD_CAPACITY + usize::try_from(small).unwrap_or_default(),
     );
     let reason = response.extensions().get::<ReasonPhrase>().map(ReasonPhrase::as_bytes);
     let reason = reason.or(status.canonical_reason().map(str::as_bytes)).unwrap_or_default();
@@ -162,7 +162,7 @@ fn begin_head(
     if !has_header(response.headers(), &header::DATE) {
         let now = connection.date().duration_since(UNIX_EPOCH).unwrap_or_default();
         lines.extend_from_slice(b"date: ");
-        header_value_cache::put_date(&mut lines, now.as_secs());
+        header_value_cache::write_date(&mut lines, now.as_secs());
         lines.extend_from_slice(b"\r\n");
     }
     lines

@@ -1,8 +1,8 @@
-//! Connections between two requests. After a moment they wait without a task and its state, which takes several
-//! times their memory.
+//! Keep-alive connections between two requests. After a short time they are parked: they wait
+//! without a task, whose state takes several times their own memory.
 //!
 //! # Invariants
-//! - A connection waits only when everything is sent, and no byte of the next request was read.
+//! - A connection is parked only when everything is sent, and no byte of the next request was read.
 
 use std::net::SocketAddr;
 
@@ -11,40 +11,41 @@ use meridian_control_node::sys::TcpStream;
 use tokio::sync::OwnedSemaphorePermit;
 
 /// A connection that no task serves.
-pub(super) struct Waiting {
+pub(super) struct ParkedConnection {
     pub(super) stream: TcpStream,
-    pub(super) idle: Idle,
+    pub(super) idle: IdleState,
 }
 
-/// What is known of it.
-pub(super) struct Idle {
-    /// The client, as a trusted proxy says if there is one.
+/// The state that a parked connection keeps.
+pub(super) struct IdleState {
+    /// The client address, as reported by a trusted proxy if there is one.
     pub(super) client: SocketAddr,
     pub(super) permit: OwnedSemaphorePermit,
-    /// Since when it is idle, in milliseconds of the clock.
-    pub(super) since: u64,
-    /// Requests so far. 0: it is new, and not even its client is known for sure.
+    /// Start of the idle time, in milliseconds of the clock.
+    pub(super) idle_since: u64,
+    /// Requests so far. 0: the connection is new, and a PROXY header may still change `client`.
     pub(super) served: u32,
     /// It was idle for too long.
-    pub(super) is_over: bool,
+    pub(super) is_expired: bool,
     /// Set over HTTP/2.
     pub(super) http2: Option<Box<Protocol>>,
 }
 
-impl Idle {
+impl IdleState {
     /// For a connection without a request so far.
-    pub(super) const fn new(client: SocketAddr, permit: OwnedSemaphorePermit, since: u64) -> Self {
-        Self { client, permit, since, served: 0, is_over: false, http2: None }
+    pub(super) const fn new(client: SocketAddr, permit: OwnedSemaphorePermit, idle_since: u64) -> Self {
+        Self { client, permit, idle_since, served: 0, is_expired: false, http2: None }
     }
 
-    /// Notes and returns whether it is idle since before this `time`.
-    pub(super) const fn ends_before(&mut self, time: u64) -> bool {
-        self.is_over = self.since < time;
-        self.is_over
+    /// Marks it as expired if it has been idle since before `cutoff`, and returns that.
+    pub(super) const fn expire_if_before(&mut self, cutoff: u64) -> bool {
+        self.is_expired = self.idle_since < cutoff;
+        self.is_expired
     }
 
-    /// Whether it ends without a task. One over HTTP/2 gets a task again, which tells its client first.
-    pub(super) const fn ends_at_once(&self) -> bool {
-        self.is_over && self.http2.is_none()
+    /// Whether it can be closed without a task. An HTTP/2 connection needs one to send GOAWAY
+    /// first.
+    pub(super) const fn can_close_now(&self) -> bool {
+        self.is_expired && self.http2.is_none()
     }
 }

@@ -13,20 +13,20 @@ use std::sync::{Arc, OnceLock};
 use http::{HeaderMap, Version};
 use meridian_control_node::connection_auth::{has_connection_auth, is_single_client};
 
-use crate::upstream::pin_key::Owner;
+use crate::upstream::pin_key::PinOwner;
 
 /// The logins of one client connection.
 #[derive(Debug, Default)]
-pub(crate) struct Logins {
-    client: OnceLock<Arc<Owner>>,
-    function: OnceLock<Arc<Owner>>,
+pub(crate) struct ConnectionLogins {
+    client: OnceLock<Arc<PinOwner>>,
+    function: OnceLock<Arc<PinOwner>>,
     /// A front door uses this connection for one client only.
     is_dedicated: AtomicBool,
 }
 
 /// Who sends a request.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Sender {
+pub(crate) struct SenderKind {
     /// A trusted proxy, a front door or another edge.
     pub(crate) is_proxy: bool,
     pub(crate) is_function: bool,
@@ -35,13 +35,13 @@ pub(crate) struct Sender {
 /// A request whose response is for its client alone.
 #[derive(Debug)]
 pub(crate) enum Login {
-    Pinned(Arc<Owner>),
+    Pinned(Arc<PinOwner>),
     /// Its connection may carry other clients.
     Unpinned,
 }
 
-impl Logins {
-    pub(crate) fn dedicate(&self) {
+impl ConnectionLogins {
+    pub(crate) fn mark_dedicated(&self) {
         self.is_dedicated.store(true, Ordering::Relaxed);
     }
 
@@ -51,14 +51,14 @@ impl Logins {
     }
 
     /// Whether a request must bypass the cache. After a login, requests have no `Authorization` that would show it.
-    pub(crate) fn is_private(&self, sender: Sender, headers: &HeaderMap) -> bool {
+    pub(crate) fn is_private(&self, sender: SenderKind, headers: &HeaderMap) -> bool {
         (self.client.get().is_some() && !sender.is_function) || has_connection_auth(headers)
     }
 
     /// The login of a request, if it is private.
-    pub(crate) fn join(
+    pub(crate) fn find_login(
         &self,
-        sender: Sender,
+        sender: SenderKind,
         version: Version,
         headers: &HeaderMap,
     ) -> Option<Login> {

@@ -1,8 +1,8 @@
-//! The record of a request, from its arrival until the last byte of its response is sent or its client has left.
-//! The metrics of responses, both logs and the span of a trace come from it.
+//! The record of a request, from its arrival until the last byte of its response is sent or its
+//! client has left. Response metrics, both access logs and the trace span are derived from it.
 //!
 //! # Invariants
-//! - Each request of a client has one, whatever answers it. What a function fetches for it has none of its own.
+//! - Each client request has one, whatever handles it. The subrequests of a function have none.
 //! - Without a log, a hit allocates nothing for it.
 
 use std::sync::Arc;
@@ -12,23 +12,23 @@ use http::StatusCode;
 use meridian_control_node::traces::span::Span;
 use meridian_control_wire::traffic::Cause;
 
-use crate::downstream::access_log::line::{Ended, Line};
-use crate::http::least_rate::Paced;
+use crate::downstream::access_log::line::{RequestSummary, PendingLine};
+use crate::http::min_rate::ConnectionRate;
 use crate::site::counters::SiteCounters;
 use crate::site::outcome::Outcome;
 use crate::sys::meter::Meter;
 
-/// See the module. It is written on drop.
+/// Updates the metrics and logs on drop.
 #[derive(Debug, Default)]
-pub(crate) struct Record {
+pub(crate) struct RequestRecord {
     /// Bytes of the body that were passed to the connection.
-    pub(crate) sent: u64,
-    /// The counters of the site that answered, those of this core.
+    pub(crate) bytes_sent: u64,
+    /// This core's counters of the site that served the request.
     site: Option<Arc<SiteCounters>>,
     meter: Meter,
-    /// They have counted it already, except for its bytes.
+    /// It was already counted, except for its bytes.
     is_done: bool,
-    /// The response goes to an edge whose shield this one is.
+    /// The response goes to a child edge.
     pub(crate) is_for_edge: bool,
     pub(crate) outcome: Option<Outcome>,
     /// Why it went upstream.
@@ -36,37 +36,37 @@ pub(crate) struct Record {
     /// 0: the client left before there was a response.
     status: u16,
     /// How long the request waited for an origin or a shield.
-    waited: Option<Duration>,
-    /// `None`: this is no response to a client, or not yet.
-    begun: Option<Begun>,
+    upstream_time: Option<Duration>,
+    /// `None`: the response is not, or not yet, attached to a client request.
+    start: Option<RequestStart>,
     /// Set if a log wants it.
-    line: Option<Box<Line>>,
+    line: Option<Box<PendingLine>>,
     /// Set if its trace is recorded.
     pub(crate) span: Option<Span>,
 }
 
-/// How a response came about.
+/// The cache outcome of a response, and why and how long it went upstream.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Course {
+pub(crate) struct UpstreamSummary {
     pub(crate) outcome: Option<Outcome>,
     pub(crate) cause: Option<Cause>,
-    pub(crate) waited: Option<Duration>,
+    pub(crate) upstream_time: Option<Duration>,
 }
 
 #[derive(Debug)]
-struct Begun {
-    /// Has the clock. It is that of the connection: a count of references that all cores write would cost more.
-    clock: Arc<Paced>,
+struct RequestStart {
+    /// The connection's handle to the clock: cloning an `Arc` that all cores share would cost more.
+    clock: Arc<ConnectionRate>,
     at: Instant,
 }
 
-impl Record {
-    /// That of a request that has come now.
-    pub(crate) fn begin(clock: &Arc<Paced>, line: Option<Box<Line>>) -> Self {
-        let begun = Begun { clock: Arc::clone(clock), at: clock.now() };
+impl RequestRecord {
+    /// The record of a request that has just arrived.
+    pub(crate) fn begin(clock: &Arc<ConnectionRate>, line: Option<Box<PendingLine>>) -> Self {
+        let start = RequestStart { clock: Arc::clone(clock), at: clock.now() };
         let (site, outcome) = (None, None);
         Self {
-            sent: 0,
+            bytes_sent: 0,
             site,
             meter: Meter::Off,
             is_done: false,
@@ -74,21 +74,21 @@ impl Record {
             outcome,
             cause: None,
             status: 0,
-            waited: None,
-            begun: Some(begun),
+            upstream_time: None,
+            start: Some(start),
             line,
             span: None,
         }
     }
 
-    /// That of a response of a site. It counts when it goes to a client.
-    pub(crate) const fn of_site(
+    /// The record of a site's response. It is counted once it is attached to a client request.
+    pub(crate) const fn for_site(
         site: Option<Arc<SiteCounters>>,
         outcome: Outcome,
         meter: Meter,
     ) -> Self {
         Self {
-            sent: 0,
+            bytes_sent: 0,
             site,
             meter,
             is_done: false,
@@ -96,95 +96,95 @@ impl Record {
             outcome: Some(outcome),
             cause: None,
             status: 0,
-            waited: None,
-            begun: None,
+            upstream_time: None,
+            start: None,
             line: None,
             span: None,
         }
     }
 
-    /// The response goes to the client of `request`.
-    pub(crate) fn answers(&mut self, mut request: Self, status: StatusCode) {
-        (self.begun, self.line) = (request.begun.take(), request.line.take());
+    /// Attaches this response to the client request `request`.
+    pub(crate) fn attach_request(&mut self, mut request: Self, status: StatusCode) {
+        (self.start, self.line) = (request.start.take(), request.line.take());
         self.span = request.span.take();
         self.status = status.as_u16();
-        self.sends();
+        self.record_first_byte();
     }
 
-    /// The same for a response to a request that came at this time.
-    pub(crate) fn goes_to(&mut self, clock: &Arc<Paced>, at: Instant, line: Option<Box<Line>>) {
-        self.begun = Some(Begun { clock: Arc::clone(clock), at });
+    /// Attaches this 200 response to a client request that arrived at `at`.
+    pub(crate) fn attach_client(&mut self, clock: &Arc<ConnectionRate>, at: Instant, line: Option<Box<PendingLine>>) {
+        self.start = Some(RequestStart { clock: Arc::clone(clock), at });
         (self.status, self.line) = (StatusCode::OK.as_u16(), line);
     }
 
-    /// The first byte is sent, and the last one is not.
-    pub(crate) fn sends(&mut self) {
-        if let (Some(line), Some(Begun { clock, at })) = (&mut self.line, &self.begun) {
-            line.sends(|| clock.now().saturating_duration_since(*at));
+    /// Records the time to first byte of a response that is not complete yet.
+    pub(crate) fn record_first_byte(&mut self) {
+        if let (Some(line), Some(RequestStart { clock, at })) = (&mut self.line, &self.start) {
+            line.record_first_byte(|| clock.now().saturating_duration_since(*at));
         }
     }
 
-    /// How the response came about: what a function returns counts as what it has fetched last.
-    pub(crate) const fn course(&self) -> Course {
-        Course { outcome: self.outcome, cause: self.cause, waited: self.waited }
+    /// A function's response is counted with the summary of its last fetch.
+    pub(crate) const fn upstream_summary(&self) -> UpstreamSummary {
+        UpstreamSummary { outcome: self.outcome, cause: self.cause, upstream_time: self.upstream_time }
     }
 
-    /// Notes why and how long the request has waited for an origin or a shield.
-    pub(crate) const fn set_upstream(&mut self, cause: Option<Cause>, waited: Option<Duration>) {
-        (self.cause, self.waited) = (cause, waited);
+    /// Records why and how long the request has waited for an origin or a shield.
+    pub(crate) const fn set_upstream(&mut self, cause: Option<Cause>, upstream_time: Option<Duration>) {
+        (self.cause, self.upstream_time) = (cause, upstream_time);
     }
 
     /// Counts the response before its end: tunnels and event streams last as long as their clients want.
     pub(crate) fn count_now(&mut self) {
-        if let Some(Begun { clock, at }) = &self.begun {
+        if let Some(RequestStart { clock, at }) = &self.start {
             self.count(clock.now().saturating_duration_since(*at));
             self.is_done = true;
         }
     }
 
     /// Ends the span of the request.
-    fn end(&self, mut span: Span) {
+    fn end_span(&self, mut span: Span) {
         if let Some(counters) = &self.site {
             span.set("meridian.site", counters.site.to_string());
         }
         if let Some(outcome) = self.outcome {
-            span.set("meridian.cache", outcome.token());
+            span.set("meridian.cache", outcome.as_str());
         }
         if let Ok(status) = StatusCode::from_u16(self.status) {
             span.answered(status);
         }
     }
 
-    fn count(&self, took: Duration) {
+    fn count(&self, elapsed: Duration) {
         let Some(site) = self.site.as_ref().filter(|_| !self.is_done) else { return };
         self.meter
-            .record(|| site.responses.count(self.status, self.outcome, self.is_for_edge, took));
+            .record(|| site.responses.count(self.status, self.outcome, self.is_for_edge, elapsed));
     }
 }
 
-impl Drop for Record {
+impl Drop for RequestRecord {
     fn drop(&mut self) {
-        let Some(Begun { clock, at }) = self.begun.take() else { return };
+        let Some(RequestStart { clock, at }) = self.start.take() else { return };
         if let Some(span) = self.span.take() {
-            self.end(span);
+            self.end_span(span);
         }
         if self.site.is_none() && self.line.is_none() {
             return;
         }
-        let took = clock.now().saturating_duration_since(at);
-        self.count(took);
+        let elapsed = clock.now().saturating_duration_since(at);
+        self.count(elapsed);
         if let Some(site) = &self.site {
-            self.meter.add(&site.responses.sent, self.sent);
+            self.meter.add(&site.responses.bytes_sent, self.bytes_sent);
         }
         if let Some(line) = self.line.take() {
-            line.end(&Ended {
+            line.finish(&RequestSummary {
                 site: self.site.as_ref().map_or("", |counters| &counters.site),
                 outcome: self.outcome,
                 cause: self.cause,
                 status: self.status,
-                sent: self.sent,
-                took,
-                waited: self.waited,
+                bytes_sent: self.bytes_sent,
+                duration: elapsed,
+                upstream_time: self.upstream_time,
             });
         }
     }

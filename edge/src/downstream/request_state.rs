@@ -8,16 +8,16 @@ use http::{HeaderMap, HeaderName, Uri};
 use meridian_control_node::interim::Interims;
 
 use crate::downstream::connection::Connection;
-use crate::downstream::inner::Inner;
-use crate::downstream::login::Sender;
+use crate::downstream::function_subrequest::FunctionSubrequest;
+use crate::downstream::login::SenderKind;
 use crate::functions::cache_sources::CacheSources;
 use crate::http::host;
 use crate::http::proxy_headers::PublicUrl;
-use crate::purge::seen_as::SeenAs;
-use crate::site::rules::{Matched, Values};
-use crate::site::settings::Settings;
+use crate::purge::client_targets::ClientTargets;
+use crate::site::rules::{RuleSet, VariableValues};
+use crate::site::settings::EdgeSettings;
 use crate::site::visitor::Visitor;
-use crate::upstream::peer_edges::Child;
+use crate::upstream::shield_protocol::ChildEdge;
 
 const X_FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
 
@@ -37,8 +37,8 @@ pub(crate) struct Peer<'c> {
 impl Peer<'_> {
     /// Trusts the peer if it is one of `accept.trusted_proxies`.
     #[inline]
-    pub(crate) fn check_trust(&mut self, settings: &Settings) {
-        self.trusted = self.trusted || settings.trusts(self.address.ip());
+    pub(crate) fn check_trust(&mut self, settings: &EdgeSettings) {
+        self.trusted = self.trusted || settings.is_trusted_proxy(self.address.ip());
     }
 
     pub(super) fn open_interims(&self) -> Arc<Interims> {
@@ -51,21 +51,21 @@ impl Peer<'_> {
 pub(crate) struct RequestState<'c> {
     pub(crate) peer: Peer<'c>,
     /// The site's rules that match the current URL.
-    pub(crate) matched: Matched,
+    pub(crate) matched: RuleSet,
     /// The rules whose rate limits count the request. Some do so only on a miss.
-    pub(crate) limited_by: Matched,
+    pub(crate) limited_by: RuleSet,
     /// The rule whose auth service has yet to decide whether the request may go upstream.
     pub(crate) miss_auth: Option<u16>,
     /// Known only if the site's rules use it.
     pub(crate) visitor: Visitor,
     /// Set if the client is another edge of this CDN.
-    pub(crate) child: Option<Arc<Child>>,
+    pub(crate) child: Option<Arc<ChildEdge>>,
     /// Whether the request is plain ([`crate::request::fast_path`]).
     pub(crate) is_plain: bool,
     /// Where the client sees the response, if a rule has rewritten the path.
-    pub(crate) seen_as: Option<Arc<SeenAs>>,
+    pub(crate) seen_as: Option<Arc<ClientTargets>>,
     /// Set for a subrequest of a function.
-    pub(crate) inner: Option<Arc<Inner>>,
+    pub(crate) inner: Option<Arc<FunctionSubrequest>>,
 }
 
 impl<'c> RequestState<'c> {
@@ -74,8 +74,8 @@ impl<'c> RequestState<'c> {
         let connection = Cow::Borrowed(connection);
         Self {
             peer: Peer { connection, address, trusted: false, https_port: None, interims: None },
-            matched: Matched::NONE,
-            limited_by: Matched::NONE,
+            matched: RuleSet::NONE,
+            limited_by: RuleSet::NONE,
             miss_auth: None,
             visitor: Visitor::UNKNOWN,
             child: None,
@@ -111,8 +111,8 @@ impl<'c> RequestState<'c> {
     /// What the key has to say of fields that a function has set or changed, here or at the edge that asks.
     pub(crate) fn said(&self) -> Option<&Arc<str>> {
         match (&self.inner, &self.child) {
-            (Some(inner), _) => inner.said.as_ref(),
-            (None, child) => child.as_ref().and_then(|child| child.said.as_ref()),
+            (Some(inner), _) => inner.function_key.as_ref(),
+            (None, child) => child.as_ref().and_then(|child| child.function_key.as_ref()),
         }
     }
 
@@ -125,8 +125,8 @@ impl<'c> RequestState<'c> {
         self.peer.connection.logins.is_private(self.sender(), headers)
     }
 
-    pub(super) fn sender(&self) -> Sender {
-        Sender {
+    pub(super) fn sender(&self) -> SenderKind {
+        SenderKind {
             is_proxy: self.peer.trusted || self.child.is_some(),
             is_function: self.inner.is_some(),
         }
@@ -141,14 +141,14 @@ impl<'c> RequestState<'c> {
         let said = self.peer.trusted.then(|| headers.get(X_FORWARDED_PROTO)).flatten();
         let is_https = match said {
             Some(said) => said.as_bytes().eq_ignore_ascii_case(b"https"),
-            None => self.peer.connection.opened_for().is_some(),
+            None => self.peer.connection.sni().is_some(),
         };
         if is_https { "https" } else { "http" }
     }
 
     /// What the variables of rules stand for in this request.
-    pub(crate) fn values<'r>(&'r self, target: &'r Uri, headers: &'r HeaderMap) -> Values<'r> {
-        Values {
+    pub(crate) fn values<'r>(&'r self, target: &'r Uri, headers: &'r HeaderMap) -> VariableValues<'r> {
+        VariableValues {
             visitor: &self.visitor,
             scheme: self.scheme(headers),
             host: host::authority(target, headers),
@@ -158,7 +158,7 @@ impl<'c> RequestState<'c> {
     /// The port and path prefix that a trusted proxy reports. They are part of the cache key, too.
     pub(crate) fn read_public_url(&self, headers: &HeaderMap) -> PublicUrl {
         if self.peer.trusted {
-            PublicUrl::read(headers, self.scheme(headers))
+            PublicUrl::from_headers(headers, self.scheme(headers))
         } else {
             PublicUrl::default()
         }

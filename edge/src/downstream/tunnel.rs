@@ -30,52 +30,52 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info};
 
-use crate::downstream::record::Record;
-use crate::upstream::exchange::Lease;
+use crate::downstream::record::RequestRecord;
+use crate::upstream::exchange::ConnectionLease;
 
-/// Checks for idleness per idle timeout.
-const LOOKS: u32 = 4;
+/// Number of idle checks per idle timeout.
+const IDLE_CHECKS: u32 = 4;
 
 /// All tunnels of an edge: their limit, their number and their traffic.
 #[derive(Debug)]
 pub(crate) struct Tunnels {
-    places: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
     limit: usize,
-    idle: Duration,
+    idle_timeout: Duration,
     /// From clients, and to them.
     pub(crate) bytes: [AtomicU64; 2],
 }
 
 impl Tunnels {
-    pub(crate) fn new(limit: u32, idle: Duration) -> Arc<Self> {
+    pub(crate) fn new(limit: u32, idle_timeout: Duration) -> Arc<Self> {
         let limit = limit as usize;
-        let places = Arc::new(Semaphore::new(limit));
-        Arc::new(Self { places, limit, idle, bytes: Default::default() })
+        let permits = Arc::new(Semaphore::new(limit));
+        Arc::new(Self { permits, limit, idle_timeout, bytes: Default::default() })
     }
 
     /// A permit for one more tunnel.
-    pub(crate) fn place(&self) -> Option<OwnedSemaphorePermit> {
-        Arc::clone(&self.places).try_acquire_owned().ok()
+    pub(crate) fn try_acquire(&self) -> Option<OwnedSemaphorePermit> {
+        Arc::clone(&self.permits).try_acquire_owned().ok()
     }
 
     /// Permits in use: by tunnels and by requests for one.
-    pub(crate) fn taken(&self) -> u64 {
-        self.limit.saturating_sub(self.places.available_permits()) as u64
+    pub(crate) fn in_use(&self) -> u64 {
+        self.limit.saturating_sub(self.permits.available_permits()) as u64
     }
 }
 
-/// The one of the `offered` protocols that this request wants to switch to, if any.
-pub(crate) fn wanted<'s>(
+/// The protocol among `offered` that this request wants to switch to, if any.
+pub(crate) fn find_upgrade_protocol<'s>(
     offered: &'s [impl AsRef<str>],
     request: &Request<ClientBody>,
 ) -> Option<&'s str> {
-    let asks = *request.method() == Method::GET
+    let is_upgrade = *request.method() == Method::GET
         && request.version() == Version::HTTP_11
         && request.body().is_end_stream()
-        && names(request.headers(), &header::CONNECTION).any(|o| o.eq_ignore_ascii_case("upgrade"));
+        && list_tokens(request.headers(), &header::CONNECTION).any(|option| option.eq_ignore_ascii_case("upgrade"));
     // In the client's order of preference.
-    asks.then(|| {
-        names(request.headers(), &header::UPGRADE).find_map(|name| {
+    is_upgrade.then(|| {
+        list_tokens(request.headers(), &header::UPGRADE).find_map(|name| {
             offered.iter().map(AsRef::<str>::as_ref).find(|offer| offer.eq_ignore_ascii_case(name))
         })
     })
@@ -83,12 +83,12 @@ pub(crate) fn wanted<'s>(
 }
 
 /// Whether a response switches the connection to `protocol`.
-pub(crate) fn is_to(answer: &HeaderMap, protocol: &str) -> bool {
-    let mut names = names(answer, &header::UPGRADE);
-    names.next().is_some_and(|name| name.eq_ignore_ascii_case(protocol)) && names.next().is_none()
+pub(crate) fn is_upgrade_to(headers: &HeaderMap, protocol: &str) -> bool {
+    let mut protocols = list_tokens(headers, &header::UPGRADE);
+    protocols.next().is_some_and(|name| name.eq_ignore_ascii_case(protocol)) && protocols.next().is_none()
 }
 
-fn names<'h>(
+fn list_tokens<'h>(
     headers: &'h HeaderMap,
     name: &header::HeaderName,
 ) -> impl Iterator<Item = &'h str> + use<'h> {
@@ -98,30 +98,30 @@ fn names<'h>(
 
 /// The origin's end of a tunnel, passed to the client's end in the 101 response.
 #[derive(Clone)]
-pub(crate) struct Far(Arc<Mutex<Option<Lease>>>);
+pub(crate) struct OriginEnd(Arc<Mutex<Option<ConnectionLease>>>);
 
-impl Far {
-    pub(crate) fn new(lease: Lease) -> Self {
+impl OriginEnd {
+    pub(crate) fn new(lease: ConnectionLease) -> Self {
         Self(Arc::new(Mutex::new(Some(lease))))
     }
 
     /// Creates the tunnel between the client's end and this one.
-    pub(crate) fn tunnel(
+    pub(crate) fn connect_client(
         &self,
-        near: OnUpgrade,
-        place: OwnedSemaphorePermit,
+        client: OnUpgrade,
+        permit: OwnedSemaphorePermit,
         tunnels: &Arc<Tunnels>,
     ) -> Option<Tunnel> {
-        let far = self.0.lock().take()?;
+        let origin = self.0.lock().take()?;
         let tunnels = Arc::clone(tunnels);
-        let ends = Ends { near, far, _place: place, tunnels, places: Places::NONE, record: None };
+        let ends = TunnelEnds { client, origin, _permit: permit, tunnels, permits: Places::NONE, record: None };
         Some(Tunnel(Arc::new(Mutex::new(Some(ends)))))
     }
 }
 
 /// A tunnel that starts after its 101 is sent. The response carries it to its connection.
 #[derive(Clone)]
-pub(crate) struct Tunnel(Arc<Mutex<Option<Ends>>>);
+pub(crate) struct Tunnel(Arc<Mutex<Option<TunnelEnds>>>);
 
 impl fmt::Debug for Tunnel {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -129,26 +129,26 @@ impl fmt::Debug for Tunnel {
     }
 }
 
-struct Ends {
-    near: OnUpgrade,
-    far: Lease,
-    _place: OwnedSemaphorePermit,
+struct TunnelEnds {
+    client: OnUpgrade,
+    origin: ConnectionLease,
+    _permit: OwnedSemaphorePermit,
     tunnels: Arc<Tunnels>,
-    /// Its places in limits of requests in flight.
-    places: Places,
-    record: Option<Box<Record>>,
+    /// Its permits of concurrency limits.
+    permits: Places,
+    record: Option<Box<RequestRecord>>,
 }
 
 impl Tunnel {
-    /// Keeps places in limits of requests in flight until the end.
-    pub(crate) fn keep(&self, places: Places) {
+    /// Holds permits of concurrency limits until the tunnel ends.
+    pub(crate) fn hold_permits(&self, permits: Places) {
         if let Some(ends) = &mut *self.0.lock() {
-            ends.places = places;
+            ends.permits = permits;
         }
     }
 
-    /// Keeps the record of its request until the end. The request is answered now.
-    pub(crate) fn record(&self, mut record: Box<Record>) {
+    /// Counts the request as answered now, and keeps its record until the tunnel ends.
+    pub(crate) fn attach_record(&self, mut record: Box<RequestRecord>) {
         record.count_now();
         if let Some(ends) = &mut *self.0.lock() {
             ends.record = Some(record);
@@ -158,94 +158,94 @@ impl Tunnel {
     /// Copies bytes in both directions until the end.
     pub(crate) async fn run(self, stop: &CancellationToken) {
         let ends = self.0.lock().take();
-        let Some(Ends { near, far, _place, tunnels, places: _places, record }) = ends else {
+        let Some(TunnelEnds { client, origin, _permit, tunnels, permits: _permits, record }) = ends else {
             return;
         };
-        let moved = Moved { bytes: Default::default(), record };
+        let traffic = TunnelTraffic { bytes: Default::default(), record };
         tokio::select! {
             () = stop.cancelled() => {}
-            () = carry(near, far, &tunnels, &moved) => {}
+            () = relay(client, origin, &tunnels, &traffic) => {}
         }
     }
 }
 
-/// What has gone through one tunnel, also if its connection is cut.
-struct Moved {
+/// The bytes of one tunnel. Recorded on drop, so also if its connection is aborted.
+struct TunnelTraffic {
     /// From the client, and to it.
     bytes: [AtomicU64; 2],
-    record: Option<Box<Record>>,
+    record: Option<Box<RequestRecord>>,
 }
 
-impl Moved {
+impl TunnelTraffic {
     fn total(&self) -> u64 {
         self.bytes.iter().map(|bytes| bytes.load(Ordering::Relaxed)).sum()
     }
 }
 
-impl Drop for Moved {
+impl Drop for TunnelTraffic {
     fn drop(&mut self) {
         let [_up, down] = &self.bytes;
         if let Some(record) = &mut self.record {
-            record.sent = down.load(Ordering::Relaxed);
+            record.bytes_sent = down.load(Ordering::Relaxed);
         }
     }
 }
 
-async fn carry(near: OnUpgrade, far: Lease, tunnels: &Tunnels, moved: &Moved) {
-    let Some(far) = far.into_wire() else { return };
-    let near = match near.await {
-        Ok(near) => near,
+async fn relay(client: OnUpgrade, origin: ConnectionLease, tunnels: &Tunnels, traffic: &TunnelTraffic) {
+    let Some(origin) = origin.into_http1() else { return };
+    let client = match client.await {
+        Ok(client) => client,
         Err(error) => return debug!(%error, "tunnel setup failed"),
     };
-    let ([up, down], [moved_up, moved_down]) = (&tunnels.bytes, &moved.bytes);
-    let mut near = Counted { io: TokioIo::new(near), total: up, moved: moved_up };
-    let mut far = Counted { io: far, total: down, moved: moved_down };
+    let ([up, down], [tunnel_up, tunnel_down]) = (&tunnels.bytes, &traffic.bytes);
+    let mut client = CountingStream { io: TokioIo::new(client), total: up, tunnel_total: tunnel_up };
+    let mut origin = CountingStream { io: origin, total: down, tunnel_total: tunnel_down };
     tokio::select! {
-        ended = copy_bidirectional(&mut near, &mut far) => {
-            if let Err(error) = ended {
+        result = copy_bidirectional(&mut client, &mut origin) => {
+            if let Err(error) = result {
                 debug!(%error, "tunnel failed");
             }
         }
-        () = silence(moved, tunnels.idle) => {
+        () = wait_until_idle(traffic, tunnels.idle_timeout) => {
             info!(key = "accept.tunnel_idle_timeout", "idle tunnel closed");
         }
     }
 }
 
-/// Ready when no byte has moved for `idle`, at most a quarter of it later.
-async fn silence(moved: &Moved, idle: Duration) {
-    let (mut before, mut silent) = (0, 0);
-    while silent <= LOOKS {
-        sleep(idle / LOOKS).await;
-        let now = moved.total();
-        silent = if now == before { silent + 1 } else { 0 };
+/// Resolves when no byte was transferred for `idle_timeout`, up to a quarter of it late.
+async fn wait_until_idle(traffic: &TunnelTraffic, idle_timeout: Duration) {
+    let (mut before, mut idle_checks) = (0, 0);
+    while idle_checks <= IDLE_CHECKS {
+        sleep(idle_timeout / IDLE_CHECKS).await;
+        let now = traffic.total();
+        idle_checks = if now == before { idle_checks + 1 } else { 0 };
         before = now;
     }
 }
 
 /// One end that counts the bytes read from it.
-struct Counted<'c, S> {
+struct CountingStream<'c, S> {
     io: S,
     total: &'c AtomicU64,
-    moved: &'c AtomicU64,
+    tunnel_total: &'c AtomicU64,
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Counted<'_, S> {
+impl<S: AsyncRead + Unpin> AsyncRead for CountingStream<'_, S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
-        into: &mut ReadBuf<'_>,
+        buf: &mut ReadBuf<'_>,
     ) -> Poll<std::io::Result<()>> {
-        let before = into.filled().len();
-        let read = Pin::new(&mut self.io).poll_read(context, into);
-        let n = (into.filled().len() - before) as u64;
+        let before = buf.filled().len();
+        let read = Pin::new(&mut self.io).poll_read(context, buf);
+        let n = (buf.filled().len() - before) as u64;
         self.total.fetch_add(n, Ordering::Relaxed);
-        self.moved.fetch_add(n, Ordering::Relaxed);
+        self.tunnel_total.fetch_add(n, Ordering::Relaxed);
         read
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Counted<'_, S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for CountingStream<'_, S> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,

@@ -1,32 +1,32 @@
-//! The mark of requests that no figure of this edge counts: those of the console.
+//! The marker of requests that are excluded from all statistics: those of the console.
 //!
-//! The admin listener tells it. So only those can hide requests from the figures who could read them anyway, and no
-//! token is needed.
+//! The admin listener publishes it. So only someone who can read the statistics can hide requests
+//! from them, and no token is needed.
 
 use http::{HeaderName, HeaderValue};
 use subtle::ConstantTimeEq;
 
-/// The field with the mark.
+/// The header that carries the marker.
 pub(crate) const UNCOUNTED: HeaderName =
     HeaderName::from_static(meridian_control_wire::uncounted::UNCOUNTED);
 
-/// Another one after each start.
+/// A random value, new at each start.
 #[derive(Debug)]
-pub(crate) struct Mark(String);
+pub(crate) struct UncountedMarker(String);
 
-impl Default for Mark {
+impl Default for UncountedMarker {
     fn default() -> Self {
         Self(format!("{:032x}", rand::random::<u128>()))
     }
 }
 
-impl Mark {
-    pub(crate) fn text(&self) -> &str {
+impl UncountedMarker {
+    pub(crate) fn as_str(&self) -> &str {
         &self.0
     }
 
-    /// Whether a request has it, in constant time.
-    pub(crate) fn is(&self, shown: &HeaderValue) -> bool {
-        self.0.as_bytes().ct_eq(shown.as_bytes()).into()
+    /// Compares a header value with it, in constant time.
+    pub(crate) fn matches(&self, value: &HeaderValue) -> bool {
+        self.0.as_bytes().ct_eq(value.as_bytes()).into()
     }
 }

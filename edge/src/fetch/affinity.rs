@@ -9,7 +9,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::downstream::client_request::ClientRequest;
 use crate::http::cookies::find_cookies;
-use crate::http::withheld::Withheld;
+use crate::http::withheld_headers::WithheldHeaders;
 use crate::site::Site;
 use crate::upstream::Upstream;
 
@@ -26,7 +26,7 @@ fn format_token(origin: &Upstream) -> String {
 pub(super) fn is_chosen(
     site: &Site,
     client: &ClientRequest,
-    withheld: &Withheld,
+    withheld: &WithheldHeaders,
     origin: &Upstream,
 ) -> bool {
     let Some(name) = &site.config.affinity_cookie else { return false };
@@ -38,7 +38,7 @@ pub(super) fn is_chosen(
 pub(super) fn offer_cookie(
     site: &Site,
     client: &ClientRequest,
-    withheld: &Withheld,
+    withheld: &WithheldHeaders,
     origin: &Upstream,
     extensions: &mut Extensions,
 ) {

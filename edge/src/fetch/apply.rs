@@ -8,15 +8,15 @@ use meridian_edge_rules::verdict::{Draft, Finding, Source, Storable, Verdict};
 use crate::fetch::recheck::start_recheck;
 use crate::fetch::task::Fetch;
 use crate::state::request_context::RequestContext;
-use crate::store::Stored;
+use crate::store::CacheObject;
 use crate::store::key::CacheKey;
 use crate::store::ticket::Ticket;
 use crate::store::withdrawal::is_withdrawn_public;
-use crate::upstream::shield_response::Fill;
+use crate::upstream::shield_response::ShieldFill;
 
-/// Why a response is for its own client only, and the copy that may be kept for an outage.
-pub(crate) struct Unshared {
-    pub(crate) why: NotStorable,
+/// Why a response is for its own client only, and its last-resort copy, if any.
+pub(crate) struct Uncacheable {
+    pub(crate) reason: NotStorable,
     pub(crate) last_resort: Option<Box<Storable>>,
 }
 
@@ -34,26 +34,26 @@ impl Fetch {
 
     /// Outdates or withdraws older responses, and returns the head to cache. `fill`: set if the response came
     /// through a shield.
-    pub(crate) fn apply(&self, verdict: Verdict, fill: Option<Fill>) -> Result<Draft, Unshared> {
-        let Self { context, key, lead, .. } = self;
+    pub(crate) fn apply(&self, verdict: Verdict, fill: Option<ShieldFill>) -> Result<Draft, Uncacheable> {
+        let Self { context, key, leader, .. } = self;
         if let Some(fill) = fill {
-            lead.flight.fill(fill.stamp());
+            leader.flight.set_fill_stamp(fill.stamp());
         }
         let replaced_for = verdict.new.is_ok().then_some(&context.client.headers);
-        apply_finding(context, key, lead.flight.ticket(), &verdict.old, fill, replaced_for);
+        apply_finding(context, key, leader.flight.ticket(), &verdict.old, fill, replaced_for);
         if let Some(headers) = verdict.personal_headers {
-            lead.flight.set_personal_headers(headers);
+            leader.flight.set_personal_headers(headers);
         }
         match verdict.new {
             Ok(mut head) => {
-                fill.inspect(|fill| fill.limit(&mut head));
+                fill.inspect(|fill| fill.limit_lifetime(&mut head));
                 Ok(head)
             }
-            Err(why) => {
+            Err(reason) => {
                 if let Some(options) = context.client.cache_options() {
-                    options.refusal.get_or_init(|| why);
+                    options.not_stored_reason.get_or_init(|| reason);
                 }
-                Err(Unshared { why, last_resort: verdict.last_resort })
+                Err(Uncacheable { reason, last_resort: verdict.last_resort })
             }
         }
     }
@@ -66,7 +66,7 @@ pub(crate) fn apply_uncached(
     ticket: &Ticket,
     source: Source<'_>,
     response: &ResponseView<'_>,
-    fill: Option<Fill>,
+    fill: Option<ShieldFill>,
     times: &Exchange,
 ) {
     let verdict = context.site_request().judge(source, response, times);
@@ -80,18 +80,18 @@ pub(super) fn apply_finding(
     key: &CacheKey,
     ticket: &Ticket,
     finding: &Finding,
-    fill: Option<Fill>,
+    fill: Option<ShieldFill>,
     replaced_for: Option<&HeaderMap>,
 ) {
     let RequestContext { core, client, .. } = context;
-    // A shield's last-resort copy says `no-store`, which is not the origin's word.
+    // The `no-store` of a shield's last-resort copy does not come from the origin.
     if finding.is_empty() || core.is_rehearsal() || fill.is_some_and(|fill| fill.is_last_resort) {
         return;
     }
     let (store, identity) = (&core.edge.store, context.identity());
     let withdrawn =
         store.apply_finding(key, ticket, finding, &client.headers, identity, core.now());
-    let is_worth_a_recheck = |old: &Stored| {
+    let is_worth_a_recheck = |old: &CacheObject| {
         is_withdrawn_public(old)
             && old.head().status.as_u16() < 400
             && !replaced_for.is_some_and(|request| old.head().vary.matches(request))

@@ -1,6 +1,7 @@
 //! Receives the body of a cacheable response.
 //!
-//! One that arrived with its head is cached in one step. Any other is shared through a [`Flow`] while it arrives.
+//! A body that arrived with its head is cached in one step. Any other is shared through a
+//! [`SharedBody`] while it arrives.
 
 use std::sync::Arc;
 
@@ -14,31 +15,31 @@ use meridian_edge_rules::verdict::Storable;
 use tokio::time::timeout;
 use tracing::debug;
 
-use crate::collapse::arriving_body::{Ending, Flow, Pushed};
-use crate::collapse::flight::{FetchResult, Partial};
-use crate::collapse::{Lead, Wanted};
+use crate::collapse::shared_body::{EndGuard, SharedBody, PushResult};
+use crate::collapse::flight::{FetchResult, ArrivingResponse};
+use crate::collapse::{LeaderGuard, FetchPurpose};
 use crate::error::{BodyError, FetchError};
-use crate::fetch::fallback::is_covered;
-use crate::fetch::storing::{prepare, whole};
+use crate::fetch::fallback::has_stale_fallback;
+use crate::fetch::storing::{prepare_head, build_entry};
 use crate::fetch::task::Fetch;
-use crate::purge::epochs::Mark;
-use crate::purge::tags::labels;
-use crate::respond::negotiate::{self, announce_dictionary, will_have_forms};
+use crate::purge::epochs::PurgeMark;
+use crate::purge::tags::hash_labels;
+use crate::respond::negotiate::{self, announce_dictionary, vary_if_compressible};
 use crate::state::Core;
 use crate::state::request_context::RequestContext;
-use crate::store::Stored;
+use crate::store::CacheObject;
 use crate::store::body::StoredBody;
-use crate::store::commit::Entry;
+use crate::store::commit::NewEntry;
 use crate::store::header_lines::HeaderLines;
-use crate::store::not_stored::Reason;
+use crate::store::not_stored::NotStoredReason;
 use crate::upstream::Upstream;
 use crate::upstream::body::UpstreamBody;
 
 /// Readers of a body up to this size get a copy: sharing its buffer would cost the cached response 32 bytes.
-const SMALL: u64 = 4096;
+const MAX_COPIED_LEN: u64 = 4096;
 
 impl Fetch {
-    /// Lands the flight, and caches the response when it is complete.
+    /// Publishes the result to the waiting requests, and caches the response when it is complete.
     pub(crate) async fn store_body(
         &self,
         upstream: &Upstream,
@@ -46,26 +47,26 @@ impl Fetch {
         body: UpstreamBody,
         times: &Exchange,
     ) {
-        let Self { context: RequestContext { core, site, .. }, key, lead, .. } = self;
-        core.edge.collapse.bring_together(key);
+        let Self { context: RequestContext { core, site, .. }, key, leader, .. } = self;
+        core.edge.collapse.clear_uncacheable(key);
         let UpstreamBody::Complete(bytes) = body else {
             // Boxed, so that the future of a small response stays small.
             return Box::pin(self.stream_body(upstream, head, body, times)).await;
         };
-        let surrogate = prepare(site, &mut head, times);
-        let tags = labels(&core.edge.epochs, || key.resource(), &surrogate, &head.headers);
-        let mark = Mark::new(lead.flight.filled(), tags);
-        let entry = whole(site, key, head, &surrogate, StoredBody::One(bytes), mark);
+        let surrogate = prepare_head(site, &mut head, times);
+        let tags = hash_labels(&core.edge.epochs, || key.resource(), &surrogate, &head.headers);
+        let mark = PurgeMark::new(leader.flight.fill_stamp(), tags);
+        let entry = build_entry(site, key, head, &surrogate, StoredBody::One(bytes), mark);
 
-        lead.flight.land(FetchResult::Complete(self.insert_whole(entry)));
+        leader.flight.complete(FetchResult::Complete(self.insert_complete(entry)));
     }
 
-    fn insert_whole(&self, entry: Entry) -> Stored {
+    fn insert_complete(&self, entry: NewEntry) -> CacheObject {
         let RequestContext { core, site, client, .. } = &self.context;
         // First, so that the disk waits for the compressed copy.
-        negotiate::prepare(core, site, &client.headers, Some(&entry));
-        core.estimate(self.key.as_str(), || entry.weight());
-        core.edge.store.commit(self.lead.flight.ticket(), entry, &client.headers)
+        negotiate::precompress(core, site, &client.headers, Some(&entry));
+        core.record_for_estimate(self.key.as_str(), || entry.weight());
+        core.edge.store.commit(self.leader.flight.ticket(), entry, &client.headers)
     }
 
     /// Receives the body while clients read it.
@@ -76,7 +77,7 @@ impl Fetch {
         mut body: UpstreamBody,
         times: &Exchange,
     ) {
-        let Self { context: RequestContext { core, site, .. }, key, lead, .. } = self;
+        let Self { context: RequestContext { core, site, .. }, key, leader, .. } = self;
         let edge = &core.edge;
         // Without a TTL and a validator it is only kept in case of an outage; cameras and logs send `no-cache`.
         if let UpstreamBody::Arriving(transfer) = &mut body
@@ -84,125 +85,125 @@ impl Fetch {
         {
             transfer.expect_end(upstream, &head.headers);
         }
-        let surrogate = prepare(site, &mut head, times);
+        let surrogate = prepare_head(site, &mut head, times);
         let length = body.size_hint().exact();
         let max_body = edge.settings().cache.max_body.get();
-        let flow = Flow::new(&edge.memory, max_body, length);
-        let _ending = Ending(&flow);
-        let tags = labels(&edge.epochs, || key.resource(), &surrogate, &head.headers);
-        let has_forms = will_have_forms(site, head.status, &mut head.headers, length);
-        if has_forms {
+        let shared = SharedBody::new(&edge.memory, max_body, length);
+        let _end_guard = EndGuard(&shared);
+        let tags = hash_labels(&edge.epochs, || key.resource(), &surrogate, &head.headers);
+        let has_encodings = vary_if_compressible(site, head.status, &mut head.headers, length);
+        if has_encodings {
             announce_dictionary(site, key, &mut head.headers);
         }
-        let is_settled = length.is_some_and(|length| has_content_length(&head.headers, length))
+        let is_head_final = length.is_some_and(|length| has_content_length(&head.headers, length))
             && !head.headers.contains_key(header::TRAILER);
-        let lines =
-            is_settled.then(|| HeaderLines::stored(key.as_str(), &head.headers, &surrogate));
-        let partial = Arc::new(Partial {
+        let header_lines =
+            is_head_final.then(|| HeaderLines::from_maps(key.as_str(), &head.headers, &surrogate));
+        let partial = Arc::new(ArrivingResponse {
             head,
             tags,
             surrogate,
-            flow: Arc::clone(&flow),
+            body: Arc::clone(&shared),
             length,
             part: None,
-            has_forms,
-            lines,
+            has_encodings,
+            header_lines,
         });
-        lead.flight.land(FetchResult::Shared(Arc::clone(&partial)));
+        leader.flight.complete(FetchResult::Shared(Arc::clone(&partial)));
 
-        let ended = pump(core, lead, body, &flow, length, upstream).await;
-        match (ended, flow.whole()) {
+        let result = pump_body(core, leader, body, &shared, length, upstream).await;
+        match (result, shared.all_chunks()) {
             (Ok(()), Some(chunks)) => {
-                let body = StoredBody::kept(&chunks, &edge.memory_files, &edge.memory).await;
-                if body.len() > SMALL {
-                    flow.hand_over(body.pieces());
+                let body = StoredBody::from_chunks(&chunks, &edge.memory_files, &edge.memory).await;
+                if body.len() > MAX_COPIED_LEN {
+                    shared.switch_to_stored(body.chunks());
                 }
-                let mark = Mark::new(lead.flight.filled(), partial.tags.clone());
-                let whole = whole(site, key, partial.head.clone(), &partial.surrogate, body, mark);
-                self.insert_whole(whole);
+                let mark = PurgeMark::new(leader.flight.fill_stamp(), partial.tags.clone());
+                let entry = build_entry(site, key, partial.head.clone(), &partial.surrogate, body, mark);
+                self.insert_complete(entry);
             }
             // The next response will be too large as well; lack of memory is temporary.
-            (Ok(()), None) if flow.received() > max_body => {
-                edge.not_stored.note(key, Reason::MAX_BODY, core.mono());
-                edge.collapse.keep_apart(key, core.mono());
+            (Ok(()), None) if shared.received() > max_body => {
+                edge.not_stored.record_reason(key, NotStoredReason::MAX_BODY, core.mono());
+                edge.collapse.mark_uncacheable(key, core.mono());
             }
-            (Ok(()), None) => edge.not_stored.note(key, Reason::NO_ROOM, core.mono()),
+            (Ok(()), None) => edge.not_stored.record_reason(key, NotStoredReason::NO_MEMORY, core.mono()),
             (Err(error), _) => self.record_incomplete(upstream, error),
         }
         // Readers see the end only now: a client that requests it again then finds it cached.
-        flow.end(ended);
+        shared.end(result);
     }
 
     /// If a stale response may replace an incomplete one, requests get that for a while, since the next fetch would
     /// probably fail, too.
     fn record_incomplete(&self, upstream: &Upstream, source: BodyError) {
-        let Self { context, key, forward, lead } = self;
+        let Self { context, key, forward, leader } = self;
         let RequestContext { core, site, .. } = context;
-        core.edge.not_stored.note(key, Reason::INCOMPLETE, core.mono());
+        core.edge.not_stored.record_reason(key, NotStoredReason::INCOMPLETE, core.mono());
         debug!(error = %source, %key, "incomplete response body");
         let is_remembered = !site.resilience.failure_ttl.is_zero();
-        if source.is_of_upstream() && is_remembered && is_covered(context, key, forward) {
+        if source.is_upstream_error() && is_remembered && has_stale_fallback(context, key, forward) {
             let upstream = upstream.name.clone();
             let error = FetchError::HttpResponseIncomplete { upstream, source };
             self.remember_failure();
-            lead.flight.land(FetchResult::Failed(Arc::new(error)));
+            leader.flight.complete(FetchResult::Failed(Arc::new(error)));
         }
     }
 }
 
-/// Moves a body into `flow`. After its last client has left, only `cache.finish_abandoned` more is received.
-pub(crate) async fn pump(
+/// Moves a body into `shared`. After its last client has left, only `cache.finish_abandoned` more is received.
+pub(crate) async fn pump_body(
     core: &Core,
-    lead: &Lead,
+    leader: &LeaderGuard,
     mut body: UpstreamBody,
-    flow: &Flow,
+    shared: &SharedBody,
     length: Option<u64>,
     upstream: &Upstream,
 ) -> Result<(), BodyError> {
     // When the last client left, and the number of bytes at that time.
-    let mut left = None;
+    let mut abandoned = None;
     let max_abandoned = core.edge.settings().cache.finish_abandoned.get();
     let mut has_spilled = false;
-    while let Some(frame) = next_frame(lead, &mut body, flow, upstream).await? {
+    while let Some(frame) = next_frame(leader, &mut body, shared, upstream).await? {
         let data = match frame.into_data() {
             Ok(data) => data,
             Err(frame) => {
-                frame.into_trailers().into_iter().for_each(|fields| flow.set_trailers(fields));
+                frame.into_trailers().into_iter().for_each(|trailers| shared.set_trailers(trailers));
                 continue;
             }
         };
-        if flow.push(data) == Pushed::Spilled {
+        if shared.push(data) == PushResult::Spilled {
             if !std::mem::replace(&mut has_spilled, true) {
                 // Requests that cannot join it must not queue behind each other.
-                core.edge.collapse.keep_apart(lead.key(), core.mono());
+                core.edge.collapse.mark_uncacheable(leader.key(), core.mono());
             }
-            if !room(lead, flow).await {
+            if !wait_for_capacity(leader, shared).await {
                 return Err(BodyError::Abandoned);
             }
         }
-        if lead.wanted == Wanted::ByStore || lead.flight.is_awaited() || flow.readers() > 0 {
-            left = None;
+        if leader.purpose == FetchPurpose::Background || leader.flight.has_waiters() || shared.reader_count() > 0 {
+            abandoned = None;
             continue;
         }
-        let (now, received) = (core.mono(), flow.received());
-        let (since, by_then) = *left.get_or_insert((now, received));
-        let goes_on = match length {
+        let (now, received) = (core.mono(), shared.received());
+        let (since, received_before) = *abandoned.get_or_insert((now, received));
+        let may_finish = match length {
             Some(length) => length.saturating_sub(received) <= max_abandoned,
-            None => received - by_then <= max_abandoned,
+            None => received - received_before <= max_abandoned,
         };
         let in_time = now.saturating_duration_since(since) <= upstream.limits.total;
-        if !(goes_on && in_time) && flow.abandon() {
+        if !(may_finish && in_time) && shared.abandon() {
             return Err(BodyError::Abandoned);
         }
     }
     Ok(())
 }
 
-/// The next part of a body. A stream may be silent for long, unless its last client has left.
+/// The next frame of a body. A stream may be idle indefinitely, unless its last client has left.
 async fn next_frame(
-    lead: &Lead,
+    leader: &LeaderGuard,
     body: &mut UpstreamBody,
-    flow: &Flow,
+    shared: &SharedBody,
     upstream: &Upstream,
 ) -> Result<Option<Frame<Bytes>>, BodyError> {
     if !body.is_stream() {
@@ -212,18 +213,18 @@ async fn next_frame(
         if let Ok(frame) = timeout(upstream.limits.between_bytes, body.frame()).await {
             return frame.transpose();
         }
-        if !lead.flight.is_awaited() && flow.readers() == 0 && flow.abandon() {
+        if !leader.flight.has_waiters() && shared.reader_count() == 0 && shared.abandon() {
             return Err(BodyError::Abandoned);
         }
     }
 }
 
-/// Waits for room in a flow with bounded memory. `false`: no client reads it any more.
-async fn room(lead: &Lead, flow: &Flow) -> bool {
-    while !flow.room().await {
-        if lead.flight.is_awaited() {
-            lead.flight.wait_for_departure().await;
-        } else if flow.abandon() {
+/// Waits for capacity in a body with bounded memory. `false`: no client reads it any more.
+async fn wait_for_capacity(leader: &LeaderGuard, shared: &SharedBody) -> bool {
+    while !shared.wait_for_capacity().await {
+        if leader.flight.has_waiters() {
+            leader.flight.wait_for_departure().await;
+        } else if shared.abandon() {
             return false;
         }
     }

@@ -1,6 +1,6 @@
 //! Finds out why a fetch was needed, and compares its response with the last one for the same path.
 //!
-//! The result is a note on the request, which [`crate::state::miss_count`] reads.
+//! The result is recorded on the request, where [`crate::state::miss_count`] reads it.
 
 use std::sync::Arc;
 
@@ -13,64 +13,65 @@ use meridian_edge_rules::stored::StoredHead;
 
 use crate::http::digest::{Digest, HeadDigest};
 use crate::purge::epochs::PurgeState;
-use crate::site::traffic::findings::Miss;
-use crate::site::traffic::inputs::{Inputs, filter_name};
-use crate::site::traffic::recent_paths::Entry;
+use crate::site::traffic::findings::MissDetail;
+use crate::site::traffic::inputs::{RequestInputs, filter_name};
+use crate::site::traffic::recent_paths::RecentFetch;
 use crate::site::verdict::predict_head;
 use crate::state::miss_count::strip_query;
 use crate::state::request_context::RequestContext;
-use crate::store::Stored;
+use crate::store::CacheObject;
 use crate::store::key::CacheKey;
-use crate::store::key_history::Loss;
-use crate::store::not_stored::Reason;
+use crate::store::key_history::RemovalCause;
+use crate::store::not_stored::NotStoredReason;
 use crate::upstream::body::UpstreamBody;
 
 /// Cookies of one response that are named in a detail.
 const MAX_COOKIES: usize = 4;
 
-/// Notes what became of the last response for `key`. Call it before the new one is stored.
-pub(super) fn note_loss(context: &RequestContext, key: &CacheKey, forward: &Forward<Stored>) {
+/// Records whether the last response for `key` was evicted, purged or has expired. Call it before
+/// the new one is cached.
+pub(super) fn record_removal(context: &RequestContext, key: &CacheKey, forward: &Forward<CacheObject>) {
     let store = &context.core.edge.store;
     let miss = match (forward.why, forward.validate.as_ref().or(forward.stale.as_ref())) {
-        (Fwd::UriMiss | Fwd::Miss, None) => match store.find_loss(key.as_str()) {
-            Some(Loss::Evicted) => Miss::new(Cause::Evicted, ""),
-            Some(Loss::Purged) => Miss::new(Cause::Purged, ""),
+        (Fwd::UriMiss | Fwd::Miss, None) => match store.removal_cause(key.as_str()) {
+            Some(RemovalCause::Evicted) => MissDetail::new(Cause::Evicted, ""),
+            Some(RemovalCause::Purged) => MissDetail::new(Cause::Purged, ""),
             None => return,
         },
         (Fwd::Stale, Some(old)) if store.purge_state(key.as_str(), old) != PurgeState::Current => {
-            Miss::new(Cause::Purged, "soft")
+            MissDetail::new(Cause::Purged, "soft")
         }
         (Fwd::Stale, Some(old)) if old.head().no_cache || old.head().lifetime.get().is_zero() => {
-            Miss::new(Cause::Expired, "no-ttl")
+            MissDetail::new(Cause::Expired, "no-ttl")
         }
         _ => return,
     };
     *context.client.miss.lock() = Some(miss);
 }
 
-/// The expired response was still right.
-pub(super) fn note_unchanged(context: &RequestContext, why: Fwd) {
-    if why == Fwd::Stale {
-        context.client.miss.lock().get_or_insert_with(|| Miss::new(Cause::Expired, UNCHANGED));
+/// Records that the expired response was unchanged.
+pub(super) fn record_unchanged(context: &RequestContext, reason: Fwd) {
+    if reason == Fwd::Stale {
+        context.client.miss.lock().get_or_insert_with(|| MissDetail::new(Cause::Expired, UNCHANGED));
     }
 }
 
-pub(crate) fn note_not_stored(context: &RequestContext, why: Reason) {
-    *context.client.miss.lock() = Some(Miss::new(Cause::NotStored, why.0));
+pub(crate) fn record_not_stored(context: &RequestContext, reason: NotStoredReason) {
+    *context.client.miss.lock() = Some(MissDetail::new(Cause::NotStored, reason.0));
 }
 
 /// Compares a response that will be stored with the last one for its path.
 pub(super) fn compare_stored(
     context: &RequestContext,
     key: &CacheKey,
-    why: Fwd,
+    reason: Fwd,
     head: &StoredHead,
     body: &mut UpstreamBody,
 ) {
     let digest = HeadDigest::new(head.status, &head.headers);
-    let Some((entry, before)) = record_fetch(context, key, head, digest) else { return };
-    let names = before.map(|it| it.inputs.describe_difference(&entry.inputs)).unwrap_or_default();
-    let cause = match why {
+    let Some((entry, previous)) = record_fetch(context, key, head, digest) else { return };
+    let names = previous.map(|it| it.inputs.describe_difference(&entry.inputs)).unwrap_or_default();
+    let cause = match reason {
         _ if names.is_empty() => None,
         Fwd::UriMiss | Fwd::Miss if names.contains(PARAMETER) || names == OTHER_NAME => {
             Some(Cause::Query)
@@ -79,14 +80,14 @@ pub(super) fn compare_stored(
         _ => None,
     };
     if let Some(cause) = cause {
-        context.client.miss.lock().get_or_insert_with(|| Miss::new(cause, names.clone()));
+        context.client.miss.lock().get_or_insert_with(|| MissDetail::new(cause, names.clone()));
     }
-    let earlier = before.and_then(|before| before.digest);
+    let earlier = previous.and_then(|previous| previous.digest);
     compare_bodies(context, body, digest, entry, earlier, move |context, is_equal| {
         if !names.is_empty() {
             add_pair(context, &names, is_equal);
         } else if is_equal {
-            note_unchanged(context, why);
+            record_unchanged(context, reason);
         }
     });
 }
@@ -96,20 +97,20 @@ pub(super) fn compare_stored(
 pub(super) fn examine_unstored(
     context: &RequestContext,
     key: &CacheKey,
-    why: Reason,
+    reason: NotStoredReason,
     response: &mut Response<UpstreamBody>,
     times: &Exchange,
 ) {
     let RequestContext { site, client, .. } = context;
     let is_anonymous = || context.identity().is_empty();
-    if why.0 != NotStorable::SetCookie.token() {
+    if reason.0 != NotStorable::SetCookie.token() {
         if client.query().is_some() && response.status().is_success() && is_anonymous() {
             blame_parameters(context, key, response);
         }
-        return note_not_stored(context, why);
+        return record_not_stored(context, reason);
     }
     let names = list_set_cookies(response.headers());
-    *client.miss.lock() = Some(Miss::new(Cause::NotStored, names.clone()));
+    *client.miss.lock() = Some(MissDetail::new(Cause::NotStored, names.clone()));
     if !is_anonymous() {
         return;
     }
@@ -119,8 +120,8 @@ pub(super) fn examine_unstored(
     let head = predict_head(site, client.matched, &client.headers, &view, times);
     let Some(head) = head.ok().filter(|head| head.ttl(times.received) > 0) else { return };
     let digest = HeadDigest::new(head.status, &head.headers);
-    let Some((entry, before)) = record_fetch(context, key, &head, digest) else { return };
-    let earlier = before.filter(|it| it.inputs == entry.inputs).and_then(|it| it.digest);
+    let Some((entry, previous)) = record_fetch(context, key, &head, digest) else { return };
+    let earlier = previous.filter(|it| it.inputs == entry.inputs).and_then(|it| it.digest);
     compare_bodies(context, response.body_mut(), digest, entry, earlier, move |context, equal| {
         names.split(' ').for_each(|name| add_pair(context, name, equal));
     });
@@ -129,7 +130,7 @@ pub(super) fn examine_unstored(
 /// A parameter such as `?preview=TOKEN` can turn a stored page into a private one. That is a
 /// difference, although the two bodies are not compared.
 fn blame_parameters(context: &RequestContext, key: &CacheKey, response: &Response<UpstreamBody>) {
-    let (path, inputs) = Inputs::split_key(key.as_str());
+    let (path, inputs) = RequestInputs::split_key(key.as_str());
     let coding = HeadDigest::new(response.status(), response.headers()).coding;
     let stored = context.core.edge.traffic.recent_paths.find_inputs(path ^ coding);
     let names = stored.map(|stored| stored.describe_difference(&inputs)).unwrap_or_default();
@@ -141,8 +142,8 @@ fn blame_parameters(context: &RequestContext, key: &CacheKey, response: &Respons
 
 fn list_set_cookies(headers: &HeaderMap) -> String {
     let names = headers.get_all(header::SET_COOKIE).iter().map(|line| {
-        let at = line.as_bytes().iter().position(|byte| *byte == b'=');
-        let name = at.and_then(|at| filter_name(line.as_bytes().get(..at)?.trim_ascii()));
+        let index = line.as_bytes().iter().position(|byte| *byte == b'=');
+        let name = index.and_then(|index| filter_name(line.as_bytes().get(..index)?.trim_ascii()));
         format!("{SET_COOKIE}{}", name.unwrap_or(OTHER_NAME))
     });
     let mut names: Vec<String> = names.collect();
@@ -161,16 +162,16 @@ fn record_fetch(
     key: &CacheKey,
     head: &StoredHead,
     digest: HeadDigest,
-) -> Option<(Entry, Option<Entry>)> {
+) -> Option<(RecentFetch, Option<RecentFetch>)> {
     let RequestContext { core, client, .. } = context;
     let paths = &core.edge.traffic.recent_paths;
     // Responses for a signed-in user are no evidence for what everyone may share.
     if paths.is_off() || client.has_credentials() || context.identity().has_auth_user() {
         return None;
     }
-    let (path, mut inputs) = Inputs::split_key(key.as_str());
+    let (path, mut inputs) = RequestInputs::split_key(key.as_str());
     inputs.add_headers(head.vary.names(), &client.headers);
-    let entry = Entry { path: path ^ digest.coding, inputs, digest: None };
+    let entry = RecentFetch { path: path ^ digest.coding, inputs, digest: None };
     Some((entry, paths.replace(&entry)))
 }
 
@@ -179,14 +180,14 @@ fn compare_bodies(
     context: &RequestContext,
     body: &mut UpstreamBody,
     head: HeadDigest,
-    entry: Entry,
+    entry: RecentFetch,
     earlier: Option<Digest>,
     report: impl FnOnce(&RequestContext, bool) + Send + Sync + 'static,
 ) {
     let RequestContext { core, site, client, .. } = context;
     let (core, site, client) = (Arc::clone(core), Arc::clone(site), Arc::clone(client));
     let context = RequestContext { core, site, client, withheld: Default::default() };
-    body.hash(head, move |digest| {
+    body.on_digest(head, move |digest| {
         context.core.edge.traffic.recent_paths.set_digest(&entry, digest);
         if let Some(is_equal) = earlier.and_then(|earlier| earlier.is_equal(digest)) {
             report(&context, is_equal);

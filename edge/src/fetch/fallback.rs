@@ -9,14 +9,14 @@ use meridian_edge_rules::fallback::Failure;
 use crate::site::evaluate;
 use crate::site::fallback::Fallback;
 use crate::state::request_context::RequestContext;
-use crate::store::Stored;
+use crate::store::CacheObject;
 use crate::store::key::CacheKey;
 
 /// The response that may replace `failure` now: the client's own variant, or else the copy that anonymous clients get.
 pub(crate) fn find_fallback(
     context: &RequestContext,
     key: &CacheKey,
-    forward: &Forward<Stored>,
+    forward: &Forward<CacheObject>,
     failure: Failure,
 ) -> Option<Fallback> {
     let RequestContext { site, client, .. } = context;
@@ -29,15 +29,15 @@ pub(crate) fn find_fallback(
         }
         let mut anonymous = client.headers.clone();
         anonymous.remove(COOKIE);
-        check(context, &look_up(context, key, &anonymous)?, Failure::OfOtherVariant)
+        check_fallback(context, &look_up(context, key, &anonymous)?, Failure::OfOtherVariant)
     })
 }
 
 /// Whether a stale response would replace a failure, so that the fetch needs no retries.
-pub(crate) fn is_covered(
+pub(crate) fn has_stale_fallback(
     context: &RequestContext,
     key: &CacheKey,
-    forward: &Forward<Stored>,
+    forward: &Forward<CacheObject>,
 ) -> bool {
     let fallback = find_own_variant(context, key, forward, Failure::Disconnected);
     fallback.is_some_and(|fallback| !fallback.is_last_resort())
@@ -46,30 +46,30 @@ pub(crate) fn is_covered(
 fn find_own_variant(
     context: &RequestContext,
     key: &CacheKey,
-    forward: &Forward<Stored>,
+    forward: &Forward<CacheObject>,
     failure: Failure,
 ) -> Option<Fallback> {
     let found_before = forward.stale.as_ref()?;
     if context.client.ticket().is_void() {
         // It was withdrawn while the request waited, even if it has left the cache since.
-        return check(context, &look_up(context, key, &context.client.headers)?, failure);
+        return check_fallback(context, &look_up(context, key, &context.client.headers)?, failure);
     }
-    check(context, found_before, failure)
+    check_fallback(context, found_before, failure)
 }
 
-fn look_up(context: &RequestContext, key: &CacheKey, headers: &HeaderMap) -> Option<Stored> {
+fn look_up(context: &RequestContext, key: &CacheKey, headers: &HeaderMap) -> Option<CacheObject> {
     let RequestContext { core, site, client, .. } = context;
     let now = core.now();
     let found = core.edge.store.lookup(key.as_str(), headers, now);
     let request = RequestView { method: &client.method, headers };
-    match evaluate::decision(site, client.matched, &request, found, now) {
+    match evaluate::decide_cache(site, client.matched, &request, found, now) {
         Decision::Serve { stored, .. } => Some(stored),
         Decision::Forward(forward) => forward.stale,
         Decision::Unsatisfiable => None,
     }
 }
 
-fn check(context: &RequestContext, stored: &Stored, failure: Failure) -> Option<Fallback> {
+fn check_fallback(context: &RequestContext, stored: &CacheObject, failure: Failure) -> Option<Fallback> {
     let RequestContext { core, site, client, .. } = context;
     Fallback::check(site, client.matched, &core.edge.store, stored, failure, core.now())
 }

@@ -1,4 +1,4 @@
-//! What an upstream response needs if a function has sent the request.
+//! Extra handling of upstream responses to a function's subrequests.
 
 use std::error::Error;
 
@@ -9,14 +9,14 @@ use crate::fetch::request_head::Purpose;
 use crate::fetch::storing::list_surrogate_headers;
 use crate::http::header_kinds::HeaderKinds;
 use crate::purge::selector::Resource;
-use crate::purge::tags::labels;
+use crate::purge::tags::hash_labels;
 use crate::state::request_context::RequestContext;
 use crate::store::key::widen_to_path;
 
 /// Keeps the cause of an error for the function's log.
 pub(super) fn record_failure(context: &RequestContext, error: &FetchError) {
-    let Some(inner) = &context.client.inner else { return };
-    inner.failure.get_or_init(|| {
+    let Some(subrequest) = &context.client.subrequest else { return };
+    subrequest.failure.get_or_init(|| {
         let cause = error.source().map(ToString::to_string).unwrap_or_default();
         Some(error.to_string())
             .filter(|text| text.contains(&cause))
@@ -53,5 +53,5 @@ pub(super) fn tag_response<B>(
     }
     let host = client.authority.as_deref().filter(|_| site.preserve_host).unwrap_or_default();
     let resource = Resource { site: &site.name, host, target: &client.target };
-    sources.add_tags(&labels(&core.edge.epochs, || resource, &surrogate, headers));
+    sources.add_tags(&hash_labels(&core.edge.epochs, || resource, &surrogate, headers));
 }

@@ -15,21 +15,21 @@ use meridian_edge_rules::cache_status::CacheStatus;
 use meridian_edge_rules::exchange::{Exchange, RequestView};
 use meridian_edge_rules::verdict::Storable;
 
-use crate::collapse::{Lead, Wanted};
+use crate::collapse::{LeaderGuard, FetchPurpose};
 use crate::downstream::body::Body;
-use crate::fetch::storing::{prepare, whole};
+use crate::fetch::storing::{prepare_head, build_entry};
 use crate::fetch::task::Fetch;
 use crate::http::event_stream::is_event_stream;
-use crate::purge::epochs::{Mark, PurgeState};
-use crate::purge::tags::labels;
+use crate::purge::epochs::{PurgeMark, PurgeState};
+use crate::purge::tags::hash_labels;
 use crate::respond;
 use crate::state::request_context::RequestContext;
 use crate::store::body_copy::BodyCopy;
-use crate::store::commit::Merge;
+use crate::store::commit::MergeAction;
 use crate::store::key::CacheKey;
-use crate::store::{MAX_COPY, Stored};
+use crate::store::{MAX_LAST_RESORT_SIZE, CacheObject};
 use crate::upstream::body::UpstreamBody;
-use crate::upstream::peer_edges::{LAST_RESORT, LIFETIME};
+use crate::upstream::shield_protocol::{LAST_RESORT, LIFETIME};
 
 /// A copy is replaced at most this often, so that a busy page costs little CPU time and few disk writes.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
@@ -41,10 +41,10 @@ pub(super) fn take_copy(
     response: &mut Response<UpstreamBody>,
     times: &Exchange,
 ) {
-    let Fetch { context, key, lead, .. } = task;
+    let Fetch { context, key, leader, .. } = task;
     let RequestContext { core, client, .. } = context;
     let store = &core.edge.store;
-    let is_recent = |old: &Stored| {
+    let is_recent = |old: &CacheObject| {
         let (head, interval) =
             (old.head(), REFRESH_INTERVAL.min(old.head().last_resort.get() / 10));
         head.is_last_resort_only()
@@ -54,9 +54,9 @@ pub(super) fn take_copy(
             && store.purge_state(key.as_str(), old) == PurgeState::Current
     };
     let has_recent_copy =
-        lead.wanted == Wanted::ByClients && store.variants(key.as_str()).iter().any(is_recent);
+        leader.purpose == FetchPurpose::Clients && store.variants(key.as_str()).iter().any(is_recent);
     if !has_recent_copy && !is_event_stream(response.headers()) {
-        store_when_read(context, key, lead, head, response.body_mut(), times);
+        store_when_read(context, key, leader, head, response.body_mut(), times);
     }
 }
 
@@ -64,29 +64,29 @@ pub(super) fn take_copy(
 pub(crate) fn store_when_read(
     context: &RequestContext,
     key: &CacheKey,
-    lead: &Lead,
+    leader: &LeaderGuard,
     mut head: Storable,
     body: &mut UpstreamBody,
     times: &Exchange,
 ) {
     let edge = &context.core.edge;
-    let max = MAX_COPY.min(edge.settings().cache.max_body.get());
+    let max = MAX_LAST_RESORT_SIZE.min(edge.settings().cache.max_body.get());
     if body.size_hint().lower() > max {
         return;
     }
-    let surrogate = prepare(&context.site, &mut head, times);
-    let tags = labels(&edge.epochs, || key.resource(), &surrogate, &head.headers);
-    let mark = Mark::new(lead.flight.filled(), tags);
+    let surrogate = prepare_head(&context.site, &mut head, times);
+    let tags = hash_labels(&edge.epochs, || key.resource(), &surrogate, &head.headers);
+    let mark = PurgeMark::new(leader.flight.fill_stamp(), tags);
     // The body outlives its flight, and purges since its start must not be forgotten.
-    let stamp = edge.epochs.hold(lead.flight.stamp());
-    let ticket = lead.flight.ticket().clone();
+    let stamp = edge.epochs.hold_stamp(leader.flight.stamp());
+    let ticket = leader.flight.ticket().clone();
     let (context, key) = (context.clone(), key.clone());
     body.copy_to(BodyCopy::new(&edge.memory, max, move |body| {
-        let copy = whole(&context.site, &key, head, &surrogate, body, mark);
+        let copy = build_entry(&context.site, &key, head, &surrogate, body, mark);
         let arrived = copy.head().arrived;
-        let keep_newer = |old: &Stored| {
+        let keep_newer = |old: &CacheObject| {
             let is_better = old.head().arrived > arrived && !old.head().status.is_server_error();
-            if is_better { Merge::KeepOld } else { Merge::Replace }
+            if is_better { MergeAction::KeepOld } else { MergeAction::Replace }
         };
         context.core.edge.store.commit_with(&ticket, copy, &context.client.headers, keep_newer);
         drop(stamp);
@@ -95,7 +95,7 @@ pub(crate) fn store_when_read(
 
 pub(super) fn serve_copy(
     context: &RequestContext,
-    copy: &Stored,
+    copy: &CacheObject,
     status: &CacheStatus<'_>,
 ) -> Response<Body> {
     let RequestContext { core, site, client, .. } = context;

@@ -1,4 +1,4 @@
-//! Responses that are not stored: the reasons, and the clients that get them.
+//! Delivers uncacheable responses to the leader of a fetch, and records why they were not cached.
 
 use std::sync::Arc;
 
@@ -6,58 +6,58 @@ use http::{Response, StatusCode};
 use meridian_edge_rules::time::Now;
 
 use crate::collapse::flight::FetchResult;
-use crate::fetch::diagnosis::note_not_stored;
+use crate::fetch::diagnosis::record_not_stored;
 use crate::fetch::task::Fetch;
-use crate::store::Stored;
-use crate::store::not_stored::{Reason, Refusal};
+use crate::store::CacheObject;
+use crate::store::not_stored::{NotStoredReason, NotStoredEntry};
 use crate::upstream::Upstream;
 use crate::upstream::body::UpstreamBody;
 
 /// Gives a response of unknown age at the shield to the leader only. The next one may have a known
 /// age, so later requests still share fetches.
-pub(crate) fn leave_unknown(task: &Fetch, response: Response<UpstreamBody>, received: Now) {
-    let Fetch { context, key, lead, .. } = task;
-    context.core.edge.not_stored.note(key, Reason::UNKNOWN_AGE, received.mono);
-    note_not_stored(context, Reason::UNKNOWN_AGE);
-    let _first = lead.flight.not_stored.set(Reason::UNKNOWN_AGE);
-    lead.flight.leave(response);
-    lead.flight.land(FetchResult::Private);
+pub(crate) fn deliver_unknown_age(task: &Fetch, response: Response<UpstreamBody>, received: Now) {
+    let Fetch { context, key, leader, .. } = task;
+    context.core.edge.not_stored.record_reason(key, NotStoredReason::UNKNOWN_AGE, received.mono);
+    record_not_stored(context, NotStoredReason::UNKNOWN_AGE);
+    let _first = leader.flight.not_stored.set(NotStoredReason::UNKNOWN_AGE);
+    leader.flight.set_private_response(response);
+    leader.flight.complete(FetchResult::Private);
 }
 
-/// Gives a response that is not stored for this reason to the leader only.
-pub(crate) fn leave(
+/// Gives an uncacheable response to the leader only.
+pub(crate) fn deliver_to_leader(
     task: &Fetch,
     upstream: &Upstream,
     response: Response<UpstreamBody>,
-    why: Reason,
+    reason: NotStoredReason,
     received: Now,
 ) {
-    let Fetch { context, key, lead, .. } = task;
+    let Fetch { context, key, leader, .. } = task;
     let status = response.status();
-    record_refusal(task, why, status, received);
+    record_reason(task, reason, status, received);
     task.remember_server_error(&response);
-    lead.flight.leave(response);
+    leader.flight.set_private_response(response);
     if status.is_server_error() {
         let upstream = Arc::from(upstream.name.as_str());
-        lead.flight.land(FetchResult::Refused { upstream, status });
-        lead.flight.release_failed_response();
+        leader.flight.complete(FetchResult::ServerError { upstream, status });
+        leader.flight.release_failed_response();
     } else {
-        context.core.edge.collapse.keep_apart(key, received.mono);
-        lead.flight.land(FetchResult::Private);
+        context.core.edge.collapse.mark_uncacheable(key, received.mono);
+        leader.flight.complete(FetchResult::Private);
     }
 }
 
-/// The same for a cached body with the headers of a 304.
-pub(super) fn leave_confirmed(task: &Fetch, personal: Stored, why: Reason, received: Now) {
-    let Fetch { context, key, lead, .. } = task;
-    record_refusal(task, why, personal.head().status, received);
-    note_not_stored(context, why);
-    context.core.edge.collapse.keep_apart(key, received.mono);
-    lead.flight.land(FetchResult::ValidatedForLeader(personal));
+/// Gives a cached body with the uncacheable headers of a 304 to the leader only.
+pub(super) fn deliver_validated(task: &Fetch, personal: CacheObject, reason: NotStoredReason, received: Now) {
+    let Fetch { context, key, leader, .. } = task;
+    record_reason(task, reason, personal.head().status, received);
+    record_not_stored(context, reason);
+    context.core.edge.collapse.mark_uncacheable(key, received.mono);
+    leader.flight.complete(FetchResult::ValidatedForLeader(personal));
 }
 
-fn record_refusal(task: &Fetch, why: Reason, status: StatusCode, received: Now) {
-    let _first = task.lead.flight.not_stored.set(why);
-    let refusal = Refusal { why, at: received.mono, status: Some(status) };
-    task.context.core.edge.not_stored.record(&task.key, refusal);
+fn record_reason(task: &Fetch, reason: NotStoredReason, status: StatusCode, received: Now) {
+    let _first = task.leader.flight.not_stored.set(reason);
+    let entry = NotStoredEntry { reason, at: received.mono, status: Some(status) };
+    task.context.core.edge.not_stored.record(&task.key, entry);
 }

@@ -1,6 +1,7 @@
-//! The path that an origin sees, after the rewrite of a route and below its base path, and the way back for its links.
+//! Maps a client's path to the origin's (route rewrite and base path), and the origin's links back.
 //!
-//! Both happen at the edge that talks to the origin, so cached responses, shields and purges know only client paths.
+//! Both happen at the edge that connects to the origin, so cached responses, shields and purges see
+//! only client paths.
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Response};
@@ -17,18 +18,18 @@ use crate::upstream::Upstream;
 use crate::upstream::body::UpstreamBody;
 
 /// The edge's own response, if `origin` is a bucket and the request reads none of its objects.
-pub(super) fn refuse_for_bucket(
+pub(super) fn reject_for_bucket(
     site: &Site,
     client: &ClientRequest,
     origin: &Upstream,
 ) -> Option<Response<UpstreamBody>> {
     let bucket = origin.bucket.as_ref()?;
-    let routed = OriginPath::of(site, client, origin).map(|path| path.map_target(&client.target));
-    let refusal = bucket.refuse_request(
+    let routed = OriginPath::for_origin(site, client, origin).map(|path| path.map_target(&client.target));
+    let rejection = bucket.reject_request(
         &client.method,
         routed.transpose().ok()?.as_ref().unwrap_or(&client.target),
     )?;
-    Some(refusal.map(|()| UpstreamBody::Complete(Bytes::new())))
+    Some(rejection.map(|()| UpstreamBody::Complete(Bytes::new())))
 }
 
 /// How the paths of one origin differ from those of a client.
@@ -41,7 +42,7 @@ pub(super) struct OriginPath<'a> {
 
 impl<'a> OriginPath<'a> {
     /// `None`: they are the same.
-    pub(super) fn of(
+    pub(super) fn for_origin(
         site: &'a Site,
         client: &'a ClientRequest,
         origin: &'a Upstream,
@@ -53,7 +54,7 @@ impl<'a> OriginPath<'a> {
         differs.then_some(Self { site, client, origin, route })
     }
 
-    fn describe<'t>(&'t self, target: &'t str) -> Asked<'t> {
+    fn url_parts<'t>(&'t self, target: &'t str) -> Asked<'t> {
         let (path, query) = split_query(target);
         Asked {
             scheme: self.client.scheme,
@@ -68,11 +69,11 @@ impl<'a> OriginPath<'a> {
     /// # Errors
     /// If the origin might read it as a path outside of the prefix.
     pub(super) fn map_target(&self, target: &str) -> Result<String, FetchError> {
-        let routed = self.route.map(|route| route.target(&self.describe(target)));
+        let routed = self.route.map(|route| route.target(&self.url_parts(target)));
         let routed = routed.as_deref().unwrap_or(target);
         let path = split_query(routed).0;
-        let is_step = |segment: &str| normalise_target(&format!("/a/b/{segment}")) == "/a/";
-        if is_ambiguous(path) || path.split('/').any(is_step) {
+        let is_parent_segment = |segment: &str| normalise_target(&format!("/a/b/{segment}")) == "/a/";
+        if is_ambiguous(path) || path.split('/').any(is_parent_segment) {
             return Err(FetchError::HttpRequestError {
                 reason: "its path may lead out of the origin's prefix",
             });
@@ -94,27 +95,27 @@ impl<'a> OriginPath<'a> {
         }
     }
 
-    /// `None`: it stays as it is.
+    /// `None`: the link is unchanged.
     fn map_link(&self, target: &str, text: &str) -> Option<String> {
-        let (link, own) = (Link::parse(text)?, self.client.authority.as_deref());
+        let (link, client_host) = (Link::parse(text)?, self.client.authority.as_deref());
         let is_ours = |authority| {
-            is_origin_host(self.origin, authority) || is_site_host(self.site, authority, own)
+            is_origin_host(self.origin, authority) || is_site_host(self.site, authority, client_host)
         };
         if !link.authority.is_none_or(is_ours) {
             return None;
         }
-        let at_origin = link.resolve(&self.map_target(target).ok()?);
-        let below = match at_origin.strip_prefix(&self.origin.base_path)? {
+        let origin_link = link.resolve(&self.map_target(target).ok()?);
+        let relative = match origin_link.strip_prefix(&self.origin.base_path)? {
             rest if rest.starts_with('/') => rest.to_owned(),
             rest if rest.is_empty() || rest.starts_with('?') => format!("/{rest}"),
             _ => return None,
         };
         let mapped = match self.route {
             Some(route) => route
-                .guess_sources(&self.describe(target), &below)
+                .guess_sources(&self.url_parts(target), &relative)
                 .into_iter()
-                .find(|source| normalise_target(&route.target(&self.describe(source))) == below)?,
-            None => below,
+                .find(|source| normalise_target(&route.target(&self.url_parts(source))) == relative)?,
+            None => relative,
         };
         (mapped != link.resolve(target)).then(|| link.replace_target(&mapped))
     }

@@ -10,61 +10,60 @@
 use std::future::pending;
 use std::time::{Duration, Instant};
 
-use crate::collapse::{Lead, Wanted};
+use crate::collapse::{LeaderGuard, FetchPurpose};
 use crate::downstream::client_request::ClientRequest;
 use crate::upstream::Upstream;
 
-/// The purpose of the response.
+/// How urgently the response is needed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Need {
+pub(crate) enum Urgency {
     /// For a client without an alternative.
     Client,
     /// For a client that may get a stale response instead: no retries.
-    Covered,
-    /// For the store only: refreshes a stored response.
+    HasFallback,
+    /// For the cache only: a background refresh.
     Background,
 }
 
 /// The priority of one request to an origin.
 #[derive(Clone, Copy)]
 pub(crate) struct Priority<'a> {
-    pub(crate) need: Need,
+    pub(crate) urgency: Urgency,
     pub(crate) since: Instant,
-    /// The longest waiting time of the clients. A shared fetch outlives the deadline of its first
-    /// client.
-    pub(crate) time: Duration,
+    /// The max wait of the clients. A shared fetch outlives the deadline of its first client.
+    pub(crate) timeout: Duration,
     /// The flight, if only clients need it.
-    lead: Option<&'a Lead>,
+    leader: Option<&'a LeaderGuard>,
 }
 
 impl<'a> Priority<'a> {
     /// For a single client: its request ends when it leaves.
-    pub(crate) fn of_client(client: &ClientRequest, is_covered: bool) -> Self {
-        let need = if is_covered { Need::Covered } else { Need::Client };
-        Self { need, since: client.since, time: client.time(), lead: None }
+    pub(crate) fn for_client(client: &ClientRequest, has_fallback: bool) -> Self {
+        let urgency = if has_fallback { Urgency::HasFallback } else { Urgency::Client };
+        Self { urgency, since: client.received_at, timeout: client.child_timeout(), leader: None }
     }
 
     /// For all requests that wait for a flight.
-    pub(crate) fn of_flight(lead: &'a Lead, is_covered: bool) -> Self {
-        let need = match lead.wanted {
-            Wanted::ByStore => Need::Background,
-            Wanted::ByClients if is_covered => Need::Covered,
-            Wanted::ByClients => Need::Client,
+    pub(crate) fn for_flight(leader: &'a LeaderGuard, has_fallback: bool) -> Self {
+        let urgency = match leader.purpose {
+            FetchPurpose::Background => Urgency::Background,
+            FetchPurpose::Clients if has_fallback => Urgency::HasFallback,
+            FetchPurpose::Clients => Urgency::Client,
         };
-        let lead_ = (need == Need::Client).then_some(lead);
-        Self { need, since: lead.flight.began(), time: Duration::MAX, lead: lead_ }
+        let cancellable = (urgency == Urgency::Client).then_some(leader);
+        Self { urgency, since: leader.flight.started_at(), timeout: Duration::MAX, leader: cancellable }
     }
 
     /// Waits until no client needs the response any more, and another request waits for a permit of
     /// `upstream`.
     ///
     /// Cancel-safe.
-    pub(crate) async fn outlived(&self, upstream: &Upstream) {
-        let Some(lead) = self.lead else { return pending().await };
+    pub(crate) async fn wait_until_preempted(&self, upstream: &Upstream) {
+        let Some(leader) = self.leader else { return pending().await };
         loop {
-            lead.flight.forsaken().await;
-            upstream.bulkhead.pressed().await;
-            if !lead.flight.is_awaited() {
+            leader.flight.wait_until_abandoned().await;
+            upstream.bulkhead.wait_for_contention().await;
+            if !leader.flight.has_waiters() {
                 return;
             }
         }

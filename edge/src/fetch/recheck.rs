@@ -16,26 +16,27 @@ use meridian_edge_rules::exchange::{Exchange, ResponseView};
 use meridian_edge_rules::identity::is_credential_header;
 use meridian_edge_rules::verdict::Source;
 
-use crate::collapse::{Lead, Role, Wanted};
+use crate::collapse::{LeaderGuard, CollapseRole, FetchPurpose};
 use crate::downstream::counters::RecheckResult;
 use crate::fetch::priority::Priority;
 use crate::fetch::request_head::Purpose;
 use crate::fetch::resume::send_upstream;
 use crate::http::request_body::RequestBody;
-use crate::http::withheld::Withheld;
+use crate::http::withheld_headers::WithheldHeaders;
 use crate::state::request_context::RequestContext;
 use crate::store::key::CacheKey;
 use crate::upstream::body::UpstreamBody;
-use crate::upstream::peer_edges::BYPASSES_SHIELD;
+use crate::upstream::shield_protocol::BYPASSES_SHIELD;
 
 /// A recheck is repeated if another refusal overtakes it.
 const MAX_ATTEMPTS: usize = 3;
 
-/// Starts a recheck of `key`, which the response to `refused` has withdrawn, unless one is running.
-pub(super) fn start_recheck(refused: &RequestContext, key: &CacheKey) {
-    let core = &refused.core;
-    let Some(lead) = lead_recheck(refused, key) else { return };
-    let context = build_anonymous_context(refused, key);
+/// Starts a recheck of `key`, which the response to `rejected` has withdrawn, unless one is
+/// running.
+pub(super) fn start_recheck(rejected: &RequestContext, key: &CacheKey) {
+    let core = &rejected.core;
+    let Some(leader) = lead_recheck(rejected, key) else { return };
+    let context = build_anonymous_context(rejected, key);
     let permit = Arc::clone(&core.edge.background).try_acquire_owned();
     let (Some(context), Ok(permit)) = (context, permit) else {
         return core.edge.counters.count_recheck(RecheckResult::Skipped);
@@ -43,7 +44,7 @@ pub(super) fn start_recheck(refused: &RequestContext, key: &CacheKey) {
     core.edge.counters.rechecks_running.fetch_add(1, Relaxed);
     let key = key.clone();
     drop(core.tasks.spawn(async move {
-        let result = recheck(&context, &key, lead).await;
+        let result = recheck(&context, &key, leader).await;
         drop(permit);
         let counters = &context.core.edge.counters;
         counters.count_recheck(result);
@@ -51,18 +52,18 @@ pub(super) fn start_recheck(refused: &RequestContext, key: &CacheKey) {
     }));
 }
 
-fn lead_recheck(context: &RequestContext, key: &CacheKey) -> Option<Lead> {
-    let demand = context.core.edge.epochs.demand();
-    let Role::Leader(mut lead) = context.join_fetch(&key.within("recheck"), &[], demand) else {
+fn lead_recheck(context: &RequestContext, key: &CacheKey) -> Option<LeaderGuard> {
+    let required = context.core.edge.epochs.required_epoch();
+    let CollapseRole::Leader(mut leader) = context.join_fetch(&key.subkey("recheck"), &[], required) else {
         return None;
     };
-    lead.wanted = Wanted::ByStore;
-    Some(lead)
+    leader.purpose = FetchPurpose::Background;
+    Some(leader)
 }
 
-/// `None`: no request without credentials has this key, so none can speak for it.
-fn build_anonymous_context(refused: &RequestContext, key: &CacheKey) -> Option<RequestContext> {
-    let RequestContext { core, site, client, .. } = refused;
+/// `None`: no request without credentials has this key, so it cannot be rechecked.
+fn build_anonymous_context(rejected: &RequestContext, key: &CacheKey) -> Option<RequestContext> {
+    let RequestContext { core, site, client, .. } = rejected;
     let keyed = client.headers.iter().filter(|(name, _)| {
         site.rules.is_key_header(client.matched, name) && !is_credential_header(name)
     });
@@ -72,28 +73,28 @@ fn build_anonymous_context(refused: &RequestContext, key: &CacheKey) -> Option<R
     if anonymous.build_key(site)? != *key {
         return None;
     }
-    // A shield must neither answer from its cache nor keep the body.
-    anonymous.said = Some(BYPASSES_SHIELD.to_string().into());
-    Some(RequestContext::new(core, site, anonymous, Withheld::default()))
+    // A shield must neither serve this from its cache nor cache the body.
+    anonymous.function_key = Some(BYPASSES_SHIELD.to_string().into());
+    Some(RequestContext::new(core, site, anonymous, WithheldHeaders::default()))
 }
 
-async fn recheck(context: &RequestContext, key: &CacheKey, first: Lead) -> RecheckResult {
+async fn recheck(context: &RequestContext, key: &CacheKey, first: LeaderGuard) -> RecheckResult {
     let RequestContext { core, .. } = context;
     let store = &core.edge.store;
     let mut first = Some(first);
     for _ in 0..MAX_ATTEMPTS {
-        let Some(lead) = first.take().or_else(|| lead_recheck(context, key)) else { break };
+        let Some(leader) = first.take().or_else(|| lead_recheck(context, key)) else { break };
         let (ticket, sent) = (core.issue_ticket(key), core.now());
-        let priority = Priority::of_flight(&lead, false);
-        let answered = send_upstream(context, RequestBody::Empty, Purpose::Store, priority).await;
+        let priority = Priority::for_flight(&leader, false);
+        let received = send_upstream(context, RequestBody::Empty, Purpose::Store, priority).await;
         // From here on, a refusal either voids the ticket or starts its own recheck.
-        drop(lead);
-        let Ok(answered) = answered else { return RecheckResult::Failed };
-        let status = answered.response.status();
+        drop(leader);
+        let Ok(received) = received else { return RecheckResult::Failed };
+        let status = received.response.status();
         if status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS {
             return RecheckResult::Failed;
         }
-        if !is_public(context, &answered.response, &answered.times(sent, core.now())) {
+        if !is_public(context, &received.response, &received.times(sent, core.now())) {
             store.drop_withdrawn(key);
             return RecheckResult::Confirmed;
         }

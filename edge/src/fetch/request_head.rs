@@ -1,8 +1,8 @@
-//! The head of a request to upstream.
+//! Builds the head of an upstream request.
 //!
-//! For a shared response, the edge drops fields that could change the response but are not in the
+//! For a shared response, the edge drops headers that could change the response but are not in the
 //! cache key (web cache poisoning). For a single client, it forwards them. It always drops the
-//! client's claims about its identity and the fields that only Meridian nodes may send, and writes
+//! client's claims about its identity and the headers that only Meridian nodes may send, and writes
 //! its own instead.
 
 use std::borrow::Cow;
@@ -19,37 +19,37 @@ use meridian_edge_rules::partial::if_range;
 use meridian_edge_rules::validate::{Validators, has_range_condition};
 use meridian_edge_rules::vary::Codings;
 
-use crate::downstream::client_request::{ClientRequest, is_own};
+use crate::downstream::client_request::{ClientRequest, is_range_or_condition};
 use crate::error::FetchError;
-use crate::http::host::folded;
+use crate::http::host::normalize_authority;
 use crate::http::proxy_headers::X_REAL_IP;
 use crate::http::request_body::RequestBody;
-use crate::http::signed::keeps_codings;
-use crate::http::unkeyed_input::{SENSITIVE, is_claim, is_override};
-use crate::http::via::{OwnLoop, Via};
-use crate::http::withheld::Withheld;
+use crate::http::signed::must_keep_accept_encoding;
+use crate::http::unkeyed_input::{SENSITIVE, is_forwarding_header, is_override};
+use crate::http::via::{CdnLoop, Via};
+use crate::http::withheld_headers::WithheldHeaders;
 use crate::upstream::Upstream;
-use crate::upstream::field_lines::FieldLines;
-use crate::upstream::peer_edges::is_internal;
+use crate::upstream::request_headers::RequestHeaderLines;
+use crate::upstream::shield_protocol::is_internal;
 use crate::upstream::request::OriginRequest;
 
 const FORWARDED: HeaderName = HeaderName::from_static("forwarded");
 const X_FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 
 /// The headers of most requests fit into this many bytes.
-const USUAL_SIZE: usize = 1024;
+const HEAD_CAPACITY: usize = 1024;
 
 /// The identity of the edge in requests.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Sender<'a> {
+pub(crate) struct ProxyIdentity<'a> {
     pub(crate) via: &'a Via,
-    pub(crate) own_loop: &'a OwnLoop,
+    pub(crate) cdn_loop: &'a CdnLoop,
     pub(crate) preserve_host: bool,
     /// The host in shared requests; others then have the client's.
     pub(crate) default_host: Option<&'a str>,
     /// Whether the origin may see the client's host. If the response is shared and the key does not
     /// contain the host, only configured hosts are allowed.
-    pub(crate) tells_host: bool,
+    pub(crate) forwards_host: bool,
 }
 
 /// The purpose of the request.
@@ -59,11 +59,11 @@ pub(crate) enum Purpose<'a> {
     Pass,
     /// The client's own request to switch to this protocol.
     Upgrade(&'a str),
-    /// The whole response for the store, without the client's ranges and conditions.
+    /// The complete response for the cache, without the client's ranges and conditions.
     Store,
     /// Validation of a stored response.
     Validate(&'a Validators),
-    /// A range for the store.
+    /// A range for the cache.
     Part(&'a HeaderValue, Condition<'a>),
 }
 
@@ -80,23 +80,23 @@ pub(crate) enum Condition<'a> {
     Always,
     /// Only if the representation still has these validators (RFC 9110 §13.1.5), and not from these
     /// upstreams, which have other ones.
-    Same(&'a Validators, &'a [String]),
+    IfUnchanged(&'a Validators, &'a [String]),
     /// Only if the representation no longer has these validators; otherwise the origin confirms it
     /// with a 304.
-    Other(&'a Validators),
+    IfChanged(&'a Validators),
 }
 
 /// Writes the request for `target` to `upstream`, with the `withheld` headers if it needs them.
 ///
 /// # Errors
-/// If the target or a field cannot be written in HTTP/1.1.
-pub(crate) fn request_head<'a>(
+/// If the target or a header cannot be written in HTTP/1.1.
+pub(crate) fn build_request_head<'a>(
     client: &ClientRequest,
-    withheld: Option<&Withheld>,
+    withheld: Option<&WithheldHeaders>,
     target: Cow<'a, str>,
     body: RequestBody,
     upstream: &Upstream,
-    sender: &Sender<'_>,
+    proxy: &ProxyIdentity<'_>,
     purpose: Purpose<'_>,
 ) -> Result<OriginRequest<'a>, FetchError> {
     // Valid targets do not contain these bytes, which could inject lines into the head.
@@ -106,202 +106,202 @@ pub(crate) fn request_head<'a>(
     let is_shared = purpose.is_shared();
     let host = match &client.authority {
         // A shield finds the site by its host, like this edge.
-        Some(authority) if sender.preserve_host || upstream.is_shield => Some(authority.as_str()),
-        Some(authority) if sender.default_host.is_some() && !is_shared => Some(authority.as_str()),
-        _ => sender.default_host,
+        Some(authority) if proxy.preserve_host || upstream.is_shield => Some(authority.as_str()),
+        Some(authority) if proxy.default_host.is_some() && !is_shared => Some(authority.as_str()),
+        _ => proxy.default_host,
     };
-    let mut fields = FieldLines::with_capacity(USUAL_SIZE);
-    match host.map(folded) {
-        None => fields.push_own("host", &upstream.authority),
-        Some(host) if fields.push_with("host", |into| into.extend(host.as_bytes())) => {}
+    let mut headers = RequestHeaderLines::with_capacity(HEAD_CAPACITY);
+    match host.map(normalize_authority) {
+        None => headers.push_static("host", &upstream.authority),
+        Some(host) if headers.push_with("host", |into| into.extend(host.as_bytes())) => {}
         Some(_) => return Err(FetchError::HttpRequestError { reason: "its host is malformed" }),
     }
-    copy_headers(&mut fields, client, withheld, is_shared);
-    if !is_shared && !client.is_signed() && client.headers.keys().any(is_own) {
-        name_forms(&mut fields, &client.method, &client.headers);
+    copy_headers(&mut headers, client, withheld, is_shared);
+    if !is_shared && !client.is_signed() && client.headers.keys().any(is_range_or_condition) {
+        restore_origin_etags(&mut headers, &client.method, &client.headers);
     }
     match purpose {
         Purpose::Pass | Purpose::Upgrade(_) | Purpose::Store => {}
-        Purpose::Validate(validators) => fields.extend(validators.conditions()),
+        Purpose::Validate(validators) => headers.extend(validators.conditions()),
         Purpose::Part(range, condition) => {
             match condition {
                 Condition::Always => {}
-                Condition::Same(validators, _) => {
-                    fields.extend(if_range(validators).map(|same| (header::IF_RANGE, same)));
+                Condition::IfUnchanged(validators, _) => {
+                    headers.extend(if_range(validators).map(|same| (header::IF_RANGE, same)));
                 }
-                Condition::Other(validators) => fields.extend(validators.conditions()),
+                Condition::IfChanged(validators) => headers.extend(validators.conditions()),
             }
-            fields.push(&header::RANGE, range);
+            headers.push(&header::RANGE, range);
         }
     }
     let scheme = upstream.client_scheme.unwrap_or(client.scheme);
-    introduce(&mut fields, client, sender, scheme);
+    add_forwarding_headers(&mut headers, client, proxy, scheme);
     // The default port is not in the cache key, and is wrong for another scheme.
-    fields.extend(client.public_url.to_headers(!is_shared && scheme == client.scheme));
-    connect(&mut fields, client, upstream, purpose)?;
-    count_down(&mut fields, client);
-    fields.extend(body.announced(has_header(&client.headers, &header::CONTENT_LENGTH)));
-    Ok(OriginRequest { method: client.method.clone(), target, fields, body, pin: None })
+    headers.extend(client.public_url.to_headers(!is_shared && scheme == client.scheme));
+    add_hop_headers(&mut headers, client, upstream, purpose)?;
+    apply_max_forwards(&mut headers, client);
+    headers.extend(body.framing_header(has_header(&client.headers, &header::CONTENT_LENGTH)));
+    Ok(OriginRequest { method: client.method.clone(), target, headers, body, pin: None })
 }
 
 /// Copies the client's headers that are forwarded.
 fn copy_headers(
-    fields: &mut FieldLines,
+    headers: &mut RequestHeaderLines,
     client: &ClientRequest,
-    withheld: Option<&Withheld>,
+    withheld: Option<&WithheldHeaders>,
     is_shared: bool,
 ) {
-    let sets_codings = is_shared && !(client.has_credentials() && keeps_codings(&client.headers));
+    let sets_codings = is_shared && !(client.has_credentials() && must_keep_accept_encoding(&client.headers));
     let mut cookies = 0;
     let mut copy = |(name, value): (&HeaderName, &HeaderValue)| {
-        let is_replaced = ends_here(name) || sets_codings && *name == header::ACCEPT_ENCODING;
-        if !(is_replaced || is_shared && is_left_out(name)) {
+        let is_replaced = is_replaced_by_edge(name) || sets_codings && *name == header::ACCEPT_ENCODING;
+        if !(is_replaced || is_shared && is_omitted_if_shared(name)) {
             cookies += usize::from(*name == header::COOKIE);
-            fields.push(name, value);
+            headers.push(name, value);
         }
     };
     let is_withheld = |name| withheld.is_some_and(|withheld| withheld.is_replaced(name));
     client.headers.iter().filter(|(name, _)| !is_withheld(name)).for_each(&mut copy);
-    withheld.into_iter().flat_map(Withheld::lines).for_each(copy);
+    withheld.into_iter().flat_map(WithheldHeaders::iter).for_each(copy);
     // Origins expect one `Cookie` header (RFC 6265 §5.4), but HTTP/1.1 clients and withheld cookies may add more.
     if cookies > 1
         && let Ok(joined) =
-            HeaderValue::from_bytes(&fields.get_all("cookie").collect::<Vec<_>>().join(&b"; "[..]))
+            HeaderValue::from_bytes(&headers.get_all("cookie").collect::<Vec<_>>().join(&b"; "[..]))
     {
-        fields.set(&header::COOKIE, &joined);
+        headers.set(&header::COOKIE, &joined);
     }
     if sets_codings {
         // In the same encodings that are used to judge `Vary`.
         let codings = Codings::of(&client.headers).token();
-        fields.push_with("accept-encoding", |into| into.extend(codings.as_bytes()));
+        headers.push_with("accept-encoding", |into| into.extend(codings.as_bytes()));
     }
 }
 
-/// Whether the field ends at this edge, which writes its own instead.
-fn ends_here(name: &HeaderName) -> bool {
+/// Whether the edge drops the header, and writes its own instead.
+fn is_replaced_by_edge(name: &HeaderName) -> bool {
     matches!(*name, header::HOST | header::CONTENT_LENGTH | header::EXPECT | FORWARDED)
-        || is_claim(name.as_str())
+        || is_forwarding_header(name.as_str())
         || is_internal(name)
 }
 
-/// Whether to omit a field for a shared response: it could change the response, or refers to the
+/// Whether to omit a header for a shared response: it could change the response, or refers to the
 /// client's own copy.
-fn is_left_out(name: &HeaderName) -> bool {
-    is_own(name) || is_override(name.as_str()) || names_dictionary(name)
+fn is_omitted_if_shared(name: &HeaderName) -> bool {
+    is_range_or_condition(name) || is_override(name.as_str()) || names_dictionary(name)
 }
 
 /// Replaces the tags of encodings that edges created by the origin's own tags. The origin has no
 /// ranges of these encodings, so a client that wants to continue one gets the whole response with
 /// `If-Range`, and 412 with `If-Match`.
-fn name_forms(fields: &mut FieldLines, method: &Method, client: &HeaderMap) {
+fn restore_origin_etags(headers: &mut RequestHeaderLines, method: &Method, client: &HeaderMap) {
     let drops_range = names_derived(client, &header::IF_RANGE);
     if drops_range {
-        fields.remove(&header::IF_RANGE);
-        fields.remove(&header::RANGE);
+        headers.remove(&header::IF_RANGE);
+        headers.remove(&header::RANGE);
     }
     if let Some(tags) = in_own_tags(client, &header::IF_MATCH)
         && (drops_range || !has_range_condition(method, client))
     {
-        fields.set(&header::IF_MATCH, &tags);
+        headers.set(&header::IF_MATCH, &tags);
     }
     if let Some(tags) = in_own_tags(client, &header::IF_NONE_MATCH) {
-        fields.set(&header::IF_NONE_MATCH, &tags);
+        headers.set(&header::IF_NONE_MATCH, &tags);
     }
 }
 
 /// `Via` (RFC 9110 §7.6.3), `CDN-Loop` (RFC 8586), `Forwarded` (RFC 7239) and its predecessors.
-fn introduce(
-    fields: &mut FieldLines,
+fn add_forwarding_headers(
+    headers: &mut RequestHeaderLines,
     client: &ClientRequest,
-    sender: &Sender<'_>,
+    proxy: &ProxyIdentity<'_>,
     scheme: &'static str,
 ) {
-    let host = client.effective_host().filter(|_| sender.tells_host);
+    let host = client.effective_host().filter(|_| proxy.forwards_host);
     let hop = Hop { address: client.address, proto: scheme, host };
     // A host from an earlier `Forwarded` replaces this edge's own.
-    let forwarded = said_before(client, FORWARDED).filter(|_| sender.tells_host);
-    fields
+    let forwarded = trusted_values(client, FORWARDED).filter(|_| proxy.forwards_host);
+    headers
         .push_with("forwarded", |into| write_list(into, forwarded, |into| hop.write_element(into)));
-    let addresses = said_before(client, X_FORWARDED_FOR);
-    fields.push_with("x-forwarded-for", |into| {
+    let addresses = trusted_values(client, X_FORWARDED_FOR);
+    headers.push_with("x-forwarded-for", |into| {
         write_list(into, addresses, |into| hop.write_address(into))
     });
     if let Some(address) = client.real_ip() {
-        fields.push(&X_REAL_IP, address);
+        headers.push(&X_REAL_IP, address);
     }
     if let Some(host) = host {
-        fields.push_with("x-forwarded-host", |into| into.extend(host.as_bytes()));
+        headers.push_with("x-forwarded-host", |into| into.extend(host.as_bytes()));
     }
-    fields.push_with("x-forwarded-proto", |into| into.extend(scheme.as_bytes()));
+    headers.push_with("x-forwarded-proto", |into| into.extend(scheme.as_bytes()));
     if scheme != client.scheme {
-        name_own_origin(fields, client.scheme, scheme);
+        rewrite_origin_scheme(headers, client.scheme, scheme);
     }
-    fields.push_own("via", sender.via.entry(client.version));
-    if let Some(member) = sender.own_loop.member() {
-        fields.push_own("cdn-loop", member);
+    headers.push_static("via", proxy.via.entry(client.version));
+    if let Some(member) = proxy.cdn_loop.member() {
+        headers.push_static("cdn-loop", member);
     }
 }
 
-/// Changes the scheme of an `Origin` that is the host of this request. Applications compare it with the scheme
-/// that they are told, and refuse forms if the two differ.
-fn name_own_origin(fields: &mut FieldLines, from: &str, to: &str) {
-    let Some(host) = fields.get("host") else { return };
-    let [own, told] = [from, to].map(|scheme| [scheme.as_bytes(), b"://", host].concat());
-    let origins: Vec<_> = fields.get_all("origin").map(<[u8]>::to_vec).collect();
-    fields.remove(&header::ORIGIN);
+/// Changes the scheme of an `Origin` that is the host of this request. Applications compare it with
+/// the forwarded scheme, and reject forms if the two differ.
+fn rewrite_origin_scheme(headers: &mut RequestHeaderLines, from: &str, to: &str) {
+    let Some(host) = headers.get("host") else { return };
+    let [own, rewritten] = [from, to].map(|scheme| [scheme.as_bytes(), b"://", host].concat());
+    let origins: Vec<_> = headers.get_all("origin").map(<[u8]>::to_vec).collect();
+    headers.remove(&header::ORIGIN);
     for origin in &origins {
-        let origin = if origin.eq_ignore_ascii_case(&own) { &told } else { origin };
-        fields.push_with("origin", |into| into.extend(origin));
+        let origin = if origin.eq_ignore_ascii_case(&own) { &rewritten } else { origin };
+        headers.push_with("origin", |into| into.extend(origin));
     }
 }
 
 /// What earlier trusted proxies reported about the client.
-fn said_before(client: &ClientRequest, name: HeaderName) -> impl Iterator<Item = &[u8]> {
+fn trusted_values(client: &ClientRequest, name: HeaderName) -> impl Iterator<Item = &[u8]> {
     let lines = client.trusted.then(|| client.headers.get_all(name));
     lines.into_iter().flatten().map(HeaderValue::as_bytes)
 }
 
-/// Fields for the next hop only. Requests trailers if they can be forwarded (RFC 9110 §10.1.4): for
-/// a client that accepts them, and always for shared responses, so that these do not depend on a
+/// Adds hop-by-hop headers. Requests trailers if they can be forwarded (RFC 9110 §10.1.4): for a
+/// client that accepts them, and always for shared responses, so that these do not depend on a
 /// single client.
-fn connect(
-    fields: &mut FieldLines,
+fn add_hop_headers(
+    headers: &mut RequestHeaderLines,
     client: &ClientRequest,
     upstream: &Upstream,
     purpose: Purpose<'_>,
 ) -> Result<(), FetchError> {
-    let takes_trailers = match purpose {
+    let accepts_trailers = match purpose {
         Purpose::Upgrade(protocol) => {
             let protocol = HeaderValue::from_str(protocol).map_err(|_invalid| {
                 FetchError::HttpRequestError { reason: "its protocol is malformed" }
             })?;
-            fields.push(&header::UPGRADE, &protocol);
-            fields.push(&header::CONNECTION, &HeaderValue::from_static("upgrade"));
+            headers.push(&header::UPGRADE, &protocol);
+            headers.push(&header::CONNECTION, &HeaderValue::from_static("upgrade"));
             false
         }
-        Purpose::Pass => client.takes_trailers,
+        Purpose::Pass => client.accepts_trailers,
         Purpose::Store | Purpose::Validate(_) => true,
         Purpose::Part(..) => false, // trailers of the whole response do not belong to a range
     };
-    if takes_trailers {
+    if accepts_trailers {
         static CODINGS: [HeaderValue; 2] = [HeaderValue::from_static("trailers"), TE_PACKED];
         static OPTION: HeaderValue = HeaderValue::from_static("te");
         let [plain, packed] = &CODINGS;
-        fields.push_own("te", if upstream.is_shield { packed } else { plain });
-        fields.push_own("connection", &OPTION);
+        headers.push_static("te", if upstream.is_shield { packed } else { plain });
+        headers.push_static("connection", &OPTION);
     }
     Ok(())
 }
 
 /// Decrements `Max-Forwards` (RFC 9110 §7.6.2), and removes secrets from `TRACE` (§9.3.8).
-fn count_down(fields: &mut FieldLines, client: &ClientRequest) {
+fn apply_max_forwards(headers: &mut RequestHeaderLines, client: &ClientRequest) {
     if !matches!(client.method, Method::OPTIONS | Method::TRACE) {
         return;
     }
-    if let Some(left) = max_forwards(&client.headers) {
-        fields.set(&header::MAX_FORWARDS, &HeaderValue::from(left.saturating_sub(1)));
+    if let Some(remaining) = max_forwards(&client.headers) {
+        headers.set(&header::MAX_FORWARDS, &HeaderValue::from(remaining.saturating_sub(1)));
     }
     if client.method == Method::TRACE {
-        fields.retain(|name| !SENSITIVE.iter().any(|secret| secret.as_str() == name));
+        headers.retain(|name| !SENSITIVE.iter().any(|secret| secret.as_str() == name));
     }
 }

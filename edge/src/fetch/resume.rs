@@ -9,14 +9,14 @@ use meridian_control_node::liveness::body::Refetch;
 use meridian_control_node::liveness::resume::Remainder;
 
 use crate::error::FetchError;
-use crate::fetch::attempts::{Answered, try_upstreams};
+use crate::fetch::attempts::{UpstreamResponse, try_upstreams};
 use crate::fetch::for_function::{record_failure, tag_response};
 use crate::fetch::priority::Priority;
 use crate::fetch::request_head::{Condition, Purpose};
 use crate::http::request_body::RequestBody;
 use crate::state::request_context::RequestContext;
 use crate::upstream::body::UpstreamBody;
-use crate::upstream::repeat::is_repeatable;
+use crate::upstream::idempotency::is_repeatable;
 
 /// Sends a request to the site's shields and origins.
 pub(crate) async fn send_upstream(
@@ -24,12 +24,12 @@ pub(crate) async fn send_upstream(
     body: RequestBody,
     purpose: Purpose<'_>,
     priority: Priority<'_>,
-) -> Result<Answered, FetchError> {
+) -> Result<UpstreamResponse, FetchError> {
     let has_body = !matches!(body, RequestBody::Empty);
-    let mut answered = try_upstreams(context, body, purpose, priority)
+    let mut received = try_upstreams(context, body, purpose, priority)
         .await
         .inspect_err(|error| record_failure(context, error))?;
-    let (client, response) = (&context.client, &mut answered.response);
+    let (client, response) = (&context.client, &mut received.response);
     tag_response(context, purpose, response);
     if let Some(shadow) = &client.shadow {
         shadow.set_fetched(response);
@@ -44,7 +44,7 @@ pub(crate) async fn send_upstream(
         let refetch = build_refetch(context.clone(), purpose.is_shared());
         transfer.allow_resume(remainder, refetch);
     }
-    Ok(answered)
+    Ok(received)
 }
 
 fn build_refetch(context: RequestContext, is_shared: bool) -> Refetch<UpstreamBody> {
@@ -56,10 +56,10 @@ fn build_refetch(context: RequestContext, is_shared: bool) -> Refetch<UpstreamBo
                 (false, _) => Purpose::Pass,
             };
             // The client's deadline was for the headers.
-            let mut priority = Priority::of_client(&context.client, false);
-            (priority.since, priority.time) = (context.core.mono(), Duration::MAX);
-            let answered = try_upstreams(&context, RequestBody::Empty, purpose, priority).await;
-            answered.ok().map(|answered| answered.response)
+            let mut priority = Priority::for_client(&context.client, false);
+            (priority.since, priority.timeout) = (context.core.mono(), Duration::MAX);
+            let received = try_upstreams(&context, RequestBody::Empty, purpose, priority).await;
+            received.ok().map(|received| received.response)
         })
     })
 }

@@ -10,89 +10,89 @@ use meridian_edge_rules::verdict::{Source, Storable};
 
 use crate::collapse::flight::FetchResult;
 use crate::fetch::apply::apply_finding;
-use crate::fetch::storing::{prepare, set_length};
+use crate::fetch::storing::{prepare_head, set_length};
 use crate::fetch::task::{Fetch, may_confirm};
 use crate::fetch::{diagnosis, not_storable};
-use crate::purge::epochs::Mark;
-use crate::purge::tags::labels;
-use crate::respond::negotiate::first_forms;
-use crate::site::rules::Matched;
+use crate::purge::epochs::PurgeMark;
+use crate::purge::tags::hash_labels;
+use crate::respond::negotiate::init_encodings;
+use crate::site::rules::RuleSet;
 use crate::site::verdict::SiteRequest;
 use crate::state::request_context::RequestContext;
-use crate::store::Stored;
+use crate::store::CacheObject;
 use crate::store::body::StoredBody;
-use crate::store::commit::{Entry, Merge};
-use crate::store::encodings::Forms;
-use crate::store::header_lines::opened;
+use crate::store::commit::{NewEntry, MergeAction};
+use crate::store::encodings::Encodings;
+use crate::store::header_lines::unpack_head;
 use crate::store::key::CacheKey;
-use crate::store::not_stored::Reason;
-use crate::upstream::shield_response::Fill;
+use crate::store::not_stored::NotStoredReason;
+use crate::upstream::shield_response::ShieldFill;
 
 /// The origin's own headers of `stored`, merged with `newer` ones.
 pub(crate) fn merge_headers(
     context: &RequestContext,
-    stored: &Stored,
+    stored: &CacheObject,
     newer: &HeaderMap,
 ) -> Update {
-    let mut old = opened(stored.head());
+    let mut old = unpack_head(stored.head());
     old.unamend();
     old.headers.extend(stored.surrogate());
     Update::merge(&old, &context.client.headers, newer, context.site.policy.language)
 }
 
 impl Fetch {
-    /// Applies a 304 that has confirmed `stored`, and lands the flight.
+    /// Applies a 304 that has confirmed `stored`, and publishes the result to the waiting requests.
     pub(super) fn apply_not_modified(
         &self,
-        stored: &Stored,
+        stored: &CacheObject,
         headers: &HeaderMap,
-        fill: Option<Fill>,
+        fill: Option<ShieldFill>,
         times: &Exchange,
     ) {
-        let Self { context, key, forward, lead } = self;
+        let Self { context, key, forward, leader } = self;
         let RequestContext { core, client, .. } = context;
         let update = merge_headers(context, stored, headers);
         let verdict = self.judge(Source::Update(&update), &update.view(), times);
         let head = match self.apply(verdict, fill) {
             Ok(draft) => draft.finish(|| update.view().headers.clone()),
-            Err(unshared) => {
+            Err(uncacheable) => {
                 let mut head = context.site_request().build_personal_head(&update.view(), times);
                 let parts = Renewal::prepare(
                     context,
                     key,
                     &mut head,
                     stored,
-                    self.lead.flight.filled(),
+                    self.leader.flight.fill_stamp(),
                     times,
                 );
                 let personal =
-                    Stored::new(key, &head, &parts.surrogate, stored.body().clone(), parts.mark);
-                let why = Reason(unshared.why.token());
-                return not_storable::leave_confirmed(
+                    CacheObject::new(key, &head, &parts.surrogate, stored.body().clone(), parts.mark);
+                let reason = NotStoredReason(uncacheable.reason.token());
+                return not_storable::deliver_validated(
                     self,
-                    personal.with_forms(parts.forms),
-                    why,
+                    personal.with_encodings(parts.encodings),
+                    reason,
                     times.received,
                 );
             }
         };
         self.refresh_equal_variants(stored, headers, fill, times);
-        let entry = renew_entry(context, key, head, stored, lead.flight.filled(), times);
-        let renewed = core.edge.store.commit(lead.flight.ticket(), entry, &client.headers);
-        core.edge.collapse.bring_together(key);
-        diagnosis::note_unchanged(context, forward.why);
-        lead.flight.land(FetchResult::Validated(renewed));
+        let entry = renew_entry(context, key, head, stored, leader.flight.fill_stamp(), times);
+        let renewed = core.edge.store.commit(leader.flight.ticket(), entry, &client.headers);
+        core.edge.collapse.clear_uncacheable(key);
+        diagnosis::record_unchanged(context, forward.why);
+        leader.flight.complete(FetchResult::Validated(renewed));
     }
 
     /// A 304 also confirms the other variants that fit the request and have its strong validator (RFC 9111 §4.3.4).
     fn refresh_equal_variants(
         &self,
-        confirmed: &Stored,
+        confirmed: &CacheObject,
         headers: &HeaderMap,
-        fill: Option<Fill>,
+        fill: Option<ShieldFill>,
         times: &Exchange,
     ) {
-        let Self { context, key, lead, .. } = self;
+        let Self { context, key, leader, .. } = self;
         let (store, request) = (&context.core.edge.store, &context.client.headers);
         let Some(tag) = Validators::of(headers).etag else { return };
         for other in store.list_usable(key, times.received) {
@@ -108,8 +108,8 @@ impl Fetch {
             let verdict = self.judge(Source::Update(&update), &update.view(), times);
             if let Ok(draft) = self.apply(verdict, fill) {
                 let head = draft.finish(|| update.view().headers.clone());
-                let entry = renew_entry(context, key, head, &other, lead.flight.filled(), times);
-                store.commit(lead.flight.ticket(), entry, request);
+                let entry = renew_entry(context, key, head, &other, leader.flight.fill_stamp(), times);
+                store.commit(leader.flight.ticket(), entry, request);
             }
         }
     }
@@ -120,13 +120,13 @@ impl Fetch {
 pub(crate) fn refresh_by_head<B>(
     context: &RequestContext,
     key: &CacheKey,
-    matched: Matched,
+    matched: RuleSet,
     response: &Response<B>,
     times: &Exchange,
 ) -> bool {
     let RequestContext { core, client, .. } = context;
-    let (store, fill) = (&core.edge.store, Fill::of(response));
-    let is_newer = |stored: &Stored| stored.head().arrived > times.sent.mono;
+    let (store, fill) = (&core.edge.store, ShieldFill::from_response(response));
+    let is_newer = |stored: &CacheObject| stored.head().arrived > times.sent.mono;
     let mut described = store.list_usable(key, times.received);
     described.retain(|stored| {
         let head = stored.head();
@@ -143,10 +143,10 @@ pub(crate) fn refresh_by_head<B>(
         apply_finding(context, key, client.ticket(), &verdict.old, fill, None);
         let Ok(draft) = verdict.new else { continue };
         let mut head = draft.finish(|| update.view().headers.clone());
-        fill.inspect(|fill| fill.limit(&mut head));
+        fill.inspect(|fill| fill.limit_lifetime(&mut head));
         // The HEAD has not validated the body, so the purge stamp stays.
         let entry = renew_entry(context, key, head, stored, stored.mark().stamp(), times);
-        let keep_newer = |old: &Stored| if is_newer(old) { Merge::KeepOld } else { Merge::Replace };
+        let keep_newer = |old: &CacheObject| if is_newer(old) { MergeAction::KeepOld } else { MergeAction::Replace };
         store.commit_with(client.ticket(), entry, &client.headers, keep_newer);
     }
     !described.is_empty()
@@ -157,21 +157,21 @@ fn renew_entry(
     context: &RequestContext,
     key: &CacheKey,
     mut head: Storable,
-    old: &Stored,
+    old: &CacheObject,
     stamp: u64,
     times: &Exchange,
-) -> Entry {
-    let Renewal { surrogate, forms, mark } =
+) -> NewEntry {
+    let Renewal { surrogate, encodings, mark } =
         Renewal::prepare(context, key, &mut head, old, stamp, times);
-    let entry = Entry::new(key, head, &surrogate, old.body().clone(), mark);
-    entry.with_forms(forms).renewing(old, times.received)
+    let entry = NewEntry::new(key, head, &surrogate, old.body().clone(), mark);
+    entry.with_encodings(encodings).mark_refresh_of(old, times.received)
 }
 
-/// What an old body needs under a new head.
+/// The data that a cached body needs with a refreshed head.
 struct Renewal {
     surrogate: HeaderMap,
-    forms: Option<Forms<StoredBody>>,
-    mark: Mark,
+    encodings: Option<Encodings<StoredBody>>,
+    mark: PurgeMark,
 }
 
 impl Renewal {
@@ -179,18 +179,18 @@ impl Renewal {
         context: &RequestContext,
         key: &CacheKey,
         head: &mut StoredHead,
-        old: &Stored,
+        old: &CacheObject,
         stamp: u64,
         times: &Exchange,
     ) -> Self {
         let RequestContext { core, site, .. } = context;
-        let surrogate = prepare(site, head, times);
+        let surrogate = prepare_head(site, head, times);
         set_length(head, old.body().len());
-        let empty_forms = first_forms(site, key, head, old.body());
-        let forms = empty_forms.map(|empty| old.forms().map_or(empty, Forms::renewed));
-        let labels = labels(&core.edge.epochs, || key.resource(), &surrogate, &head.headers);
+        let empty_encodings = init_encodings(site, key, head, old.body());
+        let encodings = empty_encodings.map(|empty| old.encodings().map_or(empty, Encodings::for_new_head));
+        let labels = hash_labels(&core.edge.epochs, || key.resource(), &surrogate, &head.headers);
         let max_stamp = site.retired.get().map_or(u64::MAX, |retired| retired.epoch());
-        let mark = Mark::new(stamp.max(old.mark().stamp()).min(max_stamp), labels);
-        Self { surrogate, forms, mark }
+        let mark = PurgeMark::new(stamp.max(old.mark().stamp()).min(max_stamp), labels);
+        Self { surrogate, encodings, mark }
     }
 }

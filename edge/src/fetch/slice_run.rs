@@ -18,22 +18,22 @@ use meridian_edge_rules::stored::StoredHead;
 use meridian_edge_rules::verdict::{Draft, Storable};
 use tracing::debug;
 
-use crate::collapse::arriving_body::{Ending, Flow, Pushed};
+use crate::collapse::shared_body::{EndGuard, SharedBody, PushResult};
 use crate::collapse::flight::FetchResult;
-use crate::collapse::runs::Run;
+use crate::collapse::slice_runs::SliceRun;
 use crate::error::BodyError;
-use crate::fetch::storing::{prepare, set_length};
+use crate::fetch::storing::{prepare_head, set_length};
 use crate::fetch::task::Fetch;
-use crate::purge::epochs::{Mark, Tags};
-use crate::purge::tags::labels;
+use crate::purge::epochs::{PurgeMark, Tags};
+use crate::purge::tags::hash_labels;
 use crate::state::request_context::RequestContext;
-use crate::store::Stored;
+use crate::store::CacheObject;
 use crate::store::body::StoredBody;
-use crate::store::commit::Entry;
+use crate::store::commit::NewEntry;
 use crate::store::key::CacheKey;
 use crate::upstream::body::UpstreamBody;
 
-/// What all slices of one response are stored with.
+/// The metadata that all slices of one response are cached with.
 pub(crate) struct SliceHead {
     head: Storable,
     surrogate: HeaderMap,
@@ -44,7 +44,7 @@ impl SliceHead {
     /// Keeps validators, `Vary` and the headers with purge tags, from which the disk restores the tags.
     pub(crate) fn new(fetch: &Fetch, mut head: Storable, surrogate: HeaderMap) -> Self {
         let epochs = &fetch.context.core.edge.epochs;
-        let tags = labels(epochs, || fetch.key.resource(), &surrogate, &head.headers);
+        let tags = hash_labels(epochs, || fetch.key.resource(), &surrogate, &head.headers);
         let groups = head.headers.get_all(CACHE_GROUPS).iter();
         head.headers = groups.map(|value| (CACHE_GROUPS, value.clone())).collect();
         Self { head, surrogate, tags }
@@ -79,14 +79,15 @@ impl Fetch {
         let length = body.size_hint().exact().filter(|length| self.needs_slices(head, *length))?;
         let headers = head.headers.as_ref().unwrap_or(received);
         let has_ranges = headers.get(ACCEPT_RANGES)?.as_bytes().eq_ignore_ascii_case(b"bytes");
-        let plan = site.compression.as_ref();
+        let settings = site.compression.as_ref();
         let is_compressed = length <= core.edge.settings().cache.max_body.get()
-            && plan.is_some_and(|plan| plan.concerns(head.status, headers, Some(length)));
-        (has_ranges && !is_compressed && core.edge.memory.has_room(site.ranges.slice_size))
+            && settings.is_some_and(|settings| settings.applies_to(head.status, headers, Some(length)));
+        (has_ranges && !is_compressed && core.edge.memory.can_reserve(site.ranges.slice_size))
             .then_some(length)
     }
 
-    /// Stores the head of a file of `length` bytes, lands the flight, and starts a run for the slices in `first`.
+    /// Caches the head of a file of `length` bytes, publishes the result, and starts a run for the
+    /// slices in `first`.
     pub(crate) fn store_sliced(
         &self,
         mut head: Storable,
@@ -94,29 +95,29 @@ impl Fetch {
         first: SlicedBody,
         times: &Exchange,
     ) {
-        let Self { context, key, lead, .. } = self;
+        let Self { context, key, leader, .. } = self;
         let RequestContext { core, site, client, .. } = context;
-        let surrogate = prepare(site, &mut head, times);
+        let surrogate = prepare_head(site, &mut head, times);
         set_length(&mut head, length);
         head.headers.remove(TRAILER);
         head.headers.insert(ACCEPT_RANGES, HeaderValue::from_static("bytes")); // nginx omits it in a 206
         let slice_head = SliceHead::new(self, head.clone(), surrogate.clone());
         let (size, mark) =
-            (site.ranges.slice_size, Mark::new(lead.flight.filled(), slice_head.tags.clone()));
+            (site.ranges.slice_size, PurgeMark::new(leader.flight.fill_stamp(), slice_head.tags.clone()));
         let entry =
-            Entry::new(key, head, &surrogate, StoredBody::Sliced { len: length, size }, mark);
-        let run = Run::new(Stored::clone(&entry), size, first.slices, &lead.flight);
+            NewEntry::new(key, head, &surrogate, StoredBody::Sliced { len: length, size }, mark);
+        let run = SliceRun::new(CacheObject::clone(&entry), size, first.slices, &leader.flight);
         // Before the head is visible, so that no client starts a second run.
         core.edge.collapse.runs.update(key, |runs| runs.push(Arc::clone(&run)));
         let task = RunTask { context: context.clone(), key: key.clone(), run };
-        let object = core.edge.store.commit(lead.flight.ticket(), entry, &client.headers);
-        core.edge.collapse.bring_together(key);
-        lead.flight.land(FetchResult::Sliced { object, status: first.status });
+        let object = core.edge.store.commit(leader.flight.ticket(), entry, &client.headers);
+        core.edge.collapse.clear_uncacheable(key);
+        leader.flight.complete(FetchResult::Sliced { object, status: first.status });
         drop(core.tasks.spawn(task.receive_slices(slice_head, RunBody::new(first.body, 0), true)));
     }
 }
 
-/// An upstream body that is read in pieces of a given size.
+/// An upstream body that is read in chunks of a given size.
 pub(crate) struct RunBody {
     body: UpstreamBody,
     unread: Bytes,
@@ -149,7 +150,7 @@ pub(crate) struct RunTask {
     pub(crate) context: RequestContext,
     /// The key of the file.
     pub(crate) key: CacheKey,
-    pub(crate) run: Arc<Run>,
+    pub(crate) run: Arc<SliceRun>,
 }
 
 impl Drop for RunTask {
@@ -173,43 +174,43 @@ impl RunTask {
             let length = run.slice_size.min(run.object.body().len() - index * run.slice_size);
             if let Some(disk) = &edge.disk {
                 // Evicted slices use `cache.in_flight` until they are written.
-                disk.wait_for_writer(|| edge.memory.has_room(length) || disk.queued_bytes() == 0)
+                disk.wait_for_writer(|| edge.memory.can_reserve(length) || disk.queued_bytes() == 0)
                     .await;
             }
-            let flow = Flow::new(&edge.memory, length, Some(length));
-            let _ending = Ending(&flow);
-            if flow.is_spilled() {
+            let shared = SharedBody::new(&edge.memory, length, Some(length));
+            let _end_guard = EndGuard(&shared);
+            if shared.is_spilled() {
                 run.set_end(index + 1); // its reader could hold up all other clients
             }
-            run.begin_slice(&flow, &vary);
-            if let Err(error) = self.fill_flow(&flow, &mut body, length).await {
+            run.begin_slice(&shared, &vary);
+            if let Err(error) = self.fill_slice(&shared, &mut body, length).await {
                 debug!(%error, key = %self.key, index, "slice incomplete");
                 run.close(None);
-                return flow.end(Err(error));
+                return shared.end(Err(error));
             }
             if may_store {
-                self.store_slice(&head, index, &flow).await;
+                self.store_slice(&head, index, &shared).await;
             }
             run.finish_slice();
-            flow.end(Ok(()));
+            shared.end(Ok(()));
         }
         if body.body.size_hint().exact().is_none() {
             drop(body.body.frame().await); // the last chunk, after which the connection can be reused
         }
     }
 
-    async fn fill_flow(
+    async fn fill_slice(
         &self,
-        flow: &Flow,
+        shared: &SharedBody,
         body: &mut RunBody,
         length: u64,
     ) -> Result<(), BodyError> {
-        while flow.received() < length {
-            let chunk = body.read_chunk(length - flow.received()).await?;
+        while shared.received() < length {
+            let chunk = body.read_chunk(length - shared.received()).await?;
             let has_client = if chunk.is_empty() {
-                body.skip == 0 || flow.readers() > 0 || self.run.flight.is_awaited()
+                body.skip == 0 || shared.reader_count() > 0 || self.run.flight.has_waiters()
             } else {
-                flow.push(chunk) == Pushed::Kept || flow.room().await
+                shared.push(chunk) == PushResult::Buffered || shared.wait_for_capacity().await
             };
             if !has_client {
                 return Err(BodyError::Abandoned);
@@ -218,15 +219,15 @@ impl RunTask {
         Ok(())
     }
 
-    async fn store_slice(&self, head: &SliceHead, index: u64, flow: &Flow) {
+    async fn store_slice(&self, head: &SliceHead, index: u64, shared: &SharedBody) {
         let RequestContext { core, client, .. } = &self.context;
-        let Some(chunks) = flow.whole() else { return };
+        let Some(chunks) = shared.all_chunks() else { return };
         let body = StoredBody::compact(&chunks, &core.edge.memory).await;
         drop(chunks);
-        flow.hand_over(body.pieces());
+        shared.switch_to_stored(body.chunks());
         let key = self.key.for_slice(self.run.slice_size, index);
-        let mark = Mark::new(self.run.flight.filled(), head.tags.clone());
-        let slice = Entry::new(&key, head.head.clone(), &head.surrogate, body, mark);
+        let mark = PurgeMark::new(self.run.flight.fill_stamp(), head.tags.clone());
+        let slice = NewEntry::new(&key, head.head.clone(), &head.surrogate, body, mark);
         if let Some(disk) = core.edge.disk.as_ref().filter(|_| !head.head.memory_only) {
             // A file that arrives faster than the disk writes would be evicted before a retry.
             disk.wait_for_writer(|| disk.has_short_queue()).await;

@@ -1,4 +1,4 @@
-//! The trace of a request on its way upstream: each attempt is a span, and the upstream learns of it.
+//! Tracing of upstream requests: each attempt is a span, whose context is propagated upstream.
 
 use std::sync::Arc;
 
@@ -10,17 +10,17 @@ use meridian_control_node::traces::tracer;
 use crate::downstream::client_request::ClientRequest;
 use crate::error::FetchError;
 use crate::upstream::Upstream;
-use crate::upstream::field_lines::FieldLines;
+use crate::upstream::request_headers::RequestHeaderLines;
 
-/// Begins the span of an attempt, if the trace is recorded. `earlier`: how many there were before.
-pub(super) fn begin(
+/// Starts the span of an attempt, if the trace is recorded.
+pub(super) fn start_span(
     client: &ClientRequest,
     upstream: &Arc<Upstream>,
-    earlier: u32,
+    prior_attempts: u32,
 ) -> Option<Span> {
     let tracer = tracer()?;
     if client.is_signed() {
-        return None; // nothing may tell the upstream of the span
+        return None; // a signed request must stay unchanged
     }
     let mut span = tracer.call(TraceContext::of(&client.headers)?)?;
     span.method(&client.method);
@@ -32,14 +32,14 @@ pub(super) fn begin(
         span.set("server.port", port.parse::<i64>().unwrap_or_default());
     }
     span.set("meridian.upstream", upstream.name.clone());
-    if earlier > 0 {
-        span.set("http.request.resend_count", i64::from(earlier));
+    if prior_attempts > 0 {
+        span.set("http.request.resend_count", i64::from(prior_attempts));
     }
     Some(span)
 }
 
 /// Ends the span of an attempt with its response head.
-pub(super) fn end(span: Option<Span>, outcome: Result<StatusCode, &FetchError>) {
+pub(super) fn end_span(span: Option<Span>, outcome: Result<StatusCode, &FetchError>) {
     let Some(mut span) = span else { return };
     match outcome {
         Ok(status) => span.answered(status),
@@ -47,32 +47,32 @@ pub(super) fn end(span: Option<Span>, outcome: Result<StatusCode, &FetchError>) 
     }
 }
 
-/// Names the trace that a request belongs to. `is_shared`: other clients may get the response, so it must
-/// not depend on what one of them has written.
+/// Sets `traceparent` and `tracestate`. `is_shared`: other clients may get the response, so it must
+/// not depend on one client's values.
 pub(super) fn add_trace_headers(
-    fields: &mut FieldLines,
+    headers: &mut RequestHeaderLines,
     client: &ClientRequest,
     span: Option<&Span>,
     is_shared: bool,
 ) {
-    let takes_part = tracer().is_some();
-    let has_trace = || fields.get("traceparent").or(fields.get("tracestate")).is_some();
-    if !(takes_part || is_shared && has_trace()) || client.is_signed() {
-        return; // the fields of the client, unchanged
+    let is_tracing = tracer().is_some();
+    let has_trace = || headers.get("traceparent").or(headers.get("tracestate")).is_some();
+    if !(is_tracing || is_shared && has_trace()) || client.is_signed() {
+        return; // the client's headers stay unchanged
     }
-    let named = match span {
+    let trace = match span {
         Some(span) => Some(span.context()),
         None => TraceContext::of(&client.headers),
     };
     // Upstreams must not record a part of a trace that this edge does not record.
-    let named = named.or_else(|| takes_part.then(|| TraceContext::begin(false)));
-    match named {
-        Some(named) => fields.set(&TRACEPARENT, &named.to_value()),
-        None => fields.remove(&TRACEPARENT),
+    let trace = trace.or_else(|| is_tracing.then(|| TraceContext::begin(false)));
+    match trace {
+        Some(trace) => headers.set(&TRACEPARENT, &trace.to_value()),
+        None => headers.remove(&TRACEPARENT),
     }
-    let is_believed = named.is_some() && (client.trusted || !is_shared);
-    match state(&client.headers).filter(|_| is_believed) {
-        Some(state) => fields.set(&TRACESTATE, &state),
-        None => fields.remove(&TRACESTATE),
+    let is_trusted = trace.is_some() && (client.trusted || !is_shared);
+    match state(&client.headers).filter(|_| is_trusted) {
+        Some(state) => headers.set(&TRACESTATE, &state),
+        None => headers.remove(&TRACESTATE),
     }
 }

@@ -9,15 +9,15 @@ use meridian_edge_rules::targeted::SURROGATE_CONTROL;
 use meridian_edge_rules::verdict::Storable;
 
 use crate::http::header_kinds::HeaderKinds;
-use crate::purge::epochs::Mark;
-use crate::respond::negotiate::first_forms;
+use crate::purge::epochs::PurgeMark;
+use crate::respond::negotiate::init_encodings;
 use crate::site::Site;
 use crate::store::body::StoredBody;
-use crate::store::commit::Entry;
+use crate::store::commit::NewEntry;
 use crate::store::key::CacheKey;
 
-/// Labels for purges, and instructions for surrogates: these are for the edge, not for clients.
-const SURROGATE: [HeaderName; 5] = [
+/// Purge tags and surrogate directives: these are for the edge, not for clients.
+const SURROGATE_HEADERS: [HeaderName; 5] = [
     HeaderName::from_static("surrogate-key"),
     HeaderName::from_static("cache-tag"),
     HeaderName::from_static("xkey"),
@@ -30,12 +30,12 @@ pub(super) fn list_surrogate_headers(
     site: &Site,
     kinds: HeaderKinds,
 ) -> impl Iterator<Item = HeaderName> {
-    let usual = kinds.has(HeaderKinds::SURROGATE).then(|| SURROGATE.into_iter());
-    usual.into_iter().flatten().chain(site.tag_headers.iter().cloned())
+    let standard = kinds.contains(HeaderKinds::SURROGATE).then(|| SURROGATE_HEADERS.into_iter());
+    standard.into_iter().flatten().chain(site.tag_headers.iter().cloned())
 }
 
-/// Prepares a head for all clients, and returns the fields that are not for clients.
-pub(crate) fn prepare(site: &Site, head: &mut StoredHead, times: &Exchange) -> HeaderMap {
+/// Prepares a head for caching, and returns its surrogate headers, which are not for clients.
+pub(crate) fn prepare_head(site: &Site, head: &mut StoredHead, times: &Exchange) -> HeaderMap {
     let mut surrogate = HeaderMap::new();
     let kinds = HeaderKinds::classify(&head.headers);
     for name in list_surrogate_headers(site, kinds) {
@@ -46,7 +46,7 @@ pub(crate) fn prepare(site: &Site, head: &mut StoredHead, times: &Exchange) -> H
             head.headers.remove(&name);
         }
     }
-    if !kinds.has(HeaderKinds::DATE) {
+    if !kinds.contains(HeaderKinds::DATE) {
         // RFC 9110 §6.6.1: a cache adds a missing Date.
         let date = httpdate::fmt_http_date(times.received.wall);
         if let Ok(date) = HeaderValue::from_str(&date) {
@@ -65,19 +65,19 @@ pub(crate) fn set_length(head: &mut StoredHead, length: u64) {
     }
 }
 
-/// The stored form of a complete body, with its head and the instructions for surrogates.
-pub(crate) fn whole(
+/// Builds the cache entry for a complete response.
+pub(crate) fn build_entry(
     site: &Site,
     key: &CacheKey,
     mut head: Storable,
     surrogate: &HeaderMap,
     body: StoredBody,
-    mark: Mark,
-) -> Entry {
+    mark: PurgeMark,
+) -> NewEntry {
     set_length(&mut head, body.len());
     if has_header(&head.headers, &header::TRAILER) {
         head.headers.remove(header::TRAILER); // stored responses have no trailers
     }
-    let forms = first_forms(site, key, &mut head, &body);
-    Entry::new(key, head, surrogate, body, mark).with_forms(forms)
+    let encodings = init_encodings(site, key, &mut head, &body);
+    NewEntry::new(key, head, surrogate, body, mark).with_encodings(encodings)
 }

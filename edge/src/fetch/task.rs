@@ -8,47 +8,47 @@ use http::{Method, Response, StatusCode};
 use meridian_edge_rules::decide::Forward;
 use meridian_edge_rules::exchange::Exchange;
 
-use crate::collapse::Lead;
+use crate::collapse::LeaderGuard;
 use crate::collapse::flight::FetchResult;
 use crate::error::FetchError;
-use crate::fetch::attempts::Answered;
-use crate::fetch::diagnosis::note_loss;
-use crate::fetch::fallback::is_covered;
+use crate::fetch::attempts::UpstreamResponse;
+use crate::fetch::diagnosis::record_removal;
+use crate::fetch::fallback::has_stale_fallback;
 use crate::fetch::priority::Priority;
 use crate::fetch::request_head::Purpose;
 use crate::fetch::resume::send_upstream;
 use crate::http::request_body::RequestBody;
 use crate::purge::epochs::PurgeState;
 use crate::state::request_context::RequestContext;
-use crate::store::Stored;
+use crate::store::CacheObject;
 use crate::store::key::CacheKey;
 
 /// A fetch that clients may share.
 pub(crate) struct Fetch {
     /// From the request that started it.
     pub(crate) context: RequestContext,
-    /// The key of the whole response, even if only a range is fetched.
+    /// The key of the complete response, even if only a range is fetched.
     pub(crate) key: CacheKey,
-    pub(crate) forward: Forward<Stored>,
-    pub(crate) lead: Lead,
+    pub(crate) forward: Forward<CacheObject>,
+    pub(crate) leader: LeaderGuard,
 }
 
 /// A response head.
-pub(crate) struct Received<'t> {
-    pub(crate) answered: Answered,
+pub(crate) struct ReceivedHead<'t> {
+    pub(crate) reply: UpstreamResponse,
     /// The stored response whose validators were sent.
-    pub(crate) validated: Option<&'t Stored>,
+    pub(crate) validated: Option<&'t CacheObject>,
     pub(crate) times: Exchange,
 }
 
 impl Fetch {
-    /// Asks upstream, with the validators of the stored response if there is one. If a 304 confirms
-    /// a different response, asks again without validators. `None`: the fetch has failed.
+    /// Sends the request, with the validators of the cached response if there is one. If a 304
+    /// confirms a different response, repeats it without validators. `None`: the fetch has failed.
     pub(crate) fn send_request<'t>(
         &'t self,
-        purpose: impl Fn(Option<&'t Stored>) -> Purpose<'t> + Send + Sync,
-    ) -> impl Future<Output = Option<Received<'t>>> {
-        self.lead.flight.backdate(self.context.site.retired.get());
+        purpose: impl Fn(Option<&'t CacheObject>) -> Purpose<'t> + Send + Sync,
+    ) -> impl Future<Output = Option<ReceivedHead<'t>>> {
+        self.leader.flight.backdate(self.context.site.retired.get());
         self.send_without_backdating(purpose)
     }
 
@@ -56,35 +56,35 @@ impl Fetch {
     /// download would fetch each run many times.
     pub(crate) async fn send_without_backdating<'t>(
         &'t self,
-        purpose: impl Fn(Option<&'t Stored>) -> Purpose<'t> + Send + Sync,
-    ) -> Option<Received<'t>> {
+        purpose: impl Fn(Option<&'t CacheObject>) -> Purpose<'t> + Send + Sync,
+    ) -> Option<ReceivedHead<'t>> {
         let RequestContext { core, client, .. } = &self.context;
-        self.lead.flight.set_ticket(|| core.issue_ticket(&self.key));
-        self.lead.flight.leads_with(&self.forward);
-        note_loss(&self.context, &self.key, &self.forward);
+        self.leader.flight.set_ticket(|| core.issue_ticket(&self.key));
+        self.leader.flight.set_leader_vary(&self.forward);
+        record_removal(&self.context, &self.key, &self.forward);
         // Read after the flight has taken its stamp.
         let sent = core.now();
         let mut validated = self.forward.validate.as_ref().filter(|stored| {
             let takes_conditions = client.method == Method::GET && !client.is_signed();
             // A 304 would restore a response that was purged since the lookup.
-            let standing = core.edge.store.purge_state(self.key.as_str(), stored);
-            takes_conditions && standing != PurgeState::Purged && may_confirm(&self.context, stored)
+            let purge_state = core.edge.store.purge_state(self.key.as_str(), stored);
+            takes_conditions && purge_state != PurgeState::Purged && may_confirm(&self.context, stored)
         });
         let priority =
-            Priority::of_flight(&self.lead, is_covered(&self.context, &self.key, &self.forward));
-        let ask = |purpose| send_upstream(&self.context, RequestBody::Empty, purpose, priority);
-        let mut answered = ask(purpose(validated)).await;
-        if let (Ok(Answered { response, .. }), Some(stored)) = (&answered, validated)
+            Priority::for_flight(&self.leader, has_stale_fallback(&self.context, &self.key, &self.forward));
+        let send = |purpose| send_upstream(&self.context, RequestBody::Empty, purpose, priority);
+        let mut reply = send(purpose(validated)).await;
+        if let (Ok(UpstreamResponse { response, .. }), Some(stored)) = (&reply, validated)
             && response.status() == StatusCode::NOT_MODIFIED
             && !stored.head().validators.confirmed_by(response.headers())
         {
             validated = None;
-            answered = ask(purpose(None)).await;
+            reply = send(purpose(None)).await;
         }
-        match answered {
-            Ok(answered) => {
-                let times = answered.times(sent, core.now());
-                Some(Received { answered, validated, times })
+        match reply {
+            Ok(reply) => {
+                let times = reply.times(sent, core.now());
+                Some(ReceivedHead { reply, validated, times })
             }
             Err(error) => {
                 self.fail(error);
@@ -94,19 +94,19 @@ impl Fetch {
     }
 
     fn fail(&self, error: FetchError) {
-        let flight = &self.lead.flight;
+        let flight = &self.leader.flight;
         if let FetchError::Cancelled = error {
-            return flight.land(FetchResult::Cancelled);
+            return flight.complete(FetchResult::Cancelled);
         }
-        if error.is_lasting() {
+        if error.is_persistent() {
             self.remember_failure();
         }
-        flight.land(FetchResult::Failed(error.into()));
+        flight.complete(FetchResult::Failed(error.into()));
     }
 
-    /// Lets requests within `failure_ttl` share the failure that the flight is about to land with.
+    /// Lets requests within `failure_ttl` share the failure that the fetch is about to report.
     pub(super) fn remember_failure(&self) {
-        remember_failure(&self.context, &self.lead);
+        remember_failure(&self.context, &self.leader);
     }
 
     /// The same for a 5xx, unless it may concern only one user.
@@ -118,7 +118,7 @@ impl Fetch {
 }
 
 /// Whether this request may confirm `stored`. After a withdrawal, a 304 to a logged-in client says nothing about others.
-pub(super) fn may_confirm(context: &RequestContext, stored: &Stored) -> bool {
+pub(super) fn may_confirm(context: &RequestContext, stored: &CacheObject) -> bool {
     !stored.is_withdrawn()
         || context.identity().is_anonymous()
         || stored.head().vary.has_credential()
@@ -133,31 +133,31 @@ fn is_failure<B>(response: &Response<B>) -> bool {
         && !response.headers().contains_key(LAST_MODIFIED)
 }
 
-fn remember_failure(context: &RequestContext, lead: &Lead) {
+fn remember_failure(context: &RequestContext, leader: &LeaderGuard) {
     let RequestContext { core, site, .. } = context;
     if site.resilience.failure_ttl.is_zero() {
         return;
     }
     let (collapse, now) = (&core.edge.collapse, core.mono());
-    lead.flight.fail_until(now + site.resilience.failure_ttl);
-    if collapse.is_apart(lead.key(), now)
+    leader.flight.set_failure_expiry(now + site.resilience.failure_ttl);
+    if collapse.is_uncacheable(leader.key(), now)
         && context.identity().is_anonymous()
         && !core.is_rehearsal()
     {
-        collapse.share_failure(lead);
+        collapse.share_failure(leader);
     }
 }
 
 /// Remembers the 5xx of a GET that was forwarded with its own validators, because its URL is uncacheable.
-pub(crate) fn remember_passed_error(context: &RequestContext, key: &CacheKey, answered: &Answered) {
+pub(crate) fn remember_passed_error(context: &RequestContext, key: &CacheKey, reply: &UpstreamResponse) {
     let RequestContext { core, client, .. } = context;
-    let status = answered.response.status();
+    let status = reply.response.status();
     // With these, the origin may have failed for this request only.
     let is_special = || client.has_override() || client.headers.contains_key(RANGE);
-    if is_failure(&answered.response) && client.method == Method::GET && !is_special() {
-        let lead = core.edge.collapse.lead_alone(key, core.mono());
-        remember_failure(context, &lead);
-        let upstream = answered.upstream.name.as_str().into();
-        lead.flight.land(FetchResult::Refused { upstream, status });
+    if is_failure(&reply.response) && client.method == Method::GET && !is_special() {
+        let leader = core.edge.collapse.lead_uncollapsed(key, core.mono());
+        remember_failure(context, &leader);
+        let upstream = reply.upstream.name.as_str().into();
+        leader.flight.complete(FetchResult::ServerError { upstream, status });
     }
 }

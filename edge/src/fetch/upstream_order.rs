@@ -10,16 +10,16 @@ use crate::downstream::login::Login;
 use crate::error::FetchError;
 use crate::fetch::affinity::is_chosen;
 use crate::fetch::request_head::{Condition, Purpose};
-use crate::http::withheld::Withheld;
+use crate::http::withheld_headers::WithheldHeaders;
 use crate::site::Site;
 use crate::state::Core;
 use crate::upstream::Upstream;
 use crate::upstream::pin_key::PinKey;
-use crate::upstream::resilience::choice::{Candidate, order};
+use crate::upstream::resilience::load_balancing::{Candidate, rank_origins};
 use crate::upstream::shields::Shields;
 
-/// Most sites have so few that it needs no allocation.
-pub(super) type Order<'a> = SmallVec<[&'a Arc<Upstream>; 2]>;
+/// Most sites have so few upstreams that this needs no allocation.
+pub(super) type UpstreamOrder<'a> = SmallVec<[&'a Arc<Upstream>; 2]>;
 
 /// Shields and origins in the order of the attempts.
 pub(super) fn order_upstreams<'a>(
@@ -27,12 +27,12 @@ pub(super) fn order_upstreams<'a>(
     shields: &'a Shields,
     site: &'a Site,
     client: &ClientRequest,
-    withheld: &Withheld,
+    withheld: &WithheldHeaders,
     purpose: Purpose<'_>,
-) -> Order<'a> {
+) -> UpstreamOrder<'a> {
     let mut origins = order_origins(core, site, client);
     let excluded = match purpose {
-        Purpose::Part(_, Condition::Same(_, excluded)) => excluded,
+        Purpose::Part(_, Condition::IfUnchanged(_, excluded)) => excluded,
         _ => &[],
     };
     if !excluded.is_empty() {
@@ -57,11 +57,11 @@ pub(super) fn order_upstreams<'a>(
     let is_direct =
         !excluded.is_empty() || client.login.is_some() || matches!(purpose, Purpose::Upgrade(_));
     // A shield outside the rollout would apply the old rules, origins and cache keys.
-    let is_ahead = site.stage.as_ref().is_some_and(|stage| !stage.uses_shields);
-    if shields.is_empty() || !site.shielded || is_ahead || client.child.is_some() || is_direct {
+    let is_in_rollout = site.stage.as_ref().is_some_and(|stage| !stage.uses_shields);
+    if shields.is_empty() || !site.shielded || is_in_rollout || client.child.is_some() || is_direct {
         return origins;
     }
-    shields.in_order(&site.name, &client.target, core.mono()).into_iter().chain(origins).collect()
+    shields.rank_for(&site.name, &client.target, core.mono()).into_iter().chain(origins).collect()
 }
 
 /// The error of a request without any upstream. If its site has an origin, it is a rehearsal.
@@ -84,7 +84,7 @@ pub(super) fn pin_key(site: &Site, client: &ClientRequest, purpose: Purpose<'_>)
 }
 
 /// The origins of `site` in the order of the attempts.
-fn order_origins<'a>(core: &Core, site: &'a Site, client: &ClientRequest) -> Order<'a> {
+fn order_origins<'a>(core: &Core, site: &'a Site, client: &ClientRequest) -> UpstreamOrder<'a> {
     let all = site.origins_for(client.matched);
     if all.len() < 2 {
         return all.iter().collect();
@@ -99,8 +99,8 @@ fn order_origins<'a>(core: &Core, site: &'a Site, client: &ClientRequest) -> Ord
     };
     let numbered = all.iter().enumerate();
     let candidates =
-        numbered.map(|(index, upstream)| candidate(index >= site.resilience.own_origins, upstream));
+        numbered.map(|(index, upstream)| candidate(index >= site.resilience.primary_count, upstream));
     let candidates: Vec<_> = candidates.collect();
-    let order = order(&candidates, site.resilience.choice, [rand::random(), rand::random()]);
+    let order = rank_origins(&candidates, site.resilience.balancing, [rand::random(), rand::random()]);
     order.into_iter().filter_map(|index| all.get(index)).collect()
 }

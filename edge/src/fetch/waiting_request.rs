@@ -1,5 +1,5 @@
-//! A request that waits for a flight, and its result: the shared response, a stored one instead of
-//! an error, or nothing.
+//! A request that waits for a shared fetch, and what it gets: the fetched response, a stale one
+//! instead of an error, or nothing.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -13,26 +13,26 @@ use meridian_edge_rules::time::Now;
 use meridian_edge_rules::validate::has_range_condition;
 use tokio::time::{timeout, timeout_at};
 
-use crate::collapse::flight::{FetchResult, Flight, Partial, WaiterGuard};
-use crate::collapse::own_fetch::OwnFetch;
+use crate::collapse::flight::{FetchResult, Flight, ArrivingResponse, WaiterGuard};
+use crate::collapse::inline_fetch::InlineFetch;
 use crate::downstream::body::Body;
 use crate::error::FetchError;
 use crate::fetch;
 use crate::fetch::fallback::find_fallback;
 use crate::fetch::last_resort;
 use crate::functions::cache_sources::STALE;
-use crate::purge::epochs::{Demand, Tags};
+use crate::purge::epochs::{RequiredEpoch, Tags};
 use crate::respond;
 use crate::respond::control_lag_policy::ControlLagPolicy;
-use crate::respond::from_store::stored_meanwhile;
+use crate::respond::from_store::repeat_lookup;
 use crate::respond::shield_headers;
 use crate::site::fallback::Fallback;
 use crate::site::outcome::Outcome;
 use crate::state::request_context::RequestContext;
-use crate::store::Stored;
+use crate::store::CacheObject;
 use crate::store::key::CacheKey;
-use crate::store::not_stored::Reason;
-use crate::upstream::stale_patience::Silent;
+use crate::store::not_stored::NotStoredReason;
+use crate::upstream::stale_timeout::StaleTimeout;
 
 /// The reason for a stale response: the origin takes too long.
 const SLOW: &str = "slow-upstream";
@@ -40,12 +40,12 @@ const SLOW: &str = "slow-upstream";
 const BREAKER_OPEN: &str = "breaker-open";
 
 /// The response started but was incomplete.
-const BROKE_OFF: &str = "http_response_incomplete";
+const INCOMPLETE: &str = "http_response_incomplete";
 
 /// A response replaces a stale one only after this much of its body has arrived, or all of it: an
 /// origin that sends its head at once and then hardly anything is slow, too. A distant origin sends
 /// this much together with the head (RFC 6928: initially ten segments).
-const ENOUGH: u64 = 8 << 10;
+const MIN_FIRST_BYTES: u64 = 8 << 10;
 
 /// Additional time for a fetch that ends with its client's deadline to report the reason.
 const GRACE: Duration = Duration::from_millis(100);
@@ -53,9 +53,9 @@ const GRACE: Duration = Duration::from_millis(100);
 /// The result of `flight`, after enough of the body has arrived; `None`: the body failed before
 /// that.
 async fn wait_for_first_bytes(flight: &Flight) -> Option<FetchResult> {
-    let result = flight.landed().await;
+    let result = flight.wait_for_result().await;
     match &result {
-        FetchResult::Shared(partial) if !partial.flow.grown(ENOUGH).await => None,
+        FetchResult::Shared(arriving) if !arriving.body.wait_for_bytes(MIN_FIRST_BYTES).await => None,
         _ => Some(result),
     }
 }
@@ -64,89 +64,89 @@ async fn wait_for_first_bytes(flight: &Flight) -> Option<FetchResult> {
 pub(crate) struct Waiter<'a> {
     pub(crate) context: &'a RequestContext,
     pub(crate) key: &'a CacheKey,
-    pub(crate) forward: &'a Forward<Stored>,
-    pub(crate) demand: Demand,
-    pub(crate) leads: bool,
+    pub(crate) forward: &'a Forward<CacheObject>,
+    pub(crate) required: RequiredEpoch,
+    pub(crate) is_leader: bool,
     /// The restrictions while purges may be missing.
     pub(crate) lag_policy: &'a ControlLagPolicy,
 }
 
 impl Waiter<'_> {
     /// Waits for the fetch and takes its response. `None`: the response is not for this request.
-    pub(crate) async fn take(&self, guard: &WaiterGuard) -> Option<Response<Body>> {
-        let result = match self.landed(guard).await {
+    pub(crate) async fn wait_for_response(&self, guard: &WaiterGuard) -> Option<Response<Body>> {
+        let result = match self.wait_for_result(guard).await {
             Ok(result) => result,
             Err(response) => return Some(response),
         };
-        if matches!(result, FetchResult::Stored | FetchResult::Cancelled)
-            && let Ok(response) = stored_meanwhile(self.context, self.key)
+        if matches!(result, FetchResult::AlreadyCached | FetchResult::Cancelled)
+            && let Ok(response) = repeat_lookup(self.context, self.key)
         {
             return Some(response);
         }
-        self.land(guard, result)
+        self.serve_result(guard, result)
     }
 
-    /// The same for a leader that polls its `own` fetch.
-    pub(crate) async fn take_own(
+    /// Like `wait_for_response`, for a leader that polls its fetch inline.
+    pub(crate) async fn run_inline(
         &self,
         guard: &WaiterGuard,
-        own: OwnFetch<'_>,
+        inline: InlineFetch<'_>,
     ) -> Option<Response<Body>> {
-        let landing = own.run_until_landed(guard);
-        let has_limit = ends_in_time(self.context, guard.began());
-        let landed =
-            if has_limit { Ok(landing.await) } else { in_time(self.context, landing).await };
-        match landed {
-            Ok(result) => self.land(guard, result),
-            Err(error) => self.land(guard, FetchResult::Failed(Arc::new(error))),
+        let running = inline.run_until_result(guard);
+        let has_limit = has_earlier_deadline(self.context, guard.started_at());
+        let outcome =
+            if has_limit { Ok(running.await) } else { with_deadline(self.context, running).await };
+        match outcome {
+            Ok(result) => self.serve_result(guard, result),
+            Err(error) => self.serve_result(guard, FetchResult::Failed(Arc::new(error))),
         }
     }
 
-    /// The result of `flight`. If the client's patience ends first, returns a stale response
-    /// instead of a slow one, or a timeout. The fetch continues.
-    pub(crate) async fn landed(&self, flight: &Flight) -> Result<FetchResult, Response<Body>> {
+    /// The result of `flight`. If the client's timeout expires first, returns a stale response or a
+    /// timeout error. The fetch continues.
+    pub(crate) async fn wait_for_result(&self, flight: &Flight) -> Result<FetchResult, Response<Body>> {
         let has_stale = || self.find_fallback(Failure::Slow).is_some();
-        if let Some(patience) =
+        if let Some(stale_after) =
             self.context.site.resilience.serve_stale_after.filter(|_| has_stale())
         {
             let result =
-                self.patiently(patience, flight.began(), wait_for_first_bytes(flight)).await;
-            let why = match result {
+                self.with_stale_timeout(stale_after, flight.started_at(), wait_for_first_bytes(flight)).await;
+            let reason = match result {
                 Some(Some(result)) => return Ok(result),
-                Some(None) => BROKE_OFF,
+                Some(None) => INCOMPLETE,
                 None => SLOW,
             };
-            if let Some(stale) = self.serve_fallback(Failure::Slow, None, Some(why)) {
+            if let Some(stale) = self.serve_fallback(Failure::Slow, None, Some(reason)) {
                 return Err(stale);
             }
         }
-        self.in_time(flight.landed())
+        self.with_deadline(flight.wait_for_result())
             .await
-            .map_err(|error| self.instead_of(&error).unwrap_or_else(|| self.failed(&error)))
+            .map_err(|error| self.stale_for_error(&error).unwrap_or_else(|| self.serve_error(&error)))
     }
 
-    /// The result of `waiting`, unless it takes longer than a client with a stale alternative waits
-    /// for origins that were asked at `since`.
-    pub(crate) async fn patiently<T>(
+    /// The result of `waiting`, or `None` once a client with a stale fallback should stop waiting
+    /// for a request sent at `since`.
+    pub(crate) async fn with_stale_timeout<T>(
         &self,
-        patience: Duration,
+        stale_after: Duration,
         since: Instant,
         waiting: impl Future<Output = T>,
     ) -> Option<T> {
-        let silent = Silent(self.context.site.origins_for(self.context.client.matched));
+        let stale_timeout = StaleTimeout(self.context.site.origins_for(self.context.client.matched));
         let mut waiting = pin!(waiting);
-        let left = |limit: Duration| {
+        let remaining = |limit: Duration| {
             limit.saturating_sub(self.context.core.mono().saturating_duration_since(since))
         };
-        if let Ok(done) = timeout(left(silent.patience(patience)), waiting.as_mut()).await {
+        if let Ok(done) = timeout(remaining(stale_timeout.first_wait(stale_after)), waiting.as_mut()).await {
             return Some(done);
         }
-        if !silent.lasts(since)
-            && let Ok(done) = timeout(left(patience), waiting).await
+        if !stale_timeout.is_silent(since)
+            && let Ok(done) = timeout(remaining(stale_after), waiting).await
         {
             return Some(done);
         }
-        silent.begins(since);
+        stale_timeout.record_timeout(since);
         None
     }
 
@@ -154,40 +154,40 @@ impl Waiter<'_> {
     ///
     /// # Errors
     /// If the deadline passes.
-    pub(crate) async fn in_time<T>(
+    pub(crate) async fn with_deadline<T>(
         &self,
         waiting: impl Future<Output = T>,
     ) -> Result<T, FetchError> {
-        in_time(self.context, waiting).await
+        with_deadline(self.context, waiting).await
     }
 
-    /// The result of `asking`, or a stale response if that may replace a slow one.
-    pub(crate) async fn patient<T>(
+    /// The result of `sending`, or a stale response if that may replace a slow one.
+    pub(crate) async fn wait_or_serve_stale<T>(
         &self,
-        asking: impl Future<Output = T>,
+        sending: impl Future<Output = T>,
     ) -> Result<T, Response<Body>> {
-        let mut asking = pin!(asking);
-        if let Some(patience) = self.context.site.resilience.serve_stale_after {
+        let mut sending = pin!(sending);
+        if let Some(stale_after) = self.context.site.resilience.serve_stale_after {
             let since = self.context.core.mono();
-            if let Some(answered) = self.patiently(patience, since, asking.as_mut()).await {
-                return Ok(answered);
+            if let Some(output) = self.with_stale_timeout(stale_after, since, sending.as_mut()).await {
+                return Ok(output);
             }
             if let Some(stale) = self.serve_fallback(Failure::Slow, None, Some(SLOW)) {
                 return Err(stale);
             }
         }
-        Ok(asking.await)
+        Ok(sending.await)
     }
 
     /// The stale response that may replace an error.
-    pub(crate) fn instead_of(&self, error: &FetchError) -> Option<Response<Body>> {
+    pub(crate) fn stale_for_error(&self, error: &FetchError) -> Option<Response<Body>> {
         let is_open = matches!(*error, FetchError::DestinationUnavailable { .. });
         let detail = if is_open { BREAKER_OPEN } else { error.token() };
         self.serve_fallback(Failure::Disconnected, None, Some(detail))
     }
 
     /// The stale response that may replace a response with this status.
-    pub(crate) fn instead_of_answer(&self, status: StatusCode) -> Option<Response<Body>> {
+    pub(crate) fn stale_for_status(&self, status: StatusCode) -> Option<Response<Body>> {
         if !status.is_server_error() {
             return None;
         }
@@ -195,12 +195,12 @@ impl Waiter<'_> {
     }
 
     /// The response for this request; `None` if the result is not for it.
-    pub(crate) fn land(&self, flight: &Flight, result: FetchResult) -> Option<Response<Body>> {
+    pub(crate) fn serve_result(&self, flight: &Flight, result: FetchResult) -> Option<Response<Body>> {
         let mut response = match result {
             FetchResult::Complete(stored) => self.serve_complete(flight, &stored),
-            FetchResult::Shared(partial) => self.serve_arriving(flight, &partial),
+            FetchResult::Shared(arriving) => self.serve_arriving(flight, &arriving),
             FetchResult::Validated(stored)
-                if flight.answers(
+                if flight.can_serve(
                     &stored.head().vary,
                     &self.context.client.headers,
                     self.forward,
@@ -208,26 +208,26 @@ impl Waiter<'_> {
             {
                 self.serve_validated(flight, &stored, true)
             }
-            FetchResult::ValidatedForLeader(stored) if self.leads => {
+            FetchResult::ValidatedForLeader(stored) if self.is_leader => {
                 self.serve_validated(flight, &stored, false)
             }
             FetchResult::Validated(_)
             | FetchResult::ValidatedForLeader(_)
-            | FetchResult::Stored
+            | FetchResult::AlreadyCached
             | FetchResult::Cancelled
             | FetchResult::Sliced { .. } => None,
-            FetchResult::Private => return self.own(flight),
-            FetchResult::Refused { upstream, status } => {
-                return self.instead_of_answer(status).or_else(|| self.own(flight)).or_else(|| {
+            FetchResult::Private => return self.serve_private(flight),
+            FetchResult::ServerError { upstream, status } => {
+                return self.stale_for_status(status).or_else(|| self.serve_private(flight)).or_else(|| {
                     let upstream = upstream.to_string();
-                    Some(self.failed(&FetchError::SharedFailure { upstream, status }))
+                    Some(self.serve_error(&FetchError::SharedFailure { upstream, status }))
                 });
             }
             FetchResult::Failed(error) => {
-                return self.instead_of(&error).or_else(|| Some(self.failed(&error)));
+                return self.stale_for_error(&error).or_else(|| Some(self.serve_error(&error)));
             }
         }?;
-        if self.leads {
+        if self.is_leader {
             flight.add_personal_headers(response.headers_mut());
         }
         Some(response)
@@ -236,10 +236,10 @@ impl Waiter<'_> {
     fn serve_validated(
         &self,
         flight: &Flight,
-        stored: &Stored,
+        stored: &CacheObject,
         is_stored: bool,
     ) -> Option<Response<Body>> {
-        if !respond::suffices(&self.context.view(), stored)
+        if !respond::can_satisfy(&self.context.view(), stored)
             || !self.may_share(flight, stored.mark().tags())
         {
             return None;
@@ -249,51 +249,51 @@ impl Waiter<'_> {
             fwd_status: Some(StatusCode::NOT_MODIFIED),
             ttl: is_stored.then(|| stored.head().ttl(now)),
             stored: is_stored, // also for followers: they got this response
-            detail: flight.not_stored.get().map(|why| why.0).or(self.lag_policy.detail()),
-            ..self.status()
+            detail: flight.not_stored.get().map(|reason| reason.0).or(self.lag_policy.detail()),
+            ..self.cache_status()
         };
-        Some(self.counted(self.reused(stored, now, &status)))
+        Some(self.finish_response(self.serve_cached(stored, now, &status)))
     }
 
-    fn serve_arriving(&self, flight: &Flight, partial: &Partial) -> Option<Response<Body>> {
-        if !flight.answers(&partial.head.vary, &self.context.client.headers, self.forward)
-            || !self.may_share(flight, &partial.tags)
+    fn serve_arriving(&self, flight: &Flight, arriving: &ArrivingResponse) -> Option<Response<Body>> {
+        if !flight.can_serve(&arriving.head.vary, &self.context.client.headers, self.forward)
+            || !self.may_share(flight, &arriving.tags)
         {
             return None;
         }
-        let reader = partial.flow.read()?;
+        let reader = arriving.body.new_reader()?;
         if let Some(shadow) = &self.context.client.shadow {
-            shadow.set_shared(&partial.head, &partial.surrogate);
+            shadow.set_shared(&arriving.head, &arriving.surrogate);
         }
         let now = self.context.core.now();
         let status = CacheStatus {
-            fwd_status: Some(match partial.part {
+            fwd_status: Some(match arriving.part {
                 Some(_) => StatusCode::PARTIAL_CONTENT,
-                None => partial.head.status,
+                None => arriving.head.status,
             }),
-            ttl: Some(partial.head.ttl(now)),
+            ttl: Some(arriving.head.ttl(now)),
             stored: true, // also for followers: they got this response
-            ..self.status()
+            ..self.cache_status()
         };
-        let age = partial.head.current_age(now);
+        let age = arriving.head.current_age(now);
         let (request, client) = (self.context.view(), &*self.context.client);
-        let lines = partial.lines.as_ref().filter(|_| !partial.has_forms);
+        let lines = arriving.header_lines.as_ref().filter(|_| !arriving.has_encodings);
         let head =
-            lines.map(|lines| respond::write_head(client, &partial.head, lines, 0, age, &status));
+            lines.map(|lines| respond::write_head(client, &arriving.head, lines, 0, age, &status));
         let mut response = match head.flatten() {
-            Some(head) => Response::new(Body::arriving(reader, partial.length, None).behind(head)),
-            None => respond::from_partial(&request, partial, reader, age, &status),
+            Some(head) => Response::new(Body::arriving(reader, arriving.length, None).with_head(head)),
+            None => respond::from_arriving(&request, arriving, reader, age, &status),
         };
         if let Some(child) = &client.child {
-            shield_headers::of_fetched(child, &partial.head, &partial.surrogate, &mut response);
+            shield_headers::add_for_fetched(child, &arriving.head, &arriving.surrogate, &mut response);
         }
-        Some(self.counted(response))
+        Some(self.finish_response(response))
     }
 
-    fn serve_complete(&self, flight: &Flight, stored: &Stored) -> Option<Response<Body>> {
+    fn serve_complete(&self, flight: &Flight, stored: &CacheObject) -> Option<Response<Body>> {
         let RequestContext { core, client, .. } = self.context;
         let head = stored.head();
-        if !flight.answers(&head.vary, &client.headers, self.forward)
+        if !flight.can_serve(&head.vary, &client.headers, self.forward)
             || !self.may_share(flight, stored.mark().tags())
         {
             return None;
@@ -304,82 +304,82 @@ impl Waiter<'_> {
         let age = head.current_age(core.now());
         let ttl = Some(head.ttl_at(age));
         let status =
-            CacheStatus { fwd_status: Some(head.status), ttl, stored: true, ..self.status() };
+            CacheStatus { fwd_status: Some(head.status), ttl, stored: true, ..self.cache_status() };
         let mut response = respond::from_complete(client, stored, age, &status);
         if let Some(child) = &client.child {
-            shield_headers::of_fetched(child, head, &stored.surrogate(), &mut response);
+            shield_headers::add_for_fetched(child, head, &stored.surrogate(), &mut response);
         }
-        Some(self.counted(response))
+        Some(self.finish_response(response))
     }
 
     /// Whether the fetch started after every matching purge that was applied before this request
     /// arrived, and after every withdrawal. The tags of the response are known now.
     pub(crate) fn may_share(&self, flight: &Flight, tags: &Tags) -> bool {
         let epochs = &self.context.core.edge.epochs;
-        let place = || self.key.resource();
+        let resource = || self.key.resource();
         if let Some(sources) = self.context.client.cache_sources() {
             sources.add_tags(tags);
         }
         // A response through a shield may be older than a fetch of this edge. It may still be
         // served if only a soft purge has made it stale.
         let may_follow = || {
-            epochs.may_share(self.demand, flight.stamp(), &place(), tags)
+            epochs.may_share(self.required, flight.stamp(), &resource(), tags)
                 && !flight.ticket().is_void()
         };
-        (self.leads || may_follow())
-            && (!flight.is_older() || flight.filled() >= epochs.newest(&place(), tags).hard)
+        (self.is_leader || may_follow())
+            && (!flight.is_older_than_fetch() || flight.fill_stamp() >= epochs.newest(&resource(), tags).hard)
     }
 
-    fn status(&self) -> CacheStatus<'_> {
+    fn cache_status(&self) -> CacheStatus<'_> {
         CacheStatus {
             fwd: Some(self.forward.why),
-            collapsed: !self.leads,
+            collapsed: !self.is_leader,
             detail: self.lag_policy.detail(),
             ..self.context.site.cache_status(&self.context.core.edge.name, Some(self.key.as_str()))
         }
     }
 
-    fn counted(&self, mut response: Response<Body>) -> Response<Body> {
-        self.context.lead_back_shared(&mut response);
+    fn finish_response(&self, mut response: Response<Body>) -> Response<Body> {
+        self.context.rewrite_shared_links(&mut response);
         let outcome =
-            if self.leads { Outcome::Forwarded(self.forward.why) } else { Outcome::Collapsed };
-        self.context.counted(outcome, response)
+            if self.is_leader { Outcome::Forwarded(self.forward.why) } else { Outcome::Collapsed };
+        self.context.count_response(outcome, response)
     }
 
     /// A response for the leader only, if the leader can use it.
-    fn own(&self, flight: &Flight) -> Option<Response<Body>> {
-        let response = if self.leads {
-            flight.take()?
+    fn serve_private(&self, flight: &Flight) -> Option<Response<Body>> {
+        let response = if self.is_leader {
+            flight.take_private_response()?
         } else {
             return None;
         };
-        let is_whole = response.status() == StatusCode::OK;
-        if is_whole && self.context.client.headers.contains_key(header::RANGE) {
+        let is_full = response.status() == StatusCode::OK;
+        if is_full && self.context.client.headers.contains_key(header::RANGE) {
             // The fetch was for the whole response, which turned out not to be shareable. The range
             // for this client needs its own fetch.
             return None;
         }
-        let is_of_range = [StatusCode::PARTIAL_CONTENT, StatusCode::RANGE_NOT_SATISFIABLE]
+        let is_range_status = [StatusCode::PARTIAL_CONTENT, StatusCode::RANGE_NOT_SATISFIABLE]
             .contains(&response.status());
         let request = self.context.view();
-        if is_of_range && has_range_condition(request.method, request.headers) {
+        if is_range_status && has_range_condition(request.method, request.headers) {
             return None; // the origin has not seen the client's conditions
         }
-        let why = flight.not_stored.get().map(|why| why.0);
+        let reason = flight.not_stored.get().map(|reason| reason.0);
         let code = Some(response.status());
-        let detail = why.or(self.lag_policy.detail());
-        let status = CacheStatus { fwd_status: code, detail, ..self.status() };
+        let detail = reason.or(self.lag_policy.detail());
+        let status = CacheStatus { fwd_status: code, detail, ..self.cache_status() };
         let child = self.context.client.child.as_deref();
         let response =
-            fetch::for_client(&self.context.site, self.context.client.matched, child, response);
+            fetch::prepare_for_client(&self.context.site, self.context.client.matched, child, response);
         let RequestContext { site, client, .. } = self.context;
-        Some(self.counted(respond::from_upstream(site, client, response, &status)))
+        Some(self.finish_response(respond::from_upstream(site, client, response, &status)))
     }
 
     /// The cached response that may replace `failure`, if it has all that the request needs.
     fn find_fallback(&self, failure: Failure) -> Option<Fallback> {
         let fallback = find_fallback(self.context, self.key, self.forward, failure)?;
-        respond::suffices(&self.context.view(), fallback.stored()).then_some(fallback)
+        respond::can_satisfy(&self.context.view(), fallback.stored()).then_some(fallback)
     }
 
     fn serve_fallback(
@@ -396,26 +396,26 @@ impl Waiter<'_> {
             sources.forbid_puts(STALE);
         }
         if fallback.is_last_resort() {
-            let (ttl, detail) = (ttl.min(Some(0)), Some(Reason::LAST_RESORT.0));
-            let status = CacheStatus { fwd_status: code, ttl, detail, ..self.status() };
+            let (ttl, detail) = (ttl.min(Some(0)), Some(NotStoredReason::LAST_RESORT.0));
+            let status = CacheStatus { fwd_status: code, ttl, detail, ..self.cache_status() };
             core.count_stale(site);
-            return Some(self.counted(last_resort::serve_copy(self.context, stored, &status)));
+            return Some(self.finish_response(last_resort::serve_copy(self.context, stored, &status)));
         }
         if detail == Some(BREAKER_OPEN) {
             // No request was forwarded.
             let status = site.cache_status(&core.edge.name, Some(self.key.as_str()));
             let status = CacheStatus { hit: true, ttl, detail, ..status };
-            let mut response = self.reused(stored, now, &status);
-            self.context.lead_back_shared(&mut response);
-            return Some(core.counted(site, Outcome::HitStale, response));
+            let mut response = self.serve_cached(stored, now, &status);
+            self.context.rewrite_shared_links(&mut response);
+            return Some(core.count_response(site, Outcome::HitStale, response));
         }
         let detail = self.lag_policy.detail().or(detail);
-        let status = CacheStatus { fwd_status: code, ttl, detail, ..self.status() };
+        let status = CacheStatus { fwd_status: code, ttl, detail, ..self.cache_status() };
         core.count_stale(site);
-        Some(self.counted(self.reused(stored, now, &status)))
+        Some(self.finish_response(self.serve_cached(stored, now, &status)))
     }
 
-    fn reused(&self, stored: &Stored, now: Now, status: &CacheStatus<'_>) -> Response<Body> {
+    fn serve_cached(&self, stored: &CacheObject, now: Now, status: &CacheStatus<'_>) -> Response<Body> {
         let (core, age) = (&self.context.core, stored.head().current_age(now));
         let mut response = respond::from_stored(
             core,
@@ -426,40 +426,41 @@ impl Waiter<'_> {
             status,
         );
         let child = self.context.client.child.as_deref();
-        shield_headers::of_stored(core, child, self.key.as_str(), stored, &mut response);
+        shield_headers::add_for_cached(core, child, self.key.as_str(), stored, &mut response);
         response
     }
 
-    fn failed(&self, error: &FetchError) -> Response<Body> {
-        let status = self.status();
+    fn serve_error(&self, error: &FetchError) -> Response<Body> {
+        let status = self.cache_status();
         let name = &self.context.core.edge.name;
-        self.counted(respond::upstream_error(name, &self.context.client, error, &status))
+        self.finish_response(respond::upstream_error(name, &self.context.client, error, &status))
     }
 }
 
-/// Whether a fetch that `began` then reaches its own deadline before that of [`in_time`], whichever upstream it asks.
-fn ends_in_time(context: &RequestContext, began: Instant) -> bool {
+/// Whether a fetch that started at `started_at` reaches its own deadline before the client's,
+/// whichever upstream it uses.
+fn has_earlier_deadline(context: &RequestContext, started_at: Instant) -> bool {
     let RequestContext { core, site, client, .. } = context;
     let [first, others @ ..] = site.origins_for(client.matched) else { return false };
     others.iter().all(|other| other.limits.total <= first.limits.total)
         && client.child.is_none()
         && core.edge.settings().shields.is_empty()
-        && began <= client.since + GRACE
+        && started_at <= client.received_at + GRACE
 }
 
 /// The result of `waiting` within the client's deadline.
 ///
 /// # Errors
 /// If the deadline passes.
-pub(crate) async fn in_time<T>(
+pub(crate) async fn with_deadline<T>(
     context: &RequestContext,
     waiting: impl Future<Output = T>,
 ) -> Result<T, FetchError> {
     let RequestContext { site, client, .. } = context;
     let Some(origin) = site.origins_for(client.matched).first() else { return Ok(waiting.await) };
-    let limit = origin.limits.total.min(site.resilience.total);
-    let end = client.since + (limit + GRACE).min(client.time());
-    let limit = limit.min(client.time());
+    let limit = origin.limits.total.min(site.resilience.total_timeout);
+    let end = client.received_at + (limit + GRACE).min(client.child_timeout());
+    let limit = limit.min(client.child_timeout());
     timeout_at(end.into(), waiting).await.map_err(|_elapsed| {
         let upstream = origin.name.clone();
         FetchError::HttpResponseTimeout { upstream, limit }

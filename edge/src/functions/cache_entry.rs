@@ -1,4 +1,4 @@
-//! What the Cache API takes of a response, and how it explains a refusal.
+//! Which parts of a response the Cache API stores, and its messages when it stores nothing.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use meridian_edge_rules::hop_by_hop::remove_hop_by_hop;
 use meridian_edge_rules::policy::{Policy, Ruled};
 use meridian_edge_rules::storable::NotStorable;
 
-use crate::upstream::peer_edges::remove_internal;
+use crate::upstream::shield_protocol::remove_internal;
 
 /// The TTL of a response that has none, as on other platforms.
 const DEFAULT_TTL: Duration = Duration::from_secs(7_200);
@@ -37,19 +37,19 @@ pub(crate) fn filter_entry_headers(mut headers: HeaderMap) -> Result<HeaderMap, 
 }
 
 /// The policy for entries at a site. Of its rules, only `bypass` applies.
-pub(crate) fn build_entry_policy(of_site: &Policy, bypass: bool) -> Policy {
+pub(crate) fn build_entry_policy(site_policy: &Policy, bypass: bool) -> Policy {
     Policy {
-        default_lifetime: of_site.default_lifetime.or(Some(DEFAULT_TTL)),
+        default_lifetime: site_policy.default_lifetime.or(Some(DEFAULT_TTL)),
         store_set_cookie: false,
         // The disk does not keep the tags that an entry inherits.
         ruled: Ruled { bypass, memory_only: true, ..Ruled::default() },
-        ..of_site.clone()
+        ..site_policy.clone()
     }
 }
 
 /// The reason for the function's log.
-pub(crate) fn explain_refusal(why: NotStorable, policy: &Policy) -> &'static str {
-    match why {
+pub(crate) fn explain_rejection(reason: NotStorable, policy: &Policy) -> &'static str {
+    match reason {
         NotStorable::Rule => "a rule bypasses the cache",
         NotStorable::NoLifetime | NotStorable::NoValidator => "it is not fresh",
         NotStorable::Cookie | NotStorable::IdentityHeader if policy.store_with_identity => {
@@ -58,11 +58,11 @@ pub(crate) fn explain_refusal(why: NotStorable, policy: &Policy) -> &'static str
         NotStorable::Cookie | NotStorable::IdentityHeader => {
             "the client has cookies or credentials, and store_with_cookies is false"
         }
-        why => why.token(),
+        reason => reason.token(),
     }
 }
 
 /// The warning for a `cache.put()` without effect.
-pub(crate) fn describe_refusal(reason: &str) -> String {
+pub(crate) fn format_put_warning(reason: &str) -> String {
     format!("cache.put() did not cache the response: {reason}")
 }

@@ -15,14 +15,13 @@ use serde_json::{Map, Value};
 
 /// The max size of `cf` as JSON.
 const MAX_SIZE: usize = 16 << 10;
-/// Those of `request.cf`, which scripts pass on together with their options.
+/// The properties of `request.cf`, which scripts pass on together with their options.
 const REQUEST_PROPERTIES: [&str; 6] =
     ["colo", "continent", "country", "httpProtocol", "isEUCountry", "tlsVersion"];
 
 /// `None`: do not cache.
 type Ttl = Option<Duration>;
 
-/// See the module.
 #[derive(Debug, Default, PartialEq)]
 pub(crate) struct CacheOptions {
     /// Replaces the query, and the headers that the function has set, in the key.
@@ -32,10 +31,10 @@ pub(crate) struct CacheOptions {
     /// As a `Cache-Tag` header.
     pub(crate) tags: Option<HeaderValue>,
     pub(crate) bypasses: bool,
-    /// `Authorization` is the function's, so it does not make the response one client's.
+    /// The function has set `Authorization`, so it does not make the response private.
     pub(crate) has_own_credentials: bool,
     /// Why the response was not cached.
-    pub(crate) refusal: OnceLock<NotStorable>,
+    pub(crate) not_stored_reason: OnceLock<NotStorable>,
 }
 
 impl CacheOptions {
@@ -73,7 +72,7 @@ impl CacheOptions {
         }
         let cf: Option<Map<String, Value>> =
             serde_json::from_str(text).map_err(|_invalid| "cf must be an object")?;
-        let mut general = None;
+        let mut default_ttl = None;
         for (name, value) in cf.iter().flatten().filter(|(_, value)| !value.is_null()) {
             match name.as_str() {
                 "cacheKey" => {
@@ -82,11 +81,11 @@ impl CacheOptions {
                         Some(key.ok_or("cf.cacheKey must be a non-empty string")?.to_owned());
                 }
                 "cacheTtl" => {
-                    general = Some(value.as_f64().ok_or("cf.cacheTtl must be a number of seconds")?)
+                    default_ttl = Some(value.as_f64().ok_or("cf.cacheTtl must be a number of seconds")?)
                 }
                 "cacheTtlByStatus" => {
-                    let rule = r#"cf.cacheTtlByStatus must look like { "200-299": 60, "404": 1 }"#;
-                    self.ttls = parse_statuses(value).ok_or(rule)?;
+                    let message = r#"cf.cacheTtlByStatus must look like { "200-299": 60, "404": 1 }"#;
+                    self.ttls = parse_statuses(value).ok_or(message)?;
                 }
                 "cacheTags" => {
                     let tags = parse_tags(value)
@@ -98,8 +97,8 @@ impl CacheOptions {
                 name => warn(&format!("fetch(): cf.{name} is not supported, and is ignored")),
             }
         }
-        // Like the `ttl` of a rule, it does not keep errors.
-        self.ttls.extend(general.map(convert_ttl).map(|ttl| (200..=ttl.map_or(599, |_| 399), ttl)));
+        // Like the `ttl` of a rule, it does not cache errors.
+        self.ttls.extend(default_ttl.map(convert_ttl).map(|ttl| (200..=ttl.map_or(599, |_| 399), ttl)));
         Ok(())
     }
 
@@ -108,12 +107,12 @@ impl CacheOptions {
         self.key.is_some() || self.ttls.iter().any(|(_, ttl)| ttl.is_some_and(|ttl| !ttl.is_zero()))
     }
 
-    /// Overrides what rules say about a response with this status.
-    pub(crate) fn apply(&self, status: StatusCode, ruled: &mut Ruled) {
-        ruled.memory_only |= self.has_own_credentials;
+    /// Overrides the rules' settings for a response with this status.
+    pub(crate) fn apply(&self, status: StatusCode, overrides: &mut Ruled) {
+        overrides.memory_only |= self.has_own_credentials;
         match self.ttls.iter().find(|(range, _)| range.contains(&status.as_u16())) {
-            Some((_, Some(ttl))) => ruled.lifetime = Some(*ttl),
-            Some((_, None)) => ruled.bypass = true,
+            Some((_, Some(ttl))) => overrides.lifetime = Some(*ttl),
+            Some((_, None)) => overrides.bypass = true,
             None => {}
         }
     }

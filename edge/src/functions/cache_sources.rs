@@ -1,4 +1,5 @@
-//! What a function has read for one request. Anything that it puts into a cache may be made from that.
+//! Tracks the responses that a function has read for one request. Anything that it puts into a
+//! cache may be derived from them.
 //!
 //! # Invariants
 //! - An entry has the stamp of the request's start, so a purge during the request applies to it.
@@ -9,7 +10,7 @@ use std::collections::BTreeSet;
 use http::HeaderMap;
 use parking_lot::Mutex;
 
-use crate::purge::epochs::{Epochs, Mark, PurgeState, Stamp, Tags};
+use crate::purge::epochs::{Epochs, PurgeMark, PurgeState, Stamp, Tags};
 use crate::store::Store;
 use crate::store::key::{CacheKey, resource};
 
@@ -19,7 +20,6 @@ const MAX_LABELS: usize = 4_096;
 pub(crate) const STALE: &str = "the function has fetched a stale response";
 const TOO_MANY: &str = "the function has read responses with too many tags or too long paths";
 
-/// See the module.
 #[derive(Debug)]
 pub(crate) struct CacheSources {
     stamp: Stamp,
@@ -30,7 +30,7 @@ pub(crate) struct CacheSources {
 struct State {
     keys: BTreeSet<String>,
     labels: BTreeSet<u64>,
-    refusal: Option<&'static str>,
+    rejection: Option<&'static str>,
 }
 
 impl CacheSources {
@@ -46,12 +46,12 @@ impl CacheSources {
         self.state.lock().labels.extend(tags.hashes());
     }
 
-    /// Nothing may be put from now on.
+    /// Rejects every later `cache.put()` of this request.
     pub(crate) fn forbid_puts(&self, reason: &'static str) {
-        self.state.lock().refusal = Some(reason);
+        self.state.lock().rejection = Some(reason);
     }
 
-    /// The purge state of a new entry with its `own` tags. `client` has the headers of the client's request.
+    /// The purge state of a new entry with its `own_tags` tags. `client` has the headers of the client's request.
     ///
     /// # Errors
     /// Why the entry must not be cached.
@@ -60,29 +60,29 @@ impl CacheSources {
         epochs: &Epochs,
         store: &Store,
         key: &CacheKey,
-        own: &Tags,
+        own_tags: &Tags,
         client: &HeaderMap,
-    ) -> Result<Mark, &'static str> {
-        let State { keys, mut labels, refusal } = self.state.lock().clone();
-        refusal.map_or(Ok(()), Err)?;
-        labels.extend(own.hashes());
+    ) -> Result<PurgeMark, &'static str> {
+        let State { keys, mut labels, rejection } = self.state.lock().clone();
+        rejection.map_or(Ok(()), Err)?;
+        labels.extend(own_tags.hashes());
         for source in &keys {
             for stored in store.variants(source) {
                 if store.purge_state(source, &stored) == PurgeState::Outdated
                     && stored.head().vary.matches(client)
                 {
-                    return Err(STALE); // it has replaced an error
+                    return Err(STALE); // it was served in place of an error
                 }
                 labels.extend(stored.mark().tags().hashes());
             }
-            let places = resource(source).places().filter(|place| *place != key.resource());
+            let targets = resource(source).split_targets().filter(|target| *target != key.resource());
             labels.extend(
-                places.flat_map(|place| epochs.hash_selectors(&place)).take(2 * MAX_LABELS),
+                targets.flat_map(|target| epochs.hash_selectors(&target)).take(2 * MAX_LABELS),
             );
             if labels.len() > MAX_LABELS {
                 return Err(TOO_MANY);
             }
         }
-        Ok(Mark::new(self.stamp.epoch(), Vec::from_iter(labels).into()))
+        Ok(PurgeMark::new(self.stamp.epoch(), Vec::from_iter(labels).into()))
     }
 }

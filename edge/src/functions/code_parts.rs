@@ -26,9 +26,9 @@ const INDEX_START: &str =
 /// The registers of large code.
 #[derive(Debug)]
 pub struct CodeParts {
-    /// The one that a site names.
+    /// The register that a site references.
     pub index: String,
-    /// The others.
+    /// The registers that the index lists.
     pub parts: Vec<String>,
 }
 
@@ -42,11 +42,11 @@ pub fn hash_code(text: &str) -> CodeName {
 /// # Errors
 /// If the compressor fails.
 pub fn split_code(source: &str) -> io::Result<CodeParts> {
-    let mut packed = Vec::new();
-    GzEncoder::new(source.as_bytes(), Compression::default()).read_to_end(&mut packed)?;
-    let owner = CodeName::of(&Sha256::digest(&packed));
+    let mut compressed = Vec::new();
+    GzEncoder::new(source.as_bytes(), Compression::default()).read_to_end(&mut compressed)?;
+    let owner = CodeName::of(&Sha256::digest(&compressed));
     let encode = |part| format!("{owner} {}", BASE64_STANDARD.encode(part));
-    let parts: Vec<_> = packed.chunks(PART_SIZE).map(encode).collect();
+    let parts: Vec<_> = compressed.chunks(PART_SIZE).map(encode).collect();
     let names: Vec<_> = parts.iter().map(|part| hash_code(part).to_string()).collect();
     Ok(CodeParts { index: format!("{INDEX_START}{}", names.join(" ")), parts })
 }
@@ -59,11 +59,11 @@ pub fn list_parts(text: &str) -> Vec<CodeName> {
 
 /// The reverse of [`split_code`]. `None`: the parts are invalid, or the code is too large.
 pub(crate) fn join_parts(parts: &[impl AsRef<str>]) -> Option<String> {
-    let (mut packed, mut source) = (Vec::new(), String::new());
+    let (mut compressed, mut source) = (Vec::new(), String::new());
     for part in parts {
-        BASE64_STANDARD.decode_vec(part.as_ref().split_once(' ')?.1, &mut packed).ok()?;
+        BASE64_STANDARD.decode_vec(part.as_ref().split_once(' ')?.1, &mut compressed).ok()?;
     }
-    let mut reader = GzDecoder::new(packed.as_slice()).take(MAX_CODE_SIZE + 1);
+    let mut reader = GzDecoder::new(compressed.as_slice()).take(MAX_CODE_SIZE + 1);
     reader.read_to_string(&mut source).ok()?;
     (reader.limit() > 0).then_some(source)
 }

@@ -1,7 +1,7 @@
 //! A `fetch()` to one of `function.fetch_origins`.
 //!
 //! # Invariants
-//! - A header that may identify the client goes there only if the function has set it by name.
+//! - A header that may identify the client is only sent if the function has set it by name.
 
 use http::Uri;
 use http::header::{self, HeaderMap, HeaderName};
@@ -14,7 +14,7 @@ pub fn is_at_origin(url: &Uri, origin: &OriginUrl) -> bool {
         if origin.transport == Transport::Https { ("https", 443) } else { ("http", 80) };
     url.scheme_str() == Some(scheme)
         && origin.port() == Some(url.port_u16().unwrap_or(port))
-        && url.host().zip(origin.host()).is_some_and(|(one, other)| one.eq_ignore_ascii_case(other))
+        && url.host().zip(origin.host()).is_some_and(|(host, expected)| host.eq_ignore_ascii_case(expected))
 }
 
 /// Any other header may be a credential, such as `X-Api-Key`.
@@ -24,7 +24,7 @@ fn is_harmless(name: &HeaderName) -> bool {
         header::HOST | header::RANGE | header::USER_AGENT | header::CACHE_CONTROL | header::ORIGIN
     ) || ["accept", "access-control-", "content-", "if-"]
         .iter()
-        .any(|start| name.as_str().starts_with(start))
+        .any(|prefix| name.as_str().starts_with(prefix))
 }
 
 /// Whether every request may have it, so that its removal is not worth a warning.
@@ -46,9 +46,9 @@ pub fn remove_client_headers(call: &mut Call, client: &HeaderMap, warn: &dyn Fn(
     let mut removed = Vec::new();
     for name in client.keys().filter(|name| !is_harmless(name)) {
         // Scripts join several lines into one.
-        let is_copy = call.headers.get(name).zip(client.get(name)).is_some_and(|(own, sent)| {
+        let is_copy = call.headers.get(name).zip(client.get(name)).is_some_and(|(outgoing, sent)| {
             !is_assigned(name.as_str())
-                || is_bulk_copy && own.as_bytes().starts_with(sent.as_bytes())
+                || is_bulk_copy && outgoing.as_bytes().starts_with(sent.as_bytes())
         });
         if is_copy {
             call.headers.remove(name);

@@ -1,67 +1,66 @@
-//! What the function of a site has fetched for the last requests: `explain` finds by it where their responses are
-//! stored.
+//! The subrequests of a site's function for recent requests. `explain` uses them to find where the
+//! responses are cached.
 //!
 //! # Invariants
-//! - It has at most [`PLACES`] URLs: another one with the same place replaces the last.
+//! - It has at most [`SLOTS`] URLs: a new one replaces the previous one in its slot.
 
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::purge::seen_as::SeenAs;
+use crate::purge::client_targets::ClientTargets;
 
-/// More than an operator asks about.
-const PLACES: usize = 256;
-/// Longer URLs are not kept.
-const LONGEST: usize = 2_048;
+/// More than an operator needs to inspect.
+const SLOTS: usize = 256;
+/// Longer URLs are not recorded.
+const MAX_URL_LEN: usize = 2_048;
 
 /// A request that a function has made.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Fetched {
+pub(crate) struct FetchRecord {
     /// The site that answered.
     pub(crate) site: String,
     pub(crate) url: String,
-    /// What its key says of fields that the function has set or changed.
-    pub(crate) said: Option<Arc<str>>,
-    /// Where its key says that clients see the response.
-    pub(crate) seen_as: Option<Arc<SeenAs>>,
+    /// The cache key component for headers that the function has set or changed.
+    pub(crate) function_key: Option<Arc<str>>,
+    /// The client-facing URL in its cache key.
+    pub(crate) client_targets: Option<Arc<ClientTargets>>,
 }
 
-/// See the module.
 #[derive(Debug)]
 pub(crate) struct LastFetches(Box<[Mutex<Option<Entry>>]>);
 
 /// Path and query of a client's request, and what was fetched for it.
-type Entry = (String, Vec<Fetched>);
+type Entry = (String, Vec<FetchRecord>);
 
 impl Default for LastFetches {
     fn default() -> Self {
-        Self((0..PLACES).map(|_| Mutex::default()).collect())
+        Self((0..SLOTS).map(|_| Mutex::default()).collect())
     }
 }
 
 impl LastFetches {
-    fn place(&self, target: &str) -> Option<&Mutex<Option<Entry>>> {
-        let places = u64::try_from(PLACES).unwrap_or(1);
-        self.0.get(usize::try_from(xxh3_64(target.as_bytes()) % places).ok()?)
+    fn slot(&self, target: &str) -> Option<&Mutex<Option<Entry>>> {
+        let slots = u64::try_from(SLOTS).unwrap_or(1);
+        self.0.get(usize::try_from(xxh3_64(target.as_bytes()) % slots).ok()?)
     }
 
     /// Remembers what was fetched for a request.
-    pub(crate) fn note(&self, target: &str, fetched: Vec<Fetched>) {
-        let lengths = fetched.iter().map(|one| one.url.len()).chain([target.len()]);
-        if lengths.max().is_some_and(|longest| longest > LONGEST) {
+    pub(crate) fn insert(&self, target: &str, fetched: Vec<FetchRecord>) {
+        let lengths = fetched.iter().map(|fetch| fetch.url.len()).chain([target.len()]);
+        if lengths.max().is_some_and(|max| max > MAX_URL_LEN) {
             return;
         }
-        if let Some(place) = self.place(target) {
-            *place.lock() = Some((target.to_owned(), fetched));
+        if let Some(slot) = self.slot(target) {
+            *slot.lock() = Some((target.to_owned(), fetched));
         }
     }
 
     /// What was fetched for the last request with this path and query, if that is known.
-    pub(crate) fn of(&self, target: &str) -> Option<Vec<Fetched>> {
-        let place = self.place(target)?.lock();
-        let (_known, fetched) = place.as_ref().filter(|(known, _)| known == target)?;
+    pub(crate) fn get(&self, target: &str) -> Option<Vec<FetchRecord>> {
+        let slot = self.slot(target)?.lock();
+        let (_target, fetched) = slot.as_ref().filter(|(cached, _)| cached == target)?;
         Some(fetched.clone())
     }
 }
@@ -73,21 +72,21 @@ mod tests {
     #[test]
     fn knows_the_last_requests() {
         let last = LastFetches::default();
-        let one = |url: &str| Fetched {
+        let one = |url: &str| FetchRecord {
             site: "s".to_owned(),
             url: url.to_owned(),
-            said: None,
-            seen_as: None,
+            function_key: None,
+            client_targets: None,
         };
-        assert_eq!(last.of("/a"), None);
-        last.note("/a", vec![one("http://h/b")]);
-        last.note("/a", vec![one("http://h/c")]);
-        assert_eq!(last.of("/a"), Some(vec![one("http://h/c")]));
-        last.note("/a", vec![one(&"x".repeat(LONGEST + 1))]);
-        assert_eq!(last.of("/a"), Some(vec![one("http://h/c")]), "too long");
-        for n in 0..10 * PLACES {
-            last.note(&format!("/{n}"), Vec::new());
+        assert_eq!(last.get("/a"), None);
+        last.insert("/a", vec![one("http://h/b")]);
+        last.insert("/a", vec![one("http://h/c")]);
+        assert_eq!(last.get("/a"), Some(vec![one("http://h/c")]));
+        last.insert("/a", vec![one(&"x".repeat(MAX_URL_LEN + 1))]);
+        assert_eq!(last.get("/a"), Some(vec![one("http://h/c")]), "too long");
+        for n in 0..10 * SLOTS {
+            last.insert(&format!("/{n}"), Vec::new());
         }
-        assert_eq!(last.of("/a"), None, "others came since");
+        assert_eq!(last.get("/a"), None, "others came since");
     }
 }

@@ -1,4 +1,4 @@
-//! `request.cf`: what the edge knows of a client besides its request.
+//! `request.cf`: metadata about the client and its connection.
 
 use http::Version;
 
@@ -26,7 +26,7 @@ const CONTINENTS: [(&str, &str); 8] = [
     ("AN", "AQ BV GS HM TF"),
 ];
 
-/// As JSON. No argument is text of a client, so none needs escaping.
+/// Formats `request.cf` as JSON. No argument is client-supplied text, so none needs escaping.
 pub fn format_request_cf(
     colo: &str,
     http: Version,
@@ -46,11 +46,11 @@ pub fn format_request_cf(
     }
     if let Some(country) = country {
         json.extend([r#"","country":""#, country]);
-        if let Some((continent, all)) = CONTINENTS.iter().find(|(_, all)| all.contains(country)) {
+        if let Some((continent, countries)) = CONTINENTS.iter().find(|(_, countries)| countries.contains(country)) {
             json.extend([
                 r#"","continent":""#,
                 continent,
-                if *all == EU { r#"","isEUCountry":"1"# } else { "" },
+                if *countries == EU { r#"","isEUCountry":"1"# } else { "" },
             ]);
         }
     }

@@ -1,4 +1,4 @@
-//! What runs functions, as the rest of the edge sees it: tests use a stand-in without processes.
+//! The interface to the function runtime, so that tests can use a fake without processes.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ pub(crate) trait Runtime: Send + Sync {
     /// Loads the code.
     fn check<'a>(&'a self, code: &'a Arc<Code>) -> Later<'a, Result<(), ScriptError>>;
 
-    /// Lets the code handle a request.
+    /// Runs the code for a request.
     fn call<'a>(
         &'a self,
         code: &'a Arc<Code>,

@@ -15,7 +15,7 @@ use meridian_edge_rules::time::Now;
 use meridian_edge_rules::verdict::{Request, Source, judge};
 
 use crate::functions::cache_entry::{
-    build_entry_policy, describe_refusal, explain_refusal, filter_entry_headers, remove_encodings,
+    build_entry_policy, format_put_warning, explain_rejection, filter_entry_headers, remove_encodings,
 };
 use crate::functions::cache_options::CacheOptions;
 pub use crate::functions::external::{is_at_origin, remove_client_headers};
@@ -56,7 +56,7 @@ impl LocalCache {
                 };
                 match build_entry_head(&request, reply, now) {
                     Ok(head) => variants.push((head, body)),
-                    Err(reason) => warn(&describe_refusal(reason)),
+                    Err(reason) => warn(&format_put_warning(reason)),
                 }
                 None
             }
@@ -80,7 +80,7 @@ fn build_entry_head(
     let response = ResponseView { status: reply.status, headers: &headers };
     let times = Exchange { sent: now, received: now, is_age_sure: false };
     let verdict = judge(&request, Source::CacheApi, &response, &policy, &times);
-    let draft = verdict.new.map_err(|why| explain_refusal(why, &policy))?;
+    let draft = verdict.new.map_err(|reason| explain_rejection(reason, &policy))?;
     Ok(draft.finish(|| headers).into_head())
 }
 

@@ -8,22 +8,22 @@ use meridian_edge_function::call::Code;
 use sha2::{Digest, Sha256};
 
 use crate::functions::code_parts::hash_code;
-use crate::functions::record::{Counters, Record};
+use crate::functions::activity::{VersionCounters, FunctionActivity};
 
-/// Code with its name.
+/// Source code and its content hash.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Text {
+pub(crate) struct SourceCode {
     pub(crate) name: CodeName,
     pub(crate) source: Arc<str>,
 }
 
-impl Text {
-    pub(crate) fn of(source: &str) -> Self {
+impl SourceCode {
+    pub(crate) fn new(source: &str) -> Self {
         Self { name: hash_code(source), source: source.into() }
     }
 
-    /// For the engine. `file` is its name in messages.
-    pub(crate) fn code(&self, site: &str, file: &str, config: Option<&Function>) -> Arc<Code> {
+    /// Builds the code for the runtime. `file` is its name in error messages.
+    pub(crate) fn to_function_code(&self, site: &str, file: &str, config: Option<&Function>) -> Arc<Code> {
         let values = config.into_iter().flat_map(|config| config.env.iter().chain(&config.secrets));
         Arc::new(Code {
             site: site.to_owned(),
@@ -35,39 +35,38 @@ impl Text {
     }
 }
 
-/// See the module.
-pub(crate) struct Version {
+pub(crate) struct FunctionVersion {
     pub(crate) name: CodeName,
     pub(crate) code: Arc<Code>,
-    pub(crate) counters: Arc<Counters>,
+    pub(crate) counters: Arc<VersionCounters>,
     /// Whether it may use the Cache API. Requests for other code need no purge stamp.
-    pub(crate) names_caches: bool,
+    pub(crate) uses_cache_api: bool,
 }
 
-impl Version {
+impl FunctionVersion {
     pub(crate) fn new(
         site: &str,
         file: &str,
-        text: &Text,
+        source_code: &SourceCode,
         config: &Function,
-        record: &Record,
+        activity: &FunctionActivity,
     ) -> Self {
-        let code = text.code(site, file, Some(config));
+        let code = source_code.to_function_code(site, file, Some(config));
         Self {
-            name: text.name.clone(),
+            name: source_code.name.clone(),
             code,
-            names_caches: text.source.contains("caches"),
-            counters: record.counters(&text.name),
+            uses_cache_api: source_code.source.contains("caches"),
+            counters: activity.counters(&source_code.name),
         }
     }
 
-    /// Enough of its name for people.
-    pub(crate) fn short(&self) -> &str {
-        short(&self.name)
+    /// Its abbreviated hash, for display.
+    pub(crate) fn short_name(&self) -> &str {
+        short_name(&self.name)
     }
 }
 
-/// Enough of a name for people.
-pub(crate) fn short(name: &CodeName) -> &str {
+/// The abbreviated hash, for display.
+pub(crate) fn short_name(name: &CodeName) -> &str {
     name.hash().get(..12).unwrap_or_default()
 }

@@ -1,7 +1,7 @@
-//! The URL that a request means.
+//! The normalised URL of a request.
 //!
-//! Rules, guards, auth services, functions, the cache key and the origin take a [`Destination`], so all of them read
-//! the same URL. Only signatures and logs use the target as the client spelled it.
+//! Rules, guards, auth services, functions, the cache key and the origin take a [`Destination`], so
+//! all of them see the same URL. Only signatures and logs use the raw target that the client sent.
 
 use std::borrow::Cow;
 
@@ -11,7 +11,7 @@ use meridian_edge_rules::target::{normalise, write_path};
 use crate::http::host;
 use crate::http::unkeyed_input::is_ambiguous;
 
-/// A target whose path has no dot segments and one spelling of each escape (RFC 3986 §6.2.2).
+/// A target whose path has no dot segments and canonical percent-encoding (RFC 3986 §6.2.2).
 #[derive(Debug, Clone)]
 pub(crate) struct Destination<'a> {
     uri: &'a Uri,
@@ -21,7 +21,7 @@ pub(crate) struct Destination<'a> {
 }
 
 impl<'a> Destination<'a> {
-    /// A usual path is scanned once, and not copied.
+    /// A typical path is scanned once, and not copied.
     #[inline]
     pub(crate) fn resolve(uri: &'a Uri) -> Self {
         let path = uri.path();
@@ -49,7 +49,8 @@ impl<'a> Destination<'a> {
         host::authority(self.uri, headers)
     }
 
-    /// Whether some origins would still read another path, as they do for `..%2F` and `..;`.
+    /// Whether some origins would still interpret the path differently, as they do for `..%2F` and
+    /// `..;`.
     pub(crate) fn is_ambiguous(&self) -> bool {
         !self.is_plain && is_ambiguous(self.uri.path())
     }
@@ -85,7 +86,7 @@ fn is_plain(path: &str) -> bool {
     })
 }
 
-/// Gives a path, or a path pattern of a rule, the spelling of a [`Destination`].
+/// Normalises a path, or a path pattern of a rule, like that of a [`Destination`].
 pub(crate) fn normalize_path(path: &str) -> Cow<'_, str> {
     let has_escapes = !path.is_ascii() || path.contains(['%', '"']);
     if !has_escapes && !path.split('/').any(|segment| matches!(segment, "." | "..")) {

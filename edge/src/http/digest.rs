@@ -52,18 +52,18 @@ impl HeadDigest {
         digest
     }
 
-    /// The digest with a body of `length` bytes. `None`: it is too large or not all in `pieces`, and
+    /// The digest with a body of `length` bytes. `None`: it is too large or not all in `chunks`, and
     /// has no strong `ETag`.
-    pub(crate) fn add_body(self, pieces: &[Bytes], length: u64) -> Option<Digest> {
-        let present: u64 = pieces.iter().map(|piece| piece.len() as u64).sum();
+    pub(crate) fn add_body(self, chunks: &[Bytes], length: u64) -> Option<Digest> {
+        let present: u64 = chunks.iter().map(|chunk| chunk.len() as u64).sum();
         if present < length && length <= MAX_HASHED {
             return None; // other copies of it are hashed by their bytes
         }
-        self.finish(length, || match pieces {
-            [whole] => xxh3_64(whole),
+        self.finish(length, || match chunks {
+            [single] => xxh3_64(single),
             _ => {
                 let mut hasher = Xxh3Default::new();
-                pieces.iter().for_each(|piece| hasher.update(piece));
+                chunks.iter().for_each(|chunk| hasher.update(chunk));
                 hasher.digest()
             }
         })

@@ -1,18 +1,20 @@
-//! Recognises event streams by their type. Unlike other responses without a length, they are streams even while they
-//! are being cached ([`crate::upstream::body`]), and their duration says nothing about latency.
+//! Recognises event streams by their media type. Unlike other responses without a length, they are
+//! treated as streams even while they are being cached ([`crate::upstream::body`]), and their
+//! duration does not reflect latency.
 
 use http::header::{CONTENT_LENGTH, CONTENT_TYPE};
 use http::{HeaderMap, HeaderValue};
 
-/// Events for browsers, and JSON objects one by one.
+/// Server-sent events and newline-delimited JSON.
 const TYPES: [&[u8]; 2] = [b"text/event-stream", b"application/x-ndjson"];
 
-/// Whether a response with these fields is an event stream. One with a length is a file.
-pub(crate) fn is_event_stream(fields: &HeaderMap) -> bool {
-    let said = fields.get(CONTENT_TYPE).map(HeaderValue::as_bytes).unwrap_or_default();
-    let media_type = said.split(|byte| *byte == b';').next().unwrap_or_default().trim_ascii();
+/// Whether a response with these headers is an event stream. With `Content-Length` it is an
+/// ordinary file.
+pub(crate) fn is_event_stream(headers: &HeaderMap) -> bool {
+    let content_type = headers.get(CONTENT_TYPE).map(HeaderValue::as_bytes).unwrap_or_default();
+    let media_type = content_type.split(|byte| *byte == b';').next().unwrap_or_default().trim_ascii();
     TYPES.iter().any(|stream| media_type.eq_ignore_ascii_case(stream))
-        && !fields.contains_key(CONTENT_LENGTH)
+        && !headers.contains_key(CONTENT_LENGTH)
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@ use crate::http::unkeyed_input::is_override;
 
 /// Makes a non-idempotent request safe to repeat: the origin executes it once per key.
 pub(crate) const IDEMPOTENCY_KEY: &str = "idempotency-key";
-/// The start of the headers that only nodes of this CDN may send.
+/// The prefix of headers that only nodes of this CDN may send.
 pub(crate) const INTERNAL: &str = "meridian-";
 
 /// A set of kinds of headers.
@@ -33,16 +33,16 @@ impl HeaderKinds {
     pub(crate) const REPEAT: Self = Self(1 << 7);
     /// `traceparent` and `tracestate`.
     pub(crate) const TRACE: Self = Self(1 << 8);
-    /// Those that start with [`INTERNAL`].
+    /// Headers that start with [`INTERNAL`].
     pub(crate) const INTERNAL: Self = Self(1 << 9);
 
     pub(crate) fn classify(headers: &HeaderMap) -> Self {
-        headers.keys().fold(Self::default(), |all, name| all.add(Self::of(name.as_str())))
+        headers.keys().fold(Self::default(), |all, name| all.union(Self::from_name(name.as_str())))
     }
 
     /// The kind of one header; most have none.
     #[inline(always)]
-    pub(crate) fn of(name: &str) -> Self {
+    pub(crate) fn from_name(name: &str) -> Self {
         match name {
             "authorization" | "signature-input" => Self::CREDENTIALS,
             "range" => Self::RANGE,
@@ -60,12 +60,11 @@ impl HeaderKinds {
         }
     }
 
-    pub(crate) const fn add(self, other: Self) -> Self {
+    pub(crate) const fn union(self, other: Self) -> Self {
         Self(self.0 | other.0)
     }
 
-    /// Whether it has all of `kinds`.
-    pub(crate) const fn has(self, kinds: Self) -> bool {
+    pub(crate) const fn contains(self, kinds: Self) -> bool {
         self.0 & kinds.0 == kinds.0
     }
 }

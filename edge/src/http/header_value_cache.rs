@@ -17,32 +17,32 @@ use meridian_edge_rules::date::{PREFERRED, preferred};
 use meridian_edge_rules::decide::Fwd;
 
 /// Number of cached values; a new one replaces the old one in its slot.
-const PLACES: usize = 256;
+const SLOTS: usize = 256;
 
 /// Header values by their number.
-struct ValueCache([Option<(i64, HeaderValue)>; PLACES]);
+struct ValueCache([Option<(i64, HeaderValue)>; SLOTS]);
 
 impl ValueCache {
-    const fn nothing() -> Self {
-        Self([const { None }; PLACES])
+    const fn new() -> Self {
+        Self([const { None }; SLOTS])
     }
 
-    fn value(
+    fn get_or_format(
         &mut self,
         number: i64,
         format: impl FnOnce() -> Option<HeaderValue>,
     ) -> Option<&HeaderValue> {
-        let place = usize::try_from(number.unsigned_abs()).unwrap_or_default() % PLACES;
-        let place = self.0.get_mut(place)?;
-        if place.as_ref().is_none_or(|(said, _)| *said != number) {
-            *place = Some((number, format()?));
+        let slot = usize::try_from(number.unsigned_abs()).unwrap_or_default() % SLOTS;
+        let slot = self.0.get_mut(slot)?;
+        if slot.as_ref().is_none_or(|(cached, _)| *cached != number) {
+            *slot = Some((number, format()?));
         }
-        place.as_ref().map(|(_, value)| value)
+        slot.as_ref().map(|(_, value)| value)
     }
 }
 
-/// The `Cache-Status` of a response that is not cached, and what it is made of.
-struct Forwarded {
+/// The formatted `Cache-Status` of an uncached response, with its inputs.
+struct ForwardStatus {
     cache: Box<str>,
     fwd: Option<Fwd>,
     fwd_status: Option<StatusCode>,
@@ -50,7 +50,7 @@ struct Forwarded {
     value: HeaderValue,
 }
 
-impl Forwarded {
+impl ForwardStatus {
     fn to_status(&self) -> CacheStatus<'_> {
         let Self { cache, fwd, fwd_status, detail, .. } = self;
         let detail = detail.as_deref();
@@ -59,33 +59,33 @@ impl Forwarded {
 }
 
 thread_local! {
-    /// Dates by their seconds.
-    static DATES: RefCell<[(u64, [u8; PREFERRED]); PLACES]> =
-        const { RefCell::new([(0, *b"Thu, 01 Jan 1970 00:00:00 GMT"); PLACES]) };
-    static AGES: RefCell<ValueCache> = const { RefCell::new(ValueCache::nothing()) };
+    /// Formatted dates, by Unix time.
+    static DATES: RefCell<[(u64, [u8; PREFERRED]); SLOTS]> =
+        const { RefCell::new([(0, *b"Thu, 01 Jan 1970 00:00:00 GMT"); SLOTS]) };
+    static AGES: RefCell<ValueCache> = const { RefCell::new(ValueCache::new()) };
     /// Values of `Cache-Status` for hits in memory and on disk, fetched responses and collapsed requests,
     /// with the name of the cache.
     static STATUSES: RefCell<(String, [ValueCache; 4])> =
-        const { RefCell::new((String::new(), [const { ValueCache::nothing() }; 4])) };
-    static FORWARDED: RefCell<[Option<Forwarded>; 16]> = const { RefCell::new([const { None }; 16]) };
+        const { RefCell::new((String::new(), [const { ValueCache::new() }; 4])) };
+    static FORWARDED: RefCell<[Option<ForwardStatus>; 16]> = const { RefCell::new([const { None }; 16]) };
 }
 
-/// Writes the date so many `seconds` after 1970.
-pub(crate) fn put_date(into: &mut Vec<u8>, seconds: u64) {
+/// Writes the HTTP date for a Unix time.
+pub(crate) fn write_date(out: &mut Vec<u8>, seconds: u64) {
     DATES.with_borrow_mut(|dates| {
-        let place = usize::try_from(seconds).unwrap_or_default() % PLACES;
-        let (known, text) = dates.get_mut(place).expect("there are as many places as that");
-        if *known != seconds {
-            (*known, *text) = (seconds, preferred(seconds));
+        let slot = usize::try_from(seconds).unwrap_or_default() % SLOTS;
+        let (cached, text) = dates.get_mut(slot).expect("there are as many places as that");
+        if *cached != seconds {
+            (*cached, *text) = (seconds, preferred(seconds));
         }
-        into.extend_from_slice(text);
+        out.extend_from_slice(text);
     });
 }
 
 /// `Date`.
 pub(crate) fn date(now: SystemTime) -> HeaderValue {
     let mut text = Vec::with_capacity(PREFERRED);
-    put_date(&mut text, now.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs());
+    write_date(&mut text, now.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs());
     HeaderValue::from_maybe_shared(Bytes::from(text)).expect("a date is visible text")
 }
 
@@ -94,67 +94,67 @@ pub(crate) fn age(seconds: u64) -> HeaderValue {
     with_age(seconds, HeaderValue::clone)
 }
 
-/// Lends the value of `Age`, which is cheaper than a copy.
-pub(crate) fn with_age<T>(seconds: u64, take: impl FnOnce(&HeaderValue) -> T) -> T {
+/// Passes the value of `Age` by reference, which is cheaper than a clone.
+pub(crate) fn with_age<T>(seconds: u64, read: impl FnOnce(&HeaderValue) -> T) -> T {
     let format = || HeaderValue::from(seconds);
-    let number = i64::try_from(seconds).unwrap_or(-1); // that is not in the cache
-    AGES.with_borrow_mut(|ages| match ages.value(number, || (number >= 0).then(format)) {
-        Some(value) => take(value),
-        None => take(&format()),
+    let number = i64::try_from(seconds).unwrap_or(-1); // negative numbers are not cached
+    AGES.with_borrow_mut(|ages| match ages.get_or_format(number, || (number >= 0).then(format)) {
+        Some(value) => read(value),
+        None => read(&format()),
     })
 }
 
-/// A member of `Cache-Status`; `None` if it is not a valid field value.
+/// A member of `Cache-Status`; `None` if it is not a valid header value.
 pub(crate) fn cache_status(status: &CacheStatus<'_>) -> Option<HeaderValue> {
     with_cache_status(status, HeaderValue::clone)
 }
 
-/// Lends the same.
+/// Passes a member of `Cache-Status` by reference.
 pub(crate) fn with_cache_status<T>(
     status: &CacheStatus<'_>,
-    take: impl FnOnce(&HeaderValue) -> T,
+    read: impl FnOnce(&HeaderValue) -> T,
 ) -> Option<T> {
     let format = || {
         let mut text = String::with_capacity(128);
         write!(text, "{status}").ok()?;
         HeaderValue::from_str(&text).ok()
     };
-    let Some(ttl) = status.ttl else { return with_forwarded(status, format, take) };
+    let Some(ttl) = status.ttl else { return with_forward_status(status, format, read) };
     let plain = CacheStatus { cache: status.cache, ttl: status.ttl, ..CacheStatus::default() };
     let hit = CacheStatus { hit: true, ..plain };
     let (fwd, fwd_status) = (Some(Fwd::UriMiss), Some(StatusCode::OK));
     let fetched = CacheStatus { fwd, fwd_status, stored: true, ..plain };
-    let waited = CacheStatus { collapsed: true, ..fetched };
+    let collapsed_miss = CacheStatus { collapsed: true, ..fetched };
     let on_disk = CacheStatus { detail: Some("disk"), ..hit };
-    let Some(usual) = [hit, on_disk, fetched, waited].iter().position(|usual| usual == status)
+    let Some(common) = [hit, on_disk, fetched, collapsed_miss].iter().position(|common| common == status)
     else {
-        return format().as_ref().map(take);
+        return format().as_ref().map(read);
     };
-    STATUSES.with_borrow_mut(|(cache, said)| {
+    STATUSES.with_borrow_mut(|(cache, values)| {
         if cache != status.cache {
-            (*cache, *said) = (status.cache.to_owned(), [const { ValueCache::nothing() }; 4]);
+            (*cache, *values) = (status.cache.to_owned(), [const { ValueCache::new() }; 4]);
         }
-        said.get_mut(usual)?.value(ttl, format).map(take)
+        values.get_mut(common)?.get_or_format(ttl, format).map(read)
     })
 }
 
-fn with_forwarded<T>(
+fn with_forward_status<T>(
     status: &CacheStatus<'_>,
     format: impl FnOnce() -> Option<HeaderValue>,
-    take: impl FnOnce(&HeaderValue) -> T,
+    read: impl FnOnce(&HeaderValue) -> T,
 ) -> Option<T> {
     let CacheStatus { cache, fwd, fwd_status, detail, .. } = *status;
     if *status != (CacheStatus { cache, fwd, fwd_status, detail, ..CacheStatus::default() }) {
-        return format().as_ref().map(take);
+        return format().as_ref().map(read);
     }
     let index = usize::from(fwd_status.map_or(0, u16::from)) + detail.map_or(0, str::len);
     FORWARDED.with_borrow_mut(|all| {
         let slot = all.get_mut(index % 16)?;
-        if slot.as_ref().is_none_or(|known| known.to_status() != *status) {
+        if slot.as_ref().is_none_or(|cached| cached.to_status() != *status) {
             let (cache, detail) = (cache.into(), detail.map(Box::from));
-            *slot = Some(Forwarded { cache, fwd, fwd_status, detail, value: format()? });
+            *slot = Some(ForwardStatus { cache, fwd, fwd_status, detail, value: format()? });
         }
-        slot.as_ref().map(|known| take(&known.value))
+        slot.as_ref().map(|cached| read(&cached.value))
     })
 }
 
@@ -164,11 +164,11 @@ mod tests {
 
     #[test]
     fn cached_values_equal_formatted_ones() {
-        let numbers = [0, 1, 5, 5, 5 + PLACES as u64, 5, u64::MAX, i64::MAX as u64];
+        let numbers = [0, 1, 5, 5, 5 + SLOTS as u64, 5, u64::MAX, i64::MAX as u64];
         for seconds in numbers {
             assert_eq!(age(seconds), HeaderValue::from(seconds));
             let mut date = Vec::new();
-            put_date(&mut date, seconds);
+            write_date(&mut date, seconds);
             assert_eq!(date, preferred(seconds));
         }
         for cache in ["fra-1", "nrt-1", "fra-1"] {
@@ -193,7 +193,7 @@ mod tests {
                 fetched,
                 CacheStatus { collapsed: true, ..fetched },
                 fetched,
-                CacheStatus { ttl: Some(5 + PLACES as i64), ..plain },
+                CacheStatus { ttl: Some(5 + SLOTS as i64), ..plain },
                 CacheStatus { key: Some("k"), ..plain },
                 plain,
                 CacheStatus { ttl: Some(i64::MIN), ..plain },

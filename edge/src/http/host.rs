@@ -6,7 +6,7 @@ use std::cell::RefCell;
 use http::{HeaderMap, HeaderValue, Method, Request, Uri, Version, header};
 use meridian_edge_rules::authority::is_authority;
 
-/// The requested host without its port: the authority of the target, or else the `Host` field (RFC
+/// The requested host without its port: the authority of the target, or else the `Host` header (RFC
 /// 9110 §7.2, RFC 9112 §3.2.2).
 pub(crate) fn host<'a>(target: &'a Uri, headers: &'a HeaderMap) -> Option<&'a str> {
     match target.authority() {
@@ -31,65 +31,65 @@ pub(crate) fn authority<'a>(target: &'a Uri, headers: &'a HeaderMap) -> Option<&
 
 /// The rule that the request's target breaks, if any. Every target except that of `OPTIONS *` has a
 /// path (RFC 9112 §3.2). `CONNECT` is not checked.
-pub(crate) fn broken_target<B>(request: &Request<B>) -> Option<&'static str> {
+pub(crate) fn find_target_violation<B>(request: &Request<B>) -> Option<&'static str> {
     let path = request.uri().path();
     if request.uri().scheme_str().is_some_and(|scheme| !matches!(scheme, "http" | "https")) {
         return Some("the target's scheme must be http or https");
     }
-    let of_server = path == "*" && *request.method() == Method::OPTIONS;
-    let is_sound = path.starts_with('/') || of_server;
-    (!is_sound).then_some("the target must be a path, or a URL with a path")
+    let is_asterisk_form = path == "*" && *request.method() == Method::OPTIONS;
+    let is_valid = path.starts_with('/') || is_asterisk_form;
+    (!is_valid).then_some("the target must be a path, or a URL with a path")
 }
 
 /// Normalises a host with its port: lower case, no dot at the end, no default port (RFC 9110
 /// §4.2.3).
-pub(crate) fn folded(authority: &str) -> Cow<'_, str> {
+pub(crate) fn normalize_authority(authority: &str) -> Cow<'_, str> {
     let host = without_port(authority).unwrap_or_default();
     let port = authority.get(host.len()..).unwrap_or_default();
     let has_default = matches!(port, ":" | ":80");
-    let is_folded = !has_default && !host.ends_with('.');
-    if is_folded && !authority.bytes().any(|byte| byte.is_ascii_uppercase()) {
+    let is_normalized = !has_default && !host.ends_with('.');
+    if is_normalized && !authority.bytes().any(|byte| byte.is_ascii_uppercase()) {
         return authority.into();
     }
-    let mut folded = [host.trim_end_matches('.'), if has_default { "" } else { port }].concat();
-    folded.make_ascii_lowercase();
-    folded.into()
+    let mut normalized = [host.trim_end_matches('.'), if has_default { "" } else { port }].concat();
+    normalized.make_ascii_lowercase();
+    normalized.into()
 }
 
-/// The same for a URL of `https`, whose default port is 443.
-pub(crate) fn folded_https(authority: &str) -> Cow<'_, str> {
+/// Normalises the authority of an `https` URL, whose default port is 443.
+pub(crate) fn normalize_https_authority(authority: &str) -> Cow<'_, str> {
     match authority.strip_suffix(":443") {
-        Some(host) => folded(host),
+        Some(host) => normalize_authority(host),
         None if authority.ends_with(":80") => authority.to_ascii_lowercase().into(),
-        None => folded(authority),
+        None => normalize_authority(authority),
     }
 }
 
-/// The rule that the request's host breaks, if any. HTTP/1.1 requires exactly one `Host` field (RFC
-/// 9112 §3.2), every host must be valid, and from HTTP/2 on `Host` and `:authority` must agree (RFC 9113
-/// §8.3.1).
-pub(crate) fn broken_host<B>(request: &Request<B>) -> Option<&'static str> {
-    let mut fields = request.headers().get_all(header::HOST).iter();
-    let (field, authority) = (fields.next(), request.uri().authority());
-    if fields.next().is_some() {
+/// The rule that the request's host violates, if any. HTTP/1.1 requires exactly one `Host` header
+/// (RFC 9112 §3.2), every host must be valid, and from HTTP/2 on `Host` and `:authority` must agree
+/// (RFC 9113 §8.3.1).
+pub(crate) fn find_host_violation<B>(request: &Request<B>) -> Option<&'static str> {
+    let mut values = request.headers().get_all(header::HOST).iter();
+    let (value, authority) = (values.next(), request.uri().authority());
+    if values.next().is_some() {
         return Some("a request must have only one Host header");
     }
-    if field.is_none() && request.version() == Version::HTTP_11 {
+    if value.is_none() && request.version() == Version::HTTP_11 {
         return Some("an HTTP/1.1 request must have a Host header");
     }
-    if authority.is_some_and(|authority| !is_host(authority.as_str().as_bytes())) {
+    if authority.is_some_and(|authority| !is_valid_host(authority.as_str().as_bytes())) {
         return Some("the authority must be a host with an optional port");
     }
-    // An empty field is valid: it belongs to a target without an authority.
-    if field.is_some_and(|field| !field.is_empty() && !is_host(field.as_bytes())) {
+    // An empty header is valid: it belongs to a target without an authority.
+    if value.is_some_and(|value| !value.is_empty() && !is_valid_host(value.as_bytes())) {
         return Some("the Host header must be a host with an optional port");
     }
     if request.version() < Version::HTTP_2 {
         return None; // in HTTP/1 the target's own authority wins (RFC 9112 §3.2.2)
     }
-    match (field.map(HeaderValue::to_str), authority) {
+    match (value.map(HeaderValue::to_str), authority) {
         (None, None) => Some("a request must name its host"),
-        (Some(Ok(field)), Some(authority)) if folded(field) != folded(authority.as_str()) => {
+        (Some(Ok(value)), Some(authority)) if normalize_authority(value) != normalize_authority(authority.as_str()) => {
             Some("the Host header and :authority must name the same host")
         }
         (None | Some(_), None | Some(_)) => None,
@@ -98,16 +98,16 @@ pub(crate) fn broken_host<B>(request: &Request<B>) -> Option<&'static str> {
 
 /// Whether these bytes are a valid host. The last one is cached, as consecutive requests often
 /// share it.
-fn is_host(bytes: &[u8]) -> bool {
+fn is_valid_host(bytes: &[u8]) -> bool {
     thread_local! {
-        static SOUND: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
+        static LAST_VALID: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
     }
-    SOUND.with_borrow_mut(|sound| {
-        let is_sound = *sound == bytes || is_authority(bytes);
-        if is_sound && *sound != bytes {
-            bytes.clone_into(sound);
+    LAST_VALID.with_borrow_mut(|last_valid| {
+        let is_valid = *last_valid == bytes || is_authority(bytes);
+        if is_valid && *last_valid != bytes {
+            bytes.clone_into(last_valid);
         }
-        is_sound
+        is_valid
     })
 }
 
@@ -138,10 +138,10 @@ mod tests {
             ("", ""),
         ];
         for (authority, want) in rows {
-            assert_eq!(folded(authority), want, "{authority}");
+            assert_eq!(normalize_authority(authority), want, "{authority}");
         }
         for (authority, want) in [("A:443", "a"), ("A:80", "a:80"), ("A:81", "a:81"), ("A.", "a")] {
-            assert_eq!(folded_https(authority), want, "https {authority}");
+            assert_eq!(normalize_https_authority(authority), want, "https {authority}");
         }
     }
 

@@ -1,4 +1,4 @@
-//! Links in headers: where they are, their parts, and the path that one leads to.
+//! Finds, parses and resolves links in headers.
 //!
 //! # Invariants
 //! - The path of a link never begins like an authority (`//host`), whatever the link was.
@@ -12,21 +12,21 @@ use meridian_edge_rules::target::write_target;
 pub(crate) const LINK_HEADERS: [HeaderName; 3] =
     [header::LOCATION, header::CONTENT_LOCATION, header::REFRESH];
 
-/// Which clients may need other links than the origin sent.
+/// For which clients a link from the origin may have to be rewritten.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum LinkKind {
     #[default]
     None,
-    /// Those whose request was rewritten.
+    /// Clients whose request was rewritten.
     Relative,
-    /// All, if the link names the origin.
+    /// All clients, if the link names the origin.
     Absolute,
 }
 
 impl LinkKind {
     /// The kind of link in this header.
-    pub(crate) fn of(name: &[u8], value: &[u8]) -> Self {
-        if !LINK_HEADERS.iter().any(|known| known.as_str().as_bytes() == name) {
+    pub(crate) fn classify(name: &[u8], value: &[u8]) -> Self {
+        if !LINK_HEADERS.iter().any(|other| other.as_str().as_bytes() == name) {
             Self::None
         } else if value.windows(3).any(|part| part == b"://") {
             Self::Absolute
@@ -62,13 +62,14 @@ impl<'a> Link<'a> {
             return scheme.is_empty().then_some(link);
         };
         let (authority, path) = after.split_at(after.find('/').unwrap_or(after.len()));
-        let is_http = ["", "http:", "https:"].iter().any(|one| scheme.eq_ignore_ascii_case(one));
+        let is_http = ["", "http:", "https:"].iter().any(|allowed| scheme.eq_ignore_ascii_case(allowed));
         let start = rest.strip_suffix(path)?;
         let link = Self { start, authority: Some(authority), path, query, fragment };
         (is_http && is_authority(authority.as_bytes())).then_some(link)
     }
 
-    /// The normalised path and query that it means in a response for `base` (RFC 3986 §5.2).
+    /// The normalised path and query that the link resolves to in a response for `base` (RFC 3986
+    /// §5.2).
     pub(crate) fn resolve(&self, base: &str) -> String {
         let (base_path, base_query) = split_query(base);
         let directory = base_path.rsplit_once('/').map_or("", |(directory, _)| directory);
@@ -85,7 +86,7 @@ impl<'a> Link<'a> {
 
     /// The link with another path and query.
     pub(crate) fn replace_target(&self, target: &str) -> String {
-        let start = if self.authority.is_some() { self.start } else { guard_path(target) };
+        let start = if self.authority.is_some() { self.start } else { safe_path_prefix(target) };
         [start, target, self.fragment].concat()
     }
 
@@ -102,7 +103,7 @@ impl<'a> Link<'a> {
     }
 }
 
-/// A path and query, spelled as upstream gets them.
+/// Normalises a path and query to the form that is sent upstream.
 pub(crate) fn normalise_target(target: &str) -> String {
     let (path, query) = split_query(target);
     let mut normalised = String::with_capacity(target.len());
@@ -113,7 +114,7 @@ pub(crate) fn normalise_target(target: &str) -> String {
 /// The text before the link, the link, and the text after it, in one of [`LINK_HEADERS`].
 pub(crate) fn split_link<'v>(name: &HeaderName, value: &'v HeaderValue) -> Option<[&'v str; 3]> {
     let text = str::from_utf8(value.as_bytes()).ok()?;
-    let start = if *name == header::REFRESH { link_of_refresh(text)? } else { 0 };
+    let start = if *name == header::REFRESH { find_refresh_url(text)? } else { 0 };
     let (before, rest) = text.split_at_checked(start)?;
     let quote = before.chars().next_back().filter(|last| matches!(last, '"' | '\''));
     let (link, after) =
@@ -122,9 +123,9 @@ pub(crate) fn split_link<'v>(name: &HeaderName, value: &'v HeaderValue) -> Optio
 }
 
 /// What must precede `path` so that it is read as an absolute path.
-fn guard_path(path: &str) -> &'static str {
+fn safe_path_prefix(path: &str) -> &'static str {
     match path.as_bytes() {
-        // Browsers read a backslash as a slash, and no tab at all.
+        // Browsers read a backslash as a slash, and ignore tabs.
         [b'/', b'/' | b'\\' | b'\t', ..] => "/.",
         [b'/', ..] => "",
         _ => "/",
@@ -133,7 +134,7 @@ fn guard_path(path: &str) -> &'static str {
 
 /// `link` without scheme and host, if these are an origin's. `is_origin` gets whether the scheme is `https`,
 /// and the host.
-pub(crate) fn path_of(link: &str, is_origin: impl Fn(bool, &str) -> bool) -> Option<String> {
+pub(crate) fn strip_origin(link: &str, is_origin: impl Fn(bool, &str) -> bool) -> Option<String> {
     let (scheme, rest) = link.split_once("://")?;
     let is_https = scheme.eq_ignore_ascii_case("https");
     if !is_https && !scheme.eq_ignore_ascii_case("http") {
@@ -144,11 +145,11 @@ pub(crate) fn path_of(link: &str, is_origin: impl Fn(bool, &str) -> bool) -> Opt
     if !is_origin(is_https, authority) {
         return None;
     }
-    Some([guard_path(path), path].concat())
+    Some([safe_path_prefix(path), path].concat())
 }
 
-/// Where the URL of a `Refresh` field begins: `5; url=http://...`, perhaps in quotes.
-fn link_of_refresh(text: &str) -> Option<usize> {
+/// The offset of the URL in a `Refresh` header: `5; url=http://...`, possibly in quotes.
+fn find_refresh_url(text: &str) -> Option<usize> {
     let after = text.find([';', ','])? + 1;
     let rest = text.get(after..)?.trim_start();
     let (name, rest) = rest.split_at_checked("url".len())?;
@@ -162,7 +163,7 @@ fn link_of_refresh(text: &str) -> Option<usize> {
 
 #[cfg(test)]
 mod tests {
-    use super::{Link, link_of_refresh, path_of};
+    use super::{Link, find_refresh_url, strip_origin};
 
     #[test]
     fn links_resolve_against_the_request() {
@@ -229,7 +230,7 @@ mod tests {
             ("", None),
         ];
         for (link, want) in rows {
-            let got = path_of(link, |is_https, authority| {
+            let got = strip_origin(link, |is_https, authority| {
                 authority == if is_https { "shop.example" } else { "127.0.0.1:5000" }
             });
             assert_eq!(got.as_deref(), want, "{link}");
@@ -246,7 +247,7 @@ mod tests {
             ("5; http://a/", None),
         ];
         for (text, want) in rows {
-            assert_eq!(link_of_refresh(text).and_then(|at| text.get(at..)), want, "{text}");
+            assert_eq!(find_refresh_url(text).and_then(|at| text.get(at..)), want, "{text}");
         }
     }
 }

@@ -32,7 +32,7 @@ pub(crate) struct PublicUrl {
 
 impl PublicUrl {
     /// Reads the headers of a trusted proxy whose client used `scheme`.
-    pub(crate) fn read(headers: &HeaderMap, scheme: &str) -> Self {
+    pub(crate) fn from_headers(headers: &HeaderMap, scheme: &str) -> Self {
         let port = find_single(headers, &X_FORWARDED_PORT);
         let port = port.and_then(|port| port.to_str().ok()?.parse::<NonZeroU16>().ok());
         let default = if scheme == "https" { 443 } else { 80 };
@@ -69,7 +69,7 @@ pub(crate) fn find_real_ip(headers: &HeaderMap) -> Option<&HeaderValue> {
     find_single(headers, &X_REAL_IP).filter(|value| value.to_str().is_ok_and(is_address))
 }
 
-/// For a request from a front door: older ones forward the `X-Real-IP` of any client.
+/// For requests from a front door: older releases forward the `X-Real-IP` of any client.
 pub(crate) fn remove_untrusted_real_ip(headers: &mut HeaderMap) {
     if headers.contains_key(X_REAL_IP) && !headers.contains_key(TRUSTED_PROXY) {
         headers.remove(X_REAL_IP);
@@ -111,7 +111,7 @@ mod tests {
             (&["81", "82"], "http", None, false),
         ];
         for (lines, scheme, want, is_shared) in rows {
-            let url = PublicUrl::read(&build_headers(&X_FORWARDED_PORT, lines), scheme);
+            let url = PublicUrl::from_headers(&build_headers(&X_FORWARDED_PORT, lines), scheme);
             let sent = url.to_headers(true).next().map(|(_, value)| value);
             assert_eq!(sent.as_ref().map(|value| value.to_str().unwrap()), want, "{lines:?}");
             assert_eq!(url.to_headers(false).next().is_some(), is_shared, "{lines:?}");
@@ -125,7 +125,7 @@ mod tests {
         let valid = ["/", "/shop", "/a/b-c_d.e/", "/caf%C3%A9"];
         let invalid = ["", "shop", "//host", "/\\host", "/a b", "/a;function=1", "/a,/b", &*long];
         for prefix in valid.into_iter().chain(invalid) {
-            let url = PublicUrl::read(&build_headers(&X_FORWARDED_PREFIX, &[prefix]), "http");
+            let url = PublicUrl::from_headers(&build_headers(&X_FORWARDED_PREFIX, &[prefix]), "http");
             assert_eq!(url.prefix(), valid.contains(&prefix).then_some(prefix), "{prefix}");
         }
     }

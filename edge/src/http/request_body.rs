@@ -14,8 +14,8 @@ use meridian_control_node::client_body::ClientBody;
 use meridian_edge_rules::trailers::remove_forbidden;
 
 use crate::error::BodyError;
-use crate::http::least_rate::{Paced, UploadPace};
-use crate::http::request_body_memory::{BodyMemory, Reserved};
+use crate::http::min_rate::{ConnectionRate, UploadRate};
+use crate::http::request_body_memory::{BodyMemory, BodyReservation};
 
 /// A request body.
 #[derive(Debug)]
@@ -23,80 +23,81 @@ pub(crate) enum RequestBody {
     /// No body.
     Empty,
     /// The complete body in memory; it can be sent again.
-    Whole(Bytes, Reserved),
-    /// The client's body as it arrives, up to `left` more bytes.
+    Buffered(Bytes, BodyReservation),
+    /// The client's body as it arrives, up to `remaining` more bytes.
     Client {
         /// The body.
         body: ClientBody,
         /// Number of bytes that may still arrive.
-        left: u64,
+        remaining: u64,
         /// The limit (`accept.body_size`), for the error message.
         limit: u64,
         /// Measures the time in which the edge waits for the client.
-        pace: Arc<UploadPace>,
+        rate: Arc<UploadRate>,
         /// Set if it ends incomplete.
         has_failed: Arc<AtomicBool>,
     },
 }
 
 impl RequestBody {
-    /// The client's body, or none.
-    pub(crate) fn of(body: ClientBody, limit: u64, paced: &Arc<Paced>) -> Self {
+    /// Wraps the client's body, if there is one.
+    pub(crate) fn new(body: ClientBody, limit: u64, rate: &Arc<ConnectionRate>) -> Self {
         if let ClientBody::None = body {
             return Self::Empty;
         }
         Self::Client {
             body,
-            left: limit,
+            remaining: limit,
             limit,
-            pace: UploadPace::new(paced),
+            rate: UploadRate::new(rate),
             has_failed: Arc::default(),
         }
     }
 
     /// Reads the body into memory, so that upstream does not wait for the client and the request
-    /// can be repeated. This happens only if its announced length is at most `most` and there is
+    /// can be repeated. This happens only if its announced length is at most `max` and there is
     /// memory for it.
-    pub(crate) async fn gathered(self, most: u64, memory: &BodyMemory) -> Result<Self, BodyError> {
-        if !self.is_of_client() {
+    pub(crate) async fn buffer(self, max: u64, memory: &BodyMemory) -> Result<Self, BodyError> {
+        if !self.is_streaming() {
             return Ok(self);
         }
-        let length = self.size_hint().upper().filter(|length| *length <= most);
-        let Some(held) = length.and_then(|length| memory.take(length)) else { return Ok(self) };
-        Ok(Self::Whole(self.collect().await?.to_bytes(), held))
+        let length = self.size_hint().upper().filter(|length| *length <= max);
+        let Some(reserved) = length.and_then(|length| memory.try_reserve(length)) else { return Ok(self) };
+        Ok(Self::Buffered(self.collect().await?.to_bytes(), reserved))
     }
 
     /// Whether it is forwarded as it arrives from the client.
-    pub(crate) fn is_of_client(&self) -> bool {
+    pub(crate) fn is_streaming(&self) -> bool {
         matches!(self, Self::Client { .. })
     }
 
-    /// Its pace, if it still arrives and has no announced length: it may be one half of a stream in both directions.
-    pub(crate) fn open_ended(&self) -> Option<Arc<UploadPace>> {
-        let Self::Client { body, pace, .. } = self else { return None };
-        body.size_hint().exact().is_none().then(|| Arc::clone(pace))
+    /// The rate meter, if the body is still arriving and has no announced length: it may be one
+    /// half of a bidirectional stream.
+    pub(crate) fn open_ended_rate(&self) -> Option<Arc<UploadRate>> {
+        let Self::Client { body, rate, .. } = self else { return None };
+        body.size_hint().exact().is_none().then(|| Arc::clone(rate))
     }
 
-    /// If it still arrives: a flag that is set when it ends incomplete.
+    /// If the body is still arriving: a flag that is set when it ends incomplete.
     pub(crate) fn watch_failure(&self) -> Option<Arc<AtomicBool>> {
         let Self::Client { has_failed, .. } = self else { return None };
         Some(Arc::clone(has_failed))
     }
 
     /// A copy, if the body is in memory or empty.
-    pub(crate) fn again(&self) -> Option<Self> {
+    pub(crate) fn try_clone(&self) -> Option<Self> {
         match self {
             Self::Empty => Some(Self::Empty),
-            Self::Whole(bytes, held) => Some(Self::Whole(bytes.clone(), held.clone())),
+            Self::Buffered(bytes, reserved) => Some(Self::Buffered(bytes.clone(), reserved.clone())),
             Self::Client { .. } => None,
         }
     }
 
-    /// The framing field: a plain number if the length is known, else chunked, for any method. An
-    /// empty body has `Content-Length` only if its client `said` one.
-    pub(crate) fn announced(&self, said: bool) -> Option<(HeaderName, HeaderValue)> {
+    /// The framing header: `Content-Length` if the length is known, else chunked, for any method.
+    /// An empty body has `Content-Length` only if the client sent one (`had_length`).
+    pub(crate) fn framing_header(&self, had_length: bool) -> Option<(HeaderName, HeaderValue)> {
         match self.size_hint().exact() {
-            Some(0) if !said => None,
+            Some(0) if !had_length => None,
             Some(length) => Some((header::CONTENT_LENGTH, HeaderValue::from(length))),
             None => Some((header::TRANSFER_ENCODING, HeaderValue::from_static("chunked"))),
         }
@@ -112,29 +113,29 @@ impl Body for RequestBody {
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
         let this = self.get_mut();
-        let (body, left, limit, pace, has_failed) = match this {
+        let (body, remaining, limit, rate, has_failed) = match this {
             Self::Empty => return Poll::Ready(None),
-            Self::Whole(bytes, _) => {
+            Self::Buffered(bytes, _) => {
                 let bytes = std::mem::take(bytes);
                 *this = Self::Empty;
                 return Poll::Ready((!bytes.is_empty()).then(|| Ok(Frame::data(bytes))));
             }
-            Self::Client { body, left, limit, pace, has_failed } => {
-                (body, left, limit, pace, has_failed)
+            Self::Client { body, remaining, limit, rate, has_failed } => {
+                (body, remaining, limit, rate, has_failed)
             }
         };
         let polled = Pin::new(&mut *body).poll_frame(context);
-        pace.set_waiting(polled.is_pending());
+        rate.set_waiting(polled.is_pending());
         let next = match ready!(polled) {
             Some(Ok(mut frame)) => {
                 if let Some(trailers) = frame.trailers_mut() {
                     remove_forbidden(trailers);
                 }
                 let n = frame.data_ref().map_or(0, |data| data.len() as u64);
-                pace.count(frame.data_ref().map_or(0, Bytes::len));
-                match left.checked_sub(n) {
-                    Some(less) => {
-                        *left = less;
+                rate.record_bytes(frame.data_ref().map_or(0, Bytes::len));
+                match remaining.checked_sub(n) {
+                    Some(rest) => {
+                        *remaining = rest;
                         Some(Ok(frame))
                     }
                     None => Some(Err(BodyError::TooLarge(*limit))),
@@ -155,7 +156,7 @@ impl Body for RequestBody {
     fn is_end_stream(&self) -> bool {
         match self {
             Self::Empty => true,
-            Self::Whole(bytes, _) => bytes.is_empty(),
+            Self::Buffered(bytes, _) => bytes.is_empty(),
             Self::Client { body, .. } => body.is_end_stream(),
         }
     }
@@ -163,7 +164,7 @@ impl Body for RequestBody {
     fn size_hint(&self) -> SizeHint {
         match self {
             Self::Empty => SizeHint::with_exact(0),
-            Self::Whole(bytes, _) => SizeHint::with_exact(bytes.len() as u64),
+            Self::Buffered(bytes, _) => SizeHint::with_exact(bytes.len() as u64),
             Self::Client { body, .. } => body.size_hint(),
         }
     }

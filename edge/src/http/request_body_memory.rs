@@ -11,7 +11,6 @@ use std::sync::Arc;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// See the module.
 #[derive(Debug)]
 pub(crate) struct BodyMemory {
     free: Arc<Semaphore>,
@@ -20,8 +19,8 @@ pub(crate) struct BodyMemory {
 
 /// Reserved memory, released with the last clone.
 #[derive(Debug, Clone)]
-pub(crate) struct Reserved {
-    _taken: Arc<OwnedSemaphorePermit>,
+pub(crate) struct BodyReservation {
+    _permit: Arc<OwnedSemaphorePermit>,
 }
 
 impl BodyMemory {
@@ -31,10 +30,10 @@ impl BodyMemory {
     }
 
     /// Reserves `bytes` if they fit now.
-    pub(crate) fn take(&self, bytes: u64) -> Option<Reserved> {
+    pub(crate) fn try_reserve(&self, bytes: u64) -> Option<BodyReservation> {
         let bytes = u32::try_from(bytes).ok()?;
-        let taken = Arc::clone(&self.free).try_acquire_many_owned(bytes).ok()?;
-        Some(Reserved { _taken: Arc::new(taken) })
+        let permit = Arc::clone(&self.free).try_acquire_many_owned(bytes).ok()?;
+        Some(BodyReservation { _permit: Arc::new(permit) })
     }
 
     pub(crate) fn used(&self) -> u64 {
@@ -49,16 +48,16 @@ mod tests {
     #[test]
     fn reserves_within_the_limit_until_the_last_clone() {
         let memory = BodyMemory::new(100);
-        let first = memory.take(60).unwrap();
-        assert!(memory.take(41).is_none());
-        let (second, third) = (memory.take(40).unwrap(), memory.take(0));
+        let first = memory.try_reserve(60).unwrap();
+        assert!(memory.try_reserve(41).is_none());
+        let (second, third) = (memory.try_reserve(40).unwrap(), memory.try_reserve(0));
         assert_eq!(memory.used(), 100);
-        assert!(third.is_some() && memory.take(1).is_none());
+        assert!(third.is_some() && memory.try_reserve(1).is_none());
         let again = first.clone();
         drop((first, second));
         assert_eq!(memory.used(), 60, "a clone still holds it");
         drop(again);
         assert_eq!(memory.used(), 0);
-        assert!(memory.take(u64::MAX).is_none());
+        assert!(memory.try_reserve(u64::MAX).is_none());
     }
 }

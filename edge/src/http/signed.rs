@@ -1,5 +1,5 @@
-//! Credentials of a request, and whether they may sign its head. An origin refuses a signed request
-//! if the edge changed a field (AWS Signature V4, RFC 9421).
+//! Credentials of a request, and whether they may sign its head. An origin rejects a signed request
+//! if the edge has changed a header (AWS Signature V4, RFC 9421).
 
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use meridian_edge_rules::coding::is_usual;
@@ -7,7 +7,7 @@ use meridian_edge_rules::lookup::has_header;
 
 const SIGNATURE_INPUT: HeaderName = HeaderName::from_static("signature-input");
 
-/// Schemes whose credentials do not depend on other fields (RFC 7617, RFC 6750).
+/// Schemes whose credentials do not depend on other headers (RFC 7617, RFC 6750).
 const UNSIGNED: [&[u8]; 2] = [b"basic", b"bearer"];
 
 /// Whether a request has credentials or a signature.
@@ -20,14 +20,14 @@ pub(crate) fn has_credentials(request: &HeaderMap) -> bool {
 pub(crate) fn is_signed(request: &HeaderMap) -> bool {
     let is_unsigned = |credentials: &HeaderValue| {
         let scheme = credentials.as_bytes().split(|byte| *byte == b' ').next();
-        scheme.is_some_and(|scheme| UNSIGNED.iter().any(|known| scheme.eq_ignore_ascii_case(known)))
+        scheme.is_some_and(|scheme| UNSIGNED.iter().any(|unsigned| scheme.eq_ignore_ascii_case(unsigned)))
     };
     request.contains_key(SIGNATURE_INPUT)
         || !request.get_all(header::AUTHORIZATION).iter().all(is_unsigned)
 }
 
-/// Whether `Accept-Encoding` must be forwarded unchanged, even though the answer may be shared.
-pub(crate) fn keeps_codings(request: &HeaderMap) -> bool {
+/// Whether `Accept-Encoding` must be forwarded unchanged, even though the response may be shared.
+pub(crate) fn must_keep_accept_encoding(request: &HeaderMap) -> bool {
     has_credentials(request) && is_usual(request)
 }
 

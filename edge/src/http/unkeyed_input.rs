@@ -1,24 +1,24 @@
-//! Request input that is not part of the cache key but can change an origin's answer: protection
+//! Request input that is not part of the cache key but can change an origin's response: protection
 //! against web cache poisoning.
 //!
-//! Fields that override the target, host or method are removed if the answer may be shared, in
-//! every spelling that a gateway folds into the same variable. Fields in which proxies describe the
-//! client are always removed, as the edge sets them itself, from what it sees or a trusted proxy
-//! reports. An answer that allows one web origin is shared only with requests of that origin.
-//! Answers to ambiguous paths are not stored.
+//! Headers that override the target, host or method are removed if the response may be shared, in
+//! every spelling that a gateway maps to the same variable. Headers in which proxies describe the
+//! client are always removed, as the edge sets them itself, from the connection or from a trusted
+//! proxy. A response that allows one web origin is shared only with requests of that origin.
+//! Responses for ambiguous paths are not stored.
 //!
-//! Not covered: fields that many applications need, and that only `Vary` can declare (`Cookie`,
-//! `Accept-Language`, `User-Agent`, custom fields).
+//! Not covered: headers that many applications need, and that only `Vary` can declare (`Cookie`,
+//! `Accept-Language`, `User-Agent`, custom headers).
 
 use http::header::{self, HeaderMap, HeaderValue};
 
-/// Fields that are left out when a request is echoed (RFC 9110 §9.3.8).
+/// Headers that are omitted when a request is echoed (RFC 9110 §9.3.8).
 pub(crate) const SENSITIVE: [header::HeaderName; 3] =
     [header::AUTHORIZATION, header::COOKIE, header::PROXY_AUTHORIZATION];
 
-/// Fields in which proxies describe a client and its connection. A client that sends them could
+/// Headers in which proxies describe a client and its connection. A client that sends them could
 /// impersonate another.
-const CLAIMS: [&str; 21] = [
+const FORWARDING_HEADERS: [&str; 21] = [
     "client-ip",
     "front-end-https",
     "proxy", // CGI exposes it as HTTP_PROXY
@@ -42,7 +42,7 @@ const CLAIMS: [&str; 21] = [
     "x-url-scheme",
 ];
 
-/// Fields that override the target, host or method.
+/// Headers that override the target, host or method.
 const OVERRIDES: [&str; 12] = [
     "base-url",
     "x-backend-host",
@@ -58,37 +58,37 @@ const OVERRIDES: [&str; 12] = [
     "x-rewrite-url",
 ];
 
-/// Whether a field describes the client or its connection. `_` counts as `-`, as in CGI variables.
-pub(crate) fn is_claim(name: &str) -> bool {
-    let begins = matches!(name.as_bytes().first(), Some(b'x' | b'c' | b'f' | b'p' | b't'));
-    begins && is_among(&CLAIMS, name)
+/// Whether a header describes the client or its connection. `_` matches `-`, as in CGI variables.
+pub(crate) fn is_forwarding_header(name: &str) -> bool {
+    let may_match = matches!(name.as_bytes().first(), Some(b'x' | b'c' | b'f' | b'p' | b't'));
+    may_match && contains_name(&FORWARDING_HEADERS, name)
 }
 
-/// Whether a field overrides a part of the cache key.
+/// Whether a header overrides a part of the cache key.
 #[inline]
 pub(crate) fn is_override(name: &str) -> bool {
-    matches!(name.as_bytes().first(), Some(b'x' | b'b')) && is_among(&OVERRIDES, name)
+    matches!(name.as_bytes().first(), Some(b'x' | b'b')) && contains_name(&OVERRIDES, name)
 }
 
-/// The parts of a request that one of its fields may replace at the origin.
+/// The parts of a request that one of its headers may override at the origin.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Replaced {
+pub(crate) struct OverriddenParts {
     pub(crate) method: bool,
     pub(crate) host: bool,
     pub(crate) path: bool,
 }
 
-impl Replaced {
-    pub(crate) fn by(fields: &HeaderMap) -> Self {
-        let mut replaced = Self::default();
-        for name in fields.keys().map(header::HeaderName::as_str).filter(|name| is_override(name)) {
+impl OverriddenParts {
+    pub(crate) fn from_headers(headers: &HeaderMap) -> Self {
+        let mut parts = Self::default();
+        for name in headers.keys().map(header::HeaderName::as_str).filter(|name| is_override(name)) {
             match name {
-                name if overrides_path(name) => replaced.path = true,
-                name if name.contains("method") => replaced.method = true,
-                _ => replaced.host = true,
+                name if overrides_path(name) => parts.path = true,
+                name if name.contains("method") => parts.method = true,
+                _ => parts.host = true,
             }
         }
-        replaced
+        parts
     }
 }
 
@@ -108,7 +108,7 @@ pub(crate) fn overrides_url(name: &str) -> bool {
     is_override(name) && !name.contains("method")
 }
 
-/// Removes all such headers.
+/// Removes the headers that override the path or host.
 pub(crate) fn remove_url_overrides(headers: &mut HeaderMap) {
     while let Some(name) = headers.keys().find(|name| overrides_url(name.as_str())).cloned() {
         headers.remove(name);
@@ -123,79 +123,78 @@ pub(crate) fn list_method_overrides(headers: &HeaderMap) -> impl Iterator<Item =
     overrides.map(|(_, value)| value)
 }
 
-fn is_among(names: &[&str], name: &str) -> bool {
+fn contains_name(names: &[&str], name: &str) -> bool {
     names
         .iter()
-        .any(|known| known.len() == name.len() && known.bytes().eq(name.bytes().map(hyphened)))
+        .any(|other| other.len() == name.len() && other.bytes().eq(name.bytes().map(underscore_to_hyphen)))
 }
 
 /// Whether `name` is another spelling of `other` with `_`, which CGI, PHP, WSGI and Rack read as the same header.
-pub(crate) fn is_underscore_twin(name: &str, other: &str) -> bool {
+pub(crate) fn is_underscore_alias(name: &str, other: &str) -> bool {
     name.len() == other.len()
         && name != other
         && name.contains('_')
-        && name.bytes().map(hyphened).eq(other.bytes().map(hyphened))
+        && name.bytes().map(underscore_to_hyphen).eq(other.bytes().map(underscore_to_hyphen))
 }
 
-const fn hyphened(byte: u8) -> u8 {
+const fn underscore_to_hyphen(byte: u8) -> u8 {
     if byte == b'_' { b'-' } else { byte }
 }
 
-/// Adds `Vary: Origin` to an answer that allows a single web origin. Otherwise an origin that
-/// echoes the field would let one client decide for all.
-pub(crate) fn vary_by_origin(answer: &mut HeaderMap) {
-    let allowed = answer.get(header::ACCESS_CONTROL_ALLOW_ORIGIN).map(HeaderValue::as_bytes);
+/// Adds `Vary: Origin` to a response that allows a single web origin. Otherwise an origin that
+/// echoes the header would let one client decide for all.
+pub(crate) fn vary_by_origin(response: &mut HeaderMap) {
+    let allowed = response.get(header::ACCESS_CONTROL_ALLOW_ORIGIN).map(HeaderValue::as_bytes);
     if allowed.is_none_or(|allowed| allowed.trim_ascii() == b"*") {
         return;
     }
-    let lines = answer.get_all(header::VARY).iter();
+    let lines = response.get_all(header::VARY).iter();
     let mut members = lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b','));
-    let says = |member: &[u8]| {
+    let covers_origin = |member: &[u8]| {
         let member = member.trim_ascii();
         member == b"*" || member.eq_ignore_ascii_case(b"origin")
     };
-    if !members.any(says) {
-        answer.append(header::VARY, HeaderValue::from_static("Origin"));
+    if !members.any(covers_origin) {
+        response.append(header::VARY, HeaderValue::from_static("Origin"));
     }
 }
 
-/// Whether an origin could interpret the path differently. Such a request is answered without the
-/// store, so that no path rule can be bypassed. Plain dot segments are not ambiguous: the edge
-/// resolves them.
+/// Whether an origin could interpret the path differently. Such a request bypasses the cache, so
+/// that no path rule can be evaded. Plain dot segments are not ambiguous: the edge resolves them.
 pub(crate) fn is_ambiguous(path: &str) -> bool {
-    let mut before = 0;
-    let may_be = path.bytes().any(|byte| {
-        let follows = std::mem::replace(&mut before, byte);
-        matches!((follows, byte), (_, b'%' | b'\\') | (b'.', b'.'))
+    let mut last = 0;
+    let is_suspect = path.bytes().any(|byte| {
+        let previous = std::mem::replace(&mut last, byte);
+        matches!((previous, byte), (_, b'%' | b'\\') | (b'.', b'.'))
     });
-    if !may_be {
+    if !is_suspect {
         return false;
     }
-    let is_step = |segment: &&[u8]| decoded(segment) == b"..";
-    let segments = path.as_bytes().split(|byte| *byte == b'/').filter(|segment| !is_step(segment));
+    let is_dot_dot = |segment: &&[u8]| decode_percent(segment) == b"..";
+    let segments = path.as_bytes().split(|byte| *byte == b'/').filter(|segment| !is_dot_dot(segment));
     let mut text = segments.collect::<Vec<_>>().join(&b'/');
     for _ in 0..3 {
-        if has_freedom(&text) {
+        if has_unsafe_syntax(&text) {
             return true;
         }
-        let more = decoded(&text);
-        if more == text {
+        let decoded = decode_percent(&text);
+        if decoded == text {
             return false;
         }
-        text = more;
+        text = decoded;
     }
-    has_freedom(&text)
+    has_unsafe_syntax(&text)
 }
 
-fn decoded(text: &[u8]) -> Vec<u8> {
+fn decode_percent(text: &[u8]) -> Vec<u8> {
     percent_encoding::percent_decode(text).collect()
 }
 
-/// Finds steps up, backslashes and control characters.
-fn has_freedom(text: &[u8]) -> bool {
-    let up = |segment: &[u8]| segment.split(|byte| *byte == b';').next() == Some(b"..");
+/// Whether `text` has `..` segments, backslashes or control characters.
+fn has_unsafe_syntax(text: &[u8]) -> bool {
+    let is_dot_dot = |segment: &[u8]| segment.split(|byte| *byte == b';').next() == Some(b"..");
     text.iter().any(|byte| *byte < b' ' || matches!(byte, b'\\' | 0x7f))
-        || text.split(|byte| *byte == b'/').any(up)
+        || text.split(|byte| *byte == b'/').any(is_dot_dot)
 }
 
 #[cfg(test)]
@@ -204,16 +203,16 @@ mod tests {
 
     #[test]
     fn recognises_overriding_fields_in_every_spelling() {
-        for name in CLAIMS {
-            assert!(is_claim(name) && is_claim(&name.replace('-', "_")), "{name}");
+        for name in FORWARDING_HEADERS {
+            assert!(is_forwarding_header(name) && is_forwarding_header(&name.replace('-', "_")), "{name}");
             assert!(!is_override(name), "{name}");
         }
         for name in OVERRIDES {
             assert!(is_override(name) && is_override(&name.replace('-', "_")), "{name}");
-            assert!(!is_claim(name), "{name}");
+            assert!(!is_forwarding_header(name), "{name}");
         }
         for name in ["x", "x-forwarded-fo", "x-forwarded-for2", "accept", "cookie", "xhost"] {
-            assert!(!is_claim(name) && !is_override(name), "{name}");
+            assert!(!is_forwarding_header(name) && !is_override(name), "{name}");
         }
     }
 
@@ -224,7 +223,7 @@ mod tests {
                 (header::HOST, HeaderValue::from_static("a")),
                 (header::HeaderName::from_static(name), HeaderValue::from_static("b")),
             ]);
-            let Replaced { method, host, path } = Replaced::by(&fields);
+            let OverriddenParts { method, host, path } = OverriddenParts::from_headers(&fields);
             [method, host, path]
         };
         for name in OVERRIDES {

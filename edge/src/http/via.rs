@@ -6,7 +6,7 @@ use http::{HeaderMap, HeaderValue, Version};
 use meridian_edge_rules::cdn_loop::{CDN_LOOP, is_loop};
 use meridian_edge_rules::lookup::has_header;
 
-/// Its entries in `Via`, one for each HTTP version of a received message.
+/// This edge's entries in `Via`, one for each HTTP version of a received message.
 #[derive(Debug)]
 pub(crate) struct Via {
     http10: HeaderValue,
@@ -17,7 +17,7 @@ pub(crate) struct Via {
 
 impl Via {
     /// # Errors
-    /// If `name` is not a valid field value.
+    /// If `name` is not a valid header value.
     pub(crate) fn new(name: &str) -> Result<Self, InvalidHeaderValue> {
         let entry = |version| HeaderValue::from_str(&format!("{version} {name}"));
         let (http10, http11) = (entry("1.0")?, entry("1.1")?);
@@ -35,34 +35,34 @@ impl Via {
     }
 
     /// Adds the entry after those of previous nodes.
-    pub(crate) fn add(&self, fields: &mut HeaderMap, received: Version) {
-        fields.append(header::VIA, self.entry(received).clone());
+    pub(crate) fn add(&self, headers: &mut HeaderMap, received: Version) {
+        headers.append(header::VIA, self.entry(received).clone());
     }
 }
 
-/// Its member of `CDN-Loop`: the name and a number of this process, as another CDN may use the same
-/// name.
+/// This edge's member of `CDN-Loop`: its name and an ID of this process, as another CDN may use the
+/// same name.
 #[derive(Debug)]
-pub(crate) struct OwnLoop {
+pub(crate) struct CdnLoop {
     name: String,
     id: String,
     member: Option<HeaderValue>,
 }
 
-impl OwnLoop {
+impl CdnLoop {
     pub(crate) fn new(name: &str, instance: u64) -> Self {
         let id = format!("{instance:016x}");
         let member = HeaderValue::from_str(&format!("{name}; id={id}")).ok();
         Self { name: name.to_owned(), id, member }
     }
 
-    /// `None` if its name is not a valid field value.
+    /// `None` if the name is not a valid header value.
     pub(crate) fn member(&self) -> Option<&HeaderValue> {
         self.member.as_ref()
     }
 
-    /// Whether these fields show that this process has already forwarded the request.
-    pub(crate) fn closes(&self, fields: &HeaderMap) -> bool {
-        has_header(fields, &CDN_LOOP) && is_loop(fields, &self.name, &self.id)
+    /// Whether these headers show that this process has already forwarded the request.
+    pub(crate) fn detects_loop(&self, headers: &HeaderMap) -> bool {
+        has_header(headers, &CDN_LOOP) && is_loop(headers, &self.name, &self.id)
     }
 }

@@ -1,20 +1,20 @@
 //! Maps positions in the purge stream to this edge's own purge numbers.
 //!
-//! Each edge numbers purges on its own, but all follow one stream, so that they can exchange
-//! positions. A child edge tells its shield the position that it needs ([`Cursors::need`]). The
-//! shield checks whether it has reached it ([`Cursors::reaches`]), and reports its position at the
-//! time of the fetch ([`Cursors::of_stamp`]). The child converts that to its own numbers
-//! ([`Cursors::stamp_of`]).
+//! Each edge numbers purges on its own, but all follow one stream, so they can exchange positions.
+//! A child edge sends its shield the position that it requires ([`Cursors::required_cursor`]). The
+//! shield checks whether it has reached it ([`Cursors::wait_until_applied`]), and reports its
+//! position at the time of the fetch ([`Cursors::cursor_for_stamp`]). The child converts that to
+//! its own numbers ([`Cursors::stamp_for_cursor`]).
 //!
 //! # Invariants
 //! - A position is announced before its purges are applied: a reader that has seen a purge's number
-//!   needs at least its position. Needing too much costs a fetch; needing too little would return
-//!   old content.
-//! - A position counts as passed only after all purges up to it were applied.
+//!   requires at least its position. Requiring too much costs a fetch; requiring too little would
+//!   return old content.
+//! - A position is marked as passed only after all purges up to it were applied.
 //! - An unknown position is reported as unknown, and callers choose the safe side.
-//! - Bounded: the oldest positions are forgotten.
+//! - Bounded: the oldest positions are dropped.
 //!
-//! Absent on purpose: the contents of a cursor. `meridian_control_wire` compares them.
+//! Cursors are opaque here: `meridian_control_wire` compares them.
 
 use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
@@ -24,12 +24,11 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-/// See the module.
 pub(crate) struct Cursors {
     table: Mutex<Table>,
     /// Changes with every position that is passed.
     passed: watch::Sender<u64>,
-    most: usize,
+    max_positions: usize,
 }
 
 #[derive(Debug, Default)]
@@ -37,13 +36,13 @@ struct Table {
     /// The oldest first.
     positions: VecDeque<LogPosition>,
     /// Index of each cursor in `positions`, counted from `first`.
-    known: HashMap<Cursor, u64>,
+    by_cursor: HashMap<Cursor, u64>,
     first: u64,
-    /// Purges of the next position are being applied: all purges before it have at most this
-    /// number.
+    /// Set while the purges of the next position are being applied: all purges before it have at
+    /// most this number.
     announced: Option<u64>,
-    need: Option<Cursor>,
-    /// A snapshot up to this position was begun but has not ended: it is partly applied.
+    required: Option<Cursor>,
+    /// A snapshot up to this position is only partly applied.
     unfinished: Option<Cursor>,
 }
 
@@ -61,24 +60,24 @@ impl Table {
         self.positions.back().map(|position| &position.cursor)
     }
 
-    fn knows(&self, cursor: &Cursor) -> bool {
+    fn has_applied(&self, cursor: &Cursor) -> bool {
         let covers = |newest: &Cursor| newest.covers(cursor) == Some(true);
-        self.known.contains_key(cursor) || self.newest().is_some_and(covers)
+        self.by_cursor.contains_key(cursor) || self.newest().is_some_and(covers)
     }
 
-    fn forget_oldest(&mut self) {
+    fn remove_oldest(&mut self) {
         let Some(oldest) = self.positions.pop_front() else { return };
-        if self.known.get(&oldest.cursor) == Some(&self.first) {
-            self.known.remove(&oldest.cursor);
+        if self.by_cursor.get(&oldest.cursor) == Some(&self.first) {
+            self.by_cursor.remove(&oldest.cursor);
         }
         self.first += 1;
     }
 }
 
 impl Cursors {
-    /// Remembers at most `most` positions.
-    pub(crate) fn new(most: usize) -> Self {
-        Self { table: Mutex::default(), passed: watch::Sender::new(0), most }
+    /// Remembers at most `max_positions` positions.
+    pub(crate) fn new(max_positions: usize) -> Self {
+        Self { table: Mutex::default(), passed: watch::Sender::new(0), max_positions }
     }
 
     fn table(&self) -> MutexGuard<'_, Table> {
@@ -89,36 +88,36 @@ impl Cursors {
     pub(crate) fn announce(&self, cursor: &Cursor, applied: u64) {
         let mut table = self.table();
         table.announced = Some(applied);
-        table.need = Some(cursor.clone());
+        table.required = Some(cursor.clone());
     }
 
-    /// Call it before applying a snapshot up to `cursor`. `anew` forgets all earlier positions.
-    pub(crate) fn begin_snapshot(&self, cursor: &Cursor, applied: u64, anew: bool) {
+    /// Call it before applying a snapshot up to `cursor`. `reset` drops all earlier positions.
+    pub(crate) fn begin_snapshot(&self, cursor: &Cursor, applied: u64, reset: bool) {
         self.announce(cursor, applied);
         let mut table = self.table();
         table.unfinished = Some(cursor.clone());
-        if anew {
+        if reset {
             table.positions.clear();
-            table.known.clear();
+            table.by_cursor.clear();
         }
     }
 
-    /// All purges up to `cursor` are applied, `applied` in total.
-    pub(crate) fn passed(&self, cursor: &Cursor, applied: u64) {
+    /// Records that all purges up to `cursor` are applied, `applied` in total.
+    pub(crate) fn mark_applied(&self, cursor: &Cursor, applied: u64) {
         let mut table = self.table();
         let before = table.announced.take().unwrap_or(applied);
-        let ends = |begun: &Cursor| cursor.covers(begun) == Some(true);
-        if table.unfinished.as_ref().is_some_and(ends) {
+        let completes = |snapshot: &Cursor| cursor.covers(snapshot) == Some(true);
+        if table.unfinished.as_ref().is_some_and(completes) {
             table.unfinished = None;
         }
-        if table.known.contains_key(cursor) {
-            return; // a repeated position keeps its first meaning
+        if table.by_cursor.contains_key(cursor) {
+            return; // a repeated position keeps its first mapping
         }
-        if table.positions.len() >= self.most {
-            table.forget_oldest();
+        if table.positions.len() >= self.max_positions {
+            table.remove_oldest();
         }
         let number = table.first + table.positions.len() as u64;
-        table.known.insert(cursor.clone(), number);
+        table.by_cursor.insert(cursor.clone(), number);
         table.positions.push_back(LogPosition { cursor: cursor.clone(), before, after: applied });
         drop(table);
         self.passed.send_modify(|count| *count = count.wrapping_add(1));
@@ -126,37 +125,37 @@ impl Cursors {
 
     /// The position that covers every purge whose number any reader has seen. Take the stamp first.
     /// `None` if there was no purge.
-    pub(crate) fn need(&self) -> Option<Cursor> {
+    pub(crate) fn required_cursor(&self) -> Option<Cursor> {
         let table = self.table();
-        table.unfinished.as_ref().or(table.need.as_ref()).cloned()
+        table.unfinished.as_ref().or(table.required.as_ref()).cloned()
     }
 
     /// Whether everything up to `cursor` is known to be applied here.
-    pub(crate) fn knows(&self, cursor: &Cursor) -> bool {
-        self.table().knows(cursor)
+    pub(crate) fn has_applied(&self, cursor: &Cursor) -> bool {
+        self.table().has_applied(cursor)
     }
 
-    /// Like [`Cursors::knows`], after waiting up to `limit`.
-    pub(crate) async fn reaches(&self, cursor: &Cursor, limit: Duration) -> bool {
+    /// Like [`Cursors::has_applied`], after waiting up to `limit`.
+    pub(crate) async fn wait_until_applied(&self, cursor: &Cursor, limit: Duration) -> bool {
         let mut passed = self.passed.subscribe();
-        let reached = timeout(limit, passed.wait_for(|_| self.knows(cursor))).await;
+        let reached = timeout(limit, passed.wait_for(|_| self.has_applied(cursor))).await;
         matches!(reached, Ok(Ok(_)))
     }
 
-    /// The last position whose purges a fetch with `stamp` has taken into account.
-    pub(crate) fn of_stamp(&self, stamp: u64) -> Option<Cursor> {
+    /// The last position whose purges are reflected in a fetch with `stamp`.
+    pub(crate) fn cursor_for_stamp(&self, stamp: u64) -> Option<Cursor> {
         let table = self.table();
-        let upto = table.positions.partition_point(|position| position.after <= stamp);
-        table.positions.get(upto.checked_sub(1)?).map(|position| position.cursor.clone())
+        let end = table.positions.partition_point(|position| position.after <= stamp);
+        table.positions.get(end.checked_sub(1)?).map(|position| position.cursor.clone())
     }
 
-    /// The highest purge number that an answer fetched at `cursor` takes into account; [`u64::MAX`]
-    /// while no purge came after it. `None` if unknown.
-    pub(crate) fn stamp_of(&self, cursor: &Cursor) -> Option<u64> {
+    /// The highest purge number reflected in a response fetched at `cursor`; [`u64::MAX`] while no
+    /// purge has followed it. `None` if unknown.
+    pub(crate) fn stamp_for_cursor(&self, cursor: &Cursor) -> Option<u64> {
         let table = self.table();
-        let number = *table.known.get(cursor)?;
-        let at = usize::try_from(number.checked_sub(table.first)?).ok()?;
-        let next = table.positions.get(at + 1).map(|position| position.before).or(table.announced);
+        let number = *table.by_cursor.get(cursor)?;
+        let index = usize::try_from(number.checked_sub(table.first)?).ok()?;
+        let next = table.positions.get(index + 1).map(|position| position.before).or(table.announced);
         Some(next.unwrap_or(u64::MAX))
     }
 }
@@ -172,22 +171,22 @@ mod tests {
     /// The stream delivers purge number `n` at position `n`.
     fn purge(cursors: &Cursors, n: usize) {
         cursors.announce(&cursor(n), n as u64 - 1);
-        cursors.passed(&cursor(n), n as u64);
+        cursors.mark_applied(&cursor(n), n as u64);
     }
 
     #[test]
     fn needs_a_purge_before_it_is_applied() {
         let cursors = Cursors::new(100);
-        assert_eq!(cursors.need(), None);
+        assert_eq!(cursors.required_cursor(), None);
         purge(&cursors, 1);
         cursors.announce(&cursor(2), 1);
-        assert_eq!(cursors.need(), Some(cursor(2)));
-        assert!(cursors.knows(&cursor(1)) && !cursors.knows(&cursor(2)));
+        assert_eq!(cursors.required_cursor(), Some(cursor(2)));
+        assert!(cursors.has_applied(&cursor(1)) && !cursors.has_applied(&cursor(2)));
         // An answer fetched at the first position does not include the second purge.
-        assert_eq!(cursors.stamp_of(&cursor(1)), Some(1));
-        cursors.passed(&cursor(2), 2);
-        assert!(cursors.knows(&cursor(2)));
-        assert_eq!(cursors.stamp_of(&cursor(2)), Some(u64::MAX));
+        assert_eq!(cursors.stamp_for_cursor(&cursor(1)), Some(1));
+        cursors.mark_applied(&cursor(2), 2);
+        assert!(cursors.has_applied(&cursor(2)));
+        assert_eq!(cursors.stamp_for_cursor(&cursor(2)), Some(u64::MAX));
     }
 
     #[test]
@@ -197,35 +196,35 @@ mod tests {
             purge(&cursors, n);
         }
         for n in 1..=4 {
-            assert_eq!(cursors.of_stamp(n as u64), Some(cursor(n)));
-            assert_eq!(cursors.stamp_of(&cursor(n)), Some(n as u64));
+            assert_eq!(cursors.cursor_for_stamp(n as u64), Some(cursor(n)));
+            assert_eq!(cursors.stamp_for_cursor(&cursor(n)), Some(n as u64));
         }
-        assert_eq!(cursors.of_stamp(0), None);
-        assert_eq!(cursors.of_stamp(99), Some(cursor(5)));
-        assert_eq!(cursors.stamp_of(&cursor(6)), None);
+        assert_eq!(cursors.cursor_for_stamp(0), None);
+        assert_eq!(cursors.cursor_for_stamp(99), Some(cursor(5)));
+        assert_eq!(cursors.stamp_for_cursor(&cursor(6)), None);
         // This edge's own purges (6 and 7) come between those of the stream. An answer that a
         // shield fetched at the earlier position is not older, because these requests went through
         // it.
         cursors.announce(&cursor(6), 7);
-        cursors.passed(&cursor(6), 8);
-        assert_eq!(cursors.stamp_of(&cursor(5)), Some(7));
-        assert_eq!(cursors.of_stamp(7), Some(cursor(5)));
+        cursors.mark_applied(&cursor(6), 8);
+        assert_eq!(cursors.stamp_for_cursor(&cursor(5)), Some(7));
+        assert_eq!(cursors.cursor_for_stamp(7), Some(cursor(5)));
     }
 
     #[test]
     fn repeated_positions_change_nothing() {
         let cursors = Cursors::new(100);
         purge(&cursors, 1);
-        cursors.passed(&cursor(1), 4);
+        cursors.mark_applied(&cursor(1), 4);
         purge(&cursors, 2);
-        cursors.passed(&cursor(1), 2);
-        assert_eq!(cursors.stamp_of(&cursor(1)), Some(1), "told once more, it says no more");
+        cursors.mark_applied(&cursor(1), 2);
+        assert_eq!(cursors.stamp_for_cursor(&cursor(1)), Some(1), "told once more, it says no more");
         let cursors = Cursors::new(100);
         purge(&cursors, 1);
-        cursors.passed(&cursor(1), 4);
-        assert_eq!(cursors.need(), Some(cursor(1)));
+        cursors.mark_applied(&cursor(1), 4);
+        assert_eq!(cursors.required_cursor(), Some(cursor(1)));
         assert_eq!(cursors.table().positions.len(), 1);
-        assert_eq!(cursors.stamp_of(&cursor(1)), Some(u64::MAX));
+        assert_eq!(cursors.stamp_for_cursor(&cursor(1)), Some(u64::MAX));
     }
 
     #[test]
@@ -234,14 +233,14 @@ mod tests {
         purge(&cursors, 1);
         cursors.begin_snapshot(&cursor(9), 1, false);
         purge(&cursors, 2); // another replica continues from the first position
-        assert_eq!(cursors.need(), Some(cursor(9)));
+        assert_eq!(cursors.required_cursor(), Some(cursor(9)));
         cursors.begin_snapshot(&cursor(12), 2, true);
-        assert_eq!(cursors.need(), Some(cursor(12)));
-        assert!(!cursors.knows(&cursor(1)) && cursors.stamp_of(&cursor(1)).is_none());
-        cursors.passed(&cursor(12), 5);
-        assert!(cursors.knows(&cursor(12)));
+        assert_eq!(cursors.required_cursor(), Some(cursor(12)));
+        assert!(!cursors.has_applied(&cursor(1)) && cursors.stamp_for_cursor(&cursor(1)).is_none());
+        cursors.mark_applied(&cursor(12), 5);
+        assert!(cursors.has_applied(&cursor(12)));
         purge(&cursors, 13);
-        assert_eq!(cursors.need(), Some(cursor(13)));
+        assert_eq!(cursors.required_cursor(), Some(cursor(13)));
     }
 
     #[test]
@@ -251,12 +250,12 @@ mod tests {
             purge(&cursors, n);
         }
         let table = cursors.table();
-        assert_eq!((table.positions.len(), table.known.len()), (16, 16));
+        assert_eq!((table.positions.len(), table.by_cursor.len()), (16, 16));
         drop(table);
-        assert_eq!(cursors.stamp_of(&cursor(34)), None);
-        assert_eq!(cursors.stamp_of(&cursor(35)), Some(35));
-        assert_eq!(cursors.of_stamp(34), None);
-        assert!(!cursors.knows(&cursor(34)));
+        assert_eq!(cursors.stamp_for_cursor(&cursor(34)), None);
+        assert_eq!(cursors.stamp_for_cursor(&cursor(35)), Some(35));
+        assert_eq!(cursors.cursor_for_stamp(34), None);
+        assert!(!cursors.has_applied(&cursor(34)));
     }
 
     #[tokio::test]
@@ -264,9 +263,9 @@ mod tests {
         let cursors = Cursors::new(16);
         let passes = async { purge(&cursors, 1) };
         let position = cursor(1);
-        let waits = cursors.reaches(&position, Duration::from_secs(30));
+        let waits = cursors.wait_until_applied(&position, Duration::from_secs(30));
         let (reached, ()) = tokio::join!(waits, passes);
         assert!(reached);
-        assert!(!cursors.reaches(&cursor(2), Duration::from_millis(1)).await);
+        assert!(!cursors.wait_until_applied(&cursor(2), Duration::from_millis(1)).await);
     }
 }

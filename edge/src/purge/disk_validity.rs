@@ -1,18 +1,18 @@
-//! Whether the edge may use what an earlier life of it stored on disk.
+//! Whether the edge may use responses that an earlier process stored on disk.
 //!
-//! Purges may have come while the edge was away. Until it has heard of them, old responses are hidden, and not
-//! even validated: a hard purge forbids that, too.
+//! Purges may have been issued while the edge was down. Until it has received them, old responses
+//! are hidden, and not even revalidated: a hard purge forbids that, too.
 //!
 //! | state | begins when | an old response is |
 //! | --- | --- | --- |
-//! | loading | the process starts; the lists of the disk are read | used as the next row says, once it is found |
-//! | behind | purges that were missed are not known yet | hidden |
-//! | current | a replica has answered, and the stream has reached the position that it named | used |
-//! | alone | `disk.purge_sync_timeout` is over, no replica answers or may be starting | used as `control_loss` says |
-//! | off | there is no journal of purges | gone |
+//! | loading | the process starts and reads the disk index | used as in the next row, once it is found |
+//! | behind | missed purges have not been received yet | hidden |
+//! | current | a replica has responded, and the stream has reached the position that it reported | used |
+//! | alone | `disk.purge_sync_timeout` is over, and no replica responds or may be starting | used according to `control_loss` |
+//! | off | there is no purge journal | discarded |
 //!
 //! # Invariants
-//! - Once current, it stays so: from then on, purges count for old responses as for any other.
+//! - The state current is final: from then on, purges apply to old responses as to any other.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -20,24 +20,23 @@ use std::time::{Duration, Instant};
 use tokio::sync::watch;
 use tokio::time::timeout_at;
 
-/// A replica that has answered counts as lost after this time without another answer: its purges may still be on
-/// their way here.
-const SILENCE: Duration = Duration::from_secs(10);
+/// A replica is considered lost this long after its last response. Until then, its purges may still
+/// arrive.
+const REPLICA_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Whether what an earlier life stored may be used now.
+/// Whether responses stored by an earlier process may be used now.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Old {
+pub(crate) enum DiskUsability {
     /// Like any stored response.
-    Yes,
-    /// Not yet. Wait no longer than until then.
-    Soon(Instant),
-    /// As `control_loss` of the route says: purges may be missing.
+    Usable,
+    /// Not yet: wait for the purges until this deadline.
+    WaitUntil(Instant),
+    /// Purges may be missing: `control_loss` of the route decides.
     Lagging,
-    /// Ask an origin, without a condition.
-    No,
+    /// Send an unconditional request to an origin.
+    Unusable,
 }
 
-/// See the module.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ValidityState {
     Loading,
@@ -48,11 +47,10 @@ pub(crate) enum ValidityState {
 }
 
 impl ValidityState {
-    /// All of them.
     pub(crate) const ALL: [Self; 5] =
         [Self::Loading, Self::Behind, Self::Current, Self::Alone, Self::Off];
 
-    /// The word in JSON, logs and metrics.
+    /// The name in JSON, logs and metrics.
     pub(crate) const fn token(self) -> &'static str {
         match self {
             Self::Loading => "loading",
@@ -64,120 +62,121 @@ impl ValidityState {
     }
 }
 
-/// What is known of purges.
+/// State of the purge sync.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-struct Knowledge {
+struct SyncState {
     is_current: bool,
     /// The journal of purges cannot be written.
     is_off: bool,
 }
 
-/// See the module.
 #[derive(Debug)]
 pub(crate) struct DiskValidity {
-    knowledge: watch::Sender<Knowledge>,
+    sync: watch::Sender<SyncState>,
     is_loading: AtomicBool,
-    began: Instant,
+    started_at: Instant,
     /// `disk.purge_sync_timeout`.
-    patience: Duration,
-    /// The edge is not alone before this time: nanoseconds since `began`.
-    expecting: AtomicU64,
-    /// When a replica last answered: nanoseconds since `began` plus one; 0 for never.
-    answered: AtomicU64,
+    sync_timeout: Duration,
+    /// Replicas may still be starting until this time: nanoseconds since `started_at`.
+    replica_deadline: AtomicU64,
+    /// When a replica last responded: nanoseconds since `started_at` plus one; 0 for never.
+    last_contact: AtomicU64,
 }
 
 impl DiskValidity {
-    /// For an edge without a control plane, or without a disk: it knows all purges.
-    pub(crate) fn open(began: Instant) -> Self {
-        let validity = Self::behind(began, Duration::ZERO);
-        validity.caught_up();
+    /// For an edge without a control plane or without a disk, which cannot have missed purges.
+    pub(crate) fn new_synced(started_at: Instant) -> Self {
+        let validity = Self::new_unsynced(started_at, Duration::ZERO);
+        validity.mark_synced();
         validity
     }
 
-    /// For an edge that has to hear what it has missed before `began`.
-    pub(crate) fn behind(began: Instant, patience: Duration) -> Self {
-        let knowledge = watch::Sender::new(Knowledge::default());
-        let (is_loading, answered) = (AtomicBool::new(false), AtomicU64::new(0));
-        let expecting = AtomicU64::new(0);
-        Self { knowledge, is_loading, began, patience, expecting, answered }
+    /// For an edge that must first receive the purges that it missed before `started_at`.
+    pub(crate) fn new_unsynced(started_at: Instant, sync_timeout: Duration) -> Self {
+        let sync = watch::Sender::new(SyncState::default());
+        let (is_loading, last_contact) = (AtomicBool::new(false), AtomicU64::new(0));
+        let replica_deadline = AtomicU64::new(0);
+        Self { sync, is_loading, started_at, sync_timeout, replica_deadline, last_contact }
     }
 
-    /// Replicas may be starting, too, for so long: that none answers does not mean that the edge is alone.
+    /// Replicas may need this long to start, too. Until then, a missing response does not mean that
+    /// the edge is isolated.
     pub(crate) fn expect_replicas(&self, time: Duration) {
         let time = u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
-        self.expecting.store(time, Ordering::Relaxed);
+        self.replica_deadline.store(time, Ordering::Relaxed);
     }
 
     /// Whether old responses may be used at `now`.
-    pub(crate) fn now(&self, now: Instant) -> Old {
-        let (Knowledge { is_current, is_off }, until) =
-            (*self.knowledge.borrow(), self.began + self.patience);
+    pub(crate) fn usability(&self, now: Instant) -> DiskUsability {
+        let (SyncState { is_current, is_off }, until) =
+            (*self.sync.borrow(), self.started_at + self.sync_timeout);
         if is_off {
-            Old::No
+            DiskUsability::Unusable
         } else if is_current {
-            Old::Yes
+            DiskUsability::Usable
         } else if now < until {
-            Old::Soon(until)
-        } else if self.is_alone(now) {
-            Old::Lagging
+            DiskUsability::WaitUntil(until)
+        } else if self.is_isolated(now) {
+            DiskUsability::Lagging
         } else {
-            Old::No
+            DiskUsability::Unusable
         }
     }
 
     /// Waits until old responses may be used, but not longer than `until`.
-    pub(crate) async fn opened(&self, until: Instant) -> Old {
-        let mut knowledge = self.knowledge.subscribe();
-        let known = knowledge.wait_for(|knowledge| *knowledge != Knowledge::default());
-        drop(timeout_at(until.into(), known).await);
-        self.now(until)
+    pub(crate) async fn wait_for_sync(&self, until: Instant) -> DiskUsability {
+        let mut sync = self.sync.subscribe();
+        let changed = sync.wait_for(|sync| *sync != SyncState::default());
+        drop(timeout_at(until.into(), changed).await);
+        self.usability(until)
     }
 
-    /// Its state, for people.
+    /// The state for status output.
     pub(crate) fn state(&self, now: Instant) -> ValidityState {
-        if self.knowledge.borrow().is_off {
+        if self.sync.borrow().is_off {
             ValidityState::Off
         } else if self.is_loading.load(Ordering::Relaxed) {
             ValidityState::Loading
         } else {
-            match self.now(now) {
-                Old::Yes => ValidityState::Current,
-                Old::Lagging => ValidityState::Alone,
-                Old::Soon(_) | Old::No => ValidityState::Behind,
+            match self.usability(now) {
+                DiskUsability::Usable => ValidityState::Current,
+                DiskUsability::Lagging => ValidityState::Alone,
+                DiskUsability::WaitUntil(_) | DiskUsability::Unusable => ValidityState::Behind,
             }
         }
     }
 
-    /// Whether the lists of the disk are being read.
+    /// Sets whether the disk index is being loaded.
     pub(crate) fn set_loading(&self, is_loading: bool) {
         self.is_loading.store(is_loading, Ordering::Relaxed);
     }
 
-    fn is_alone(&self, now: Instant) -> bool {
-        let Some(answered) = self.answered.load(Ordering::Relaxed).checked_sub(1) else {
-            let expecting = Duration::from_nanos(self.expecting.load(Ordering::Relaxed));
-            return now.saturating_duration_since(self.began) >= expecting;
+    fn is_isolated(&self, now: Instant) -> bool {
+        let Some(last_contact) = self.last_contact.load(Ordering::Relaxed).checked_sub(1) else {
+            let replica_deadline = Duration::from_nanos(self.replica_deadline.load(Ordering::Relaxed));
+            return now.saturating_duration_since(self.started_at) >= replica_deadline;
         };
-        let silent = now.saturating_duration_since(self.began + Duration::from_nanos(answered));
-        silent > self.patience.max(SILENCE)
+        let elapsed = now.saturating_duration_since(self.started_at + Duration::from_nanos(last_contact));
+        elapsed > self.sync_timeout.max(REPLICA_TIMEOUT)
     }
 
-    /// A replica has answered at `now`: its purges are to be expected.
-    pub(crate) fn answered(&self, now: Instant) {
-        let since = now.saturating_duration_since(self.began).as_nanos();
+    /// Records that a replica responded at `now`, so its purges are expected.
+    pub(crate) fn record_contact(&self, now: Instant) {
+        let since = now.saturating_duration_since(self.started_at).as_nanos();
         let since = u64::try_from(since).unwrap_or(u64::MAX - 1);
-        self.answered.fetch_max(since + 1, Ordering::Relaxed);
+        self.last_contact.fetch_max(since + 1, Ordering::Relaxed);
     }
 
-    /// All purges are known that were acknowledged before this life. Returns whether that is news.
-    pub(crate) fn caught_up(&self) -> bool {
-        self.knowledge
-            .send_if_modified(|knowledge| !std::mem::replace(&mut knowledge.is_current, true))
+    /// Records that all purges acknowledged before this process started are applied. Returns
+    /// whether the state changed.
+    pub(crate) fn mark_synced(&self) -> bool {
+        self.sync
+            .send_if_modified(|sync| !std::mem::replace(&mut sync.is_current, true))
     }
 
-    /// Whether the journal of purges can be written. If not, nothing old is used.
+    /// Sets whether the purge journal is unwritable. If so, no old response is used.
     pub(crate) fn set_off(&self, is_off: bool) {
-        self.knowledge.send_modify(|knowledge| knowledge.is_off = is_off);
+        self.sync.send_modify(|sync| sync.is_off = is_off);
     }
 }
 
@@ -193,47 +192,47 @@ mod tests {
     #[test]
     fn old_responses_wait_for_missed_purges() {
         let (zero, second) = (start(), Duration::from_secs(1));
-        let validity = DiskValidity::behind(zero, second);
+        let validity = DiskValidity::new_unsynced(zero, second);
         let at = |seconds| zero + second * seconds;
-        assert_eq!(validity.now(zero), Old::Soon(at(1)));
+        assert_eq!(validity.usability(zero), DiskUsability::WaitUntil(at(1)));
         assert_eq!(
-            (validity.now(at(1)), validity.state(at(1))),
-            (Old::Lagging, ValidityState::Alone)
+            (validity.usability(at(1)), validity.state(at(1))),
+            (DiskUsability::Lagging, ValidityState::Alone)
         );
-        validity.answered(at(2)); // its purges are on their way
-        assert_eq!((validity.now(at(3)), validity.state(at(3))), (Old::No, ValidityState::Behind));
-        assert_eq!(validity.now(at(13)), Old::Lagging, "the replica is lost");
+        validity.record_contact(at(2)); // its purges are on their way
+        assert_eq!((validity.usability(at(3)), validity.state(at(3))), (DiskUsability::Unusable, ValidityState::Behind));
+        assert_eq!(validity.usability(at(13)), DiskUsability::Lagging, "the replica is lost");
         validity.set_loading(true);
         assert_eq!(validity.state(at(3)), ValidityState::Loading);
         validity.set_loading(false);
-        assert!(validity.caught_up() && !validity.caught_up());
-        assert_eq!((validity.now(zero), validity.state(zero)), (Old::Yes, ValidityState::Current));
+        assert!(validity.mark_synced() && !validity.mark_synced());
+        assert_eq!((validity.usability(zero), validity.state(zero)), (DiskUsability::Usable, ValidityState::Current));
         validity.set_off(true);
-        assert_eq!((validity.now(at(3)), validity.state(at(3))), (Old::No, ValidityState::Off));
+        assert_eq!((validity.usability(at(3)), validity.state(at(3))), (DiskUsability::Unusable, ValidityState::Off));
         validity.set_off(false);
-        assert_eq!(validity.now(at(3)), Old::Yes);
-        assert_eq!(DiskValidity::open(zero).now(zero), Old::Yes);
+        assert_eq!(validity.usability(at(3)), DiskUsability::Usable);
+        assert_eq!(DiskValidity::new_synced(zero).usability(zero), DiskUsability::Usable);
     }
 
     #[test]
     fn an_edge_is_not_alone_while_replicas_may_be_starting() {
         let (zero, second) = (start(), Duration::from_secs(1));
-        let validity = DiskValidity::behind(zero, second);
+        let validity = DiskValidity::new_unsynced(zero, second);
         validity.expect_replicas(second * 30);
-        let at = |seconds| validity.now(zero + second * seconds);
-        assert_eq!((at(0), at(1)), (Old::Soon(zero + second), Old::No), "no request waits longer");
-        assert_eq!((at(29), at(30)), (Old::No, Old::Lagging));
-        validity.caught_up();
-        assert_eq!(validity.now(zero), Old::Yes);
+        let at = |seconds| validity.usability(zero + second * seconds);
+        assert_eq!((at(0), at(1)), (DiskUsability::WaitUntil(zero + second), DiskUsability::Unusable), "no request waits longer");
+        assert_eq!((at(29), at(30)), (DiskUsability::Unusable, DiskUsability::Lagging));
+        validity.mark_synced();
+        assert_eq!(validity.usability(zero), DiskUsability::Usable);
     }
 
     #[tokio::test]
     async fn waiting_requests_go_on_as_soon_as_purges_are_known() {
         let (zero, long) = (start(), Duration::from_secs(60));
-        let validity = DiskValidity::behind(zero, long);
-        let (found, _) = tokio::join!(validity.opened(zero + long), async { validity.caught_up() });
-        assert_eq!(found, Old::Yes);
-        let validity = DiskValidity::behind(zero, Duration::ZERO);
-        assert_eq!(validity.opened(zero).await, Old::Lagging);
+        let validity = DiskValidity::new_unsynced(zero, long);
+        let (found, _) = tokio::join!(validity.wait_for_sync(zero + long), async { validity.mark_synced() });
+        assert_eq!(found, DiskUsability::Usable);
+        let validity = DiskValidity::new_unsynced(zero, Duration::ZERO);
+        assert_eq!(validity.wait_for_sync(zero).await, DiskUsability::Lagging);
     }
 }

@@ -5,18 +5,18 @@ use std::sync::Arc;
 
 use proptest::prelude::*;
 
-use crate::purge::epochs::{Demand, Epochs, Limits, Mark, PurgeState, Stamp, Tags};
-use crate::purge::selector::{Group, Resource, Selector, Strength};
-use crate::purge::selector_table::Newest;
+use crate::purge::epochs::{RequiredEpoch, Epochs, EpochLimits, PurgeMark, PurgeState, Stamp, Tags};
+use crate::purge::selector::{Group, Resource, Selector, PurgeStrength};
+use crate::purge::selector_table::NewestEpochs;
 
-const ROOMY: Limits = Limits { selectors: 10_000, shards: 3 };
+const ROOMY: EpochLimits = EpochLimits { selectors: 10_000, shards: 3 };
 
 fn resource(target: &'static str) -> Resource<'static> {
     Resource { site: "shop", host: "", target }
 }
 
 fn tagged(epochs: &Epochs, tags: &[&str]) -> Tags {
-    epochs.tags(tags.iter().copied())
+    epochs.hash_tags(tags.iter().copied())
 }
 
 #[test]
@@ -46,20 +46,20 @@ fn selectors_match_only_what_they_name() {
         (Selector::Tag("/img/a.png?v=1"), false),
     ];
     for (selector, matches) in rows {
-        for strength in [Strength::Hard, Strength::Soft] {
+        for strength in [PurgeStrength::Hard, PurgeStrength::Soft] {
             let epochs = Epochs::new(ROOMY, 7);
             let tags = tagged(&epochs, &["blue", "red"]);
-            let mark = Mark::new(epochs.stamp().epoch(), tags.clone());
+            let mark = PurgeMark::new(epochs.stamp().epoch(), tags.clone());
             epochs.apply([selector], strength);
             let want = match (matches, strength) {
                 (false, _) => PurgeState::Current,
-                (true, Strength::Hard) => PurgeState::Purged,
-                (true, Strength::Soft) => PurgeState::Outdated,
+                (true, PurgeStrength::Hard) => PurgeState::Purged,
+                (true, PurgeStrength::Soft) => PurgeState::Outdated,
             };
             for _ in 0..2 {
                 assert_eq!(epochs.purge_state(&mark, || stored), want, "{selector:?} {strength:?}");
             }
-            let after = Mark::new(epochs.stamp().epoch(), tags);
+            let after = PurgeMark::new(epochs.stamp().epoch(), tags);
             assert_eq!(epochs.purge_state(&after, || stored), PurgeState::Current, "{selector:?}");
         }
     }
@@ -80,9 +80,9 @@ fn groups_belong_to_one_origin() {
     let stored = resource("/a");
     for (selector, matches) in rows {
         let epochs = Epochs::new(ROOMY, 7);
-        let labels = epochs.labels(["red"].into_iter(), &stored, ["g"].into_iter());
-        let mark = Mark::new(epochs.stamp().epoch(), labels);
-        epochs.apply([selector], Strength::Hard);
+        let labels = epochs.hash_labels(["red"].into_iter(), &stored, ["g"].into_iter());
+        let mark = PurgeMark::new(epochs.stamp().epoch(), labels);
+        epochs.apply([selector], PurgeStrength::Hard);
         let purged = epochs.purge_state(&mark, || stored) == PurgeState::Purged;
         assert_eq!(purged, matches, "{selector:?}");
     }
@@ -91,10 +91,10 @@ fn groups_belong_to_one_origin() {
 #[test]
 fn skips_lookups_without_new_purges() {
     let epochs = Epochs::new(ROOMY, 7);
-    let mark = Mark::new(0, Tags::default());
+    let mark = PurgeMark::new(0, Tags::default());
     let never = || -> Resource<'static> { panic!("this is a look into the table") };
     assert_eq!(epochs.purge_state(&mark, never), PurgeState::Current);
-    epochs.apply([Selector::Tag("red")], Strength::Hard);
+    epochs.apply([Selector::Tag("red")], PurgeStrength::Hard);
     assert_eq!(epochs.purge_state(&mark, || resource("/")), PurgeState::Current);
     assert_eq!(epochs.purge_state(&mark, never), PurgeState::Current);
 }
@@ -104,7 +104,7 @@ fn long_prefixes_are_shortened_and_purge_more() {
     let epochs = Epochs::new(ROOMY, 7);
     let long = format!("/{}", "a".repeat(8 * 1024 - 1));
     let longer = format!("{long}b");
-    epochs.apply([Selector::Prefix { site: None, path: &longer }], Strength::Hard);
+    epochs.apply([Selector::Prefix { site: None, path: &longer }], PurgeStrength::Hard);
     let at =
         |target| epochs.newest(&Resource { site: "s", host: "", target }, &Tags::default()).hard;
     assert_eq!((at(&long), at(&longer)), (1, 1));
@@ -114,33 +114,33 @@ fn long_prefixes_are_shortened_and_purge_more() {
 #[test]
 fn lists_matching_selectors_by_name() {
     let epochs = Epochs::new(ROOMY, 7);
-    epochs.apply([Selector::Prefix { site: None, path: "/im" }], Strength::Soft);
+    epochs.apply([Selector::Prefix { site: None, path: "/im" }], PurgeStrength::Soft);
     epochs.apply(
         [Selector::Site("shop"), Selector::Prefix { site: None, path: "/x" }],
-        Strength::Hard,
+        PurgeStrength::Hard,
     );
-    let reported = epochs.prefixes(&resource("/img/a"));
+    let reported = epochs.matching_prefixes(&resource("/img/a"));
     let want = [
-        (Selector::Prefix { site: Some("shop"), path: "" }, Newest { hard: 2, soft: 0 }),
-        (Selector::Prefix { site: None, path: "/im" }, Newest { hard: 0, soft: 1 }),
+        (Selector::Prefix { site: Some("shop"), path: "" }, NewestEpochs { hard: 2, soft: 0 }),
+        (Selector::Prefix { site: None, path: "/im" }, NewestEpochs { hard: 0, soft: 1 }),
     ];
     assert_eq!(reported, want);
 }
 
 #[test]
 fn a_full_table_folds_into_sites() {
-    let epochs = Epochs::new(Limits { selectors: 100, shards: 1 }, 7);
+    let epochs = Epochs::new(EpochLimits { selectors: 100, shards: 1 }, 7);
     let stamp = epochs.stamp().epoch();
     let mark =
-        |site| (Mark::new(stamp, Tags::default()), Resource { site, host: "", target: "/none" });
+        |site| (PurgeMark::new(stamp, Tags::default()), Resource { site, host: "", target: "/none" });
     let (shop, other) = (mark("shop"), mark("other"));
     for n in 0..1_000 {
         let target = format!("/{n}");
         let url = Resource { site: "shop", host: "", target: &target };
-        epochs.apply([Selector::Url(url)], Strength::Hard);
-        assert!(epochs.selectors() <= 101, "{n}: {}", epochs.selectors());
+        epochs.apply([Selector::Url(url)], PurgeStrength::Hard);
+        assert!(epochs.selector_count() <= 101, "{n}: {}", epochs.selector_count());
     }
-    assert!(epochs.folded() >= 900);
+    assert!(epochs.folded_count() >= 900);
     assert_eq!(
         epochs.purge_state(&shop.0, || shop.1),
         PurgeState::Purged,
@@ -153,9 +153,9 @@ fn a_full_table_folds_into_sites() {
 fn a_sweep_keeps_selectors_for_running_fetches() {
     let epochs = Epochs::new(ROOMY, 7);
     let slow = epochs.stamp();
-    epochs.apply([Selector::Tag("red")], Strength::Hard);
+    epochs.apply([Selector::Tag("red")], PurgeStrength::Hard);
     let quick = epochs.stamp();
-    epochs.apply([Selector::Tag("blue")], Strength::Hard);
+    epochs.apply([Selector::Tag("blue")], PurgeStrength::Hard);
     assert_eq!(epochs.end_sweep(epochs.begin_sweep(), None), 0);
     let began_meanwhile = epochs.begin_sweep();
     drop(slow);
@@ -165,10 +165,10 @@ fn a_sweep_keeps_selectors_for_running_fetches() {
         "it may have been stored behind the look"
     );
     assert_eq!(epochs.end_sweep(epochs.begin_sweep(), None), 1, "red");
-    assert_eq!(epochs.of(Selector::Tag("blue")).hard, 2);
+    assert_eq!(epochs.newest_for_selector(Selector::Tag("blue")).hard, 2);
     drop(quick);
     assert_eq!(epochs.end_sweep(epochs.begin_sweep(), None), 1);
-    assert_eq!(epochs.selectors(), 0);
+    assert_eq!(epochs.selector_count(), 0);
 }
 
 /// A selector that owns its text.
@@ -232,8 +232,8 @@ fn event() -> impl Strategy<Value = Event> {
 /// All purges and all stored responses.
 #[derive(Default)]
 struct Naive {
-    purges: Vec<(Vec<Owned>, Strength)>,
-    stored: Vec<(Mark, String, String, Vec<String>)>,
+    purges: Vec<(Vec<Owned>, PurgeStrength)>,
+    stored: Vec<(PurgeMark, String, String, Vec<String>)>,
 }
 
 impl Naive {
@@ -253,8 +253,8 @@ impl Naive {
                 Owned::Tag(tag) => tags.contains(tag),
             });
             match (matches, strength) {
-                (true, Strength::Hard) => return PurgeState::Purged,
-                (true, Strength::Soft) => standing = PurgeState::Outdated,
+                (true, PurgeStrength::Hard) => return PurgeState::Purged,
+                (true, PurgeStrength::Soft) => standing = PurgeState::Outdated,
                 (false, _) => {}
             }
         }
@@ -264,13 +264,13 @@ impl Naive {
 
 /// Plays `events`, and checks `law` for each stored response after each: the table's answer and the
 /// expected one.
-fn play(limits: Limits, events: Vec<Event>, law: impl Fn(PurgeState, PurgeState) -> bool) {
+fn play(limits: EpochLimits, events: Vec<Event>, law: impl Fn(PurgeState, PurgeState) -> bool) {
     let epochs = Epochs::new(limits, 99);
     let (mut naive, mut flights, mut sweep) = (Naive::default(), Vec::<Stamp>::new(), None);
     for event in events {
         match event {
             Event::Purge(selectors, soft) => {
-                let strength = if soft { Strength::Soft } else { Strength::Hard };
+                let strength = if soft { PurgeStrength::Soft } else { PurgeStrength::Hard };
                 epochs.apply(selectors.iter().map(Owned::selector), strength);
                 naive.purges.push((selectors, strength));
             }
@@ -280,7 +280,7 @@ fn play(limits: Limits, events: Vec<Event>, law: impl Fn(PurgeState, PurgeState)
                     continue;
                 }
                 let stamp = flights.swap_remove(which % flights.len());
-                let mark = Mark::new(stamp.epoch(), epochs.tags(tags.iter().map(String::as_str)));
+                let mark = PurgeMark::new(stamp.epoch(), epochs.hash_tags(tags.iter().map(String::as_str)));
                 naive.stored.push((mark, site, target, tags));
             }
             Event::BeginSweep => {
@@ -319,7 +319,7 @@ proptest! {
             PurgeState::Outdated => 1,
             PurgeState::Purged => 2,
         };
-        play(Limits { selectors: 2, shards: 1 }, events, |found, want| rank(found) >= rank(want));
+        play(EpochLimits { selectors: 2, shards: 1 }, events, |found, want| rank(found) >= rank(want));
     }
 }
 
@@ -335,7 +335,7 @@ fn nested_folding_keeps_prefix_lengths() {
         Event::Store(0, "a".into(), "//".into(), Vec::new()),
         prefix("//"),
     ];
-    play(Limits { selectors: 2, shards: 1 }, events, |found, want| found == want);
+    play(EpochLimits { selectors: 2, shards: 1 }, events, |found, want| found == want);
 }
 
 /// When a fetch takes its stamp.
@@ -372,7 +372,7 @@ struct Flight {
 }
 
 struct Request {
-    demand: Demand,
+    demand: RequiredEpoch,
     after_purge: bool,
 }
 
@@ -384,7 +384,7 @@ struct Race {
     joins: Joins,
     origin: u8,
     is_purged: bool,
-    stored: Option<(u8, Mark)>,
+    stored: Option<(u8, PurgeMark)>,
     flights: Vec<Flight>,
     requests: usize,
     /// A request after the purge got the old content.
@@ -395,7 +395,7 @@ impl Race {
     const URL: Resource<'static> = Resource { site: "shop", host: "", target: "/a" };
 
     fn new(selector: Selector<'static>, stamped: Stamped, joins: Joins) -> Self {
-        let epochs = Epochs::new(Limits { selectors: 16, shards: 1 }, 1);
+        let epochs = Epochs::new(EpochLimits { selectors: 16, shards: 1 }, 1);
         let (stored, flights) = (None, Vec::new());
         let (origin, is_purged, requests, is_broken) = (0, false, 0, false);
         Self {
@@ -434,11 +434,11 @@ impl Race {
             Step::Change => self.origin = 1,
             Step::Purge => {
                 self.is_purged = true;
-                self.epochs.apply([self.selector], Strength::Hard);
+                self.epochs.apply([self.selector], PurgeStrength::Hard);
             }
             Step::Request => {
                 self.requests += 1;
-                let demand = self.epochs.demand();
+                let demand = self.epochs.required_epoch();
                 self.ask(Request { demand, after_purge: self.is_purged });
             }
             Step::Answer(n) => self.flights[n].content = Some(self.origin),
@@ -487,7 +487,7 @@ impl Race {
             Stamped::AtItsBeginning => stamp.epoch(),
             Stamped::AtItsEnd => self.epochs.current(),
         };
-        self.stored = Some((content, Mark::new(epoch, tags)));
+        self.stored = Some((content, PurgeMark::new(epoch, tags)));
     }
 }
 

@@ -1,15 +1,18 @@
-//! What the edge knows of purges, kept on disk for its next start.
+//! The purge journal: persists the edge's purge state for its next start.
 //!
-//! An edge that starts with a journal knows all purges up to its end, and follows the stream from there. What the
-//! journal may have lost, the stream tells again. [`crate::purge::disk_validity`] hides old responses until then.
+//! An edge that starts with a journal has all purges up to its end, and follows the stream from
+//! there. The stream resends whatever the journal may have lost. [`crate::purge::disk_validity`]
+//! hides old responses until then.
 //!
 //! # Invariants
-//! - A record is added before what it says can be relied on, and after all that it relies on: a purge before its
-//!   number is published, a position of the stream after the purges and registers up to there.
-//! - Purges that no stream tells again are on disk before the client has its answer ([`PurgeJournal::keep_own`]).
-//! - Nothing here waits for the disk, except at the start.
+//! - A record is appended before anything relies on it, and after everything that it relies on: a
+//!   purge before its number is published, a stream position after the purges and registers up to
+//!   there.
+//! - Local purges, which no stream resends, are on disk before the client gets its response
+//!   ([`PurgeJournal::sync_local_purge`]).
+//! - Nothing here blocks on the disk, except at startup.
 //!
-//! Absent on purpose: what purges match, and files.
+//! Out of scope: matching purges, and the file format.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -28,109 +31,108 @@ use tokio::time::timeout;
 use tracing::{info, warn};
 
 use crate::purge::disk_validity::DiskValidity;
-use crate::purge::epochs::{Epochs, KeptEpochs, Limits, PurgeLog};
-use crate::purge::journal_records::{Facts, KeptMoment, Memory, Record};
-use crate::purge::selector_table::Newest;
+use crate::purge::epochs::{Epochs, PersistedEpochs, EpochLimits, PurgeLog};
+use crate::purge::journal_records::{JournalMeta, PersistedTimestamp, JournalState, Record};
+use crate::purge::selector_table::NewestEpochs;
 
-/// How long an answer waits for a disk that hangs.
-const MAX_WAIT: Duration = Duration::from_secs(2);
+/// How long a response waits for a hung disk.
+const SYNC_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How often the journal says that all purges are known.
-const COMPLETE_EVERY: Duration = Duration::from_secs(1);
+/// How often the journal records that the edge is in sync.
+const SYNC_RECORD_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A moment on all clocks.
+/// A point in time on all clocks.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Moment {
+pub(crate) struct Timestamp {
     pub(crate) now: Now,
-    /// Time since the system has started.
     pub(crate) since_boot: Duration,
 }
 
-/// What the control plane had told before the start.
+/// Control plane state received before the restart.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct Resumed {
-    /// The position from which the stream goes on.
+pub(crate) struct ResumeState {
+    /// The position at which the stream resumes.
     pub(crate) cursor: Cursor,
     /// Registers for edges.
-    pub(crate) told: BTreeMap<String, Value>,
-    /// All purges are known that were acknowledged before.
-    pub(crate) complete: Option<Instant>,
+    pub(crate) registers: BTreeMap<String, Value>,
+    /// All purges acknowledged before this time are applied.
+    pub(crate) synced_at: Option<Instant>,
 }
 
-/// See the module.
 pub(crate) struct PurgeJournal {
     pub(crate) epochs: Arc<Epochs>,
     pub(crate) validity: Arc<DiskValidity>,
-    /// Unset: nothing outlives this process, so far.
-    log: OnceLock<Arc<Log>>,
-    facts: Arc<Mutex<Facts>>,
-    /// Held while facts change, or while a journal begins: each change is in its beginning, or after it.
-    changing: Mutex<()>,
-    /// Whether the facts are complete: there is a disk, or there will be one.
-    has_facts: bool,
-    resumed: Option<Resumed>,
-    has_old: bool,
-    /// How sites wrote their keys at the end of the journal that this process has read.
-    keys_before: BTreeMap<String, u64>,
+    /// Unset while nothing is persisted.
+    log: OnceLock<Arc<JournalWriter>>,
+    meta: Arc<Mutex<JournalMeta>>,
+    /// Held while the metadata changes or a journal starts, so that each change is either in the
+    /// initial snapshot or appended after it.
+    change_lock: Mutex<()>,
+    /// Whether the metadata is tracked: there is a disk, or there will be one.
+    tracks_meta: bool,
+    resumed: Option<ResumeState>,
+    has_history: bool,
+    /// The cache key fingerprints of the sites at the end of the journal that this process read.
+    previous_key_rules: BTreeMap<String, u64>,
     /// Distinguishes this process from an earlier one with the same counts.
-    run: u32,
+    run_id: u32,
 }
 
-/// What a process knows of those before it.
-struct Before {
+/// State inherited from earlier processes.
+struct PreviousState {
     epochs: Arc<Epochs>,
-    facts: Facts,
-    /// See [`PurgeJournal::has_old`].
-    has_old: bool,
-    /// The system has not started anew since.
+    meta: JournalMeta,
+    /// See [`PurgeJournal::has_history`].
+    has_history: bool,
+    /// The machine has not rebooted since.
     is_same_boot: bool,
 }
 
-/// The journal, and what it has said.
-struct Log {
+/// The open journal and its write state.
+struct JournalWriter {
     journal: Journal,
-    /// Own purges that are on disk, or that the disk has refused.
-    own_settled: Arc<AtomicU64>,
-    /// An answer has waited for the disk in vain, so others do not, until it answers.
-    hangs: Arc<AtomicBool>,
-    /// When all purges were known, as written last.
-    complete: Mutex<Option<Instant>>,
+    /// Number of local purges that are on disk, or whose write has failed.
+    local_settled: Arc<AtomicU64>,
+    /// A sync has timed out, so further responses do not wait until the disk recovers.
+    is_stalled: Arc<AtomicBool>,
+    /// The last sync time that was written.
+    synced_at: Mutex<Option<Instant>>,
 }
 
 fn millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
-impl PurgeLog for Arc<Log> {
-    fn purged(&self, purge: KeptEpochs) {
-        self.journal.append(Record::Purge(purge).bytes());
+impl PurgeLog for Arc<JournalWriter> {
+    fn append(&self, purge: PersistedEpochs) {
+        self.journal.append(Record::Purge(purge).encode());
     }
 }
 
-/// What a journal begins with, whenever it does.
-struct Everything {
-    /// Not counted: otherwise neither would ever be dropped.
+/// Provides the snapshot with which each journal file starts.
+struct SnapshotSource {
+    /// Weak, to avoid a reference cycle.
     epochs: Weak<Epochs>,
-    facts: Arc<Mutex<Facts>>,
+    meta: Arc<Mutex<JournalMeta>>,
     validity: Arc<DiskValidity>,
 }
 
-impl Source for Everything {
+impl Source for SnapshotSource {
     fn snapshot(&self) -> Option<Vec<Vec<u8>>> {
         // Read first: the purges up to its position are then in the table.
-        let facts = self.facts.lock().clone();
+        let meta = self.meta.lock().clone();
         let epochs = self.epochs.upgrade()?;
-        Some(Memory { seed: epochs.seed(), epochs: epochs.kept(), facts }.snapshot())
+        Some(JournalState { seed: epochs.seed(), epochs: epochs.snapshot(), meta }.into_records())
     }
 
-    fn changed(&self, works: bool) {
-        self.validity.set_off(!works);
+    fn changed(&self, is_writable: bool) {
+        self.validity.set_off(!is_writable);
     }
 }
 
-/// What was read at the start, if it can be used. Its end may be lost if there is a control plane: that tells its
-/// purges again, and notices if own ones are missing.
-fn read(past: Result<Past, JournalError>, has_control: bool) -> Result<Option<Memory>, String> {
+/// Parses the journal read at startup. With a control plane, a lost tail is acceptable: the control
+/// plane resends its purges, and detects missing local ones.
+fn load_state(past: Result<Past, JournalError>, has_control: bool) -> Result<Option<JournalState>, String> {
     let past = past.map_err(|error| error.to_string())?;
     if let Some(at) = past.ended_at {
         if !has_control {
@@ -141,178 +143,182 @@ fn read(past: Result<Past, JournalError>, has_control: bool) -> Result<Option<Me
             "the last purges before the power failure are lost: the control plane sends them again"
         );
     }
-    Memory::read(&past.records).map_err(|error| error.to_string())
+    JournalState::from_records(&past.records).map_err(|error| error.to_string())
 }
 
-/// The same, unless there were purges that it lacks.
-fn read_all(folder: &Folder, has_control: bool) -> Result<Option<Memory>, String> {
-    let memory = read(Journal::read(folder), has_control)?;
-    if memory.is_some() && folder.was_passed_over() {
+/// Loads the journal, and fails if another process has applied purges without recording them.
+fn load_complete_state(dir: &Folder, has_control: bool) -> Result<Option<JournalState>, String> {
+    let state = load_state(Journal::read(dir), has_control)?;
+    if state.is_some() && dir.was_passed_over() {
         return Err("another process of this edge has run without the disk".to_owned());
     }
-    Ok(memory)
+    Ok(state)
 }
 
-/// The moment on this process's clock; `None` if a clock was set back.
-fn instant(moment: KeptMoment, start: &Moment, is_same_boot: bool) -> Option<Instant> {
+/// Converts a timestamp to this process's monotonic clock; `None` if a clock was set back.
+fn to_instant(timestamp: PersistedTimestamp, start: &Timestamp, is_same_boot: bool) -> Option<Instant> {
     let (now, then) = if is_same_boot {
-        (start.since_boot, moment.since_boot)
+        (start.since_boot, timestamp.since_boot)
     } else {
-        (start.now.wall.duration_since(UNIX_EPOCH).ok()?, moment.wall)
+        (start.now.wall.duration_since(UNIX_EPOCH).ok()?, timestamp.wall)
     };
     start.now.mono.checked_sub(now.checked_sub(Duration::from_millis(then))?)
 }
 
 impl PurgeJournal {
     /// For an edge without a disk.
-    pub(crate) fn none(limits: Limits, began: Instant) -> Self {
+    pub(crate) fn without_disk(limits: EpochLimits, started_at: Instant) -> Self {
         let (epochs, validity) =
-            (Epochs::new(limits, rand::random()), Arc::new(DiskValidity::open(began)));
+            (Epochs::new(limits, rand::random()), Arc::new(DiskValidity::new_synced(started_at)));
         Self {
             epochs,
             validity,
             log: OnceLock::new(),
-            facts: Arc::default(),
-            changing: Mutex::default(),
-            has_facts: false,
+            meta: Arc::default(),
+            change_lock: Mutex::default(),
+            tracks_meta: false,
             resumed: None,
-            has_old: false,
-            keys_before: BTreeMap::new(),
-            run: rand::random(),
+            has_history: false,
+            previous_key_rules: BTreeMap::new(),
+            run_id: rand::random(),
         }
     }
 
-    /// For an edge whose disk another process has now. If this one can read what that has written so far, it goes on
-    /// from there, and may use the disk later: see [`Self::adopt`]. `patience` as for [`Self::open`].
-    pub(crate) fn waiting(
-        before: Option<&Waiting>,
-        limits: Limits,
-        patience: Option<Duration>,
-        start: &Moment,
+    /// For an edge whose disk is held by another process. If the journal written so far is
+    /// readable, this process continues from there, and may use the disk later: see
+    /// [`Self::take_over`]. `sync_timeout` as for [`Self::open`].
+    pub(crate) fn for_handover(
+        handover: Option<&Waiting>,
+        limits: EpochLimits,
+        sync_timeout: Option<Duration>,
+        start: &Timestamp,
     ) -> Self {
-        let memory = before.map_or(Ok(None), |before| read(before.past(), patience.is_some()));
-        match memory {
-            Ok(Some(Memory { seed, epochs, facts })) => {
-                let epochs = Epochs::restored(limits, seed, epochs);
-                let before = Before { epochs, facts, has_old: true, is_same_boot: true };
-                Self::after(before, patience, start)
+        let state = handover.map_or(Ok(None), |handover| load_state(handover.past(), sync_timeout.is_some()));
+        match state {
+            Ok(Some(JournalState { seed, epochs, meta })) => {
+                let epochs = Epochs::restore(limits, seed, epochs);
+                let handover = PreviousState { epochs, meta, has_history: true, is_same_boot: true };
+                Self::from_previous(handover, sync_timeout, start)
             }
-            Ok(None) => Self { has_facts: true, ..Self::none(limits, start.now.mono) },
+            Ok(None) => Self { tracks_meta: true, ..Self::without_disk(limits, start.now.mono) },
             Err(error) => {
                 info!(
                     error,
                     "the purges of the other process are unknown: its disk cache will be discarded"
                 );
-                Self { has_facts: true, ..Self::none(limits, start.now.mono) }
+                Self { tracks_meta: true, ..Self::without_disk(limits, start.now.mono) }
             }
         }
     }
 
-    /// Goes on with what is known from before.
-    fn after(before: Before, patience: Option<Duration>, start: &Moment) -> Self {
-        let Before { epochs, facts, has_old, is_same_boot } = before;
-        let began = start.now.mono;
-        let validity = patience
-            .map_or_else(|| DiskValidity::open(began), |most| DiskValidity::behind(began, most));
-        let resumed = patience.and_then(|_| resumed(&facts, start, is_same_boot));
-        let keys_before = facts.keys.clone();
-        let facts = Facts { starts: facts.starts.saturating_add(1), ..facts };
+    /// Continues from the state of earlier processes.
+    fn from_previous(previous: PreviousState, sync_timeout: Option<Duration>, start: &Timestamp) -> Self {
+        let PreviousState { epochs, meta, has_history, is_same_boot } = previous;
+        let started_at = start.now.mono;
+        let validity = sync_timeout
+            .map_or_else(|| DiskValidity::new_synced(started_at), |limit| DiskValidity::new_unsynced(started_at, limit));
+        let resumed = sync_timeout.and_then(|_| build_resume_state(&meta, start, is_same_boot));
+        let previous_key_rules = meta.key_rules.clone();
+        let meta = JournalMeta { starts: meta.starts.saturating_add(1), ..meta };
         Self {
             epochs,
             validity: Arc::new(validity),
             log: OnceLock::new(),
-            facts: Arc::new(Mutex::new(facts)),
-            changing: Mutex::default(),
-            has_facts: true,
+            meta: Arc::new(Mutex::new(meta)),
+            change_lock: Mutex::default(),
+            tracks_meta: true,
             resumed,
-            has_old,
-            keys_before,
-            run: rand::random(),
+            has_history,
+            previous_key_rules,
+            run_id: rand::random(),
         }
     }
 
-    /// Goes on with what the last process has left in `folder`. `patience` is that of a request for an old
-    /// response; `None`: there is no control plane. Blocks.
+    /// Continues from the journal that the last process left in `dir`. `sync_timeout` is how long a
+    /// request for an old response waits for missed purges; `None`: there is no control plane.
+    /// Blocks.
     pub(crate) fn open(
-        folder: &Folder,
-        limits: Limits,
-        patience: Option<Duration>,
-        start: &Moment,
+        dir: &Folder,
+        limits: EpochLimits,
+        sync_timeout: Option<Duration>,
+        start: &Timestamp,
     ) -> Self {
-        let memory = read_all(folder, patience.is_some()).unwrap_or_else(|error| {
+        let state = load_complete_state(dir, sync_timeout.is_some()).unwrap_or_else(|error| {
             warn!(
                 error,
                 "the purges from before the start are unknown: the disk cache is discarded"
             );
             None
         });
-        let has_old = memory.is_some();
-        let (epochs, facts) = match memory {
-            Some(Memory { seed, epochs, facts }) => (Epochs::restored(limits, seed, epochs), facts),
-            None if folder.starts() <= 1 => {
-                (Epochs::hashed_by(limits, folder.seed()), Facts::default())
+        let has_history = state.is_some();
+        let (epochs, meta) = match state {
+            Some(JournalState { seed, epochs, meta }) => (Epochs::restore(limits, seed, epochs), meta),
+            None if dir.starts() <= 1 => {
+                (Epochs::with_stable_seed(limits, dir.seed()), JournalMeta::default())
             }
-            None => (Epochs::restored(limits, folder.seed(), unknown(start)), Facts::default()),
+            None => (Epochs::restore(limits, dir.seed(), purge_all_epochs(start)), JournalMeta::default()),
         };
-        let before = Before { epochs, facts, has_old, is_same_boot: folder.same_boot() };
-        let journal = Self::after(before, patience, start);
-        journal.begin(folder);
-        folder.forget_passing_over();
+        let previous = PreviousState { epochs, meta, has_history, is_same_boot: dir.same_boot() };
+        let journal = Self::from_previous(previous, sync_timeout, start);
+        journal.start_log(dir);
+        dir.forget_passing_over();
         journal
     }
 
-    /// From now on, what this process knows is kept in `folder`, which another process has had until now. `before` is
-    /// how that folder was when this process began. `take` puts it to use: with `true`, what is there may stay, as all
-    /// purges of it are known; else it has to go. Returns whether that worked. Blocks.
+    /// Starts to persist the state in `dir`, which another process held until now. `handover` is
+    /// the view of that directory from when this process started. `open_content` opens the cached
+    /// content: with `true` it may stay, as all its purges are known; otherwise it must be cleared.
+    /// Returns whether the takeover succeeded. Blocks.
     ///
-    /// The mark of `before` has to stay until then: a start in the middle of this uses nothing.
-    pub(crate) fn adopt(
+    /// The bypass mark of `handover` must stay until then, so that a restart in the middle of this
+    /// discards the content.
+    pub(crate) fn take_over(
         &self,
-        folder: &Folder,
-        before: Option<&Waiting>,
-        take: impl FnOnce(bool) -> bool,
+        dir: &Folder,
+        handover: Option<&Waiting>,
+        open_content: impl FnOnce(bool) -> bool,
     ) -> bool {
-        let last = read(Journal::read(folder), true).ok().flatten();
-        let may_stay = before.is_some_and(|before| before.is_followed_by(folder))
-            && last.as_ref().is_some_and(|last| self.learn(last));
-        if !may_stay && !Journal::remove(folder) || !take(may_stay) {
+        let last = load_state(Journal::read(dir), true).ok().flatten();
+        let keep_content = handover.is_some_and(|handover| handover.is_followed_by(dir))
+            && last.as_ref().is_some_and(|last| self.merge_previous(last));
+        if !keep_content && !Journal::remove(dir) || !open_content(keep_content) {
             return false;
         }
         {
-            let (mut facts, last) = (self.facts.lock(), last.unwrap_or_default().facts);
-            facts.starts = last.starts.saturating_add(1);
-            facts.own_purges = last.own_purges;
+            let (mut meta, last) = (self.meta.lock(), last.unwrap_or_default().meta);
+            meta.starts = last.starts.saturating_add(1);
+            meta.local_purges = last.local_purges;
         }
-        self.begin(folder);
+        self.start_log(dir);
         true
     }
 
-    /// Takes in what the last process has purged since this one has read its journal. `false`: that is not enough to
-    /// judge what it has stored.
-    fn learn(&self, last: &Memory) -> bool {
-        // This process has purged the sites that it writes differently itself.
-        let keys = &last.facts.keys;
-        let are_known = *keys == self.keys_before || *keys == self.facts.lock().keys;
-        self.has_old
-            && are_known
+    /// Merges the purges that the previous process applied after this one read its journal.
+    /// `false`: its stored responses still cannot be checked reliably.
+    fn merge_previous(&self, last: &JournalState) -> bool {
+        // This process has itself purged the sites whose cache key rules it changed.
+        let keys = &last.meta.key_rules;
+        let keys_match = *keys == self.previous_key_rules || *keys == self.meta.lock().key_rules;
+        self.has_history
+            && keys_match
             && last.seed == self.epochs.seed()
-            && self.epochs.learn(&last.epochs)
+            && self.epochs.merge_previous(&last.epochs)
     }
 
-    fn begin(&self, folder: &Folder) {
-        let own_settled = Arc::new(AtomicU64::new(self.facts.lock().own_purges));
+    fn start_log(&self, dir: &Folder) {
+        let local_settled = Arc::new(AtomicU64::new(self.meta.lock().local_purges));
         let (epochs, validity) = (Arc::downgrade(&self.epochs), Arc::clone(&self.validity));
-        let everything = Everything { epochs, facts: Arc::clone(&self.facts), validity };
-        let last = Journal::last(folder); // before the locks, for which threads that serve may wait
-        let changing = self.changing.lock();
-        let start = |last| Journal::start(folder, last, everything);
-        self.epochs.log_to(|| match last.and_then(start) {
+        let source = SnapshotSource { epochs, meta: Arc::clone(&self.meta), validity };
+        let last = Journal::last(dir); // before taking the locks, on which serving threads may wait
+        let change_lock = self.change_lock.lock();
+        let start = |last| Journal::start(dir, last, source);
+        self.epochs.attach_log(|| match last.and_then(start) {
             Ok(journal) => {
-                let log = Arc::new(Log {
+                let log = Arc::new(JournalWriter {
                     journal,
-                    own_settled,
-                    hangs: Arc::default(),
-                    complete: Mutex::default(),
+                    local_settled,
+                    is_stalled: Arc::default(),
+                    synced_at: Mutex::default(),
                 });
                 drop(self.log.set(Arc::clone(&log)));
                 Some(Box::new(log))
@@ -323,118 +329,120 @@ impl PurgeJournal {
                 None
             }
         });
-        drop(changing); // purges do not wait for the disk
+        drop(change_lock); // purges do not wait for the disk
         if let Some(log) = self.log.get() {
             log.journal.wait();
-        } else if !Journal::remove(folder) {
+        } else if !Journal::remove(dir) {
             warn!("could not remove the journal: do not start this edge with this folder again");
         }
     }
 
-    /// Writes all of it, and leaves the folder to the next process. Blocks.
+    /// Flushes the journal and releases it for the next process. Blocks.
     pub(crate) fn close(&self) {
         if let Some(log) = self.log.get() {
             log.journal.close();
         }
     }
 
-    /// Whether it has to know registers and the keys of sites.
-    pub(crate) fn has_facts(&self) -> bool {
-        self.has_facts
+    /// Whether registers and the cache key rules of sites have to be recorded.
+    pub(crate) fn tracks_meta(&self) -> bool {
+        self.tracks_meta
     }
 
-    /// Whether anything outlives this process.
-    pub(crate) fn is_kept(&self) -> bool {
+    /// Whether the state is being written to disk.
+    pub(crate) fn is_persistent(&self) -> bool {
         self.log.get().is_some()
     }
 
-    /// Whether responses of an earlier life may be on disk, and their purges are known.
-    pub(crate) fn has_old(&self) -> bool {
-        self.has_old
+    /// Whether responses of an earlier process may be on disk, and their purges are known.
+    pub(crate) fn has_history(&self) -> bool {
+        self.has_history
     }
 
-    /// Where the stream goes on; `None`: at the present.
-    pub(crate) fn resumed(&self) -> Option<&Resumed> {
+    /// Where the stream resumes; `None`: at its current end.
+    pub(crate) fn resume_state(&self) -> Option<&ResumeState> {
         self.resumed.as_ref()
     }
 
-    fn change(&self, change: impl FnOnce(&mut Facts) -> Option<Record>) {
-        if !self.has_facts {
+    fn update_meta(&self, change: impl FnOnce(&mut JournalMeta) -> Option<Record>) {
+        if !self.tracks_meta {
             return;
         }
-        let _changing = self.changing.lock();
-        let record = change(&mut self.facts.lock());
+        let _guard = self.change_lock.lock();
+        let record = change(&mut self.meta.lock());
         if let Some((log, record)) = self.log.get().zip(record) {
-            log.journal.append(record.bytes());
+            log.journal.append(record.encode());
         }
     }
 
-    /// Everything up to `cursor` is applied.
-    pub(crate) fn passed(&self, cursor: &Cursor) {
-        self.change(|facts| {
-            let is_news = facts.cursor.as_ref() != Some(cursor);
-            facts.cursor = Some(cursor.clone());
-            is_news.then(|| Record::Cursor(cursor.to_string()))
+    /// Records that everything up to `cursor` is applied.
+    pub(crate) fn record_cursor(&self, cursor: &Cursor) {
+        self.update_meta(|meta| {
+            let is_new = meta.cursor.as_ref() != Some(cursor);
+            meta.cursor = Some(cursor.clone());
+            is_new.then(|| Record::Cursor(cursor.to_string()))
         });
     }
 
-    /// The control plane has told the value of a register; `None`: it was removed.
-    pub(crate) fn told(&self, key: &str, value: Option<&Value>) {
-        self.change(|facts| {
+    /// Records a register value from the control plane; `None`: the register was removed.
+    pub(crate) fn record_register(&self, key: &str, value: Option<&Value>) {
+        self.update_meta(|meta| {
             let value = value.map(Value::to_string);
-            if facts.told.get(key) == value.as_ref() {
+            if meta.registers.get(key) == value.as_ref() {
                 return None;
             }
             match &value {
-                Some(value) => drop(facts.told.insert(key.to_owned(), value.clone())),
-                None => drop(facts.told.remove(key)),
+                Some(value) => drop(meta.registers.insert(key.to_owned(), value.clone())),
+                None => drop(meta.registers.remove(key)),
             }
             Some(Record::Told { key: key.to_owned(), value })
         });
     }
 
-    /// All other registers were removed. A replica that knows no secrets of tickets says nothing about secrets.
-    pub(crate) fn keep_only(&self, keys: &BTreeSet<String>) {
-        if !self.has_facts {
+    /// Removes all registers that are not in `keys`. Secrets stay if the replica lacks the ticket
+    /// secrets, since its list then omits all secrets.
+    pub(crate) fn retain_registers(&self, keys: &BTreeSet<String>) {
+        if !self.tracks_meta {
             return;
         }
-        let is_gone = |key: &&String| {
+        let is_removed = |key: &&String| {
             !keys.contains(*key) && (!key.starts_with(SECRETS) || keys.contains(TICKETS))
         };
-        let gone: Vec<String> = self.facts.lock().told.keys().filter(is_gone).cloned().collect();
-        gone.iter().for_each(|key| self.told(key, None));
+        let removed: Vec<String> = self.meta.lock().registers.keys().filter(is_removed).cloned().collect();
+        removed.iter().for_each(|key| self.record_register(key, None));
     }
 
-    /// What [`Self::writes_keys`] was told last, also before a restart.
-    pub(crate) fn keys(&self) -> BTreeMap<String, u64> {
-        self.facts.lock().keys.clone()
+    /// The fingerprints last passed to [`Self::set_key_rules`], even before a restart.
+    pub(crate) fn key_rules(&self) -> BTreeMap<String, u64> {
+        self.meta.lock().key_rules.clone()
     }
 
-    /// The sites write their keys by these rules. Call it after the purges of those that have changed.
-    pub(crate) fn writes_keys(&self, now: &BTreeMap<String, u64>) {
-        self.update_keys(&self.keys(), now);
+    /// Records the cache key fingerprints of all sites. Call it after purging the sites that have
+    /// changed.
+    pub(crate) fn set_key_rules(&self, current: &BTreeMap<String, u64>) {
+        self.update_key_rules(&self.key_rules(), current);
     }
 
-    /// Like [`Self::writes_keys`], for the sites in `before` and `now` only.
-    pub(crate) fn update_keys(&self, before: &BTreeMap<String, u64>, now: &BTreeMap<String, u64>) {
-        let gone = before.keys().filter(|site| !now.contains_key(*site)).map(|site| (site, None));
-        let new = now.iter().filter(|(site, rules)| before.get(*site) != Some(*rules));
-        for (site, rules) in gone.chain(new.map(|(site, rules)| (site, Some(*rules)))) {
-            self.change(|facts| {
+    /// Like [`Self::set_key_rules`], for the sites in `old` and `current` only.
+    pub(crate) fn update_key_rules(&self, old: &BTreeMap<String, u64>, current: &BTreeMap<String, u64>) {
+        let removed = old.keys().filter(|site| !current.contains_key(*site)).map(|site| (site, None));
+        let new = current.iter().filter(|(site, rules)| old.get(*site) != Some(*rules));
+        for (site, rules) in removed.chain(new.map(|(site, rules)| (site, Some(*rules)))) {
+            self.update_meta(|meta| {
                 match rules {
-                    Some(rules) => drop(facts.keys.insert(site.clone(), rules)),
-                    None => drop(facts.keys.remove(site)),
+                    Some(rules) => drop(meta.key_rules.insert(site.clone(), rules)),
+                    None => drop(meta.key_rules.remove(site)),
                 }
                 Some(Record::Keys { site: site.clone(), rules })
             });
         }
     }
 
-    /// All purges are known that were acknowledged before `at`.
-    pub(crate) fn complete(&self, at: Instant, now: impl FnOnce() -> Moment) {
+    /// Records that all purges acknowledged before `at` are applied.
+    pub(crate) fn record_sync(&self, at: Instant, now: impl FnOnce() -> Timestamp) {
         let Some(log) = self.log.get() else { return };
-        let mut last = log.complete.lock();
-        if last.is_some_and(|last| at < last + COMPLETE_EVERY) {
+        let mut last = log.synced_at.lock();
+        if last.is_some_and(|last| at < last + SYNC_RECORD_INTERVAL) {
             return;
         }
         *last = Some(at);
@@ -442,41 +450,43 @@ impl PurgeJournal {
         let age = now.now.mono.saturating_duration_since(at);
         let wall = now.now.wall.duration_since(UNIX_EPOCH).unwrap_or_default();
         let since_boot = millis(now.since_boot.saturating_sub(age));
-        let moment = KeptMoment { since_boot, wall: millis(wall.saturating_sub(age)) };
-        self.change(|facts| {
-            facts.complete = Some(moment);
-            Some(Record::Complete(moment))
+        let timestamp = PersistedTimestamp { since_boot, wall: millis(wall.saturating_sub(age)) };
+        self.update_meta(|meta| {
+            meta.synced_at = Some(timestamp);
+            Some(Record::Complete(timestamp))
         });
     }
 
-    /// Waits until a purge is on disk that no stream tells again: of an unsafe method, or by an operator of an
-    /// edge without a control plane. Call it after the purge, and before the client has its answer.
-    pub(crate) async fn keep_own(&self) {
+    /// Waits until a local purge is on disk. No stream resends these: they come from an unsafe
+    /// method, or from the operator of an edge without a control plane. Call it after the purge,
+    /// and before responding to the client.
+    pub(crate) async fn sync_local_purge(&self) {
         let Some(log) = self.log.get() else { return };
         let mut number = 0;
-        self.change(|facts| {
-            facts.own_purges += 1;
-            number = facts.own_purges;
-            Some(Record::Counts { starts: facts.starts, own_purges: number })
+        self.update_meta(|meta| {
+            meta.local_purges += 1;
+            number = meta.local_purges;
+            Some(Record::Counts { starts: meta.starts, own_purges: number })
         });
-        if log.hangs.load(Ordering::Relaxed) {
-            log.own_settled.fetch_max(number, Ordering::Relaxed);
+        if log.is_stalled.load(Ordering::Relaxed) {
+            log.local_settled.fetch_max(number, Ordering::Relaxed);
             return;
         }
-        let (tell, told) = oneshot::channel();
-        let (settled, hangs) = (Arc::clone(&log.own_settled), Arc::clone(&log.hangs));
+        let (sender, receiver) = oneshot::channel();
+        let (settled, is_stalled) = (Arc::clone(&log.local_settled), Arc::clone(&log.is_stalled));
         log.journal.synced(move |synced| {
-            // Of a refused one, too: the control plane then knows that the disk misses it.
+            // Also after a failed write, so that the control plane can detect that the disk lacks
+            // this purge.
             settled.fetch_max(number, Ordering::Relaxed);
-            hangs.store(false, Ordering::Relaxed);
-            drop(tell.send(synced));
+            is_stalled.store(false, Ordering::Relaxed);
+            drop(sender.send(synced));
         });
-        if timeout(MAX_WAIT, told).await.is_err() {
-            log.own_settled.fetch_max(number, Ordering::Relaxed);
-            log.hangs.store(true, Ordering::Relaxed);
-            // The disk may have answered just now: its next answer counts.
-            let hangs = Arc::clone(&log.hangs);
-            log.journal.synced(move |_synced| hangs.store(false, Ordering::Relaxed));
+        if timeout(SYNC_TIMEOUT, receiver).await.is_err() {
+            log.local_settled.fetch_max(number, Ordering::Relaxed);
+            log.is_stalled.store(true, Ordering::Relaxed);
+            // The sync may have finished just now, so let the next one clear the flag.
+            let is_stalled = Arc::clone(&log.is_stalled);
+            log.journal.synced(move |_synced| is_stalled.store(false, Ordering::Relaxed));
             warn!(
                 "the disk does not respond: a restart now may bring back responses that an unsafe \
                  method invalidated"
@@ -484,51 +494,51 @@ impl PurgeJournal {
         }
     }
 
-    /// What the control plane remembers of this disk; `None`: there is none.
+    /// The counts by which the control plane tracks this disk; `None` without a disk.
     pub(crate) fn history(&self) -> Option<DiskHistory> {
         let log = self.log.get()?;
         let (starts, own_purges) =
-            (self.facts.lock().starts, log.own_settled.load(Ordering::Relaxed));
-        Some(DiskHistory { starts, own_purges, run: self.run })
+            (self.meta.lock().starts, log.local_settled.load(Ordering::Relaxed));
+        Some(DiskHistory { starts, own_purges, run: self.run_id })
     }
 
-    /// Whether the control plane remembers a later state than that of this disk: it was put back from an
-    /// older copy.
-    pub(crate) fn is_older_than(&self, known: &DiskHistory) -> bool {
-        self.history().is_some_and(|own| own.is_older_than(known))
+    /// Whether the control plane has seen a later state of this disk, which means that it was
+    /// restored from a backup.
+    pub(crate) fn is_older_than(&self, reported: &DiskHistory) -> bool {
+        self.history().is_some_and(|own| own.is_older_than(reported))
     }
 
-    /// Goes on from the counts that the control plane knows. Call it after the purge of everything.
-    pub(crate) fn go_on_after(&self, known: &DiskHistory) {
+    /// Continues from the counts that the control plane reports. Call it after purging everything.
+    pub(crate) fn resume_counts_after(&self, reported: &DiskHistory) {
         let Some(log) = self.log.get() else { return };
-        log.own_settled.fetch_max(known.own_purges, Ordering::Relaxed);
-        self.change(|facts| {
-            facts.starts = facts.starts.max(known.starts.saturating_add(1));
-            facts.own_purges = facts.own_purges.max(known.own_purges);
-            let (starts, own_purges) = (facts.starts, facts.own_purges);
+        log.local_settled.fetch_max(reported.own_purges, Ordering::Relaxed);
+        self.update_meta(|meta| {
+            meta.starts = meta.starts.max(reported.starts.saturating_add(1));
+            meta.local_purges = meta.local_purges.max(reported.own_purges);
+            let (starts, own_purges) = (meta.starts, meta.local_purges);
             Some(Record::Counts { starts, own_purges })
         });
     }
 }
 
-/// Without a journal: everything that may be on disk counts as purged.
-fn unknown(start: &Moment) -> KeptEpochs {
-    // Larger than any number that was given before.
+/// The state without a journal: everything on disk is treated as purged.
+fn purge_all_epochs(start: &Timestamp) -> PersistedEpochs {
+    // Larger than any purge number assigned before.
     let wall = start.now.wall.duration_since(UNIX_EPOCH).unwrap_or_default();
     let number = wall.as_secs() << 20;
-    let all = Newest { hard: number + 1, soft: 0 };
-    KeptEpochs { number, all, selectors: Vec::new() }
+    let all = NewestEpochs { hard: number + 1, soft: 0 };
+    PersistedEpochs { number, all, selectors: Vec::new() }
 }
 
-fn resumed(facts: &Facts, start: &Moment, is_same_boot: bool) -> Option<Resumed> {
-    let told = facts.told.iter().filter_map(|(key, value)| {
+fn build_resume_state(meta: &JournalMeta, start: &Timestamp, is_same_boot: bool) -> Option<ResumeState> {
+    let registers = meta.registers.iter().filter_map(|(key, value)| {
         let value = serde_json::from_str(value).ok()?;
         Some((key.clone(), value))
     });
-    Some(Resumed {
-        cursor: facts.cursor.clone()?,
-        told: told.collect(),
-        complete: facts.complete.and_then(|moment| instant(moment, start, is_same_boot)),
+    Some(ResumeState {
+        cursor: meta.cursor.clone()?,
+        registers: registers.collect(),
+        synced_at: meta.synced_at.and_then(|timestamp| to_instant(timestamp, start, is_same_boot)),
     })
 }
 

@@ -1,137 +1,138 @@
-//! What the journal of purges says, as bytes: see [`crate::purge::journal`].
+//! The record format of the purge journal: see [`crate::purge::journal`].
 //!
 //! # Invariants
-//! - Kinds of records and their fields are only added at the end, and with a new [`VERSION`]. A test keeps bytes
-//!   of each version.
+//! - Record kinds and their fields are only appended, and with a new [`VERSION`]. A test has a
+//!   fixture of each version.
 
 use std::collections::BTreeMap;
 
 use meridian_control_wire::cursor::Cursor;
 use serde::{Deserialize, Serialize};
 
-use crate::purge::epochs::KeptEpochs;
+use crate::purge::epochs::PersistedEpochs;
 
 /// The newest version that this program reads, and the one that it writes.
 const VERSION: u32 = 1;
 
 /// Selectors in one record of a snapshot.
-const SELECTORS: usize = 1_000;
+const SELECTORS_PER_RECORD: usize = 1_000;
 
-/// A moment on both clocks, in milliseconds.
+/// A point in time on both clocks, in milliseconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct KeptMoment {
-    /// Since the system has started.
+pub(crate) struct PersistedTimestamp {
+    /// Since boot.
     pub(crate) since_boot: u64,
     /// Since 1970.
     pub(crate) wall: u64,
 }
 
-/// A record. It counts only with all records before it.
+/// A journal record. It is valid only together with all records before it.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Record {
-    /// The first one of a journal: the seed of all hashes.
+    /// The first record of a journal, with the seed of all hashes.
     Begin { version: u32, seed: u64 },
     /// A purge, or selectors of a snapshot.
-    Purge(KeptEpochs),
-    /// Everything up to this position of the stream is in the records before.
+    Purge(PersistedEpochs),
+    /// The preceding records cover the stream up to this position.
     Cursor(String),
-    /// How often the edge has started with this disk, and its purges that no stream tells again.
+    /// Number of starts with this disk, and of local purges, which no stream resends.
     Counts { starts: u64, own_purges: u64 },
-    /// All purges were known that had been acknowledged by then.
-    Complete(KeptMoment),
+    /// All purges acknowledged by this time were applied.
+    Complete(PersistedTimestamp),
     /// The value of a register, as JSON; `None`: it was removed.
     Told { key: String, value: Option<String> },
-    /// The fingerprint of what decides the keys of a site, or one of its hosts and origins; `None`: it was removed.
+    /// The fingerprint of a site's cache key rules, or of one of its hosts and origins; `None`: it
+    /// was removed.
     Keys { site: String, rules: Option<u64> },
 }
 
 impl Record {
-    pub(crate) fn bytes(&self) -> Vec<u8> {
+    pub(crate) fn encode(&self) -> Vec<u8> {
         postcard::to_allocvec(self).expect("cannot fail for plain data")
     }
 }
 
-/// What the records say, without the purges themselves.
+/// Everything in the journal except the purges.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub(crate) struct Facts {
+pub(crate) struct JournalMeta {
     pub(crate) starts: u64,
-    pub(crate) own_purges: u64,
+    pub(crate) local_purges: u64,
     pub(crate) cursor: Option<Cursor>,
-    pub(crate) complete: Option<KeptMoment>,
+    pub(crate) synced_at: Option<PersistedTimestamp>,
     /// Registers for edges, as JSON.
-    pub(crate) told: BTreeMap<String, String>,
-    /// The fingerprint of what decides the keys of each site, and its hosts and origins.
-    pub(crate) keys: BTreeMap<String, u64>,
+    pub(crate) registers: BTreeMap<String, String>,
+    /// The fingerprints of each site's cache key rules, and of its hosts and origins.
+    pub(crate) key_rules: BTreeMap<String, u64>,
 }
 
-/// What the last life of the edge has left.
+/// The state that the previous process left in the journal.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub(crate) struct Memory {
+pub(crate) struct JournalState {
     pub(crate) seed: u64,
-    pub(crate) epochs: KeptEpochs,
-    pub(crate) facts: Facts,
+    pub(crate) epochs: PersistedEpochs,
+    pub(crate) meta: JournalMeta,
 }
 
 /// Why records cannot be used.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Unreadable {
+pub(crate) enum RecordError {
     #[error("a newer release wrote it, in version {0}")]
-    Newer(u32),
+    NewerVersion(u32),
     #[error("record {0} has an unknown format")]
-    Unknown(usize),
+    UnknownFormat(usize),
 }
 
-impl Memory {
+impl JournalState {
     /// `None` if there are no records.
-    pub(crate) fn read(records: &[Vec<u8>]) -> Result<Option<Self>, Unreadable> {
+    pub(crate) fn from_records(records: &[Vec<u8>]) -> Result<Option<Self>, RecordError> {
         let Some((first, rest)) = records.split_first() else { return Ok(None) };
         let seed = match postcard::from_bytes(first) {
             Ok(Record::Begin { version: VERSION, seed }) => seed,
-            Ok(Record::Begin { version, .. }) => return Err(Unreadable::Newer(version)),
-            Ok(_) | Err(_) => return Err(Unreadable::Unknown(0)),
+            Ok(Record::Begin { version, .. }) => return Err(RecordError::NewerVersion(version)),
+            Ok(_) | Err(_) => return Err(RecordError::UnknownFormat(0)),
         };
-        let mut memory = Self { seed, epochs: KeptEpochs::default(), facts: Facts::default() };
+        let mut state = Self { seed, epochs: PersistedEpochs::default(), meta: JournalMeta::default() };
         for (number, record) in (1..).zip(rest) {
-            let unknown = |_| Unreadable::Unknown(number);
-            memory.learn(postcard::from_bytes(record).map_err(unknown)?);
+            let unknown = |_| RecordError::UnknownFormat(number);
+            state.apply(postcard::from_bytes(record).map_err(unknown)?);
         }
-        Ok(Some(memory))
+        Ok(Some(state))
     }
 
-    fn learn(&mut self, record: Record) {
-        let facts = &mut self.facts;
+    fn apply(&mut self, record: Record) {
+        let meta = &mut self.meta;
         match record {
             Record::Begin { .. } => {}
-            Record::Purge(purge) => self.epochs.join(purge),
-            Record::Cursor(cursor) => facts.cursor = cursor.parse().ok(),
+            Record::Purge(purge) => self.epochs.merge(purge),
+            Record::Cursor(cursor) => meta.cursor = cursor.parse().ok(),
             Record::Counts { starts, own_purges } => {
-                (facts.starts, facts.own_purges) = (starts, own_purges);
+                (meta.starts, meta.local_purges) = (starts, own_purges);
             }
-            Record::Complete(moment) => facts.complete = Some(moment),
-            Record::Told { key, value: Some(value) } => drop(facts.told.insert(key, value)),
-            Record::Told { key, value: None } => drop(facts.told.remove(&key)),
-            Record::Keys { site, rules: Some(rules) } => drop(facts.keys.insert(site, rules)),
-            Record::Keys { site, rules: None } => drop(facts.keys.remove(&site)),
+            Record::Complete(timestamp) => meta.synced_at = Some(timestamp),
+            Record::Told { key, value: Some(value) } => drop(meta.registers.insert(key, value)),
+            Record::Told { key, value: None } => drop(meta.registers.remove(&key)),
+            Record::Keys { site, rules: Some(rules) } => drop(meta.key_rules.insert(site, rules)),
+            Record::Keys { site, rules: None } => drop(meta.key_rules.remove(&site)),
         }
     }
 
-    /// The same as records.
-    pub(crate) fn snapshot(self) -> Vec<Vec<u8>> {
-        let Self { seed, epochs: KeptEpochs { number, all, selectors }, facts } = self;
-        let Facts { starts, own_purges, cursor, complete, told, keys } = facts;
+    /// Encodes the state as a snapshot.
+    pub(crate) fn into_records(self) -> Vec<Vec<u8>> {
+        let Self { seed, epochs: PersistedEpochs { number, all, selectors }, meta } = self;
+        let JournalMeta { starts, local_purges, cursor, synced_at, registers, key_rules } = meta;
         let mut records = vec![
-            Record::Begin { version: VERSION, seed }.bytes(),
-            Record::Counts { starts, own_purges }.bytes(),
-            Record::Purge(KeptEpochs { number, all, selectors: Vec::new() }).bytes(),
+            Record::Begin { version: VERSION, seed }.encode(),
+            Record::Counts { starts, own_purges: local_purges }.encode(),
+            Record::Purge(PersistedEpochs { number, all, selectors: Vec::new() }).encode(),
         ];
-        let some = selectors.chunks(SELECTORS);
-        let some = some.map(|some| KeptEpochs { number, all, selectors: some.to_vec() });
-        records.extend(some.map(|some| Record::Purge(some).bytes()));
-        let told = told.into_iter().map(|(key, value)| Record::Told { key, value: Some(value) });
-        let keys = keys.into_iter().map(|(site, rules)| Record::Keys { site, rules: Some(rules) });
+        let batch = selectors.chunks(SELECTORS_PER_RECORD);
+        let batch = batch.map(|batch| PersistedEpochs { number, all, selectors: batch.to_vec() });
+        records.extend(batch.map(|batch| Record::Purge(batch).encode()));
+        let registers = registers.into_iter().map(|(key, value)| Record::Told { key, value: Some(value) });
+        let key_rules = key_rules.into_iter().map(|(site, rules)| Record::Keys { site, rules: Some(rules) });
         let cursor = cursor.map(|cursor| Record::Cursor(cursor.to_string()));
-        let facts = told.chain(keys).chain(complete.map(Record::Complete)).chain(cursor);
-        records.extend(facts.map(|fact| fact.bytes()));
+        let meta = registers.chain(key_rules).chain(synced_at.map(Record::Complete)).chain(cursor);
+        records.extend(meta.map(|record| record.encode()));
         records
     }
 }
@@ -139,57 +140,57 @@ impl Memory {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::purge::epochs::{Epochs, Limits};
-    use crate::purge::selector::{Resource, Selector, Strength};
+    use crate::purge::epochs::{Epochs, EpochLimits};
+    use crate::purge::selector::{Resource, Selector, PurgeStrength};
 
-    const LIMITS: Limits = Limits { selectors: 10_000, shards: 4 };
+    const LIMITS: EpochLimits = EpochLimits { selectors: 10_000, shards: 4 };
 
-    fn memory() -> Memory {
+    fn memory() -> JournalState {
         let epochs = Epochs::new(LIMITS, 7);
         let url = Resource { site: "shop", host: "", target: "/a" };
-        epochs.apply([Selector::Url(url), Selector::Tag("red")], Strength::Hard);
-        epochs.apply([Selector::Prefix { site: None, path: "/img/" }], Strength::Soft);
-        epochs.apply([Selector::All], Strength::Soft);
-        let facts = Facts {
+        epochs.apply([Selector::Url(url), Selector::Tag("red")], PurgeStrength::Hard);
+        epochs.apply([Selector::Prefix { site: None, path: "/img/" }], PurgeStrength::Soft);
+        epochs.apply([Selector::All], PurgeStrength::Soft);
+        let meta = JournalMeta {
             starts: 3,
-            own_purges: 17,
+            local_purges: 17,
             cursor: Some("c3".parse().unwrap()),
-            complete: Some(KeptMoment { since_boot: 5, wall: 1_800_000_000_000 }),
-            told: BTreeMap::from([("site/a".to_owned(), "{}".to_owned())]),
-            keys: BTreeMap::from([("a".to_owned(), u64::MAX)]),
+            synced_at: Some(PersistedTimestamp { since_boot: 5, wall: 1_800_000_000_000 }),
+            registers: BTreeMap::from([("site/a".to_owned(), "{}".to_owned())]),
+            key_rules: BTreeMap::from([("a".to_owned(), u64::MAX)]),
         };
-        let mut epochs = epochs.kept();
+        let mut epochs = epochs.snapshot();
         epochs.selectors.sort_unstable_by_key(|(hash, _)| *hash);
-        Memory { seed: 7, epochs, facts }
+        JournalState { seed: 7, epochs, meta }
     }
 
     #[test]
     fn snapshots_say_everything() {
         let memory = memory();
-        assert_eq!(Memory::read(&memory.clone().snapshot()), Ok(Some(memory)));
-        assert_eq!(Memory::read(&[]), Ok(None));
+        assert_eq!(JournalState::from_records(&memory.clone().into_records()), Ok(Some(memory)));
+        assert_eq!(JournalState::from_records(&[]), Ok(None));
     }
 
     #[test]
     fn later_records_replace_earlier_ones() {
-        let mut records = memory().snapshot();
+        let mut records = memory().into_records();
         for record in [
             Record::Told { key: "site/a".to_owned(), value: None },
             Record::Keys { site: "a".to_owned(), rules: None },
             Record::Counts { starts: 3, own_purges: 18 },
             Record::Cursor("c4".to_owned()),
         ] {
-            records.push(record.bytes());
+            records.push(record.encode());
         }
-        let Facts { own_purges, cursor, told, keys, .. } =
-            Memory::read(&records).unwrap().unwrap().facts;
-        assert_eq!((own_purges, cursor, told.len(), keys.len()), (18, "c4".parse().ok(), 0, 0));
+        let JournalMeta { local_purges, cursor, registers, key_rules, .. } =
+            JournalState::from_records(&records).unwrap().unwrap().meta;
+        assert_eq!((local_purges, cursor, registers.len(), key_rules.len()), (18, "c4".parse().ok(), 0, 0));
     }
 
     #[test]
     fn reads_journals_of_every_version() {
         let hex = |record: &Vec<u8>| record.iter().map(|byte| format!("{byte:02x}")).collect();
-        let found: Vec<String> = memory().snapshot().iter().map(hex).collect();
+        let found: Vec<String> = memory().into_records().iter().map(hex).collect();
         // Never change these: add a list for each new version.
         let version_1 = [
             "000107",
@@ -203,8 +204,8 @@ mod tests {
             "02026333",
         ];
         assert_eq!(found, version_1);
-        let newer = Record::Begin { version: VERSION + 1, seed: 7 }.bytes();
-        assert_eq!(Memory::read(&[newer]), Err(Unreadable::Newer(VERSION + 1)));
-        assert_eq!(Memory::read(&[vec![99]]), Err(Unreadable::Unknown(0)));
+        let newer = Record::Begin { version: VERSION + 1, seed: 7 }.encode();
+        assert_eq!(JournalState::from_records(&[newer]), Err(RecordError::NewerVersion(VERSION + 1)));
+        assert_eq!(JournalState::from_records(&[vec![99]]), Err(RecordError::UnknownFormat(0)));
     }
 }

@@ -16,72 +16,72 @@ const BITS: usize = 64;
 
 /// The length of a prefix, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(crate) struct Length {
-    /// It belongs to a prefix for all sites.
+pub(crate) struct PrefixLength {
+    /// The prefix applies to all sites.
     pub(crate) any_site: bool,
     pub(crate) bytes: usize,
 }
 
 /// Number of prefixes by length. Only its owner changes the sets.
 #[derive(Debug, Default)]
-pub(crate) struct Counts(BTreeMap<Length, usize>);
+pub(crate) struct PrefixCounts(BTreeMap<PrefixLength, usize>);
 
 /// Bit sets of lengths: for prefixes of one site, and for those of all sites.
-pub(crate) struct Lengths {
-    of_one: Vec<AtomicU64>,
-    of_all: Vec<AtomicU64>,
+pub(crate) struct PrefixLengths {
+    one_site: Vec<AtomicU64>,
+    all_sites: Vec<AtomicU64>,
 }
 
-impl Lengths {
+impl PrefixLengths {
     pub(crate) fn new() -> Self {
         let words = || (0..=MAX_PREFIX / BITS).map(|_| AtomicU64::new(0)).collect();
-        Self { of_one: words(), of_all: words() }
+        Self { one_site: words(), all_sites: words() }
     }
 
-    pub(crate) fn add(&self, counts: &mut Counts, length: Option<Length>) {
+    pub(crate) fn add(&self, counts: &mut PrefixCounts, length: Option<PrefixLength>) {
         let Some(length) = length else { return };
         *counts.0.entry(length).or_default() += 1;
-        self.change(length, |word, bit| word | bit);
+        self.update_bit(length, |word, bit| word | bit);
     }
 
-    pub(crate) fn remove(&self, counts: &mut Counts, length: Option<Length>) {
+    pub(crate) fn remove(&self, counts: &mut PrefixCounts, length: Option<PrefixLength>) {
         let Some(length) = length else { return };
         if let Some(count) = counts.0.get_mut(&length) {
             *count -= 1;
             if *count == 0 {
                 counts.0.remove(&length);
-                self.change(length, |word, bit| word & !bit);
+                self.update_bit(length, |word, bit| word & !bit);
             }
         }
     }
 
-    /// Visits the lengths up to `most` in ascending order, with whether prefixes of one site and of
+    /// Visits the lengths up to `max` in ascending order, with whether prefixes of one site and of
     /// all sites have them.
-    pub(crate) fn upto(&self, most: usize, mut visit: impl FnMut(usize, bool, bool)) {
-        for (index, (of_one, of_all)) in self.of_one.iter().zip(&self.of_all).enumerate() {
-            if index * BITS > most {
+    pub(crate) fn for_each_up_to(&self, max: usize, mut visit: impl FnMut(usize, bool, bool)) {
+        for (index, (one_site, all_sites)) in self.one_site.iter().zip(&self.all_sites).enumerate() {
+            if index * BITS > max {
                 return;
             }
-            let of_one = of_one.load(Ordering::Acquire);
-            let of_all = of_all.load(Ordering::Acquire);
-            let mut left = of_one | of_all;
-            while left != 0 {
-                let bit = left & left.wrapping_neg();
-                left &= !bit;
+            let one_site = one_site.load(Ordering::Acquire);
+            let all_sites = all_sites.load(Ordering::Acquire);
+            let mut remaining = one_site | all_sites;
+            while remaining != 0 {
+                let bit = remaining & remaining.wrapping_neg();
+                remaining &= !bit;
                 let length = index * BITS + bit.trailing_zeros() as usize;
-                if length > most {
+                if length > max {
                     return;
                 }
-                visit(length, of_one & bit != 0, of_all & bit != 0);
+                visit(length, one_site & bit != 0, all_sites & bit != 0);
             }
         }
     }
 
-    fn change(&self, length: Length, change: fn(u64, u64) -> u64) {
-        let set = if length.any_site { &self.of_all } else { &self.of_one };
+    fn update_bit(&self, length: PrefixLength, update: fn(u64, u64) -> u64) {
+        let set = if length.any_site { &self.all_sites } else { &self.one_site };
         if let Some(word) = set.get(length.bytes / BITS) {
             let bit = 1 << (length.bytes % BITS);
-            word.store(change(word.load(Ordering::Relaxed), bit), Ordering::Release);
+            word.store(update(word.load(Ordering::Relaxed), bit), Ordering::Release);
         }
     }
 }

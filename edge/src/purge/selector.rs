@@ -5,7 +5,7 @@
 //! matches them.
 
 /// Separates the targets of a resource. No target contains it.
-pub(crate) const BETWEEN: char = ' ';
+pub(crate) const TARGET_SEPARATOR: char = ' ';
 
 /// What a purge selects, within this edge's sites.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -54,15 +54,15 @@ pub struct Resource<'a> {
     pub site: &'a str,
     /// Its host, if the key has one.
     pub host: &'a str,
-    /// Normalised path and query. Behind a space: another one by which clients know it.
+    /// Normalised path and query. After a space: another target by which clients request it.
     pub target: &'a str,
 }
 
 impl<'a> Resource<'a> {
-    /// It by each of its targets.
-    pub fn places(&self) -> impl Iterator<Item = Self> + use<'a> {
+    /// One resource for each of its targets.
+    pub fn split_targets(&self) -> impl Iterator<Item = Self> + use<'a> {
         let all = *self;
-        self.target.split(BETWEEN).map(move |target| Self { target, ..all })
+        self.target.split(TARGET_SEPARATOR).map(move |target| Self { target, ..all })
     }
 
     /// The path alone.
@@ -73,7 +73,7 @@ impl<'a> Resource<'a> {
 
 /// The effect of a purge on matching responses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum Strength {
+pub enum PurgeStrength {
     /// They are never used again.
     Hard,
     /// They are stale from now on.

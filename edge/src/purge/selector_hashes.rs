@@ -13,11 +13,10 @@ use crate::purge::selector::{Group, Resource};
 /// Added to the seed, to separate the kinds.
 const URL: u64 = 0x9E37_79B9_7F4A_7C15;
 const PREFIX: u64 = 0xC2B2_AE3D_27D4_EB4F;
-const PREFIX_OF_ALL: u64 = 0x1656_67B1_9E37_79F9;
+const ALL_SITES_PREFIX: u64 = 0x1656_67B1_9E37_79F9;
 const TAG: u64 = 0x85EB_CA77_C2B2_AE63;
 const GROUP: u64 = 0x27D4_EB2F_1656_67C5;
 
-/// See the module.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct SelectorHashes {
     seed: u64,
@@ -29,8 +28,8 @@ pub(crate) struct SelectorHashes {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct SiteHash(u64);
 
-fn then(before: u64, text: &str) -> u64 {
-    xxh3_64_with_seed(text.as_bytes(), before)
+fn chain_hash(seed: u64, text: &str) -> u64 {
+    xxh3_64_with_seed(text.as_bytes(), seed)
 }
 
 impl SelectorHashes {
@@ -42,30 +41,30 @@ impl SelectorHashes {
         self.seed
     }
 
-    fn of(&self, kind: u64, text: &str) -> u64 {
-        then(self.seed.wrapping_add(kind), text)
+    fn hash(&self, kind: u64, text: &str) -> u64 {
+        chain_hash(self.seed.wrapping_add(kind), text)
     }
 
     pub(crate) fn url(&self, resource: &Resource<'_>) -> u64 {
-        then(then(self.of(URL, resource.site), resource.host), resource.target)
+        chain_hash(chain_hash(self.hash(URL, resource.site), resource.host), resource.target)
     }
 
     pub(crate) fn tag(&self, tag: &str) -> u64 {
-        self.of(TAG, tag)
+        self.hash(TAG, tag)
     }
 
-    /// From the hash of the tag, which is all that a stored response keeps.
+    /// Takes the hash of the tag, because a stored response keeps only that.
     pub(crate) fn site_tag(site: &str, tag: u64) -> u64 {
-        then(tag, site)
+        chain_hash(tag, site)
     }
 
     pub(crate) fn group(&self, group: &Group<'_>) -> u64 {
-        then(then(self.of(GROUP, group.site), group.host), group.name)
+        chain_hash(chain_hash(self.hash(GROUP, group.site), group.host), group.name)
     }
 
     /// For [`Self::prefix`]; `None`: the prefixes of all sites.
     pub(crate) fn site(&self, site: Option<&str>) -> SiteHash {
-        SiteHash(site.map_or(self.seed.wrapping_add(PREFIX_OF_ALL), |site| self.of(PREFIX, site)))
+        SiteHash(site.map_or(self.seed.wrapping_add(ALL_SITES_PREFIX), |site| self.hash(PREFIX, site)))
     }
 
     /// The hash of a prefix, whose text [`Self::roll`] has hashed.

@@ -1,12 +1,12 @@
-//! Upper bound for the age of this edge's knowledge of purges, using only its own clock.
+//! Upper bound for how far this edge lags behind the purge log, using only its own clock.
 //!
-//! The answer to a ping names the end of the purge log when the ping arrived. Once the stream has
-//! reached that position, every purge acknowledged before the ping was sent is applied here: the
-//! knowledge is no older than the ping.
+//! The response to a ping reports the end of the purge log when the ping arrived. Once the stream
+//! has reached that position, every purge acknowledged before the ping was sent is applied here:
+//! the edge was in sync as of the ping.
 //!
 //! # Invariants
 //! - Cursors are only compared, for equality or for one vector enclosing the other; only control
-//!   replicas know their contents. Answers may arrive in any order.
+//!   replicas know their contents. Responses may arrive in any order.
 //! - Memory is bounded.
 
 use std::collections::VecDeque;
@@ -15,62 +15,62 @@ use std::time::Instant;
 
 use meridian_control_wire::cursor::Cursor;
 
-use crate::purge::control_lag::{ControlLag, Fresh};
+use crate::purge::control_lag::{ControlLag, SyncPoint};
 
-/// Recently passed cursors: more than the stream delivers during one ping.
-const PASSED: usize = 4_096;
-/// Answered pings whose position the stream has not reached yet.
-const AHEAD: usize = 64;
+/// Max recently passed cursors: more than the stream delivers during one ping.
+const MAX_PASSED: usize = 4_096;
+/// Max ping responses whose position the stream has not reached yet.
+const MAX_PENDING: usize = 64;
 
-/// See the module.
 #[derive(Debug)]
 pub(crate) struct Staleness {
     passed: VecDeque<Cursor>,
-    ahead: VecDeque<(Cursor, Fresh)>,
-    fresh: Option<Fresh>,
+    pending: VecDeque<(Cursor, SyncPoint)>,
+    sync: Option<SyncPoint>,
     /// A position that an AP replica had and the stream has not delivered yet, and since when.
-    lacks: Option<(Cursor, Instant)>,
+    missing: Option<(Cursor, Instant)>,
     /// The shared value that the hit path reads.
     reported: Arc<ControlLag>,
 }
 
 impl Staleness {
-    /// Nothing is known yet; `told` receives all updates.
+    /// Starts without a sync; `reported` receives all updates.
     pub(crate) fn new(reported: Arc<ControlLag>) -> Self {
-        let (passed, ahead) = (VecDeque::new(), VecDeque::new());
-        Self { passed, ahead, fresh: None, lacks: None, reported }
+        let (passed, pending) = (VecDeque::new(), VecDeque::new());
+        Self { passed, pending, sync: None, missing: None, reported }
     }
 
-    /// Records a time of complete knowledge, if it is later than the current one.
-    fn learn(&mut self, fresh: Option<Fresh>) {
-        if let Some(fresh) = fresh
-            && self.fresh.is_none_or(|known| fresh.at > known.at)
+    /// Records a sync, if it is later than the current one.
+    fn record_sync(&mut self, sync: Option<SyncPoint>) {
+        if let Some(sync) = sync
+            && self.sync.is_none_or(|last| sync.at > last.at)
         {
-            self.fresh = Some(fresh);
-            self.reported.set(fresh);
+            self.sync = Some(sync);
+            self.reported.record_sync(sync);
         }
-        let known = self.fresh.map(|known| known.at);
-        self.ahead.retain(|(_, fresh)| Some(fresh.at) > known);
+        let last = self.sync.map(|last| last.at);
+        self.pending.retain(|(_, sync)| Some(sync.at) > last);
     }
 
     /// The stream has delivered everything up to `cursor`.
-    pub(crate) fn passed(&mut self, cursor: &Cursor) {
-        // Only pings that name this position: the order of answers says nothing about the others.
-        let reached = self.ahead.iter().filter(|(ahead, _)| cursor.encloses(ahead));
-        self.learn(reached.map(|(_, fresh)| *fresh).max());
-        self.lacks.take_if(|(lacks, _)| cursor.encloses(lacks));
+    pub(crate) fn on_delivered(&mut self, cursor: &Cursor) {
+        // Only pings whose position is covered: the order of responses implies nothing about the
+        // others.
+        let reached = self.pending.iter().filter(|(pending, _)| cursor.encloses(pending));
+        self.record_sync(reached.map(|(_, sync)| *sync).max());
+        self.missing.take_if(|(missing, _)| cursor.encloses(missing));
         if self.passed.back() != Some(cursor) {
-            if self.passed.len() >= PASSED {
+            if self.passed.len() >= MAX_PASSED {
                 self.passed.pop_front();
             }
             self.passed.push_back(cursor.clone());
         }
     }
 
-    /// An AP replica had everything up to `cursor` when it was asked at `asked`.
-    pub(crate) fn had(&mut self, cursor: &Cursor, asked: Instant) {
-        if self.lacks.is_none() && !self.has_passed(cursor) {
-            self.lacks = Some((cursor.clone(), asked));
+    /// An AP replica had everything up to `cursor` when it was queried at `requested_at`.
+    pub(crate) fn on_replica_position(&mut self, cursor: &Cursor, requested_at: Instant) {
+        if self.missing.is_none() && !self.has_passed(cursor) {
+            self.missing = Some((cursor.clone(), requested_at));
         }
     }
 
@@ -79,30 +79,31 @@ impl Staleness {
             || self.passed.back().is_some_and(|newest| newest.encloses(cursor))
     }
 
-    /// The answer to a ping sent at `fresh.at` named `cursor`.
-    pub(crate) fn answered(&mut self, cursor: Cursor, fresh: Fresh) {
+    /// The response to a ping sent at `fresh.at` reported `cursor`.
+    pub(crate) fn on_pong(&mut self, cursor: Cursor, sync: SyncPoint) {
         if self.has_passed(&cursor) {
-            self.learn(Some(fresh));
+            self.record_sync(Some(sync));
             return;
         }
-        if self.fresh.is_some_and(|known| fresh.at <= known.at) {
+        if self.sync.is_some_and(|last| sync.at <= last.at) {
             return; // a late duplicate
         }
-        if self.ahead.len() >= AHEAD {
-            self.ahead.pop_front();
+        if self.pending.len() >= MAX_PENDING {
+            self.pending.pop_front();
         }
-        self.ahead.push_back((cursor, fresh));
+        self.pending.push_back((cursor, sync));
     }
 
-    /// All purges are known that were acknowledged before that; `None`: a replica has to tell first.
-    pub(crate) fn complete(&self) -> Option<Instant> {
-        self.fresh.map(|fresh| fresh.at)
+    /// All purges acknowledged before this time are applied; `None` until a replica has confirmed
+    /// that.
+    pub(crate) fn synced_at(&self) -> Option<Instant> {
+        self.sync.map(|sync| sync.at)
     }
 
-    /// Since when the stream has been behind a known position; `None` if it is complete.
+    /// Since when the stream has been behind a known position; `None` if it has caught up.
     pub(crate) fn missing_since(&self) -> Option<Instant> {
-        let lacks = self.lacks.iter().map(|(_, since)| *since);
-        self.ahead.iter().map(|(_, fresh)| fresh.at).chain(lacks).min()
+        let missing = self.missing.iter().map(|(_, since)| *since);
+        self.pending.iter().map(|(_, sync)| sync.at).chain(missing).min()
     }
 }
 
@@ -125,29 +126,29 @@ mod tests {
     fn knowledge_is_as_old_as_the_last_reached_ping() {
         let zero = start();
         let at = |seconds| zero + Duration::from_secs(seconds);
-        let fresh = |seconds| Fresh { at: at(seconds), lease: Some(Duration::from_secs(seconds)) };
+        let fresh = |seconds| SyncPoint { at: at(seconds), lease: Some(Duration::from_secs(seconds)) };
         let at_last = |staleness: &Staleness| {
-            let known = staleness.fresh?;
-            assert_eq!(Some(fresh(known.at.duration_since(zero).as_secs())), staleness.fresh);
+            let known = staleness.sync?;
+            assert_eq!(Some(fresh(known.at.duration_since(zero).as_secs())), staleness.sync);
             Some(known.at)
         };
         let mut staleness = Staleness::new(Arc::new(ControlLag::new(zero)));
-        staleness.passed(&cursor(1));
+        staleness.on_delivered(&cursor(1));
         assert_eq!(at_last(&staleness), None);
-        staleness.answered(cursor(1), fresh(1));
+        staleness.on_pong(cursor(1), fresh(1));
         assert_eq!(at_last(&staleness), Some(at(1)));
-        staleness.answered(cursor(3), fresh(2)); // purges are on their way
-        staleness.answered(cursor(3), fresh(3));
-        staleness.answered(cursor(5), fresh(4));
+        staleness.on_pong(cursor(3), fresh(2)); // purges are on their way
+        staleness.on_pong(cursor(3), fresh(3));
+        staleness.on_pong(cursor(5), fresh(4));
         assert_eq!(at_last(&staleness), Some(at(1)));
-        staleness.passed(&cursor(2));
+        staleness.on_delivered(&cursor(2));
         assert_eq!(at_last(&staleness), Some(at(1)));
-        staleness.passed(&cursor(3));
+        staleness.on_delivered(&cursor(3));
         assert_eq!(at_last(&staleness), Some(at(3)));
-        staleness.passed(&cursor(4));
-        staleness.answered(cursor(3), fresh(2)); // a late answer
+        staleness.on_delivered(&cursor(4));
+        staleness.on_pong(cursor(3), fresh(2)); // a late answer
         assert_eq!(at_last(&staleness), Some(at(3)));
-        staleness.passed(&cursor(5));
+        staleness.on_delivered(&cursor(5));
         assert_eq!(at_last(&staleness), Some(at(4)));
     }
 
@@ -155,10 +156,10 @@ mod tests {
     fn memory_is_bounded() {
         let zero = start();
         let mut staleness = Staleness::new(Arc::new(ControlLag::new(zero)));
-        for n in 0..PASSED + 10 {
-            staleness.passed(&cursor(n));
-            staleness.answered(cursor(1_000_000 + n), Fresh { at: zero, lease: None });
+        for n in 0..MAX_PASSED + 10 {
+            staleness.on_delivered(&cursor(n));
+            staleness.on_pong(cursor(1_000_000 + n), SyncPoint { at: zero, lease: None });
         }
-        assert_eq!((staleness.passed.len(), staleness.ahead.len()), (PASSED, AHEAD));
+        assert_eq!((staleness.passed.len(), staleness.pending.len()), (MAX_PASSED, MAX_PENDING));
     }
 }

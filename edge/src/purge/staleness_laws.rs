@@ -15,7 +15,7 @@ use proptest::prelude::{Just, ProptestConfig, Strategy, any, prop_oneof, proptes
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-use crate::purge::control_lag::{ControlLag, Fresh, Limit, Plan};
+use crate::purge::control_lag::{ControlLag, SyncPoint, LagLimit, LagPolicy};
 use crate::purge::staleness::Staleness;
 
 /// What happens next.
@@ -111,10 +111,10 @@ impl World {
             Event::Stream(count) => {
                 let upto = (self.applied + count).min(self.acknowledged.len());
                 for at in self.applied + 1..=upto {
-                    self.staleness.passed(&cursor(at));
+                    self.staleness.on_delivered(&cursor(at));
                 }
                 self.applied = upto;
-                self.staleness.passed(&cursor(upto)); // a bookmark
+                self.staleness.on_delivered(&cursor(upto)); // a bookmark
             }
             Event::Pass => {}
         }
@@ -123,12 +123,12 @@ impl World {
     fn answered(&mut self, asked: Instant, at: usize) {
         let lease = Some(LEASE);
         match self.count {
-            Count::Sent => self.staleness.answered(cursor(at), Fresh { at: asked, lease }),
+            Count::Sent => self.staleness.on_pong(cursor(at), SyncPoint { at: asked, lease }),
             Count::Received => {
-                let fresh = Fresh { at: self.now(), lease };
-                self.staleness.answered(cursor(at), fresh);
+                let fresh = SyncPoint { at: self.now(), lease };
+                self.staleness.on_pong(cursor(at), fresh);
             }
-            Count::Unapplied => self.lag.set(Fresh { at: asked, lease }),
+            Count::Unapplied => self.lag.record_sync(SyncPoint { at: asked, lease }),
         }
     }
 
@@ -140,11 +140,11 @@ impl World {
     /// The first violation.
     fn wrong(&self) -> Option<String> {
         let (now, truth) = (self.now(), Duration::from_nanos(self.truly_stale()?));
-        let bound = self.lag.bound(now);
+        let bound = self.lag.upper_bound(now);
         if bound.is_some_and(|bound| bound < truth) {
             return Some(format!("a bound of {bound:?} where a purge of {truth:?} ago is missing"));
         }
-        let plan = |limit| Plan { loss: ControlLoss::FailClosed, limit: Limit::of(limit) };
+        let plan = |limit| LagPolicy { loss: ControlLoss::FailClosed, limit: LagLimit::new(limit) };
         let most = Duration::from_secs(10);
         for (limit, ends) in [(most, LEASE), (LEASE / 2, LEASE / 2)] {
             if truth > ends && self.lag.is_within(plan(limit), now) {

@@ -1,8 +1,8 @@
-//! The tags of a response, by which purges name it, and its groups, by which answers of its origin
-//! invalidate it.
+//! The tags of a response, by which purges select it, and its groups, by which other responses of
+//! its origin invalidate it.
 //!
-//! A value of a tag header is UTF-8 text, or ISO-8859-1 if its bytes are not
-//! UTF-8 (RFC 9110 §5.5 leaves it open). [`canonical`] decides which text is a valid tag.
+//! A value of a tag header is UTF-8 text, or ISO-8859-1 if its bytes are not UTF-8 (RFC 9110 §5.5
+//! leaves it open). [`canonical`] decides which text is a valid tag.
 
 use std::borrow::Cow;
 use std::str::from_utf8;
@@ -16,48 +16,47 @@ use crate::purge::selector::Resource;
 
 const CACHE_TAG: HeaderName = HeaderName::from_static("cache-tag");
 /// Earlier releases left these among the headers for clients, where responses on disk still have them.
-const ONCE_PASSED_ON: [&str; 2] = ["xkey", "x-cache-tags"];
+const LEGACY_TAG_HEADERS: [&str; 2] = ["xkey", "x-cache-tags"];
 
-/// Limit of tag fields in a combined response: half of the fields that another edge accepts.
+/// Max tag headers in a combined response: half of the headers that another edge accepts.
 const MAX_HEADERS: usize = 128;
 /// Limit of their bytes: half of the head that another edge accepts.
 const MAX_BYTES: usize = 32 * 1024;
 
 /// Hashed tags and groups of a response that will be stored for `resource`.
-pub(crate) fn labels<'r>(
+pub(crate) fn hash_labels<'r>(
     epochs: &Epochs,
     resource: impl FnOnce() -> Resource<'r>,
     surrogate: &HeaderMap,
-    fields: &HeaderMap,
+    headers: &HeaderMap,
 ) -> Tags {
-    let groups = groups(fields, &CACHE_GROUPS);
-    let was_passed_on = |name: &HeaderName| ONCE_PASSED_ON.contains(&name.as_str());
-    if groups.is_empty() && surrogate.is_empty() && !fields.keys().any(was_passed_on) {
+    let groups = groups(headers, &CACHE_GROUPS);
+    let is_legacy = |name: &HeaderName| LEGACY_TAG_HEADERS.contains(&name.as_str());
+    if groups.is_empty() && surrogate.is_empty() && !headers.keys().any(is_legacy) {
         return Tags::default();
     }
-    let passed_on =
-        fields.iter().filter(|(name, _)| was_passed_on(name) && !surrogate.contains_key(*name));
-    let all = tags(surrogate).chain(passed_on.flat_map(|(name, line)| split_line(name, line)));
-    epochs.labels(all, &resource(), groups.iter().map(String::as_str))
+    let legacy =
+        headers.iter().filter(|(name, _)| is_legacy(name) && !surrogate.contains_key(*name));
+    let all = valid_tags(surrogate).chain(legacy.flat_map(|(name, line)| split_line(name, line)));
+    epochs.hash_labels(all, &resource(), groups.iter().map(String::as_str))
 }
 
-/// Its tags.
-pub(crate) fn tags(surrogate: &HeaderMap) -> impl Iterator<Item = Cow<'_, str>> {
-    values(surrogate).filter_map(|value| match value {
+pub(crate) fn valid_tags(surrogate: &HeaderMap) -> impl Iterator<Item = Cow<'_, str>> {
+    raw_tags(surrogate).filter_map(|value| match value {
         Cow::Borrowed(text) => canonical(text).ok().map(Cow::Borrowed),
         Cow::Owned(text) => canonical(&text).ok().map(|tag| Cow::Owned(tag.to_owned())),
     })
 }
 
 /// Invalid tags: no purge can match the response by them.
-pub(crate) fn refused(surrogate: &HeaderMap) -> impl Iterator<Item = (Cow<'_, str>, NotATag)> {
-    values(surrogate).filter_map(|value| match canonical(&value) {
+pub(crate) fn invalid_tags(surrogate: &HeaderMap) -> impl Iterator<Item = (Cow<'_, str>, NotATag)> {
+    raw_tags(surrogate).filter_map(|value| match canonical(&value) {
         Ok(_) | Err(NotATag::Empty) => None,
-        Err(why @ (NotATag::TooLong(_) | NotATag::Control)) => Some((value, why)),
+        Err(reason @ (NotATag::TooLong(_) | NotATag::Control)) => Some((value, reason)),
     })
 }
 
-fn values(surrogate: &HeaderMap) -> impl Iterator<Item = Cow<'_, str>> {
+fn raw_tags(surrogate: &HeaderMap) -> impl Iterator<Item = Cow<'_, str>> {
     list_tag_lines(surrogate).flat_map(|(name, line)| split_line(name, line))
 }
 
@@ -87,19 +86,20 @@ pub(crate) fn decode_text(value: &[u8]) -> Cow<'_, str> {
     }
 }
 
-/// The fields of a response combined from two parts: those of `new`, plus the tags of `old`.
+/// The surrogate headers of a response combined from two parts: those of `new`, plus the tags of
+/// `old`.
 ///
 /// `None` if the combined tags are too many to send to another edge.
-pub(crate) fn combined(new: &HeaderMap, old: &HeaderMap) -> Option<HeaderMap> {
-    let mut both = new.clone();
+pub(crate) fn merge_tags(new: &HeaderMap, old: &HeaderMap) -> Option<HeaderMap> {
+    let mut merged = new.clone();
     for (name, line) in list_tag_lines(old) {
-        if !new.get_all(name).iter().any(|known| known == line) {
-            both.append(name.clone(), line.clone());
+        if !new.get_all(name).iter().any(|existing| existing == line) {
+            merged.append(name.clone(), line.clone());
         }
     }
-    let bytes: usize = both.values().map(HeaderValue::len).sum();
-    let fits = both.len() <= MAX_HEADERS && bytes <= MAX_BYTES;
-    (fits || both.len() == new.len()).then_some(both)
+    let bytes: usize = merged.values().map(HeaderValue::len).sum();
+    let fits = merged.len() <= MAX_HEADERS && bytes <= MAX_BYTES;
+    (fits || merged.len() == new.len()).then_some(merged)
 }
 
 #[cfg(test)]
@@ -124,8 +124,8 @@ mod tests {
             ("surrogate-control", b"max-age=60"),
         ]);
         let want = ["a", "b", "c,d", "e", "f", "g h", "i", "j", "k"];
-        assert_eq!(tags(&fields).collect::<Vec<_>>(), want);
-        assert_eq!(refused(&fields).count(), 0);
+        assert_eq!(valid_tags(&fields).collect::<Vec<_>>(), want);
+        assert_eq!(invalid_tags(&fields).count(), 0);
     }
 
     #[test]
@@ -136,7 +136,7 @@ mod tests {
             ("surrogate-key", "日本 Ünicode".as_bytes()),
         ]);
         let want = ["sale", "été", "été à Paris", "new", "日本", "Ünicode"];
-        assert_eq!(tags(&fields).collect::<Vec<_>>(), want);
+        assert_eq!(valid_tags(&fields).collect::<Vec<_>>(), want);
     }
 
     #[test]
@@ -146,16 +146,16 @@ mod tests {
             let mut all = HeaderMap::new();
             for part in 0..parts {
                 let new = fields(&[("surrogate-key", line(part, length).as_bytes())]);
-                all = combined(&new, &all).unwrap();
+                all = merge_tags(&new, &all).unwrap();
             }
-            assert_eq!(tags(&all).count(), parts);
+            assert_eq!(valid_tags(&all).count(), parts);
             let last = fields(&[("surrogate-key", line(parts - 1, length).as_bytes())]);
-            assert_eq!(combined(&last, &all).map(|all| all.len()), Some(parts), "no new tag");
+            assert_eq!(merge_tags(&last, &all).map(|all| all.len()), Some(parts), "no new tag");
             let next = fields(&[("surrogate-key", line(parts, length).as_bytes())]);
-            assert_eq!(combined(&next, &all), None, "{parts} tags of {length} bytes, and one more");
+            assert_eq!(merge_tags(&next, &all), None, "{parts} tags of {length} bytes, and one more");
         }
         let large = fields(&[("cache-tag", &[b'x'; MAX_BYTES])]);
-        assert_eq!(combined(&large, &large), Some(large.clone()), "as its origin sent it");
+        assert_eq!(merge_tags(&large, &large), Some(large.clone()), "as its origin sent it");
     }
 
     #[test]
@@ -165,8 +165,8 @@ mod tests {
             ("surrogate-key", format!("a {long} b").as_bytes()),
             ("cache-tag", b"c\td, e\x92, f"),
         ]);
-        assert_eq!(tags(&fields).collect::<Vec<_>>(), ["a", "b", "f"]);
-        let refused: Vec<_> = refused(&fields).collect();
+        assert_eq!(valid_tags(&fields).collect::<Vec<_>>(), ["a", "b", "f"]);
+        let refused: Vec<_> = invalid_tags(&fields).collect();
         let want = [
             (long.as_str(), NotATag::TooLong(1_025)),
             ("c\td", NotATag::Control),

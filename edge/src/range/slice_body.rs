@@ -15,50 +15,49 @@ use futures_util::future::{BoxFuture, MaybeDone};
 use meridian_edge_rules::ranges::{ByteRange, Piece};
 use tokio::time::{Sleep, sleep};
 
-use crate::collapse::arriving_body::Reader;
-use crate::collapse::runs::SliceError;
-use crate::downstream::body::{Segment, Segments, within};
-use crate::downstream::from_disk::FromDisk;
+use crate::collapse::shared_body::SharedBodyReader;
+use crate::collapse::slice_runs::SliceError;
+use crate::downstream::body::{Segment, Segments, trim_to_range};
+use crate::downstream::disk_body::DiskSegments;
 use crate::error::BodyError;
 use crate::range::slice_source::{Slice, SliceSource};
 use crate::store::body::StoredBody;
 
 /// The wanted part of a slice that is still arriving.
-struct Arriving {
-    reader: Reader,
+struct ArrivingSlice {
+    reader: SharedBodyReader,
     skip: u64,
-    left: u64,
+    remaining: u64,
     /// The position after this part in the file.
     end: u64,
 }
 
-/// See the module.
-pub(super) struct Assembly {
+pub(super) struct SliceStream {
     source: Arc<SliceSource>,
     plan: VecDeque<Piece>,
-    arriving: Option<Arriving>,
+    arriving: Option<ArrivingSlice>,
     /// The rest of the current range, after `arriving`.
     range: Option<ByteRange>,
     /// The first slice of that rest. It is requested while the one before is sent.
     next: MaybeDone<BoxFuture<'static, Result<Slice, SliceError>>>,
     /// Runs while the client waits for a slice.
-    overdue: Option<Pin<Box<Sleep>>>,
+    timer: Option<Pin<Box<Sleep>>>,
     /// The `end` of the last part that broke off.
     resumed: Option<u64>,
 }
 
-impl fmt::Debug for Assembly {
+impl fmt::Debug for SliceStream {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Assembly").field("plan", &self.plan).finish_non_exhaustive()
     }
 }
 
-impl Assembly {
+impl SliceStream {
     /// `first` is the first slice, if it was already fetched.
     pub(super) fn new(source: Arc<SliceSource>, plan: Vec<Piece>, first: Option<Slice>) -> Self {
         let next = first.map_or(MaybeDone::Gone, |first| MaybeDone::Done(Ok(first)));
         let plan = plan.into();
-        Self { source, plan, arriving: None, range: None, next, overdue: None, resumed: None }
+        Self { source, plan, arriving: None, range: None, next, timer: None, resumed: None }
     }
 
     /// Requests the first slice of `range`, unless that was done before.
@@ -78,10 +77,10 @@ impl Assembly {
         self.request_slice(range, context);
         let Some(slice) = Pin::new(&mut self.next).take_output() else {
             let limit = self.source.slice_timeout();
-            let overdue = self.overdue.get_or_insert_with(|| Box::pin(sleep(limit)));
-            return overdue.as_mut().poll(context).map(|()| Err(BodyError::Stalled(limit)));
+            let timer = self.timer.get_or_insert_with(|| Box::pin(sleep(limit)));
+            return timer.as_mut().poll(context).map(|()| Err(BodyError::Stalled(limit)));
         };
-        self.overdue = None;
+        self.timer = None;
         Poll::Ready(slice.map_err(|error| match error {
             SliceError::Changed => BodyError::Changed,
             SliceError::Failed(_) => BodyError::Incomplete,
@@ -94,10 +93,10 @@ impl Assembly {
         &mut self,
         context: &mut Context<'_>,
     ) -> Poll<Result<Option<Bytes>, BodyError>> {
-        while let Some(part) = self.arriving.as_mut().filter(|part| part.left > 0) {
+        while let Some(part) = self.arriving.as_mut().filter(|part| part.remaining > 0) {
             match ready!(part.reader.poll_next(context)).unwrap_or(Err(BodyError::Incomplete)) {
                 Ok(mut chunk) => {
-                    within(&mut chunk, &mut part.skip, &mut part.left);
+                    trim_to_range(&mut chunk, &mut part.skip, &mut part.remaining);
                     if !chunk.is_empty() {
                         return Poll::Ready(Ok(Some(chunk)));
                     }
@@ -105,7 +104,7 @@ impl Assembly {
                 Err(error) if self.resumed == Some(part.end) => return Poll::Ready(Err(error)),
                 Err(_) => {
                     let last = self.range.map_or(part.end - 1, |rest| rest.last);
-                    self.range = Some(ByteRange { first: part.end - part.left, last });
+                    self.range = Some(ByteRange { first: part.end - part.remaining, last });
                     (self.resumed, self.next) = (Some(part.end), MaybeDone::Gone);
                     break;
                 }
@@ -124,10 +123,10 @@ impl Assembly {
         let part = ByteRange { first: range.first - start, last: last - start };
         match slice {
             Slice::Stored(StoredBody::Disk(body)) => {
-                let (length, mut parts) = FromDisk::new(&body, [Piece::Body(part)]);
+                let (length, mut parts) = DiskSegments::new(&body, [Piece::Body(part)]);
                 let source = Arc::clone(&self.source);
-                parts.go_on_with(Box::new(move |rest: Vec<Piece>| {
-                    body.give_up(); // so that the slice is fetched again
+                parts.set_fallback(Box::new(move |rest: Vec<Piece>| {
+                    body.mark_unavailable(); // so that the slice is fetched again
                     let rest = rest.into_iter().map(|piece| match piece {
                         Piece::Body(ByteRange { first, last }) => {
                             Piece::Body(ByteRange { first: start + first, last: start + last })
@@ -136,27 +135,27 @@ impl Assembly {
                     });
                     Box::new(Self::new(source, rest.collect(), None))
                 }));
-                Some(Segment::Assembled(length, Box::new(parts)))
+                Some(Segment::Nested(length, Box::new(parts)))
             }
-            Slice::Stored(body) => Some(Segment::There(body.slice(part))),
+            Slice::Stored(body) => Some(Segment::InMemory(body.slice(part))),
             Slice::Arriving(reader) => {
                 self.arriving =
-                    Some(Arriving { reader, skip: part.first, left: part.length(), end: last + 1 });
+                    Some(ArrivingSlice { reader, skip: part.first, remaining: part.length(), end: last + 1 });
                 None
             }
         }
     }
 }
 
-impl Segments for Assembly {
+impl Segments for SliceStream {
     fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Segment, BodyError>>> {
         loop {
             if let Some(chunk) = ready!(self.poll_arriving(context))? {
-                return Poll::Ready(Some(Ok(Segment::There([chunk].into()))));
+                return Poll::Ready(Some(Ok(Segment::InMemory([chunk].into()))));
             }
             let range = match self.range.map(Piece::Body).or_else(|| self.plan.pop_front()) {
                 Some(Piece::Head(text) | Piece::Tail(text)) => {
-                    return Poll::Ready(Some(Ok(Segment::There([Bytes::from(text)].into()))));
+                    return Poll::Ready(Some(Ok(Segment::InMemory([Bytes::from(text)].into()))));
                 }
                 Some(Piece::Body(range)) => range,
                 None => return Poll::Ready(None),
@@ -165,8 +164,8 @@ impl Segments for Assembly {
             let slice = ready!(self.poll_slice(range, context))?;
             let segment = self.begin_slice(slice, range);
             // Without memory, reading ahead would only hold a second upstream connection.
-            let has_room = self.source.context.core.edge.memory.has_room(self.source.size);
-            if let Some(rest) = self.range.filter(|_| has_room) {
+            let has_capacity = self.source.context.core.edge.memory.can_reserve(self.source.size);
+            if let Some(rest) = self.range.filter(|_| has_capacity) {
                 self.request_slice(rest, context);
             }
             if segment.is_some() {

@@ -11,20 +11,20 @@ use meridian_edge_rules::ranges::ByteRange;
 use meridian_edge_rules::verdict::{Source, Storable};
 
 use crate::collapse::flight::FetchResult;
-use crate::collapse::runs::SliceError;
+use crate::collapse::slice_runs::SliceError;
 use crate::error::FetchError;
 use crate::fetch;
 use crate::fetch::apply::apply_uncached;
 use crate::fetch::request_head::{Condition, Purpose};
 use crate::fetch::slice_run::{RunBody, RunTask, SliceHead, SlicedBody};
-use crate::fetch::storing::prepare;
-use crate::fetch::task::{Fetch, Received};
+use crate::fetch::storing::prepare_head;
+use crate::fetch::task::{Fetch, ReceivedHead};
 use crate::state::request_context::RequestContext;
 use crate::upstream::body::UpstreamBody;
-use crate::upstream::shield_response::Fill;
+use crate::upstream::shield_response::ShieldFill;
 
 /// A cacheable response with at least the first requested slice.
-struct Part {
+struct SliceResponse {
     /// The head of the file.
     head: Storable,
     content: ContentRange,
@@ -46,33 +46,33 @@ pub(super) async fn fetch_head(fetch: Fetch, slices: Range<u64>) {
     let size = site.ranges.slice_size;
     let range = format_range(&slices, size, u64::MAX);
     let received = fetch.send_request(|validated| {
-        let other = validated.map(|stored| Condition::Other(&stored.head().validators));
+        let other = validated.map(|stored| Condition::IfChanged(&stored.head().validators));
         Purpose::Part(&range, other.unwrap_or(Condition::Always))
     });
     let Some(mut received) = received.await else { return };
-    let status = received.answered.response.status();
+    let status = received.reply.response.status();
     match status {
         StatusCode::PARTIAL_CONTENT => {}
         // The range begins beyond the end, or the file is empty.
-        StatusCode::RANGE_NOT_SATISFIABLE => return fetch.lead.flight.land(FetchResult::Private),
-        _ => return fetch::receive(&fetch, received).await,
+        StatusCode::RANGE_NOT_SATISFIABLE => return fetch.leader.flight.complete(FetchResult::Private),
+        _ => return fetch::handle_response(&fetch, received).await,
     }
     let part = check_part(&fetch, &mut received, slices.start, size).filter(|part| part.may_store);
-    let (body, times) = (received.answered.response.into_body(), &received.times);
+    let (body, times) = (received.reply.response.into_body(), &received.times);
     match part {
-        Some(Part { head, content, .. })
+        Some(SliceResponse { head, content, .. })
             if content.is_whole() && !fetch.needs_slices(&head, content.complete_length) =>
         {
-            fetch.store_body(&received.answered.upstream, head, body, times).await;
+            fetch.store_body(&received.reply.upstream, head, body, times).await;
         }
         // Without a strong validator the next run could belong to another version.
-        Some(Part { head, content, end, .. }) if if_range(&head.validators).is_some() => {
+        Some(SliceResponse { head, content, end, .. }) if if_range(&head.validators).is_some() => {
             let first = SlicedBody { status, slices: slices.start..end, body };
             fetch.store_sliced(head, content.complete_length, first, times);
         }
         Some(_) | None => {
-            core.edge.collapse.keep_apart(&fetch.key, times.received.mono);
-            fetch.lead.flight.land(FetchResult::Private);
+            core.edge.collapse.mark_uncacheable(&fetch.key, times.received.mono);
+            fetch.leader.flight.complete(FetchResult::Private);
         }
     }
 }
@@ -87,7 +87,7 @@ pub(super) async fn fetch_run(fetch: Fetch, task: RunTask) {
     let (range, origins) = (format_range(&slices, size, length), site.origins_for(client.matched));
     let mut excluded = Vec::new();
     loop {
-        let purpose = Purpose::Part(&range, Condition::Same(validators, &excluded));
+        let purpose = Purpose::Part(&range, Condition::IfUnchanged(validators, &excluded));
         let mut received =
             match check_failure(&fetch, fetch.send_without_backdating(|_| purpose).await) {
                 Ok(received) => received,
@@ -96,51 +96,51 @@ pub(super) async fn fetch_run(fetch: Fetch, task: RunTask) {
                 }
                 Err(_) => break,
             };
-        if let Some(Part { mut head, content, end, may_store }) =
+        if let Some(SliceResponse { mut head, content, end, may_store }) =
             check_part(&fetch, &mut received, slices.start, size)
             && may_combine(validators, &head.validators)
             && content.complete_length == length
         {
             run.set_end(end);
-            let surrogate = prepare(site, &mut head, &received.times);
+            let surrogate = prepare_head(site, &mut head, &received.times);
             let skip = slices.start * size - content.range.first;
-            let body = RunBody::new(received.answered.response.into_body(), skip);
+            let body = RunBody::new(received.reply.response.into_body(), skip);
             return task
                 .receive_slices(SliceHead::new(&fetch, head, surrogate), body, may_store)
                 .await;
         }
-        let name = received.answered.upstream.name.clone();
+        let name = received.reply.upstream.name.clone();
         excluded.push(name);
         if origins.len() < 2 || origins.iter().all(|origin| excluded.contains(&origin.name)) {
             break;
         }
     }
-    fetch.lead.flight.land(FetchResult::Cancelled); // the failure of another mirror must not be shared
-    core.edge.store.forget_parts(&fetch.key, &run.object);
+    fetch.leader.flight.complete(FetchResult::Cancelled); // the failure of another mirror must not be shared
+    core.edge.store.remove_partial(&fetch.key, &run.object);
     run.close(Some(&SliceError::Changed));
 }
 
 /// `Err(None)`: the request was cancelled, because no client was waiting.
 fn check_failure<'a>(
     fetch: &Fetch,
-    received: Option<Received<'a>>,
-) -> Result<Received<'a>, Option<Arc<FetchError>>> {
-    let received = received.ok_or_else(|| fetch.lead.flight.error())?;
-    let status = received.answered.response.status();
+    received: Option<ReceivedHead<'a>>,
+) -> Result<ReceivedHead<'a>, Option<Arc<FetchError>>> {
+    let received = received.ok_or_else(|| fetch.leader.flight.error())?;
+    let status = received.reply.response.status();
     if status.is_server_error() {
-        let upstream = received.answered.upstream.name.clone();
+        let upstream = received.reply.upstream.name.clone();
         let error = Arc::new(FetchError::SharedFailure { upstream, status });
-        fetch.remember_server_error(&received.answered.response);
-        fetch.lead.flight.land(FetchResult::Failed(Arc::clone(&error)));
+        fetch.remember_server_error(&received.reply.response);
+        fetch.leader.flight.complete(FetchResult::Failed(Arc::clone(&error)));
         return Err(Some(error));
     }
     Ok(received)
 }
 
 /// `None` if the response is not cacheable, or lacks slice number `first`. Origins may shorten or ignore a range.
-fn check_part(fetch: &Fetch, received: &mut Received<'_>, first: u64, size: u64) -> Option<Part> {
-    let response = &mut received.answered.response;
-    let (length, fill) = (response.body().size_hint().exact(), Fill::of(response));
+fn check_part(fetch: &Fetch, received: &mut ReceivedHead<'_>, first: u64, size: u64) -> Option<SliceResponse> {
+    let response = &mut received.reply.response;
+    let (length, fill) = (response.body().size_hint().exact(), ShieldFill::from_response(response));
     let content = match response.status() {
         StatusCode::PARTIAL_CONTENT => ContentRange::of(response.headers()).filter(|content| {
             content.range.first == first.saturating_mul(size)
@@ -151,9 +151,9 @@ fn check_part(fetch: &Fetch, received: &mut Received<'_>, first: u64, size: u64)
             ContentRange { range, complete_length: length? }
         }
         status => {
-            let Fetch { context, key, lead, .. } = fetch;
+            let Fetch { context, key, leader, .. } = fetch;
             let view = ResponseView { status, headers: response.headers() };
-            let ticket = lead.flight.ticket();
+            let ticket = leader.flight.ticket();
             apply_uncached(context, key, ticket, Source::Pass, &view, fill, &received.times);
             return None;
         }
@@ -170,7 +170,7 @@ fn check_part(fetch: &Fetch, received: &mut Received<'_>, first: u64, size: u64)
         .ok()?
         .finish(|| headers.clone());
     if let UpstreamBody::Arriving(transfer) = response.body_mut() {
-        transfer.expect_end(&received.answered.upstream, &headers);
+        transfer.expect_end(&received.reply.upstream, &headers);
     }
-    Some(Part { head, content, end, may_store: fill.is_none_or(Fill::may_be_stored) })
+    Some(SliceResponse { head, content, end, may_store: fill.is_none_or(ShieldFill::may_be_stored) })
 }

@@ -14,20 +14,20 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot::Receiver;
 use tokio::time::timeout;
 
-use crate::collapse::arriving_body::Reader;
+use crate::collapse::shared_body::SharedBodyReader;
 use crate::collapse::flight::WaiterGuard;
-use crate::collapse::runs::{Run, SliceError, SliceResult};
-use crate::collapse::{Lead, Role};
+use crate::collapse::slice_runs::{SliceRun, SliceError, SliceResult};
+use crate::collapse::{LeaderGuard, CollapseRole};
 use crate::error::FetchError;
-use crate::fetch::recall::{self, Recalled};
+use crate::fetch::disk_read::{self, DiskLookup};
 use crate::fetch::slice_run::RunTask;
 use crate::fetch::task::Fetch;
-use crate::purge::epochs::Demand;
+use crate::purge::epochs::RequiredEpoch;
 use crate::range::slice_fetch::fetch_run;
 use crate::respond::MAX_RANGES;
-use crate::respond::from_store::missing;
+use crate::respond::from_store::forward_for_missing;
 use crate::state::request_context::RequestContext;
-use crate::store::Stored;
+use crate::store::CacheObject;
 use crate::store::body::StoredBody;
 use crate::store::key::CacheKey;
 
@@ -44,19 +44,18 @@ const DISK_TIMEOUT: Duration = Duration::from_secs(5);
 /// One slice.
 pub(super) enum Slice {
     Stored(StoredBody),
-    Arriving(Reader),
+    Arriving(SharedBodyReader),
 }
 
-type JoinedRun = (Arc<Run>, WaiterGuard);
+type JoinedRun = (Arc<SliceRun>, WaiterGuard);
 
-/// See the module.
 pub(super) struct SliceSource {
     pub(super) context: RequestContext,
     key: CacheKey,
     /// The head of the file.
-    object: Stored,
+    object: CacheObject,
     pub(super) size: u64,
-    demand: Demand,
+    required: RequiredEpoch,
     /// The max number of slices in the next run.
     window: AtomicU64,
     /// The last two runs that were joined. They pause rather than end while the client is slow.
@@ -77,17 +76,17 @@ pub(super) fn choose_first_window(context: &RequestContext, size: u64) -> u64 {
 
 /// Without memory a run ends after its first slice.
 fn count_max_run(context: &RequestContext, size: u64) -> u64 {
-    let has_room = context.core.edge.memory.has_room(size);
-    if has_room { (context.site.ranges.slice_run / size).clamp(1, 1_024) } else { 1 }
+    let has_capacity = context.core.edge.memory.can_reserve(size);
+    if has_capacity { (context.site.ranges.slice_run / size).clamp(1, 1_024) } else { 1 }
 }
 
 impl SliceSource {
     pub(super) fn new(
         context: RequestContext,
         key: CacheKey,
-        object: Stored,
+        object: CacheObject,
         size: u64,
-        demand: Demand,
+        required: RequiredEpoch,
     ) -> Arc<Self> {
         Arc::new(Self {
             window: choose_first_window(&context, size).into(),
@@ -95,7 +94,7 @@ impl SliceSource {
             key,
             object,
             size,
-            demand,
+            required,
             joined: Mutex::default(),
             is_disk_outdated: false.into(),
             is_disk_slow: false.into(),
@@ -108,7 +107,7 @@ impl SliceSource {
         let key = self.key.for_slice(self.size, index);
         let trusts_disk = !self.is_disk_outdated.load(Relaxed) && !self.is_disk_slow.load(Relaxed);
         self.peek_slice(&key, index).is_some()
-            || trusts_disk && recall::source(core, site, key.as_str()).is_some()
+            || trusts_disk && disk_read::find_disk(core, site, key.as_str()).is_some()
     }
 
     /// A slice in memory. It does not count as a use.
@@ -116,7 +115,7 @@ impl SliceSource {
         self.select_slice(key, index, &self.context.core.edge.store.variants(key.as_str()))
     }
 
-    fn select_slice(&self, key: &CacheKey, index: u64, variants: &[Stored]) -> Option<StoredBody> {
+    fn select_slice(&self, key: &CacheKey, index: u64, variants: &[CacheObject]) -> Option<StoredBody> {
         let RequestContext { core, client, .. } = &self.context;
         let found = core.edge.store.select(key.as_str(), variants, &client.headers, core.now());
         let Lookup::Found(slice) = found else { return None };
@@ -125,7 +124,7 @@ impl SliceSource {
             .then(|| slice.body().clone())
     }
 
-    fn has_same_version(&self, other: &Stored) -> bool {
+    fn has_same_version(&self, other: &CacheObject) -> bool {
         may_combine(&other.head().validators, &self.object.head().validators)
     }
 
@@ -146,7 +145,7 @@ impl SliceSource {
             {
                 return Ok(Slice::Stored(body));
             }
-            let request = |run: &Arc<Run>| (Arc::clone(run), run.request_slice(index));
+            let request = |run: &Arc<SliceRun>| (Arc::clone(run), run.request_slice(index));
             let joined = match &own {
                 Some(run) => Some(request(run)),
                 None => self.join_run(index, end, &tried, request)?,
@@ -157,7 +156,7 @@ impl SliceSource {
                 Some((reader, vary)) if vary.matches(&client.headers) => {
                     return Ok(Slice::Arriving(reader));
                 }
-                Some(_) | None => tried.push(run.flight.number()),
+                Some(_) | None => tried.push(run.flight.id()),
             }
         }
         Err(SliceError::Failed(Arc::new(FetchError::ProxyInternalError)))
@@ -165,7 +164,7 @@ impl SliceSource {
 
     /// A run of this client from before a purge. The client stays with it, in case the file has changed but its
     /// validator has not.
-    fn find_purged_run(&self, index: u64) -> Option<Arc<Run>> {
+    fn find_purged_run(&self, index: u64) -> Option<Arc<SliceRun>> {
         let epochs = &self.context.core.edge.epochs;
         let purge = epochs.newest(&self.key.resource(), self.object.mark().tags()).hard;
         let joined = self.joined.lock();
@@ -180,14 +179,14 @@ impl SliceSource {
         }
         let disk = core.edge.disk.as_ref().filter(|_| !self.is_disk_slow.load(Relaxed))?;
         disk.wait_for_writer(|| !disk.is_writing(key.as_str())).await;
-        let variants = match recall::begin(core, site, key.as_str()) {
-            Recalled::Nothing => return None,
-            Recalled::Now(variants) => variants,
-            Recalled::Soon(recall) => {
+        let variants = match disk_read::start_read(core, site, key.as_str()) {
+            DiskLookup::Miss => return None,
+            DiskLookup::Ready(variants) => variants,
+            DiskLookup::Pending(read) => {
                 let found =
-                    timeout(DISK_TIMEOUT.min(self.slice_timeout() / 2), recall.found()).await;
+                    timeout(DISK_TIMEOUT.min(self.slice_timeout() / 2), read.wait_for_result()).await;
                 self.is_disk_slow.store(found.is_err(), Relaxed);
-                disk.counters.overtaken.fetch_add(found.is_err().into(), Relaxed);
+                disk.counters.read_timeouts.fetch_add(found.is_err().into(), Relaxed);
                 found.ok()?.unwrap_or_default().to_vec()
             }
         };
@@ -199,14 +198,14 @@ impl SliceSource {
     /// A client waits for each slice as long as for a response.
     pub(super) fn slice_timeout(&self) -> Duration {
         let RequestContext { site, client, .. } = &self.context;
-        let (origin, total) = (site.origins_for(client.matched).first(), site.resilience.total);
+        let (origin, total) = (site.origins_for(client.matched).first(), site.resilience.total_timeout);
         origin.map_or(total, |origin| origin.limits.total.min(total))
     }
 
     /// `None`: the slice has to come from elsewhere.
     async fn wait_for_slice(
         &self,
-        run: &Run,
+        run: &SliceRun,
         index: u64,
         mut receiver: Receiver<SliceResult>,
     ) -> Option<SliceResult> {
@@ -222,10 +221,10 @@ impl SliceSource {
     }
 
     /// Requests the run after `current` when that is half read, so that the client does not wait for a round trip.
-    fn prefetch_run(&self, current: &Run, index: u64, end: u64) {
+    fn prefetch_run(&self, current: &SliceRun, index: u64, end: u64) {
         let next = current.remaining().end;
         let is_near = index < next && next - index <= self.window.load(Relaxed) / 4;
-        if is_near && next < end && self.context.core.edge.memory.has_room(self.size) {
+        if is_near && next < end && self.context.core.edge.memory.can_reserve(self.size) {
             drop(self.join_run(next, end, &[], |_| ())); // an error is repeated when the slice is needed
         }
     }
@@ -237,14 +236,14 @@ impl SliceSource {
         index: u64,
         end: u64,
         tried: &[u64],
-        register: impl FnOnce(&Arc<Run>) -> T,
+        register: impl FnOnce(&Arc<SliceRun>) -> T,
     ) -> Result<Option<T>, SliceError> {
         let Self { context, key, .. } = self;
         let (max_run, mut started) = (count_max_run(context, self.size), None);
         let registered = context.core.edge.collapse.runs.update(key, |runs| {
             let usable = runs.iter().filter(|run| {
                 tried.len() < MAX_JOINS
-                    && !tried.contains(&run.flight.number())
+                    && !tried.contains(&run.flight.id())
                     && self.may_join(run)
             });
             let usable: Vec<_> = usable.map(|run| (run, run.remaining())).collect();
@@ -263,27 +262,27 @@ impl SliceSource {
                     usable.iter().map(|(_, rest)| rest.start).filter(|start| *start > index);
                 let end = later.fold(end.min(index + window), u64::min);
                 let end = (index + 1..end).find(|next| self.has_slice(*next)).unwrap_or(end);
-                let lead = self.lead_fetch(index)?;
-                let run = Run::new(self.object.clone(), self.size, index..end, &lead.flight);
+                let leader = self.lead_fetch(index)?;
+                let run = SliceRun::new(self.object.clone(), self.size, index..end, &leader.flight);
                 if !context.core.is_rehearsal() {
                     runs.push(Arc::clone(&run));
                 }
-                started = Some((lead, Arc::clone(&run)));
+                started = Some((leader, Arc::clone(&run)));
                 run
             };
             self.hold_run(&run);
             Ok(Some(register(&run)))
         });
-        if let Some((lead, run)) = started {
+        if let Some((leader, run)) = started {
             let task = RunTask { context: context.clone(), key: key.clone(), run };
             let fetch =
-                Fetch { context: context.clone(), key: key.clone(), forward: missing(None), lead };
+                Fetch { context: context.clone(), key: key.clone(), forward: forward_for_missing(None), leader };
             drop(context.core.tasks.spawn(fetch_run(fetch, task)));
         }
         registered
     }
 
-    fn may_join(&self, run: &Run) -> bool {
+    fn may_join(&self, run: &SliceRun) -> bool {
         let RequestContext { core, client, .. } = &self.context;
         let tags = run.object.mark().tags();
         !core.is_rehearsal()
@@ -291,7 +290,7 @@ impl SliceSource {
             && self.has_same_version(&run.object)
             && run.object.head().vary.matches(&client.headers)
             && core.edge.epochs.may_share(
-                self.demand,
+                self.required,
                 run.flight.stamp(),
                 &self.key.resource(),
                 tags,
@@ -299,22 +298,22 @@ impl SliceSource {
     }
 
     /// Runs share slices through their own table, and through flights only a failure within `failure_ttl`.
-    fn lead_fetch(&self, index: u64) -> Result<Lead, SliceError> {
+    fn lead_fetch(&self, index: u64) -> Result<LeaderGuard, SliceError> {
         let (core, key) = (&self.context.core, self.key.for_slice(self.size, index));
-        match self.context.join_fetch(&key, &[], self.demand) {
-            Role::Leader(lead) | Role::Apart(lead) => Ok(lead),
-            Role::Follower(guard) => match guard.failure().and_then(|_| guard.error()) {
+        match self.context.join_fetch(&key, &[], self.required) {
+            CollapseRole::Leader(leader) | CollapseRole::Uncollapsed(leader) => Ok(leader),
+            CollapseRole::Follower(guard) => match guard.failure_expiry().and_then(|_| guard.error()) {
                 Some(error) => Err(SliceError::Failed(error)),
-                None => Ok(core.edge.collapse.lead_alone(&key, core.mono())),
+                None => Ok(core.edge.collapse.lead_uncollapsed(&key, core.mono())),
             },
         }
     }
 
-    fn hold_run(&self, run: &Arc<Run>) {
+    fn hold_run(&self, run: &Arc<SliceRun>) {
         let mut joined = self.joined.lock();
         if !joined.iter().flatten().any(|(held, _)| Arc::ptr_eq(held, run)) {
             let [older, newer] = &mut *joined;
-            *older = newer.replace((Arc::clone(run), WaiterGuard::on(&run.flight)));
+            *older = newer.replace((Arc::clone(run), WaiterGuard::new(&run.flight)));
         }
     }
 }

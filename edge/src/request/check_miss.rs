@@ -1,4 +1,5 @@
-//! The phases between the cache and upstream: purges end here, and every other request passes one check.
+//! The phases between the cache and upstream: purge requests end here, and all others pass the
+//! checks for misses.
 
 use http::{Request, Response, StatusCode};
 use meridian_control_node::client_body::ClientBody;
@@ -6,51 +7,52 @@ use meridian_edge_rules::decide::Fwd;
 
 use crate::access_rules::limits;
 use crate::downstream::body::Body;
-use crate::http::extra_fields::Extra;
-use crate::request::answer::Answer;
+use crate::http::header_edits::AccessEffects;
+use crate::request::response_future::ResponseFuture;
 use crate::request::session::{FetchPlan, Phase, Session, Step, Wait};
 use crate::request::{purge_method, reject};
 use crate::respond;
 use crate::state::Edge;
 
-/// Answers `PURGE` and its relatives. Other requests that bypass the cache go on.
-pub(super) fn intercept_purge(session: &mut Session<'_, '_>, why: Fwd) -> Step {
+/// Handles `PURGE` and related methods. Other requests that bypass the cache continue.
+pub(super) fn intercept_purge(session: &mut Session<'_, '_>, reason: Fwd) -> Step {
     let Session { core, site, request, state, .. } = session;
     if state.child.is_none()
-        && let Some(purging) = purge_method::answer(core, site, request, state)
+        && let Some(purging) = purge_method::handle_purge(core, site, request, state)
     {
-        return Step::Respond(Answer::later(purging));
+        return Step::Respond(ResponseFuture::pending(purging));
     }
-    Step::Next(Phase::CheckMiss(FetchPlan::Pass(why)))
+    Step::Next(Phase::CheckMiss(FetchPlan::Pass(reason)))
 }
 
-/// Applies the auth service and the rate limits that are for misses only. This happens before the request leads or
-/// joins a fetch, so that a refusal is never shared.
+/// Applies the auth service and the rate limits that are for misses only. This happens before the
+/// request leads or joins a fetch, so that a rejection is never shared.
 pub(super) fn check_miss(session: &mut Session<'_, '_>, plan: FetchPlan) -> Step {
     let Session { core, site, request, state, .. } = session;
     let is_miss = !matches!(plan, FetchPlan::CachedSlices(_));
     if is_miss && state.miss_auth.is_some() {
         return Step::Wait(Wait::MissAuth(plan));
     }
-    if let Some(refusal) = refuse_unforwardable(&core.edge, request) {
-        return session.refuse(refusal);
+    if let Some(rejection) = reject_unforwardable(&core.edge, request) {
+        return session.reject(rejection);
     }
     if !is_miss {
-        return Step::Next(Phase::StartFetch(plan, Extra::default()));
+        return Step::Next(Phase::StartFetch(plan, AccessEffects::default()));
     }
-    match limits::upstream(core, site, request, state) {
+    match limits::check_miss(core, site, request, state) {
         Ok(limits) => Step::Next(Phase::StartFetch(plan, limits)),
-        Err(refusal) => Step::Respond(Answer::ready(*refusal)),
+        Err(rejection) => Step::Respond(ResponseFuture::ready(*rejection)),
     }
 }
 
-/// Refuses a request that has passed this edge before (RFC 8586), or whose expectation cannot be met.
-fn refuse_unforwardable(edge: &Edge, request: &Request<ClientBody>) -> Option<Response<Body>> {
-    if edge.own_loop.closes(request.headers()) {
+/// Rejects a request that has passed this edge before (RFC 8586), or whose expectation cannot be
+/// met.
+fn reject_unforwardable(edge: &Edge, request: &Request<ClientBody>) -> Option<Response<Body>> {
+    if edge.cdn_loop.detects_loop(request.headers()) {
         let detail = "request loop detected: the address of an origin points back to this edge";
         let (error, status) = ("proxy_loop_detected", StatusCode::LOOP_DETECTED);
         let method = request.method();
-        return Some(respond::own_error(
+        return Some(respond::proxy_error(
             &edge.name,
             error,
             method,
@@ -59,5 +61,5 @@ fn refuse_unforwardable(edge: &Edge, request: &Request<ClientBody>) -> Option<Re
             detail,
         ));
     }
-    Some(respond::with_proxy_status(&edge.name, reject::unmet_expectation(request)?))
+    Some(respond::with_proxy_status(&edge.name, reject::check_expectation(request)?))
 }

@@ -12,10 +12,10 @@ use http::Request;
 use meridian_control_node::boxed::pin_in_place;
 use meridian_control_node::client_body::ClientBody;
 
-use crate::access_rules::function::subrequest::Answering;
-use crate::access_rules::progress::Clearance;
+use crate::access_rules::function::subrequest::SubrequestFuture;
+use crate::access_rules::progress::AccessContext;
 use crate::downstream::request_state::RequestState;
-use crate::request::answer::Answer;
+use crate::request::response_future::ResponseFuture;
 use crate::request::check_access::check_access;
 use crate::request::check_miss::{check_miss, intercept_purge};
 use crate::request::lookup::{look_up, look_up_after_disk};
@@ -28,20 +28,20 @@ use crate::request::session::{Hit, HitFormat, Phase, Session, Step, Suspended, W
 use crate::request::start_fetch::start_fetch;
 use crate::request::wait::finish_wait;
 use crate::site::Site;
-use crate::site::settings::Settings;
+use crate::site::settings::EdgeSettings;
 use crate::state::Core;
 
 pub(super) enum Handled {
     /// Only for [`HitFormat::Http1`].
     Hit(Hit),
-    Answer(Answer),
+    Response(ResponseFuture),
 }
 
 impl Handled {
     #[inline]
-    pub(super) fn into_answer(self) -> Answer {
+    pub(super) fn into_response(self) -> ResponseFuture {
         match self {
-            Self::Answer(answer) => answer,
+            Self::Response(future) => future,
             Self::Hit(_) => unreachable!("the caller has not asked for HitFormat::Http1"),
         }
     }
@@ -50,19 +50,19 @@ impl Handled {
 /// Validates a request of a client or of another edge, finds its site, and runs the phases.
 pub(super) fn handle_request(
     core: &Arc<Core>,
-    settings: &Settings,
+    settings: &EdgeSettings,
     request: &mut Request<ClientBody>,
     state: &mut RequestState<'_>,
     hit_format: HitFormat,
 ) -> Handled {
     if let Some(response) = validate_request(&core.edge, settings, request, &state.peer) {
-        return Handled::Answer(Answer::ready(response));
+        return Handled::Response(ResponseFuture::ready(response));
     }
     let sites = core.edge.sites.load();
     let (site, wait) = match route_request(core, settings, &sites, request, state) {
         Route::Site(site) => (site, None),
         Route::AfterPurges(site, purges) => (site, Some(purges)),
-        Route::Refused(response) => return Handled::Answer(Answer::ready(*response)),
+        Route::Rejected(response) => return Handled::Response(ResponseFuture::ready(*response)),
     };
     // A response to another edge has to be signed.
     let hit_format = if state.child.is_some() { HitFormat::Response } else { hit_format };
@@ -71,11 +71,11 @@ pub(super) fn handle_request(
     let mut session = Session { core, site, request, state, progress, edits, hit_format };
     match wait {
         None => run_phases(&mut session, Phase::Prepare),
-        Some(purges) => Handled::Answer(suspend(&mut session, Wait::Purges(purges))),
+        Some(purges) => Handled::Response(suspend(&mut session, Wait::Purges(purges))),
     }
 }
 
-/// Runs phases from `phase` on, until the request is answered or has to wait.
+/// Runs the phases from `phase` on, until the request has a response or has to wait.
 fn run_phases(session: &mut Session<'_, '_>, mut phase: Phase) -> Handled {
     loop {
         let step = match phase {
@@ -84,20 +84,20 @@ fn run_phases(session: &mut Session<'_, '_>, mut phase: Phase) -> Handled {
             Phase::RunFunction => run_function(session, handle_subrequest),
             Phase::LookUp => look_up(session),
             Phase::LookUpAfterDisk(key, found) => look_up_after_disk(session, &key, found),
-            Phase::InterceptPurge(why) => intercept_purge(session, why),
+            Phase::InterceptPurge(reason) => intercept_purge(session, reason),
             Phase::CheckMiss(plan) => check_miss(session, plan),
             Phase::StartFetch(plan, limits) => start_fetch(session, plan, limits),
         };
         match step {
             Step::Next(next) => phase = next,
-            Step::Wait(wait) => return Handled::Answer(suspend(session, wait)),
-            Step::Respond(mut answer) => {
-                session.edits.apply_to(session.core, session.site, &mut answer);
-                return Handled::Answer(answer);
+            Step::Wait(wait) => return Handled::Response(suspend(session, wait)),
+            Step::Respond(mut future) => {
+                session.edits.apply_to(session.core, session.site, &mut future);
+                return Handled::Response(future);
             }
             Step::Hit(mut hit) => {
                 // It was written with the edited headers.
-                hit.written.hold(session.edits.access.take_places());
+                hit.written.hold(session.edits.access.take_permits());
                 return Handled::Hit(hit);
             }
         }
@@ -106,20 +106,20 @@ fn run_phases(session: &mut Session<'_, '_>, mut phase: Phase) -> Handled {
 
 /// Moves the request to the heap, and resumes the loop when `wait` is over.
 #[inline(never)] // keeps its large locals out of the stack frame of a hit
-fn suspend(session: &mut Session<'_, '_>, wait: Wait) -> Answer {
-    Answer::Later(pin_in_place(|| {
+fn suspend(session: &mut Session<'_, '_>, wait: Wait) -> ResponseFuture {
+    ResponseFuture::Pending(pin_in_place(|| {
         let mut suspended = Suspended::take(session);
         async move {
-            let answer = match finish_wait(&mut suspended, wait).await {
+            let future = match finish_wait(&mut suspended, wait).await {
                 ControlFlow::Continue(phase) => {
-                    run_phases(&mut suspended.resume(), phase).into_answer()
+                    run_phases(&mut suspended.resume(), phase).into_response()
                 }
-                ControlFlow::Break(mut refusal) => {
-                    suspended.edits.apply(&suspended.core, &suspended.site, &mut refusal);
-                    Answer::ready(refusal)
+                ControlFlow::Break(mut rejection) => {
+                    suspended.edits.apply(&suspended.core, &suspended.site, &mut rejection);
+                    ResponseFuture::ready(rejection)
                 }
             };
-            answer.await
+            future.await
         }
     }))
 }
@@ -130,8 +130,8 @@ fn handle_subrequest(
     site: &Arc<Site>,
     mut request: Request<ClientBody>,
     mut state: RequestState<'static>,
-    clearance: Clearance,
-) -> Answering {
+    access: AccessContext,
+) -> SubrequestFuture {
     let mut session = Session {
         core,
         site,
@@ -141,11 +141,11 @@ fn handle_subrequest(
         edits: &mut ResponseEdits::default(),
         hit_format: HitFormat::Response,
     };
-    let answer = match prepare_subrequest(&mut session, clearance) {
-        None => run_phases(&mut session, Phase::CheckAccess).into_answer(),
-        Some(refusal) => Answer::ready(refusal),
+    let future = match prepare_subrequest(&mut session, access) {
+        None => run_phases(&mut session, Phase::CheckAccess).into_response(),
+        Some(rejection) => ResponseFuture::ready(rejection),
     };
-    answer.into_pending()
+    future.into_pending()
 }
 
 #[cfg(test)]

@@ -1,14 +1,14 @@
 //! The fast path: parses plain GETs at the socket, so that [`crate::request::hit`] can write their
 //! hits there. hyper would cost more than the rest of a hit.
 //!
-//! A plain request is an HTTP/1.1 GET for a path, without a body, conditions, ranges, or options
-//! for the connection. Over HTTP/2 the hit of such a request gets the same head as text, which
-//! spares a map of its fields. A POST that arrives in one read is parsed here, too. All other
-//! requests go to hyper.
+//! A plain request is an HTTP/1.1 GET for a path, without a body, conditions, ranges, or connection
+//! options. Over HTTP/2 the hit of such a request gets the same head as text, which avoids a header
+//! map. A POST that arrives in one read is parsed here, too. All other requests go to hyper.
 //!
 //! # Invariants
-//! - hyper uses the same parser, and the only framing accepted here is one `Content-Length` in plain
-//!   digits that ends where the read ends. So both always agree on where the next request starts.
+//! - hyper uses the same parser, and the only framing accepted here is one `Content-Length` in
+//!   plain digits that ends where the read ends. So both always agree on where the next request
+//!   starts.
 //! - These requests go through [`crate::request::driver`] like all others.
 
 use std::cell::RefCell;
@@ -28,7 +28,7 @@ thread_local! {
     static HEADS: RefCell<BytesMut> = RefCell::new(BytesMut::with_capacity(1 << 14));
 }
 
-/// The most fields of a plain request.
+/// The max number of headers in a plain request.
 const MAX_HEADERS: usize = 64;
 
 /// Whether a request over HTTP/2 is plain.
@@ -36,12 +36,12 @@ pub(crate) fn is_plain_http2(request: &Request<ClientBody>) -> bool {
     request.version() == Version::HTTP_2
         && *request.method() == Method::GET
         && matches!(request.body(), ClientBody::None)
-        && !request.headers().iter().any(|(name, value)| is_special(name, value.as_bytes()))
+        && !request.headers().iter().any(|(name, value)| needs_hyper(name, value.as_bytes()))
 }
 
 /// The request in `message`, if that is exactly one plain request, or one POST that is plain but for its body. The
 /// parser accepts a bare LF as the end of a line; these have none.
-pub(crate) fn read(message: &[u8], limits: &Accept) -> Option<Request<ClientBody>> {
+pub(crate) fn parse_request(message: &[u8], limits: &Accept) -> Option<Request<ClientBody>> {
     let is_post = !message.starts_with(b"GET ");
     if is_post && !message.starts_with(b"POST ") {
         return None;
@@ -50,32 +50,32 @@ pub(crate) fn read(message: &[u8], limits: &Accept) -> Option<Request<ClientBody
         heads.extend_from_slice(message);
         heads.split().freeze()
     });
-    let mut fields = [const { MaybeUninit::uninit() }; MAX_HEADERS];
+    let mut headers = [const { MaybeUninit::uninit() }; MAX_HEADERS];
     let mut parsed = httparse::Request::new(&mut []);
-    let Ok(Status::Complete(length)) = parsed.parse_with_uninit_headers(&message, &mut fields)
+    let Ok(Status::Complete(length)) = parsed.parse_with_uninit_headers(&message, &mut headers)
     else {
         return None;
     };
     let (head, body) = message.split_at_checked(length)?;
-    let is_whole = head.ends_with(b"\r\n\r\n") && (is_post || body.is_empty());
-    let is_within = head.len() as u64 <= limits.max_header_size.get()
+    let is_complete = head.ends_with(b"\r\n\r\n") && (is_post || body.is_empty());
+    let is_within_limits = head.len() as u64 <= limits.max_header_size.get()
         && parsed.headers.len() <= usize::from(limits.max_headers.get());
     let target = parsed.path.filter(|target| target.starts_with('/'))?;
-    if !is_whole || !is_within || parsed.version != Some(1) {
+    if !is_complete || !is_within_limits || parsed.version != Some(1) {
         return None;
     }
     let mut request = Request::new(ClientBody::None);
     *request.uri_mut() = Uri::from_maybe_shared(message.slice_ref(target.as_bytes())).ok()?;
     *request.headers_mut() = take_map(parsed.headers.len());
-    for field in parsed.headers.iter() {
-        let name = HeaderName::from_bytes(field.name.as_bytes()).ok()?;
-        let start = field.name.as_ptr().addr() - head.as_ptr().addr();
-        if is_special(&name, field.value) && !(is_post && name == header::CONTENT_LENGTH)
+    for line in parsed.headers.iter() {
+        let name = HeaderName::from_bytes(line.name.as_bytes()).ok()?;
+        let start = line.name.as_ptr().addr() - head.as_ptr().addr();
+        if needs_hyper(&name, line.value) && !(is_post && name == header::CONTENT_LENGTH)
             || !head.get(..start)?.ends_with(b"\r\n")
         {
             return None;
         }
-        let value = HeaderValue::from_maybe_shared(message.slice_ref(field.value)).ok()?;
+        let value = HeaderValue::from_maybe_shared(message.slice_ref(line.value)).ok()?;
         request.headers_mut().append(name, value);
     }
     if is_post {
@@ -88,8 +88,8 @@ pub(crate) fn read(message: &[u8], limits: &Accept) -> Option<Request<ClientBody
     Some(request)
 }
 
-/// Whether a request with this field is not plain.
-fn is_special(name: &HeaderName, value: &[u8]) -> bool {
+/// Whether a request with this header is not plain.
+fn needs_hyper(name: &HeaderName, value: &[u8]) -> bool {
     match *name {
         header::CONNECTION => !value.eq_ignore_ascii_case(b"keep-alive"),
         header::CONTENT_LENGTH
@@ -132,7 +132,7 @@ mod tests {
         ];
         for (method, rest, want) in rows {
             let message = format!("{method} / HTTP/1.1\r\nHost: h\r\n{rest}");
-            let request = read(message.as_bytes(), &Accept::default());
+            let request = parse_request(message.as_bytes(), &Accept::default());
             assert_eq!(request.is_some(), want.is_some(), "{message:?}");
             if let Some((request, want)) = request.zip(want) {
                 assert_eq!(request.method(), method);

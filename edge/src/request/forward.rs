@@ -1,4 +1,4 @@
-//! Answers a request that the cache cannot: by a fetch that clients share, or by one for this client alone.
+//! Serves a cache miss: with a shared fetch, or with a request for this client alone.
 
 use std::pin::pin;
 
@@ -12,173 +12,173 @@ use meridian_edge_rules::storable::NotStorable;
 use parking_lot::Mutex;
 
 use crate::collapse::flight::WaiterGuard;
-use crate::collapse::own_fetch::OwnFetch;
-use crate::collapse::shared_fetch::{Found, SharedFetch, join_or_lead};
-use crate::collapse::{Lead, Role};
+use crate::collapse::inline_fetch::InlineFetch;
+use crate::collapse::shared_fetch::{LookupResult, SharedFetch, join_or_lead};
+use crate::collapse::{LeaderGuard, CollapseRole};
 use crate::downstream::body::Body;
 use crate::error::FetchError;
 use crate::fetch;
-use crate::fetch::diagnosis::note_not_stored;
-use crate::fetch::fallback::{find_fallback, is_covered};
+use crate::fetch::diagnosis::record_not_stored;
+use crate::fetch::fallback::{find_fallback, has_stale_fallback};
 use crate::fetch::priority::Priority;
 use crate::fetch::request_head::Purpose;
 use crate::fetch::resume::send_upstream;
 use crate::fetch::task::{Fetch, remember_passed_error};
 use crate::fetch::waiting_request::Waiter;
 use crate::http::request_body::RequestBody;
-use crate::purge::epochs::Demand;
+use crate::purge::epochs::RequiredEpoch;
 use crate::range;
 use crate::range::slices::serve_fetched;
-use crate::request::side_effects::{self, Before};
+use crate::request::side_effects::{self, SendSnapshot};
 use crate::respond;
-use crate::respond::control_lag_policy::{Closed, ControlLagPolicy};
+use crate::respond::control_lag_policy::{FailClosed, ControlLagPolicy};
 use crate::respond::from_store::find_again;
 use crate::respond::range_outcome::RangeOutcome;
 use crate::site::Site;
 use crate::site::outcome::Outcome;
-use crate::site::rules::Matched;
+use crate::site::rules::RuleSet;
 use crate::state::Core;
 use crate::state::request_context::RequestContext;
-use crate::store::Stored;
+use crate::store::CacheObject;
 use crate::store::key::CacheKey;
-use crate::store::not_stored::Reason;
+use crate::store::not_stored::NotStoredReason;
 
-/// The request body exceeds the limit for requests that match these rules.
-pub(super) fn too_large(
+/// The 413 for a request body that exceeds the limit of these rules.
+pub(super) fn reject_too_large(
     core: &Core,
     site: &Site,
     method: &Method,
-    matched: Matched,
+    matched: RuleSet,
 ) -> Response<Body> {
     let (limit, key) = site.find_body_size(matched, core.edge.settings().accept.body_size.get());
     let detail = format!("the request body is larger than {key} ({limit} bytes)");
     core.edge.log_limit(key, Some(site), &detail);
     let (error, status) = ("http_request_error", StatusCode::PAYLOAD_TOO_LARGE);
-    respond::own_error(&core.edge.name, error, method, status, "too_large", &detail)
+    respond::proxy_error(&core.edge.name, error, method, status, "too_large", &detail)
 }
 
-/// Asks upstream for one client. `stale`: the same request, if it has a cache key, so that a cached
-/// response may replace a failed or late one.
-pub(super) async fn forward_to(
+/// Forwards the request of one client. `stale`: the same request, if it has a cache key, so that a
+/// cached response may replace a failed or slow one.
+pub(super) async fn forward_request(
     context: &RequestContext,
     body: RequestBody,
     purpose: Purpose<'_>,
-    why: Fwd,
+    reason: Fwd,
     stale: Option<&Waiter<'_>>,
 ) -> Response<Body> {
     let RequestContext { core, site, client, .. } = context;
-    let by_rule = why == Fwd::Bypass && site.rules.bypasses(client.matched);
-    let passing = client.child.as_ref().filter(|child| child.passes);
-    let closed = Closed::of(core, site, client, why);
-    let covered = stale.filter(|waiter| is_covered(context, waiter.key, waiter.forward));
-    let lag = covered.and_then(|waiter| waiter.lag_policy.detail());
-    let behind =
-        passing.map(|child| if child.has_other_site { "rollout" } else { "purges-behind" });
-    let detail = by_rule.then_some("rule").or(behind).or(closed.detail()).or(lag);
+    let by_rule = reason == Fwd::Bypass && site.rules.bypasses(client.matched);
+    let bypassing_edge = client.child.as_ref().filter(|child| child.bypass);
+    let fail_closed = FailClosed::for_request(core, site, client, reason);
+    let fallback = stale.filter(|waiter| has_stale_fallback(context, waiter.key, waiter.forward));
+    let lag = fallback.and_then(|waiter| waiter.lag_policy.detail());
+    let shield_detail =
+        bypassing_edge.map(|child| if child.has_other_version { "rollout" } else { "purges-behind" });
+    let detail = by_rule.then_some("rule").or(shield_detail).or(fail_closed.detail()).or(lag);
     let status = site.cache_status(&core.edge.name, None);
-    let mut status = CacheStatus { fwd: Some(why), detail, ..status };
-    let before = Before::of(context, stale.map(|waiter| waiter.key));
-    let priority = Priority::of_client(client, covered.is_some());
+    let mut status = CacheStatus { fwd: Some(reason), detail, ..status };
+    let snapshot = SendSnapshot::take(context, stale.map(|waiter| waiter.key));
+    let priority = Priority::for_client(client, fallback.is_some());
     let mut sending = pin!(send_upstream(context, body, purpose, priority));
-    let answered = match covered {
+    let reply = match fallback {
         None => sending.await,
-        Some(waiter) => match waiter.patient(sending.as_mut()).await {
-            Ok(answered) => answered,
+        Some(waiter) => match waiter.wait_or_serve_stale(sending.as_mut()).await {
+            Ok(reply) => reply,
             Err(response) => return response,
         },
     };
-    if let (Some(waiter), Ok(answered)) = (stale, &answered) {
-        remember_passed_error(context, waiter.key, answered);
+    if let (Some(waiter), Ok(reply)) = (stale, &reply) {
+        remember_passed_error(context, waiter.key, reply);
     }
-    let instead = stale.and_then(|waiter| match &answered {
-        Ok(answered) => waiter.instead_of_answer(answered.response.status()),
-        Err(error) => waiter.instead_of(error),
+    let stale_response = stale.and_then(|waiter| match &reply {
+        Ok(reply) => waiter.stale_for_status(reply.response.status()),
+        Err(error) => waiter.stale_for_error(error),
     });
-    if let Some(response) = instead {
+    if let Some(response) = stale_response {
         return response;
     }
-    let mut response = match answered {
-        Ok(answered) => {
-            status.fwd_status = Some(answered.response.status());
-            let keep = side_effects::apply(context, before, &answered);
-            if invalidates(&client.method, answered.response.status()) {
-                core.edge.journal.keep_own().await;
+    let mut response = match reply {
+        Ok(reply) => {
+            status.fwd_status = Some(reply.response.status());
+            let cacheable = side_effects::apply(context, snapshot, &reply);
+            if invalidates(&client.method, reply.response.status()) {
+                core.edge.journal.sync_local_purge().await;
             }
-            match keep {
+            match cacheable {
                 None => {
-                    let (matched, response) = (client.matched, answered.response);
+                    let (matched, response) = (client.matched, reply.response);
                     let response =
-                        fetch::for_client(site, matched, client.child.as_deref(), response);
+                        fetch::prepare_for_client(site, matched, client.child.as_deref(), response);
                     respond::from_upstream(site, client, response, &status)
                 }
-                Some(keep) => {
-                    Box::pin(side_effects::serve_and_store(core, client, keep, answered, status))
+                Some(cacheable) => {
+                    Box::pin(side_effects::serve_and_store(core, client, cacheable, reply, status))
                         .await
                 }
             }
         }
         Err(FetchError::RequestTooLarge { .. }) => {
-            too_large(core, site, &client.method, client.matched)
+            reject_too_large(core, site, &client.method, client.matched)
         }
-        Err(error) => closed
-            .refused(core, site, client, &error, &status)
+        Err(error) => fail_closed
+            .build_error(core, site, client, &error, &status)
             .unwrap_or_else(|| respond::upstream_error(&core.edge.name, client, &error, &status)),
     };
-    context.lead_back(&mut response);
-    context.counted(Outcome::Forwarded(why), response)
+    context.rewrite_links(&mut response);
+    context.count_response(Outcome::Forwarded(reason), response)
 }
 
-/// Joins or leads a fetch. `may_own`: see [`OwnFetch`].
+/// Joins or leads a fetch. `may_inline`: see [`InlineFetch`].
 pub(super) async fn serve_miss(
     context: &RequestContext,
     key: &CacheKey,
-    forward: Forward<Stored>,
-    may_own: bool,
+    forward: Forward<CacheObject>,
+    may_inline: bool,
 ) -> Response<Body> {
-    let mut fetch = WholeFetch { may_own, ..WholeFetch::new(context, key, forward) };
-    let answer = match range::try_serve(context, key, &fetch.forward).await {
+    let mut fetch = FullFetch { may_inline, ..FullFetch::new(context, key, forward) };
+    let served = match range::try_serve(context, key, &fetch.forward).await {
         RangeOutcome::Done(response) => Some(*response),
         RangeOutcome::Pass => None,
-        RangeOutcome::Whole => join_or_lead(&mut fetch).await,
+        RangeOutcome::FetchFull => join_or_lead(&mut fetch).await,
     };
-    match answer {
+    match served {
         Some(response) => response,
-        None => fetch.pass().await,
+        None => fetch.forward_alone().await,
     }
 }
 
-/// Answers a rehearsal from what this edge and its shield have cached. It shares no fetch.
+/// Serves a rehearsal from what this edge and its shield have cached. It shares no fetch.
 pub(super) async fn rehearse_miss(
     context: &RequestContext,
     key: &CacheKey,
-    forward: Forward<Stored>,
+    forward: Forward<CacheObject>,
 ) -> Response<Body> {
     let has_parts = forward.why == Fwd::Partial
-        || forward.stale.as_ref().is_some_and(|old| !old.body().is_whole());
+        || forward.stale.as_ref().is_some_and(|old| !old.body().is_complete());
     if has_parts
         && let RangeOutcome::Done(response) = range::try_serve(context, key, &forward).await
     {
         return *response;
     }
-    WholeFetch::new(context, key, forward).pass().await
+    FullFetch::new(context, key, forward).forward_alone().await
 }
 
-/// A shared fetch from the view of one request.
-pub(super) struct WholeFetch<'a> {
+/// One request's view of a shared fetch of a complete response.
+pub(super) struct FullFetch<'a> {
     context: &'a RequestContext,
     key: &'a CacheKey,
-    forward: Forward<Stored>,
+    forward: Forward<CacheObject>,
     /// The purges that the response must take into account.
-    demand: Demand,
+    required: RequiredEpoch,
     lag_policy: ControlLagPolicy,
     /// Whether this request may poll a fetch that it leads.
-    may_own: bool,
+    may_inline: bool,
     /// Never locked: the mutex only makes it `Sync`.
-    own: Mutex<Option<OwnFetch<'a>>>,
+    inline: Mutex<Option<InlineFetch<'a>>>,
     slices: SliceCheck,
 }
 
-/// Another request may have stored the head of a sliced file since this one chose a whole fetch.
+/// Another request may have cached the head of a sliced file since this one chose a full fetch.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum SliceCheck {
     NotDue,
@@ -186,110 +186,110 @@ enum SliceCheck {
     Done,
 }
 
-impl<'a> WholeFetch<'a> {
+impl<'a> FullFetch<'a> {
     pub(super) fn new(
         context: &'a RequestContext,
         key: &'a CacheKey,
-        forward: Forward<Stored>,
+        forward: Forward<CacheObject>,
     ) -> Self {
         let RequestContext { core, site, client, .. } = context;
-        let demand = core.edge.epochs.demand();
+        let required = core.edge.epochs.required_epoch();
         context.watch_stale(key, &forward);
-        let lag_policy = ControlLagPolicy::of(core, site, client, &forward, core.mono());
+        let lag_policy = ControlLagPolicy::for_request(core, site, client, &forward, core.mono());
         Self {
             context,
             key,
             forward,
-            demand,
+            required,
             lag_policy,
-            may_own: false,
-            own: Mutex::default(),
+            may_inline: false,
+            inline: Mutex::default(),
             slices: SliceCheck::NotDue,
         }
     }
 
-    fn waiter(&self, leads: bool) -> Waiter<'_> {
-        let Self { context, key, forward, demand, lag_policy, .. } = self;
-        Waiter { context, key, forward, demand: *demand, leads, lag_policy }
+    fn waiter(&self, is_leader: bool) -> Waiter<'_> {
+        let Self { context, key, forward, required, lag_policy, .. } = self;
+        Waiter { context, key, forward, required: *required, is_leader, lag_policy }
     }
 
-    /// Asks upstream for this client alone. Boxed, because thousands of requests wait at a time,
-    /// and few need this.
-    pub(super) async fn pass(&self) -> Response<Body> {
+    /// Forwards the request for this client alone. Boxed, because thousands of requests wait at a
+    /// time, and few need this.
+    pub(super) async fn forward_alone(&self) -> Response<Body> {
         let RequestContext { core, client, .. } = self.context;
         if client.method == Method::GET && (self.forward.store || self.forward.stale.is_some()) {
-            let last = || core.edge.not_stored.last(self.key).map(|refusal| refusal.why);
-            let why = if client.has_credentials() {
-                Reason(NotStorable::Authorization.token())
+            let last = || core.edge.not_stored.last(self.key).map(|entry| entry.reason);
+            let reason = if client.has_credentials() {
+                NotStoredReason(NotStorable::Authorization.token())
             } else if client.headers.contains_key(header::RANGE) {
-                Reason(NotStorable::Partial.token())
+                NotStoredReason(NotStorable::Partial.token())
             } else {
-                last().unwrap_or(Reason::NOT_SHARED)
+                last().unwrap_or(NotStoredReason::NOT_SHARED)
             };
-            note_not_stored(self.context, why);
+            record_not_stored(self.context, reason);
         }
-        let (body, why, waiter) = (RequestBody::Empty, self.forward.why, self.waiter(true));
-        Box::pin(forward_to(self.context, body, Purpose::Pass, why, Some(&waiter))).await
+        let (body, reason, waiter) = (RequestBody::Empty, self.forward.why, self.waiter(true));
+        Box::pin(forward_request(self.context, body, Purpose::Pass, reason, Some(&waiter))).await
     }
 }
 
-impl SharedFetch for WholeFetch<'_> {
-    type Answer = Response<Body>;
+impl SharedFetch for FullFetch<'_> {
+    type Output = Response<Body>;
 
-    async fn look(&mut self) -> Found<Response<Body>> {
+    async fn lookup(&mut self) -> LookupResult<Response<Body>> {
         if self.slices == SliceCheck::Due && range::is_sliced(self.context, self.key) {
             self.slices = SliceCheck::Done;
             let forward = Forward { why: Fwd::Partial, ..self.forward.clone() };
             let outcome = Box::pin(range::try_serve(self.context, self.key, &forward)).await;
             if let RangeOutcome::Done(response) = outcome {
-                return Found::Answer(*response);
+                return LookupResult::Hit(*response);
             }
         }
-        Found::Nothing
+        LookupResult::Miss
     }
 
-    fn join(&self, tried: &[u64]) -> Option<Role> {
-        let role = self.context.join_fetch(self.key, tried, self.demand);
+    fn join(&self, tried: &[u64]) -> Option<CollapseRole> {
+        let role = self.context.join_fetch(self.key, tried, self.required);
         // The response is not shared, so the client's own range or condition may go upstream.
-        let is_for_client = matches!(role, Role::Apart(_)) && self.context.client.is_particular();
+        let is_for_client = matches!(role, CollapseRole::Uncollapsed(_)) && self.context.client.is_client_specific();
         (!is_for_client).then_some(role)
     }
 
-    fn look_again(&mut self) -> Found<Response<Body>> {
+    fn lookup_again(&mut self) -> LookupResult<Response<Body>> {
         let found = find_again(self.context, self.key, &mut self.forward);
-        if matches!(found, Found::Nothing)
+        if matches!(found, LookupResult::Miss)
             && self.forward.why == Fwd::Partial
             && self.slices != SliceCheck::Done
             && range::is_sliced(self.context, self.key)
         {
             self.slices = SliceCheck::Due;
-            return Found::Outdated;
+            return LookupResult::Outdated;
         }
         found
     }
 
-    fn start(&mut self, lead: Lead) {
+    fn start(&mut self, leader: LeaderGuard) {
         let (context, key) = (self.context.clone(), self.key.clone());
-        let task = Fetch { context, key, forward: self.forward.clone(), lead };
+        let task = Fetch { context, key, forward: self.forward.clone(), leader };
         let RequestContext { core, site, .. } = self.context;
         let fetch = pin_in_place(|| fetch::run(task));
         // A client with a stale alternative also waits for the first bytes of the body.
         let may_serve_stale = site.resilience.serve_stale_after.is_some()
             && find_fallback(self.context, self.key, &self.forward, Failure::Slow).is_some();
-        if self.may_own && !may_serve_stale {
-            *self.own.get_mut() = Some(OwnFetch::new(fetch, &core.tasks));
+        if self.may_inline && !may_serve_stale {
+            *self.inline.get_mut() = Some(InlineFetch::new(fetch, &core.tasks));
         } else {
             drop(core.tasks.spawn(fetch));
         }
     }
 
-    async fn take(&mut self, guard: WaiterGuard, leads: bool) -> Option<Response<Body>> {
-        if !leads && !self.lag_policy.allows(guard.began(), self.context.core.mono()) {
+    async fn wait_for_response(&mut self, guard: WaiterGuard, is_leader: bool) -> Option<Response<Body>> {
+        if !is_leader && !self.lag_policy.allows(guard.started_at(), self.context.core.mono()) {
             return None;
         }
-        let response = match self.own.get_mut().take() {
-            Some(own) => self.waiter(leads).take_own(&guard, own).await,
-            None => self.waiter(leads).take(&guard).await,
+        let response = match self.inline.get_mut().take() {
+            Some(inline) => self.waiter(is_leader).run_inline(&guard, inline).await,
+            None => self.waiter(is_leader).wait_for_response(&guard).await,
         };
         if response.is_some() {
             return response;
@@ -297,6 +297,6 @@ impl SharedFetch for WholeFetch<'_> {
         if self.slices == SliceCheck::NotDue {
             self.slices = SliceCheck::Due;
         }
-        Box::pin(serve_fetched(&self.waiter(leads), &guard)).await
+        Box::pin(serve_fetched(&self.waiter(is_leader), &guard)).await
     }
 }

@@ -15,36 +15,36 @@ use meridian_control_node::interim::Interims;
 use meridian_control_node::traces::span::Span;
 use meridian_control_tls::node_role::NodeRole;
 
-use crate::access_rules::passage::client;
-use crate::downstream::access_log::line::{Line, Sender};
+use crate::access_rules::decision::client_address;
+use crate::downstream::access_log::line::{PendingLine, ClientInfo};
 use crate::downstream::body::Body;
-use crate::downstream::connection::{Busy, Connection, Overdue};
-use crate::downstream::conversation::Handler;
+use crate::downstream::connection::{RequestGuard, Connection, TimeoutKind};
+use crate::downstream::serve::Handler;
 use crate::downstream::http1_response::{is_small, write_small};
-use crate::downstream::record::Record;
+use crate::downstream::record::RequestRecord;
 use crate::downstream::request_state::{Peer, RequestState};
-use crate::downstream::socket::Reply;
+use crate::downstream::http1_socket::FastPathResult;
 use crate::downstream::tunnel::Tunnel;
 use crate::http::event_stream::is_event_stream;
 use crate::http::proxy_headers::remove_untrusted_real_ip;
-use crate::request::answer::Answer;
+use crate::request::response_future::ResponseFuture;
 use crate::request::driver::{Handled, handle_request};
 use crate::request::session::HitFormat;
-use crate::request::{fast_path, marks, span};
-use crate::site::settings::Settings;
+use crate::request::{fast_path, markers, span};
+use crate::site::settings::EdgeSettings;
 use crate::state::Core;
 
 /// Serves clients on one core.
 #[derive(Clone)]
-pub(crate) struct Clients(pub(crate) Arc<Core>);
+pub(crate) struct ClientHandler(pub(crate) Arc<Core>);
 
-impl Clients {
+impl ClientHandler {
     /// Replaces the client by the one that a front door of this CDN reports, if the request comes from one.
     fn accept_front_door(&self, request: &mut Request<ClientBody>, peer: &mut Peer<'_>) {
         let edge = &self.0.edge;
         let is_front = || edge.certificate.admits(peer.connection.node(), &[NodeRole::Front]);
-        let nodes = edge.nodes.as_ref().filter(|_| is_front());
-        let Some(client) = nodes.and_then(|nodes| nodes.client_of_front(request.headers_mut()))
+        let protocol = edge.shield_protocol.as_ref().filter(|_| is_front());
+        let Some(client) = protocol.and_then(|protocol| protocol.take_front_client(request.headers_mut()))
         else {
             return;
         };
@@ -52,19 +52,19 @@ impl Clients {
         remove_untrusted_real_ip(request.headers_mut());
         edge.settings().shields.probe_reported(request.headers());
         if client.is_dedicated {
-            peer.connection.logins.dedicate();
+            peer.connection.logins.mark_dedicated();
         }
         peer.address = SocketAddr::new(client.address, 0);
         peer.trusted = true;
         peer.https_port = client.https_port;
     }
 
-    /// Takes the place of this core for a request of the console or a rehearsal, which is in no figure.
-    fn take_mark(&self, request: &mut Request<ClientBody>) -> Option<Arc<Core>> {
-        marks::take_mark(&self.0.edge, request).map(|asker| self.0.asked_by(asker))
+    /// The core to use for a request of the console or a rehearsal, which metrics omit.
+    fn core_for_marked(&self, request: &mut Request<ClientBody>) -> Option<Arc<Core>> {
+        markers::take_marker(&self.0.edge, request).map(|source| self.0.with_source(source))
     }
 
-    /// Starts to answer a request, once it is known whether it has a body.
+    /// Starts to handle a request, once it is known whether it has a body.
     #[inline]
     fn start_request(
         &self,
@@ -72,181 +72,181 @@ impl Clients {
         connection: &Arc<Connection>,
         address: SocketAddr,
         interims: Option<&Arc<Interims>>,
-        busy: Busy,
-    ) -> Answer {
+        guard: RequestGuard,
+    ) -> ResponseFuture {
         let mut state = RequestState::new(connection, address);
         state.peer.interims = interims.map(Cow::Borrowed);
         self.accept_front_door(request, &mut state.peer);
-        let span = span::begin(&self.0.edge, request, &state);
-        let marked = self.take_mark(request);
+        let span = span::start_span(&self.0.edge, request, &state);
+        let marked = self.core_for_marked(request);
         let core = marked.as_ref().unwrap_or(&self.0);
-        Self::run_request(core, &self.0.edge.settings(), request, &mut state, busy, span)
+        Self::run_request(core, &self.0.edge.settings(), request, &mut state, guard, span)
     }
 
-    /// Answers any request but a plain one over HTTP/1.1. `span`: set if its trace is recorded.
+    /// Handles any request but a plain one over HTTP/1.1. `span`: set if its trace is recorded.
     fn run_request(
         core: &Arc<Core>,
-        settings: &Settings,
+        settings: &EdgeSettings,
         request: &mut Request<ClientBody>,
         state: &mut RequestState<'_>,
-        busy: Busy,
+        guard: RequestGuard,
         span: Option<Span>,
-    ) -> Answer {
-        let line = Self::line(core, settings, request, state);
-        let mut record = Record::begin(&state.peer.connection.paced, line);
+    ) -> ResponseFuture {
+        let line = Self::start_log_line(core, settings, request, state);
+        let mut record = RequestRecord::begin(&state.peer.connection.rate, line);
         state.is_plain =
             span.is_none() && !core.is_rehearsal() && fast_path::is_plain_http2(request);
         record.span = span;
         let hit_format = if state.is_plain { HitFormat::Http2 } else { HitFormat::Response };
-        let mut answer = handle_request(core, settings, request, state, hit_format).into_answer();
+        let mut future = handle_request(core, settings, request, state, hit_format).into_response();
         if core.is_rehearsal() {
-            answer = answer.changed(marks::label_rehearsal);
+            future = future.map_response(markers::label_rehearsal);
         }
-        finished(answer, &state.peer.connection, busy, record)
+        attach_guards(future, &state.peer.connection, guard, record)
     }
 
-    /// The start of the request's line, if a log, the top lists or a tail want one.
-    fn line(
+    /// Starts the request's log line, if a log, the top lists or a tail need one.
+    fn start_log_line(
         core: &Core,
-        settings: &Settings,
+        settings: &EdgeSettings,
         request: &Request<ClientBody>,
         state: &mut RequestState<'_>,
-    ) -> Option<Box<Line>> {
+    ) -> Option<Box<PendingLine>> {
         let edge = &core.edge;
-        let (logged, watch) = (edge.access.wanted(core.index), edge.traffic.watch(core.index));
-        if logged.is_none() && watch.is_none() {
+        let (logged, sample) = (edge.access_log.select_targets(core.index), edge.traffic.sample_request(core.index));
+        if logged.is_none() && sample.is_none() {
             return None;
         }
-        let mut wanted = logged.unwrap_or_default();
-        wanted.watch = watch.and_then(|watch| core.meters.edge.select(watch));
+        let mut targets = logged.unwrap_or_default();
+        targets.sample = sample.and_then(|sample| core.meters.edge.select(sample));
         // The driver does this, too, but only for valid requests.
         state.peer.check_trust(settings);
-        let sender = Sender {
+        let client_info = ClientInfo {
             peer: state.peer.address.ip(),
-            client: client(core, request.headers(), state),
+            client: client_address(core, request.headers(), state),
             scheme: state.scheme(request.headers()),
-            tls: state.peer.connection.tls(),
+            tls: state.peer.connection.tls_version(),
         };
-        Some(Line::begin(wanted, request, &sender, edge.clock.now().wall))
+        Some(PendingLine::begin(targets, request, &client_info, edge.clock.now().wall))
     }
 }
 
-impl Handler for Clients {
-    type Answer = Answer;
+impl Handler for ClientHandler {
+    type Future = ResponseFuture;
 
-    fn answer(
+    fn call(
         &self,
         mut request: Request<ClientBody>,
         connection: &Arc<Connection>,
         address: SocketAddr,
         interims: Option<&Arc<Interims>>,
-    ) -> Answer {
-        let busy = connection.begin();
+    ) -> ResponseFuture {
+        let guard = connection.begin_request();
         if !needs_body_detection(&request) {
-            return self.start_request(&mut request, connection, address, interims, busy);
+            return self.start_request(&mut request, connection, address, interims, guard);
         }
         let (this, connection, interims) =
             (self.clone(), Arc::clone(connection), interims.cloned());
-        Answer::Later(Box::pin(async move {
+        ResponseFuture::Pending(Box::pin(async move {
             detect_body(&mut request).await;
-            this.start_request(&mut request, &connection, address, interims.as_ref(), busy).await
+            this.start_request(&mut request, &connection, address, interims.as_ref(), guard).await
         }))
     }
 
-    fn at_once(&self, message: &[u8], connection: &Arc<Connection>, address: SocketAddr) -> Reply {
+    fn try_fast_path(&self, message: &[u8], connection: &Arc<Connection>, address: SocketAddr) -> FastPathResult {
         let settings = self.0.edge.settings();
-        let Some(mut request) = fast_path::read(message, &settings.accept) else {
-            return Reply::Library;
+        let Some(mut request) = fast_path::parse_request(message, &settings.accept) else {
+            return FastPathResult::UseHyper;
         };
         let mut state = RequestState::new(connection, address);
         self.accept_front_door(&mut request, &mut state.peer);
-        let span = span::begin(&self.0.edge, &mut request, &state);
-        let marked = self.take_mark(&mut request);
+        let span = span::start_span(&self.0.edge, &mut request, &state);
+        let marked = self.core_for_marked(&mut request);
         let core = marked.as_ref().unwrap_or(&self.0);
         if span.is_some() || core.is_rehearsal() || *request.method() != Method::GET {
-            let busy = connection.begin();
-            let answer = Self::run_request(core, &settings, &mut request, &mut state, busy, span);
-            return Reply::Later(answer.into_pending());
+            let guard = connection.begin_request();
+            let future = Self::run_request(core, &settings, &mut request, &mut state, guard, span);
+            return FastPathResult::Pending(future.into_pending());
         }
-        let line = Self::line(core, &settings, &request, &mut state);
+        let line = Self::start_log_line(core, &settings, &request, &mut state);
         state.is_plain = true;
         let handled = handle_request(core, &settings, &mut request, &mut state, HitFormat::Http1);
         recycle_map(request.headers_mut());
         match handled {
-            Handled::Hit(hit) => Reply::Written(hit.sent_to(connection, line)),
-            Handled::Answer(mut answer) => {
-                // The steps so far have taken microseconds: hits do without another look at the clock.
-                let record = Record::begin(&connection.paced, line);
-                if let Answer::Ready(Some(response)) = &mut answer
+            Handled::Hit(hit) => FastPathResult::Ready(hit.into_output(connection, line)),
+            Handled::Response(mut future) => {
+                // The steps so far have taken microseconds, so hits avoid another clock read.
+                let record = RequestRecord::begin(&connection.rate, line);
+                if let ResponseFuture::Ready(Some(response)) = &mut future
                     && is_small(response, connection)
                 {
                     let status = response.status();
-                    response.body_mut().answers(record, status);
-                    return Reply::Written(write_small(response, connection));
+                    response.body_mut().attach_record(record, status);
+                    return FastPathResult::Ready(write_small(response, connection));
                 }
-                Reply::Later(
-                    finished(answer, connection, connection.begin(), record).into_pending(),
+                FastPathResult::Pending(
+                    attach_guards(future, connection, connection.begin_request(), record).into_pending(),
                 )
             }
         }
     }
 
-    fn overdue(&self, limit: Overdue) {
-        self.0.edge.counters.count_overdue(limit);
+    fn count_timeout(&self, limit: TimeoutKind) {
+        self.0.edge.counters.count_timeout(limit);
     }
 
-    fn accepted(&self) {
+    fn count_accepted(&self) {
         self.0.edge.counters.count_accepted();
     }
 
-    fn connections(&self, change: i64) {
+    fn count_connections(&self, change: i64) {
         self.0.edge.counters.count_connections(change);
     }
 }
 
-/// The response and the resources that are released when it is sent.
-fn finished(
-    answer: Answer,
+/// Attaches the request guard and the record to the response, which holds them until it is sent.
+fn attach_guards(
+    future: ResponseFuture,
     connection: &Arc<Connection>,
-    mut busy: Busy,
-    record: Record,
-) -> Answer {
+    mut guard: RequestGuard,
+    record: RequestRecord,
+) -> ResponseFuture {
     let finish = move |response: &mut Response<Body>| {
         let (status, is_stream) =
             (response.status(), response.body().size_hint().exact().is_none());
         let is_endless = is_stream && is_event_stream(response.headers());
         if is_stream {
-            busy.mark_stream(); // its upstream has the time limits
+            guard.mark_stream(); // the upstream's timeouts apply instead
         }
         let body = response.body_mut();
-        body.hold(busy);
-        body.answers(record, status);
+        body.hold_request(guard);
+        body.attach_record(record, status);
         if let Some(record) = body.record.as_mut().filter(|_| is_endless) {
             record.count_now();
         }
     };
-    match answer {
-        Answer::Ready(mut response) => {
+    match future {
+        ResponseFuture::Ready(mut response) => {
             if let Some(response) = &mut response {
                 finish(response);
             }
-            Answer::Ready(response)
+            ResponseFuture::Ready(response)
         }
-        Answer::Later(later) => {
+        ResponseFuture::Pending(pending) => {
             let connection = Arc::clone(connection);
-            Answer::Later(pin_in_place(|| async move {
-                let mut response = connection.interims.await_response(later).await;
+            ResponseFuture::Pending(pin_in_place(|| async move {
+                let mut response = connection.interims.await_response(pending).await;
                 join_batch().await;
                 let tunnel = response.extensions_mut().remove::<Tunnel>();
                 if let Some(tunnel) = &tunnel {
-                    tunnel.keep(response.body_mut().take_places());
-                    connection.will_become(tunnel.clone());
+                    tunnel.hold_permits(response.body_mut().take_permits());
+                    connection.set_tunnel(tunnel.clone());
                 }
                 finish(&mut response);
                 if let Some(tunnel) = tunnel
                     && let Some(record) = response.body_mut().record.take()
                 {
-                    tunnel.record(record);
+                    tunnel.attach_record(record);
                 }
                 response
             }))

@@ -1,5 +1,5 @@
-//! Answers a hit. The hit of a [plain](crate::request::fast_path) request is written straight from the stored
-//! bytes; any other becomes a `Response`. Both have the same headers.
+//! Serves a hit. The hit of a [plain](crate::request::fast_path) request is written straight from
+//! the cached bytes; any other becomes a `Response`. Both have the same headers.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -14,92 +14,92 @@ use meridian_edge_rules::decide::Decision;
 use meridian_edge_rules::exchange::RequestView;
 
 use crate::downstream::body::Body;
-use crate::downstream::from_disk::DiskRest;
+use crate::downstream::disk_body::DiskSendfile;
 use crate::downstream::request_state::RequestState;
-use crate::downstream::socket::{Rest, Written};
+use crate::downstream::http1_socket::{UnsentBody, DirectWrite};
 use crate::http::host;
-use crate::range::after_disk;
+use crate::range::disk_fallback;
 use crate::request::https;
 use crate::request::session::{Hit, LookupResult};
-use crate::respond::from_store::{self, StoredAnswer, outcome};
-use crate::respond::negotiate::{self, Form};
+use crate::respond::from_store::{self, CacheHit, hit_outcome};
+use crate::respond::negotiate::{self, Representation};
 use crate::site::Site;
 use crate::site::origin_links::restore_query;
 use crate::site::outcome::Outcome;
 use crate::state::Core;
-use crate::store::Stored;
+use crate::store::CacheObject;
 use crate::store::body::StoredBody;
 use crate::store::header_lines::HeaderLines;
-use crate::sys::net::SENDS_FILES;
+use crate::sys::net::HAS_SENDFILE;
 
 /// Writes a hit as HTTP/1.1. `None`: it needs [`build_response`], or is no hit.
 pub(super) fn write_http1(core: &Core, lookup: &LookupResult<'_>) -> Option<Hit> {
-    let Unchanged { stored, form, age, status, outcome } = &unchanged(core, lookup)?;
-    let (copied, rest): (&[u8], _) = match form.body {
-        StoredBody::One(body) if body.len() <= SMALL => (body, Rest::default()),
-        StoredBody::One(body) => (&[], Rest::Bytes(body.clone())),
-        StoredBody::Many { rope, .. } if rope.pieces().len() == 1 => {
-            (&[], Rest::Bytes(rope.pieces().first()?.clone()))
+    let VerbatimHit { stored, selected, age, status, outcome } = &find_verbatim_hit(core, lookup)?;
+    let (copied, rest): (&[u8], _) = match selected.body {
+        StoredBody::One(body) if body.len() <= SMALL => (body, UnsentBody::default()),
+        StoredBody::One(body) => (&[], UnsentBody::Bytes(body.clone())),
+        StoredBody::Many { rope, .. } if rope.chunks().len() == 1 => {
+            (&[], UnsentBody::Bytes(rope.chunks().first()?.clone()))
         }
-        StoredBody::File { file, .. } => (&[], Rest::File { file: Arc::clone(file), from: 0 }),
+        StoredBody::File { file, .. } => (&[], UnsentBody::File { file: Arc::clone(file), offset: 0 }),
         StoredBody::Disk(body)
-            if SENDS_FILES
-                && !lookup.state.peer.connection.is_secured()
-                && body.may_be_sent(core.edge.clock.millis()) =>
+            if HAS_SENDFILE
+                && !lookup.state.peer.connection.is_tls()
+                && body.can_sendfile(core.edge.clock.millis()) =>
         {
-            (&[], Rest::Disk(DiskRest::new(body.file()?)))
+            (&[], UnsentBody::Disk(DiskSendfile::new(body.file()?)))
         }
         StoredBody::Disk(_)
         | StoredBody::Many { .. }
         | StoredBody::Parts(_)
         | StoredBody::Sliced { .. } => return None,
     };
-    let lines = &form.head.headers;
-    let mut into = Vec::with_capacity(lines.room() + copied.len());
-    lines.begin(&mut into, *age, status)?;
-    lookup.extra.write(&mut into, || outcome.words(), |name| lines.has(name));
+    let lines = &selected.head.headers;
+    let mut buffer = Vec::with_capacity(lines.max_head_len() + copied.len());
+    lines.write_head(&mut buffer, *age, status)?;
+    lookup.header_edits.write(&mut buffer, || outcome.cache_status_values(), |name| lines.contains(name));
     if lookup.has_alt_svc
         && let Some(value) = https::alt_svc(&core.edge)
     {
-        write_field(&mut into, &header::ALT_SVC, value);
+        write_field(&mut buffer, &header::ALT_SVC, value);
     }
-    into.extend_from_slice(b"\r\n");
-    into.extend_from_slice(copied);
-    core.estimate(lookup.key, || stored.weight());
-    core.count(lookup.site, *outcome, StatusCode::OK);
-    let record = core.record(lookup.site, *outcome);
-    let written = Written::new(into, rest).recorded(record, form.body.len());
-    Some(Hit { written, at: lookup.now.mono })
+    buffer.extend_from_slice(b"\r\n");
+    buffer.extend_from_slice(copied);
+    core.record_for_estimate(lookup.key, || stored.weight());
+    core.count_outcome(lookup.site, *outcome, StatusCode::OK);
+    let record = core.new_record(lookup.site, *outcome);
+    let written = DirectWrite::new(buffer, rest).with_record(record, selected.body.len());
+    Some(Hit { written, received_at: lookup.now.mono })
 }
 
-/// The same for HTTP/2.
+/// Builds a hit with a pre-serialized head for HTTP/2.
 pub(super) fn write_http2(core: &Core, lookup: &LookupResult<'_>) -> Option<Response<Body>> {
-    let found = unchanged(core, lookup)?;
-    let body = match found.form.body {
-        StoredBody::One(body) => Body::whole(body.clone()),
+    let found = find_verbatim_hit(core, lookup)?;
+    let body = match found.selected.body {
+        StoredBody::One(body) => Body::full(body.clone()),
         body @ (StoredBody::File { .. } | StoredBody::Many { .. }) => {
-            Body::pieces(body.pieces().iter().cloned().collect())
+            Body::from_chunks(body.chunks().iter().cloned().collect())
         }
         StoredBody::Disk(_) | StoredBody::Parts(_) | StoredBody::Sliced { .. } => return None,
     };
-    let lines = &found.form.head.headers;
-    let mut head = Vec::with_capacity(lines.room());
-    lines.begin(&mut head, found.age, &found.status)?;
-    core.estimate(lookup.key, || found.stored.weight());
-    Some(core.counted(lookup.site, found.outcome, Response::new(body.behind(head))))
+    let lines = &found.selected.head.headers;
+    let mut head = Vec::with_capacity(lines.max_head_len());
+    lines.write_head(&mut head, found.age, &found.status)?;
+    core.record_for_estimate(lookup.key, || found.stored.weight());
+    Some(core.count_response(lookup.site, found.outcome, Response::new(body.with_head(head))))
 }
 
-/// Answers any hit, also with conditions, ranges, or a stale response.
+/// Builds the response for any hit, including conditional, range and stale ones.
 pub(super) fn build_response(
     core: &Arc<Core>,
     site: &Arc<Site>,
     request: &Request<ClientBody>,
     state: &RequestState<'_>,
-    cached: &StoredAnswer<'_>,
+    cached: &CacheHit<'_>,
     now: Instant,
 ) -> Response<Body> {
     let view = RequestView { method: request.method(), headers: request.headers() };
-    let mut response = from_store::hit(core, site, &view, cached, now);
+    let mut response = from_store::serve_hit(core, site, &view, cached, now);
     if response.status().is_redirection() {
         let authority = host::authority(request.uri(), view.headers);
         restore_query(site, state.matched, request.uri().query(), authority, &mut response);
@@ -107,45 +107,45 @@ pub(super) fn build_response(
     if cached.stored.body().source().is_some()
         && !response.body().is_end_stream()
         && let Some(rest) =
-            after_disk::elsewhere(core, site, cached.key, request, cached.stored, state)
+            disk_fallback::build_fallback(core, site, cached.key, request, cached.stored, state)
     {
-        response.body_mut().go_on_with(rest);
+        response.body_mut().set_fallback(rest);
     }
     response
 }
 
-/// A hit whose client gets the stored head, and perhaps more fields.
-struct Unchanged<'a> {
-    stored: &'a Stored,
-    form: Form<'a, &'a StoredBody, HeaderLines>,
+/// A hit whose client gets the cached head, and perhaps additional headers.
+struct VerbatimHit<'a> {
+    stored: &'a CacheObject,
+    selected: Representation<'a, &'a StoredBody, HeaderLines>,
     age: u64,
     status: CacheStatus<'a>,
     outcome: Outcome,
 }
 
 /// The stored response, if it is fresh enough and the client gets it unchanged.
-fn unchanged<'a>(core: &'a Core, lookup: &'a LookupResult<'_>) -> Option<Unchanged<'a>> {
+fn find_verbatim_hit<'a>(core: &'a Core, lookup: &'a LookupResult<'_>) -> Option<VerbatimHit<'a>> {
     let LookupResult { site, state, key, now, .. } = lookup;
     let Decision::Serve { stored, age, ttl, revalidate: None } = &lookup.decision else {
         return None;
     };
-    if site.lost(state.matched, now.mono).is_some() {
+    if site.control_loss(state.matched, now.mono).is_some() {
         return None;
     }
     let status = site.cache_status(&core.edge.name, Some(key));
-    let detail = stored.body().source().or(lookup.recalled.source());
+    let detail = stored.body().source().or(lookup.disk.source());
     let status = CacheStatus { hit: true, ttl: Some(*ttl), detail, ..status };
-    let form = negotiate::select_for_client(core, site, &lookup.view(), stored)?;
-    let head = &*form.head;
-    let has = |name: &HeaderName| head.headers.has(name);
-    let loses_a_field =
-        !lookup.extra.only_adds(has) || (lookup.has_alt_svc && has(&header::ALT_SVC));
+    let selected = negotiate::select_for_client(core, site, &lookup.view(), stored)?;
+    let head = &*selected.head;
+    let has = |name: &HeaderName| head.headers.contains(name);
+    let replaces_header =
+        !lookup.header_edits.is_append_only(has) || (lookup.has_alt_svc && has(&header::ALT_SVC));
     let is_rewritten = || state.seen_as.is_some();
-    if loses_a_field
+    if replaces_header
         || !stored.has_content_length()
-        || !head.headers.suffice(head, &status, is_rewritten)
+        || !head.headers.can_write_head(head, &status, is_rewritten)
     {
         return None;
     }
-    Some(Unchanged { stored, form, age: age.as_secs(), status, outcome: outcome(*ttl) })
+    Some(VerbatimHit { stored, selected, age: age.as_secs(), status, outcome: hit_outcome(*ttl) })
 }

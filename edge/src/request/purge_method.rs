@@ -1,7 +1,9 @@
-//! `PURGE`, `BAN` and their relatives: purges that operators and plugins send to the site's own address.
+//! `PURGE`, `BAN` and related methods: purges that operators and plugins send to the site's own
+//! address.
 //!
-//! A sender needs a token of this edge, or an address in `purge_allow` of the site. Without that key, requests of
-//! other senders go to the origin like any unknown method. `identity.strict` refuses tokens in clear text.
+//! A sender needs a token of this edge, or an address in the site's `purge_allow`. Without that
+//! key, requests of other senders go to the origin like any unknown method. `identity.strict`
+//! rejects tokens over plain HTTP.
 
 use std::sync::Arc;
 
@@ -12,7 +14,7 @@ use meridian_control_node::tokens::Denied;
 use meridian_control_wire::dialect::{METHODS, PluginRequest, Translation};
 use serde_json::json;
 
-use crate::access_rules::passage::client;
+use crate::access_rules::decision::client_address;
 use crate::downstream::body::Body;
 use crate::downstream::request_state::RequestState;
 use crate::http::host;
@@ -24,31 +26,31 @@ use crate::state::purge_relay::RelayError;
 use crate::state::{Core, Edge};
 
 /// Why a strict edge refuses a token.
-const IN_CLEAR_TEXT: &str =
+const PLAINTEXT_TOKEN: &str =
     "tokens from other machines are refused over plain HTTP (identity.strict = true): use https";
 
 /// A status, an error code and its details.
-type Refusal = (StatusCode, &'static str, String);
+type Rejection = (StatusCode, &'static str, String);
 
-/// Whether the edge answers the request as a purge, instead of applying the rules of the site.
-pub(crate) fn is_order(edge: &Edge, site: &Site, request: &Request<ClientBody>) -> bool {
+/// Whether the edge handles the request as a purge, instead of applying the site's rules.
+pub(crate) fn is_purge(edge: &Edge, site: &Site, request: &Request<ClientBody>) -> bool {
     let has_token = || {
         let settings = edge.settings();
-        let by = settings.tokens.authorize(request.headers(), Scope::Purge);
-        !matches!(by, Err(Denied::NoToken | Denied::UnknownToken))
+        let authorized = settings.tokens.authorize(request.headers(), Scope::Purge);
+        !matches!(authorized, Err(Denied::NoToken | Denied::UnknownToken))
     };
     METHODS.contains(&request.method().as_str())
         && (!site.config.purge_allow.is_empty() || has_token())
 }
 
-/// Answers a purge. `None`: the request is for the origin.
-pub(crate) fn answer(
+/// Handles a purge. `None`: the request is for the origin.
+pub(crate) fn handle_purge(
     core: &Arc<Core>,
     site: &Arc<Site>,
     request: &Request<ClientBody>,
     state: &RequestState<'_>,
 ) -> Option<impl Future<Output = Response<Body>> + Send + use<>> {
-    if !is_order(&core.edge, site, request) {
+    if !is_purge(&core.edge, site, request) {
         if METHODS.contains(&request.method().as_str()) {
             let detail =
                 "a purge request went to the origin, and purged no other edge: allow its sender";
@@ -56,18 +58,18 @@ pub(crate) fn answer(
         }
         return None;
     }
-    let read = authorize(core, site, request, state).and_then(|token| {
+    let parsed = authorize(core, site, request, state).and_then(|token| {
         let purge = translate(&core.edge, site, request);
         Ok((purge.map_err(|rule| (StatusCode::BAD_REQUEST, "bad_request", rule))?, token))
     });
     let (core, site, method) = (Arc::clone(core), Arc::clone(site), request.method().clone());
     Some(async move {
-        let applied = match read {
-            Ok((purge, token)) => apply(&core.edge, &site, purge, token).await,
-            Err(refusal) => Err(refusal),
+        let applied = match parsed {
+            Ok((purge, token)) => apply_purge(&core.edge, &site, purge, token).await,
+            Err(rejection) => Err(rejection),
         };
         match applied {
-            Ok(response) => core.counted(&site, Outcome::Purged, response),
+            Ok(response) => core.count_response(&site, Outcome::Purged, response),
             Err((status, code, detail)) => {
                 // Plugins seldom show the response.
                 core.edge.log_limit(
@@ -75,7 +77,7 @@ pub(crate) fn answer(
                     Some(&site),
                     &format!("purge refused: {detail}"),
                 );
-                core.counted(&site, Outcome::Refused, problem(&method, status, code, &detail))
+                core.count_response(&site, Outcome::Rejected, problem(&method, status, code, &detail))
             }
         }
     })
@@ -87,17 +89,17 @@ fn authorize(
     site: &Site,
     request: &Request<ClientBody>,
     state: &RequestState<'_>,
-) -> Result<Option<HeaderValue>, Refusal> {
+) -> Result<Option<HeaderValue>, Rejection> {
     let (headers, settings) = (request.headers(), core.edge.settings());
     let forbid = |detail: String| Err((StatusCode::FORBIDDEN, "forbidden", detail));
     let grant = settings.tokens.grant(headers, Scope::Purge);
     match grant.and_then(|grant| grant.check_site(Some(&site.name))) {
         Err(Denied::NoToken | Denied::UnknownToken) => {}
-        _ if !takes_tokens(&core.edge, state) => return forbid(IN_CLEAR_TEXT.to_owned()),
+        _ if !accepts_tokens(&core.edge, state) => return forbid(PLAINTEXT_TOKEN.to_owned()),
         Ok(()) => return Ok(headers.get(header::AUTHORIZATION).cloned()),
         Err(denied) => return forbid(denied.to_string()),
     }
-    let address = client(core, headers, state);
+    let address = client_address(core, headers, state);
     // The address of an unknown proxy, such as one on the same machine, says nothing about the sender.
     let is_proxied = !state.peer.trusted
         && ["x-forwarded-for", "forwarded"].iter().any(|name| headers.contains_key(*name));
@@ -113,8 +115,8 @@ fn authorize(
 }
 
 /// Whether a token may come over the connection of this client.
-fn takes_tokens(edge: &Edge, state: &RequestState<'_>) -> bool {
-    let is_https = state.peer.connection.opened_for().is_some();
+fn accepts_tokens(edge: &Edge, state: &RequestState<'_>) -> bool {
+    let is_https = state.peer.connection.sni().is_some();
     is_https || edge.certificate.takes_tokens(state.peer.connection.node(), state.peer.address.ip())
 }
 
@@ -146,34 +148,34 @@ fn translate(
     }
 }
 
-async fn apply(
+async fn apply_purge(
     edge: &Edge,
     site: &Site,
-    Translation { order, widened }: Translation,
+    Translation { order: purge, widened }: Translation,
     token: Option<HeaderValue>,
-) -> Result<Response<Body>, Refusal> {
+) -> Result<Response<Body>, Rejection> {
     let unavailable = |detail| (StatusCode::SERVICE_UNAVAILABLE, "purge_failed", detail);
     let receipt = if let Some(relay) = edge.purge_relay.get() {
-        relay(&order, token).await.map_err(|error| match error {
+        relay(&purge, token).await.map_err(|error| match error {
             RelayError::Denied(detail) => (StatusCode::FORBIDDEN, "forbidden", detail),
             RelayError::Unavailable(detail) => unavailable(detail),
         })?
     } else {
-        let receipt = edge.purge_alone(&order).map_err(|rule| unavailable(rule.to_owned()))?;
-        edge.journal.keep_own().await;
+        let receipt = edge.purge_locally(&purge).map_err(|rule| unavailable(rule.to_owned()))?;
+        edge.journal.sync_local_purge().await;
         json!(receipt)
     };
     tracing::info!(
         site = site.name,
-        selectors = order.selectors.len(),
+        selectors = purge.selectors.len(),
         widened,
         "purge request accepted"
     );
-    let mut body = json!({"selectors": order.selectors, "soft": order.soft, "site": site.name, "widened": widened});
+    let mut body = json!({"selectors": purge.selectors, "soft": purge.soft, "site": site.name, "widened": widened});
     body.as_object_mut()
         .into_iter()
         .for_each(|body| body.extend(receipt.as_object().cloned().unwrap_or_default()));
-    let mut response = Response::new(Body::whole(body.to_string().into()));
+    let mut response = Response::new(Body::full(body.to_string().into()));
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));

@@ -1,12 +1,12 @@
-//! Answers requests without a site or an origin: malformed ones, those that exceed a limit, and
-//! those that end at this edge (RFC 9110 §7.6.2).
+//! Responds to requests that need no site or origin: malformed ones, those that exceed a limit, and
+//! those addressed to this edge (RFC 9110 §7.6.2).
 //!
-//! hyper 1.12 answers some requests itself, before this edge sees them, and closes the connection.
-//! Over HTTP/1.1 it answers a malformed head with 400, and 431 if the head exceeds
-//! `accept.max_header_size` or `accept.max_headers`. Over HTTP/2 the connection answers 431 if a head
-//! exceeds `accept.max_header_size`, and resets the stream of a malformed one; a request with too many
-//! headers is marked, and refused here. The same applies to HTTP/3 ([`crate::http3`]). The parser of targets removes fragments,
-//! so neither the cache key nor the origin contains one.
+//! hyper 1.12 rejects some requests itself, before this edge sees them, and closes the connection.
+//! Over HTTP/1.1 it sends 400 for a malformed head, and 431 if the head exceeds
+//! `accept.max_header_size` or `accept.max_headers`. Over HTTP/2 the connection sends 431 if a head
+//! exceeds `accept.max_header_size`, and resets the stream of a malformed one; a request with too
+//! many headers is marked, and rejected here. The same applies to HTTP/3 ([`crate::http3`]). The
+//! target parser removes fragments, so neither the cache key nor the origin sees one.
 
 use http::{HeaderValue, Method, Request, Response, StatusCode, Version, header};
 use http_body::Body as HttpBody;
@@ -24,9 +24,9 @@ use crate::downstream::request_state::Peer;
 use crate::http::host;
 use crate::http::unkeyed_input::SENSITIVE;
 use crate::respond::{problem, with_proxy_status};
-use crate::site::settings::Settings;
+use crate::site::settings::EdgeSettings;
 use crate::state::Edge;
-use crate::upstream::peer_edges::is_internal;
+use crate::upstream::shield_protocol::is_internal;
 
 const ALLOW: HeaderValue = HeaderValue::from_static("GET, HEAD, POST, PUT, PATCH, DELETE, OPTIONS");
 const ALLOW_WITH_TRACE: HeaderValue =
@@ -36,72 +36,72 @@ const ALLOW_WITH_TRACE: HeaderValue =
 #[inline]
 pub(super) fn validate_request(
     edge: &Edge,
-    settings: &Settings,
+    settings: &EdgeSettings,
     request: &Request<ClientBody>,
     peer: &Peer<'_>,
 ) -> Option<Response<Body>> {
-    if let Some(response) = refuse_ambiguous(request, &peer.connection) {
+    if let Some(response) = reject_ambiguous(request, &peer.connection) {
         return Some(response);
     }
-    if let Some(response) = refusal(edge, request, &settings.accept) {
+    if let Some(response) = check_request_head(edge, request, &settings.accept) {
         return Some(with_proxy_status(&edge.name, response));
     }
-    answer_acme_challenge(edge, request)
+    serve_acme_challenge(edge, request)
 }
 
-/// The answer to a CA that checks a name for the control plane. The CA asks any edge, in clear text, whatever
-/// the site demands of its clients; other paths and tokens are the origin's.
-fn answer_acme_challenge(edge: &Edge, request: &Request<ClientBody>) -> Option<Response<Body>> {
-    let answer = edge.secrets.proof(request.uri().path())?;
+/// Serves an ACME challenge of the control plane. The CA may request it from any edge over plain
+/// HTTP, whatever the site requires of clients; other paths and tokens go to the origin.
+fn serve_acme_challenge(edge: &Edge, request: &Request<ClientBody>) -> Option<Response<Body>> {
+    let proof = edge.secrets.proof(request.uri().path())?;
     if *request.method() != Method::GET {
         return None;
     }
-    let mut response = Response::new(Body::whole(answer));
-    let fields = response.headers_mut();
-    fields.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));
-    fields.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    let mut response = Response::new(Body::full(proof));
+    let headers = response.headers_mut();
+    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));
+    headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
     Some(response)
 }
 
-/// The refusal of a request from `connection` that two parsers could read differently.
-fn refuse_ambiguous<B: HttpBody>(
+/// Rejects a request that two parsers could read differently.
+fn reject_ambiguous<B: HttpBody>(
     request: &Request<B>,
     connection: &Connection,
 ) -> Option<Response<Body>> {
-    let found = find_ambiguity(request, connection.had_bare_lf())?;
-    Some(ending(request.version(), problem(request.method(), found.status, found.code, found.rule)))
+    let found = find_ambiguity(request, connection.take_bare_lf())?;
+    Some(close_after(request.version(), problem(request.method(), found.status, found.code, found.rule)))
 }
 
-/// Closes the connection after this response: the next bytes could belong to the refused request.
-fn ending(version: Version, mut response: Response<Body>) -> Response<Body> {
+/// Closes the connection after this response: the next bytes could belong to the rejected request.
+fn close_after(version: Version, mut response: Response<Body>) -> Response<Body> {
     if version < Version::HTTP_2 {
         response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
     }
     response
 }
 
-/// The response, if the edge itself has to give it.
-fn refusal<B: HttpBody>(
+/// Checks method, host and limits, and returns a response if the edge itself has to send one.
+fn check_request_head<B: HttpBody>(
     edge: &Edge,
     request: &Request<B>,
     limits: &Accept,
 ) -> Option<Response<Body>> {
     let method = request.method();
-    let refuse = |status, code, detail| Some(problem(method, status, code, detail));
+    let reject = |status, code, detail| Some(problem(method, status, code, detail));
     if *method == Method::CONNECT {
         // An edge connects only to the origins of its configuration.
         let status = StatusCode::NOT_IMPLEMENTED;
-        return refuse(status, "not_offered", "this edge does not support tunnels");
+        return reject(status, "not_offered", "this edge does not support tunnels");
     }
-    if let Some(rule) = host::broken_host(request).or_else(|| host::broken_target(request)) {
+    if let Some(rule) = host::find_host_violation(request).or_else(|| host::find_target_violation(request)) {
         let problem = problem(method, StatusCode::BAD_REQUEST, "bad_request", rule);
-        return Some(ending(request.version(), problem));
+        return Some(close_after(request.version(), problem));
     }
     let target = request.uri().path_and_query().map_or(0, |target| target.as_str().len());
     if target as u64 > limits.target_size.get() {
         let detail = "the target is longer than accept.target_size";
         edge.log_limit("accept.target_size", None, detail);
-        return refuse(StatusCode::URI_TOO_LONG, "target_too_long", detail);
+        return reject(StatusCode::URI_TOO_LONG, "target_too_long", detail);
     }
     if request.version() >= Version::HTTP_2
         && request.extensions().get::<TooManyHeaders>().is_some()
@@ -109,20 +109,20 @@ fn refusal<B: HttpBody>(
         let status = StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE;
         let detail = "more headers than accept.max_headers";
         edge.log_limit("accept.max_headers", None, detail);
-        return refuse(status, "head_too_large", detail);
+        return reject(status, "head_too_large", detail);
     }
     match *method {
-        Method::TRACE => trace(edge, request, limits),
-        Method::OPTIONS => options(request, limits),
+        Method::TRACE => handle_trace(edge, request, limits),
+        Method::OPTIONS => handle_options(request, limits),
         _ => None,
     }
 }
 
-/// Whether the request has an expectation that this edge cannot meet (RFC 9110 §10.1.1). Responses
-/// from the store are sent regardless.
-pub(crate) fn unmet_expectation<B>(request: &Request<B>) -> Option<Response<Body>> {
+/// Rejects an expectation that this edge cannot meet (RFC 9110 §10.1.1). Cached responses are sent
+/// regardless.
+pub(crate) fn check_expectation<B>(request: &Request<B>) -> Option<Response<Body>> {
     let mut expectations = list_lines(request.headers(), &header::EXPECT);
-    // HTTP/1.0 ignores the field.
+    // HTTP/1.0 ignores the header.
     let is_unmet = request.version() != Version::HTTP_10
         && !expectations.all(|value| value.as_bytes().eq_ignore_ascii_case(b"100-continue"));
     let detail = "100-continue is the only supported expectation";
@@ -130,24 +130,24 @@ pub(crate) fn unmet_expectation<B>(request: &Request<B>) -> Option<Response<Body
     is_unmet.then(|| problem(request.method(), status, "expectation_failed", detail))
 }
 
-fn allow(limits: &Accept) -> HeaderValue {
+fn allowed_methods(limits: &Accept) -> HeaderValue {
     if limits.trace { ALLOW_WITH_TRACE } else { ALLOW }
 }
 
-/// Answers requests to this edge itself: `OPTIONS *`, and those that must not be forwarded.
-fn options<B>(request: &Request<B>, limits: &Accept) -> Option<Response<Body>> {
-    let is_for_here = request.uri().path() == "*" || max_forwards(request.headers()) == Some(0);
-    if !is_for_here {
+/// Handles requests to this edge itself: `OPTIONS *`, and those that must not be forwarded.
+fn handle_options<B>(request: &Request<B>, limits: &Accept) -> Option<Response<Body>> {
+    let is_for_edge = request.uri().path() == "*" || max_forwards(request.headers()) == Some(0);
+    if !is_for_edge {
         return None;
     }
     let mut response = Response::new(Body::empty());
     *response.status_mut() = StatusCode::NO_CONTENT;
-    response.headers_mut().insert(header::ALLOW, allow(limits));
+    response.headers_mut().insert(header::ALLOW, allowed_methods(limits));
     Some(response)
 }
 
-/// Off by default: `TRACE` would show a client the fields that proxies have added.
-fn trace<B: HttpBody>(
+/// Off by default: `TRACE` would show a client the headers that proxies have added.
+fn handle_trace<B: HttpBody>(
     edge: &Edge,
     request: &Request<B>,
     limits: &Accept,
@@ -164,11 +164,11 @@ fn trace<B: HttpBody>(
         let detail = "TRACE must not have a body";
         return Some(problem(method, StatusCode::BAD_REQUEST, "bad_request", detail));
     }
-    (max_forwards(request.headers()) == Some(0)).then(|| echo(request))
+    (max_forwards(request.headers()) == Some(0)).then(|| echo_request(request))
 }
 
 /// Returns the received request as a body (RFC 9110 §9.3.8).
-fn echo<B>(request: &Request<B>) -> Response<Body> {
+fn echo_request<B>(request: &Request<B>) -> Response<Body> {
     let target = request.uri().path_and_query().map_or("/", |target| target.as_str());
     let mut text = format!("TRACE {target} {:?}\r\n", request.version()).into_bytes();
     for (name, value) in request.headers() {
@@ -177,7 +177,7 @@ fn echo<B>(request: &Request<B>) -> Response<Body> {
         }
     }
     text.extend_from_slice(b"\r\n");
-    let mut response = Response::new(Body::whole(text.into()));
+    let mut response = Response::new(Body::full(text.into()));
     let content_type = HeaderValue::from_static("message/http");
     response.headers_mut().insert(header::CONTENT_TYPE, content_type);
     response

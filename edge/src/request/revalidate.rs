@@ -6,14 +6,14 @@ use http::{Method, Request};
 use meridian_control_node::client_body::ClientBody;
 use meridian_edge_rules::decide::Decision;
 
-use crate::collapse::{Role, Wanted};
+use crate::collapse::{CollapseRole, FetchPurpose};
 use crate::downstream::client_request::ClientRequest;
 use crate::downstream::request_state::RequestState;
 use crate::fetch;
 use crate::fetch::task::Fetch;
 use crate::http::destination::Destination;
-use crate::http::withheld::Withheld;
-use crate::request::unchanged_request::says_more;
+use crate::http::withheld_headers::WithheldHeaders;
+use crate::request::unchanged_request::has_unkeyed_input;
 use crate::site::Site;
 use crate::site::evaluate;
 use crate::state::Core;
@@ -22,7 +22,7 @@ use crate::store::key::CacheKey;
 
 /// Refreshes a response that was just served stale, unless it is already being fetched, or too many
 /// such fetches are running.
-pub(crate) fn in_background(
+pub(crate) fn spawn_revalidation(
     core: &Arc<Core>,
     site: &Arc<Site>,
     key: CacheKey,
@@ -32,31 +32,31 @@ pub(crate) fn in_background(
     let Ok(permit) = Arc::clone(&core.edge.background).try_acquire_owned() else { return };
     let (mut head, _empty) = request.into_parts();
     let is_get = std::mem::replace(&mut head.method, Method::GET) == Method::GET;
-    let (target, withheld) = (head.uri.clone(), Withheld::of(&head.extensions));
+    let (target, withheld) = (head.uri.clone(), WithheldHeaders::from_extensions(&head.extensions));
     let context = RequestContext::new(core, site, ClientRequest::new(head, state), withheld);
     let client = &*context.client;
     if !is_get && context.match_get(&Destination::resolve(&target)) != client.matched {
         return; // the GET would go upstream without the rules for a GET
     }
-    let is_changed = !is_get || client.is_particular() || says_more(site, client);
+    let is_changed = !is_get || client.is_client_specific() || has_unkeyed_input(site, client);
     if is_changed && client.is_signed() {
         return; // a changed request would not match its signature
     }
-    let demand = core.edge.epochs.demand();
+    let required = core.edge.epochs.required_epoch();
     // Private responses to logged-in clients turn collapsing off, but must not stop the refresh of the public page.
-    let is_apart = core.edge.collapse.is_apart(&key, core.mono());
-    let flight_key = if is_apart { key.within("refresh") } else { key.clone() };
-    let role = context.join_fetch(&flight_key, &[], demand);
-    let Role::Leader(mut lead) = role else { return };
+    let is_uncollapsed = core.edge.collapse.is_uncacheable(&key, core.mono());
+    let flight_key = if is_uncollapsed { key.subkey("refresh") } else { key.clone() };
+    let role = context.join_fetch(&flight_key, &[], required);
+    let CollapseRole::Leader(mut leader) = role else { return };
     // Another fetch may have refreshed it since the last lookup.
     let now = core.now();
     let found = core.edge.store.lookup(key.as_str(), &client.headers, now);
-    let forward = match evaluate::decision(site, client.matched, &context.view(), found, now) {
+    let forward = match evaluate::decide_cache(site, client.matched, &context.view(), found, now) {
         Decision::Serve { revalidate: None, .. } | Decision::Unsatisfiable => return,
         Decision::Serve { revalidate: Some(forward), .. } | Decision::Forward(forward) => forward,
     };
-    lead.wanted = Wanted::ByStore;
-    let fetching = fetch::run(Fetch { context, key, forward, lead });
+    leader.purpose = FetchPurpose::Background;
+    let fetching = fetch::run(Fetch { context, key, forward, leader });
     drop(core.tasks.spawn(async move {
         fetching.await;
         drop(permit);

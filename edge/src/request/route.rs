@@ -12,71 +12,71 @@ use crate::downstream::request_state::RequestState;
 use crate::http::host;
 use crate::request::session::MissingPurges;
 use crate::respond;
-use crate::site::settings::Settings;
+use crate::site::settings::EdgeSettings;
 use crate::site::{Site, Sites};
 use crate::state::Core;
-use crate::upstream::peer_edges::{Child, Nodes};
+use crate::upstream::shield_protocol::{ChildEdge, ShieldProtocol};
 
 pub(super) enum Route<'s> {
     Site(&'s Arc<Site>),
     /// The site has to be selected again after the wait, since it may change meanwhile.
     AfterPurges(&'s Arc<Site>, Box<MissingPurges>),
-    Refused(Box<Response<Body>>),
+    Rejected(Box<Response<Body>>),
 }
 
 #[inline]
 pub(super) fn route_request<'s>(
     core: &Core,
-    settings: &Settings,
+    settings: &EdgeSettings,
     sites: &'s Sites,
     request: &Request<ClientBody>,
     state: &mut RequestState<'_>,
 ) -> Route<'s> {
     let peer = &mut state.peer;
-    if let Some(nodes) = &core.edge.nodes
+    if let Some(protocol) = &core.edge.shield_protocol
         && core.edge.certificate.admits(peer.connection.node(), &[NodeRole::Edge])
-        && let Some(child) = nodes.child(request.headers())
+        && let Some(child) = protocol.authenticate_child(request.headers())
     {
         peer.connection.is_from_node.store(true, Ordering::Relaxed);
-        return route_edge_request(core, nodes, sites, request, state, child);
+        return route_edge_request(core, protocol, sites, request, state, child);
     }
     peer.check_trust(settings);
     match sites.route(|| host::host(request.uri(), request.headers())) {
         Some(site) => Route::Site(site),
-        None => Route::Refused(Box::new(refuse_unknown_host(core, request.method()))),
+        None => Route::Rejected(Box::new(reject_unknown_host(core, request.method()))),
     }
 }
 
-/// A request of another edge is answered like a client's, once this edge knows the purges that the other one
-/// requires. The refusals here are unsigned: this edge is not a shield for that request.
+/// A request of another edge is handled like a client's, once this edge has the purges that the
+/// other one requires. Rejections here are unsigned: this edge is not a shield for that request.
 #[inline(never)]
 fn route_edge_request<'s>(
     core: &Core,
-    nodes: &Nodes,
+    protocol: &ShieldProtocol,
     sites: &'s Sites,
     request: &Request<ClientBody>,
     state: &mut RequestState<'_>,
-    child: Child,
+    child: ChildEdge,
 ) -> Route<'s> {
     let method = request.method();
     if !core.edge.settings().shields.is_empty() {
         let detail = "this edge uses shields itself, so it cannot be one";
         let (error, status) = ("proxy_loop_detected", StatusCode::LOOP_DETECTED);
-        let refusal =
-            respond::own_error(&core.edge.name, error, method, status, "no_shield", detail);
-        return Route::Refused(Box::new(refusal));
+        let rejection =
+            respond::proxy_error(&core.edge.name, error, method, status, "no_shield", detail);
+        return Route::Rejected(Box::new(rejection));
     }
-    let Some(site) = sites.named(&child.site) else {
-        return Route::Refused(Box::new(refuse_unknown_host(core, method)));
+    let Some(site) = sites.by_name(&child.site) else {
+        return Route::Rejected(Box::new(reject_unknown_host(core, method)));
     };
-    if let Some(cursor) = &child.need
+    if let Some(cursor) = &child.required_cursor
         && matches!(*method, Method::GET | Method::HEAD)
-        && !core.edge.cursors.knows(cursor)
+        && !core.edge.cursors.has_applied(cursor)
     {
         let cursor = cursor.clone();
         return Route::AfterPurges(site, Box::new(MissingPurges { child, cursor }));
     }
-    let counter = if child.passes { &nodes.counters.bypassed } else { &nodes.counters.met };
+    let counter = if child.bypass { &protocol.counters.bypassed } else { &protocol.counters.met };
     core.meters.shield.increment(counter);
     Route::Site(accept_edge(site, request.headers(), state, child))
 }
@@ -86,7 +86,7 @@ pub(super) fn accept_edge<'s>(
     site: &'s Arc<Site>,
     headers: &HeaderMap,
     state: &mut RequestState<'_>,
-    child: Child,
+    child: ChildEdge,
 ) -> &'s Arc<Site> {
     // An edge outside a rollout gets neither the rules of that rollout, nor what they have cached.
     let stage = site.stage.as_ref();
@@ -95,16 +95,16 @@ pub(super) fn accept_edge<'s>(
     let child = outsider.unwrap_or(child);
     state.peer.trusted = true;
     state.is_plain = false;
-    state.seen_as = child.seen_as.clone();
+    state.seen_as = child.client_targets.clone();
     state.child = Some(Arc::new(child));
     base.unwrap_or(site)
 }
 
 /// No site has this host (RFC 9110 §15.5.20).
-pub(super) fn refuse_unknown_host(core: &Core, method: &Method) -> Response<Body> {
+pub(super) fn reject_unknown_host(core: &Core, method: &Method) -> Response<Body> {
     core.edge.counters.misdirected.fetch_add(1, Ordering::Relaxed);
     let (error, status) = ("destination_not_found", StatusCode::MISDIRECTED_REQUEST);
-    respond::own_error(
+    respond::proxy_error(
         &core.edge.name,
         error,
         method,

@@ -1,4 +1,5 @@
-//! What the phases of a request work on, and what they return to the [driver](crate::request::driver).
+//! The state that the phases of a request share, and what they return to the
+//! [driver](crate::request::driver).
 
 use std::mem;
 use std::sync::Arc;
@@ -11,23 +12,23 @@ use meridian_edge_rules::decide::{Decision, Forward, Fwd};
 use meridian_edge_rules::exchange::RequestView;
 use meridian_edge_rules::time::Now;
 
-use crate::access_rules::passage::Waiting;
-use crate::access_rules::progress::Progress;
-use crate::downstream::access_log::line::Line;
+use crate::access_rules::decision::PendingDecision;
+use crate::access_rules::progress::AccessProgress;
+use crate::downstream::access_log::line::PendingLine;
 use crate::downstream::body::Body;
 use crate::downstream::connection::Connection;
 use crate::downstream::request_state::RequestState;
-use crate::downstream::socket::Written;
-use crate::fetch::recall::{Recalled, Unread};
-use crate::http::extra_fields::{Extra, ExtraFields};
-use crate::request::answer::Answer;
+use crate::downstream::http1_socket::DirectWrite;
+use crate::fetch::disk_read::{DiskLookup, BodyPrefix};
+use crate::http::header_edits::{AccessEffects, HeaderEdits};
+use crate::request::response_future::ResponseFuture;
 use crate::request::response_edits::ResponseEdits;
 use crate::site::Site;
 use crate::site::outcome::Outcome;
 use crate::state::Core;
-use crate::store::Stored;
+use crate::store::CacheObject;
 use crate::store::key::CacheKey;
-use crate::upstream::peer_edges::Child;
+use crate::upstream::shield_protocol::ChildEdge;
 
 /// One request at its site. It only borrows: moving these values would be a measurable part of a hit.
 pub(super) struct Session<'a, 'c> {
@@ -36,15 +37,15 @@ pub(super) struct Session<'a, 'c> {
     pub(super) request: &'a mut Request<ClientBody>,
     pub(super) state: &'a mut RequestState<'c>,
     /// `None` if no access rule concerns the request.
-    pub(super) progress: &'a mut Option<Progress>,
+    pub(super) progress: &'a mut Option<AccessProgress>,
     pub(super) edits: &'a mut ResponseEdits,
     pub(super) hit_format: HitFormat,
 }
 
 impl Session<'_, '_> {
-    /// Ends the request with a refusal of the edge itself, and counts that.
-    pub(super) fn refuse(&self, response: Response<Body>) -> Step {
-        Step::Respond(Answer::ready(self.core.counted(self.site, Outcome::Refused, response)))
+    /// Ends the request with a rejection by the edge itself, and counts it.
+    pub(super) fn reject(&self, response: Response<Body>) -> Step {
+        Step::Respond(ResponseFuture::ready(self.core.count_response(self.site, Outcome::Rejected, response)))
     }
 }
 
@@ -54,7 +55,7 @@ pub(super) struct Suspended {
     pub(super) site: Arc<Site>,
     pub(super) request: Request<ClientBody>,
     pub(super) state: RequestState<'static>,
-    pub(super) progress: Option<Progress>,
+    pub(super) progress: Option<AccessProgress>,
     pub(super) edits: ResponseEdits,
 }
 
@@ -84,12 +85,12 @@ pub(super) enum Phase {
     RunFunction,
     LookUp,
     /// With the variants that the disk has delivered.
-    LookUpAfterDisk(CacheKey, Option<Vec<Stored>>),
+    LookUpAfterDisk(CacheKey, Option<Vec<CacheObject>>),
     /// For requests that bypass the cache, with the reason.
     InterceptPurge(Fwd),
     CheckMiss(FetchPlan),
     /// With the headers and permits of the limits for misses, which only a forwarded request keeps.
-    StartFetch(FetchPlan, Extra),
+    StartFetch(FetchPlan, AccessEffects),
 }
 
 /// The result of a phase.
@@ -97,7 +98,7 @@ pub(super) enum Step {
     Next(Phase),
     Wait(Wait),
     /// The response, or the future of a fetch or function that makes it.
-    Respond(Answer),
+    Respond(ResponseFuture),
     Hit(Hit),
 }
 
@@ -105,7 +106,7 @@ pub(super) enum Step {
 pub(super) enum Wait {
     Purges(Box<MissingPurges>),
     /// A password check or an auth service.
-    AccessRule(Waiting),
+    AccessRule(PendingDecision),
     /// The auth service for misses.
     MissAuth(FetchPlan),
     Disk(Box<DiskRead>),
@@ -113,36 +114,36 @@ pub(super) enum Wait {
 
 /// Another edge has applied purges that this shield has not received yet.
 pub(super) struct MissingPurges {
-    pub(super) child: Child,
+    pub(super) child: ChildEdge,
     pub(super) cursor: Cursor,
 }
 
 pub(super) struct DiskRead {
     pub(super) key: CacheKey,
-    pub(super) recalled: Recalled,
+    pub(super) disk: DiskLookup,
     /// Set if the head is known, but the start of the body is not in memory.
-    pub(super) unread: Option<Unread>,
+    pub(super) prefix: Option<BodyPrefix>,
 }
 
 /// How a request goes upstream.
 pub(super) enum FetchPlan {
     /// Concurrent requests share the fetch, and its response may be cached.
-    Shared(CacheKey, Forward<Stored>),
+    Shared(CacheKey, Forward<CacheObject>),
     /// The same for a sliced file whose slices are probably cached. It does not count as a miss.
     CachedSlices(CacheKey),
     /// For one client, but with a cache key, as for a HEAD. The response may change what is cached, and a stale one
     /// may replace a failure.
-    PassOrStale(CacheKey, Forward<Stored>),
-    /// For one client, past the cache.
+    PassOrStale(CacheKey, Forward<CacheObject>),
+    /// For one client, bypassing the cache.
     Pass(Fwd),
     /// A tunnel with this protocol.
     Upgrade(String),
 }
 
-/// The cheapest form in which the connection can take a hit.
+/// The cheapest format in which the connection can send a hit.
 #[derive(Clone, Copy)]
 pub(super) enum HitFormat {
-    /// The bytes of the whole message: a [`Hit`].
+    /// The bytes of the complete message: a [`Hit`].
     Http1,
     /// A response whose head is text, which spares a header map.
     Http2,
@@ -151,30 +152,30 @@ pub(super) enum HitFormat {
 
 /// A hit that is written as HTTP/1.1.
 pub(super) struct Hit {
-    pub(super) written: Written,
+    pub(super) written: DirectWrite,
     /// When its request was read.
-    pub(super) at: Instant,
+    pub(super) received_at: Instant,
 }
 
 impl Hit {
     /// The output for the client at `connection`. `line`: if a log wants one.
-    pub(super) fn sent_to(self, connection: &Arc<Connection>, line: Option<Box<Line>>) -> Written {
-        self.written.sent_to(connection, self.at, line)
+    pub(super) fn into_output(self, connection: &Arc<Connection>, line: Option<Box<PendingLine>>) -> DirectWrite {
+        self.written.attach_client(connection, self.received_at, line)
     }
 }
 
-/// A request and what the cache has for it.
+/// A request and the result of its cache lookup.
 pub(super) struct LookupResult<'a> {
     pub(super) site: &'a Arc<Site>,
     pub(super) request: &'a Request<ClientBody>,
     pub(super) state: &'a RequestState<'a>,
     /// The header edits for this client.
-    pub(super) extra: ExtraFields<'a>,
+    pub(super) header_edits: HeaderEdits<'a>,
     pub(super) has_alt_svc: bool,
     pub(super) key: &'a str,
-    pub(super) decision: Decision<Stored>,
-    /// What was not in memory.
-    pub(super) recalled: Recalled,
+    pub(super) decision: Decision<CacheObject>,
+    /// The result of the disk lookup, after a miss in memory.
+    pub(super) disk: DiskLookup,
     pub(super) now: Now,
 }
 

@@ -1,6 +1,6 @@
-//! Applies the effects of uncached responses to the store. An unsafe method invalidates (RFC 9111
-//! §4.4, RFC 9875), a HEAD updates (§4.3.5), a refusal withdraws, and the response to a POST may be stored
-//! for later GETs (RFC 9110 §9.3.3).
+//! Applies the effects of uncached responses to the cache. An unsafe method invalidates (RFC 9111
+//! §4.4, RFC 9875), a HEAD updates (§4.3.5), a rejection withdraws, and the response to a POST may
+//! be cached for later GETs (RFC 9110 §9.3.3).
 //!
 //! # Invariants
 //! - After the response to an unsafe method, no older fetch is used, even if it is still running:
@@ -22,29 +22,29 @@ use crate::downstream::client_request::ClientRequest;
 use crate::error::FetchError;
 use crate::fetch;
 use crate::fetch::apply::apply_uncached;
-use crate::fetch::attempts::Answered;
+use crate::fetch::attempts::UpstreamResponse;
 use crate::fetch::revalidation::refresh_by_head;
 use crate::fetch::task::Fetch;
 use crate::http::destination::Destination;
-use crate::purge::epochs::{Mark, PurgeState, Stamp};
-use crate::purge::seen_as::SeenAs;
-use crate::purge::selector::{Group, Selector, Strength};
-use crate::purge::tags::labels;
-use crate::request::unchanged_request::says_more;
+use crate::purge::epochs::{PurgeMark, PurgeState, Stamp};
+use crate::purge::client_targets::ClientTargets;
+use crate::purge::selector::{Group, Selector, PurgeStrength};
+use crate::purge::tags::hash_labels;
+use crate::request::unchanged_request::has_unkeyed_input;
 use crate::respond;
-use crate::respond::from_store::missing;
+use crate::respond::from_store::forward_for_missing;
 use crate::site::Site;
 use crate::site::cache_key::{KeyInput, build_key};
-use crate::site::rules::Matched;
+use crate::site::rules::RuleSet;
 use crate::site::verdict::SiteRequest;
 use crate::state::Core;
 use crate::state::request_context::RequestContext;
 use crate::store::key::{CacheKey, widen_to_path};
 use crate::upstream::body::UpstreamBody;
-use crate::upstream::shield_response::Fill;
+use crate::upstream::shield_response::ShieldFill;
 
 /// Taken before the request is sent.
-pub(crate) struct Before<'a> {
+pub(crate) struct SendSnapshot<'a> {
     sent: Now,
     /// Set for a GET or HEAD that was looked up.
     key: Option<&'a CacheKey>,
@@ -52,8 +52,8 @@ pub(crate) struct Before<'a> {
     stamp: Option<Stamp>,
 }
 
-impl<'a> Before<'a> {
-    pub(crate) fn of(context: &RequestContext, key: Option<&'a CacheKey>) -> Self {
+impl<'a> SendSnapshot<'a> {
+    pub(crate) fn take(context: &RequestContext, key: Option<&'a CacheKey>) -> Self {
         let RequestContext { core, site, client, .. } = context;
         let may_be_stored = client.method == Method::POST
             && site.policy.store_post
@@ -70,66 +70,66 @@ impl<'a> Before<'a> {
 /// Applies the effects of a response before its client gets it. `None`: the response is not stored.
 pub(crate) fn apply(
     context: &RequestContext,
-    before: Before<'_>,
-    answered: &Answered,
-) -> Option<Cacheable> {
+    snapshot: SendSnapshot<'_>,
+    reply: &UpstreamResponse,
+) -> Option<CacheablePost> {
     let RequestContext { core, site, client, .. } = context;
-    let status = answered.response.status();
-    if let Some(key) = before.key {
+    let status = reply.response.status();
+    if let Some(key) = snapshot.key {
         apply_to_variants(
             context,
             key,
-            &answered.response,
-            &answered.times(before.sent, core.now()),
+            &reply.response,
+            &reply.times(snapshot.sent, core.now()),
         );
     }
     if !invalidates(&client.method, status) {
         return None;
     }
-    let targets = targets(site, client, answered);
-    let times = answered.times(before.sent, core.now());
-    let posted = before.stamp.and_then(|stamp| posted(context, &targets, stamp, &times, answered));
-    let seen = core.edge.epochs.current();
+    let targets = list_targets(site, client, reply);
+    let times = reply.times(snapshot.sent, core.now());
+    let entry = snapshot.stamp.and_then(|stamp| build_post_entry(context, &targets, stamp, &times, reply));
+    let last_epoch = core.edge.epochs.current();
     // Checked before the invalidation, which would count as a purge itself.
-    let posted = posted.filter(|posted| posted.stands(core));
-    let epoch = invalidate(context, &targets, answered.response.headers());
-    let Posted { key, head, .. } = posted.filter(|_| epoch == seen + 1)?;
-    let lead = core.edge.collapse.lead_alone(&key, core.mono());
-    lead.flight.set_ticket(|| client.ticket().clone());
-    lead.flight.backdate(site.retired.get());
-    (lead.flight.stamp() == epoch).then_some(())?;
-    let fetch = Fetch { context: context.clone(), key, forward: missing(None), lead };
-    Some(Cacheable { fetch, head, times })
+    let entry = entry.filter(|entry| entry.is_unpurged(core));
+    let epoch = invalidate(context, &targets, reply.response.headers());
+    let PostEntry { key, head, .. } = entry.filter(|_| epoch == last_epoch + 1)?;
+    let leader = core.edge.collapse.lead_uncollapsed(&key, core.mono());
+    leader.flight.set_ticket(|| client.ticket().clone());
+    leader.flight.backdate(site.retired.get());
+    (leader.flight.stamp() == epoch).then_some(())?;
+    let fetch = Fetch { context: context.clone(), key, forward: forward_for_missing(None), leader };
+    Some(CacheablePost { fetch, head, times })
 }
 
 /// Whether the response to this unchanged request may be shared: the request contains nothing
 /// outside the cache key, and no host that the configuration does not name.
 fn is_shareable(core: &Core, site: &Site, client: &ClientRequest) -> bool {
     let host = client.effective_host();
-    let is_known = host.is_none_or(|host| core.edge.knows(site, host))
+    let is_known = host.is_none_or(|host| core.edge.is_configured_host(site, host))
         || (site.preserve_host && host == client.authority.as_deref());
     is_known
         && client.login.is_none()
         && !client.public_url.has_default_port
-        && !says_more(site, client)
+        && !has_unkeyed_input(site, client)
 }
 
 /// The target as the client named it and as the origin knows it. An origin that gets its own
-/// authority as `Host` also uses that in `Location` fields, and the scheme that it is told of the client.
-fn targets(site: &Site, client: &ClientRequest, answered: &Answered) -> Vec<Uri> {
-    let headers = answered.response.headers();
+/// authority as `Host` also uses that in `Location` headers, with the forwarded scheme.
+fn list_targets(site: &Site, client: &ClientRequest, reply: &UpstreamResponse) -> Vec<Uri> {
+    let headers = reply.response.headers();
     if !headers.contains_key(header::LOCATION)
         && !headers.contains_key(header::CONTENT_LOCATION)
-        && client.seen_as.is_none()
+        && client.client_targets.is_none()
         && site.rules.is_empty()
     {
         return Vec::new(); // they would all have the request's own key
     }
     let host = client.authority.as_deref().unwrap_or("localhost");
-    let origin = answered.upstream.authority.to_str().ok().filter(|_| !site.preserve_host);
-    let scheme = if answered.upstream.tls.is_some() { "https" } else { "http" };
-    let told = answered.upstream.client_scheme.unwrap_or(client.scheme);
-    let names = [("http", Some(host)), (told, Some(host)), (scheme, origin), (told, origin)];
+    let origin = reply.upstream.authority.to_str().ok().filter(|_| !site.preserve_host);
+    let scheme = if reply.upstream.tls.is_some() { "https" } else { "http" };
+    let client_scheme = reply.upstream.client_scheme.unwrap_or(client.scheme);
+    let names = [("http", Some(host)), (client_scheme, Some(host)), (scheme, origin), (client_scheme, origin)];
     let targets = names.into_iter().filter_map(|(scheme, authority)| {
         let target = Uri::builder().scheme(scheme).authority(authority?);
         target.path_and_query(client.target.as_str()).build().ok()
@@ -141,24 +141,24 @@ fn targets(site: &Site, client: &ClientRequest, answered: &Answered) -> Vec<Uri>
 fn build_get_key(
     context: &RequestContext,
     target: &Uri,
-    seen_as: Option<&SeenAs>,
-) -> (CacheKey, Matched) {
+    client_targets: Option<&ClientTargets>,
+) -> (CacheKey, RuleSet) {
     let destination = Destination::resolve(target);
     let matched = context.match_get(&destination);
-    let input = KeyInput { seen_as, ..context.client.describe_key(&destination, matched) };
+    let input = KeyInput { client_targets, ..context.client.describe_key(&destination, matched) };
     (build_key(&context.site, &input), matched)
 }
 
-fn own_key(context: &RequestContext) -> (CacheKey, Matched) {
+fn own_key(context: &RequestContext) -> (CacheKey, RuleSet) {
     let client = &context.client;
-    build_get_key(context, &client.to_uri().unwrap_or_default(), client.seen_as.as_deref())
+    build_get_key(context, &client.to_uri().unwrap_or_default(), client.client_targets.as_deref())
 }
 
 /// Invalidates what an unsafe request has changed, and returns the number of that purge.
-fn invalidate(context: &RequestContext, targets: &[Uri], answer: &HeaderMap) -> u64 {
+fn invalidate(context: &RequestContext, targets: &[Uri], headers: &HeaderMap) -> u64 {
     let RequestContext { core, site, .. } = context;
     let mut keys = vec![own_key(context).0];
-    for uri in targets.iter().flat_map(|target| invalidated(target, answer)) {
+    for uri in targets.iter().flat_map(|target| invalidated(target, headers)) {
         let (key, _) = build_get_key(context, &uri, None);
         if !keys.contains(&key) {
             keys.push(key);
@@ -167,11 +167,11 @@ fn invalidate(context: &RequestContext, targets: &[Uri], answer: &HeaderMap) -> 
     if site.function.is_some() {
         keys.extend(keys.clone().iter().map(|key| widen_to_path(key.as_str()).as_str().into()));
     }
-    let groups = groups(answer, &CACHE_GROUP_INVALIDATION);
+    let groups = groups(headers, &CACHE_GROUP_INVALIDATION);
     let host = keys.first().map_or("", |key| key.resource().host);
     let groups = groups.iter().map(|name| Selector::Group(Group { site: &site.name, host, name }));
-    let urls = keys.iter().flat_map(|key| key.resource().places()).map(Selector::Url);
-    let epoch = core.edge.epochs.apply(urls.chain(groups), Strength::Hard);
+    let urls = keys.iter().flat_map(|key| key.resource().split_targets()).map(Selector::Url);
+    let epoch = core.edge.epochs.apply(urls.chain(groups), PurgeStrength::Hard);
     for key in &keys {
         core.edge.store.invalidate(key.as_str()); // frees the memory at once
     }
@@ -179,40 +179,40 @@ fn invalidate(context: &RequestContext, targets: &[Uri], answer: &HeaderMap) -> 
 }
 
 /// The response to a POST, stored for later GETs.
-struct Posted {
+struct PostEntry {
     key: CacheKey,
     head: Storable,
-    mark: Mark,
+    mark: PurgeMark,
     /// Keeps newer purges in the table.
     _stamp: Stamp,
 }
 
-impl Posted {
+impl PostEntry {
     /// Whether no purge since the request was sent matches it.
-    fn stands(&self, core: &Core) -> bool {
+    fn is_unpurged(&self, core: &Core) -> bool {
         core.edge.epochs.purge_state(&self.mark, || self.key.resource()) == PurgeState::Current
     }
 }
 
-fn posted(
+fn build_post_entry(
     context: &RequestContext,
     targets: &[Uri],
     stamp: Stamp,
     times: &Exchange,
-    answered: &Answered,
-) -> Option<Posted> {
+    reply: &UpstreamResponse,
+) -> Option<PostEntry> {
     let RequestContext { core, site, client, .. } = context;
-    let response = &answered.response;
-    let fields = response.headers();
-    let view = ResponseView { status: response.status(), headers: fields };
+    let response = &reply.response;
+    let headers = response.headers();
+    let view = ResponseView { status: response.status(), headers };
     if !targets.iter().any(|target| stands_for_get(target, &view))
-        || !is_told_apart(&client.headers, fields)
+        || !is_told_apart(&client.headers, headers)
     {
         return None;
     }
     // Stored like the response to a GET.
     let (key, matched) = own_key(context);
-    if !site.rules.shape_alike(matched, client.matched) {
+    if !site.rules.have_same_request_effects(matched, client.matched) {
         return None;
     }
     let request = SiteRequest { matched, ..context.site_request() };
@@ -220,20 +220,20 @@ fn posted(
     if verdict.personal_headers.is_some() {
         return None; // its client would not get them
     }
-    let mut head = verdict.new.ok()?.finish(|| fields.clone());
-    if let Some(fill) = Fill::of(response) {
+    let mut head = verdict.new.ok()?.finish(|| headers.clone());
+    if let Some(fill) = ShieldFill::from_response(response) {
         fill.may_be_stored().then_some(())?;
-        fill.limit(&mut head);
+        fill.limit_lifetime(&mut head);
     }
     if site.rules.bypasses(matched) || fetch::check_size(core, response.body()).is_err() {
         return None;
     }
-    let labels = labels(&core.edge.epochs, || key.resource(), fields, fields);
-    Some(Posted { mark: Mark::new(stamp.epoch(), labels), key, head, _stamp: stamp })
+    let labels = hash_labels(&core.edge.epochs, || key.resource(), headers, headers);
+    Some(PostEntry { mark: PurgeMark::new(stamp.epoch(), labels), key, head, _stamp: stamp })
 }
 
 /// The response to a POST that may be cached.
-pub(crate) struct Cacheable {
+pub(crate) struct CacheablePost {
     fetch: Fetch,
     head: Storable,
     times: Exchange,
@@ -243,31 +243,31 @@ pub(crate) struct Cacheable {
 pub(crate) async fn serve_and_store(
     core: &Core,
     client: &ClientRequest,
-    cacheable: Cacheable,
-    answered: Answered,
+    cacheable: CacheablePost,
+    reply: UpstreamResponse,
     status: CacheStatus<'_>,
 ) -> Response<Body> {
-    let Cacheable { fetch, head, times } = cacheable;
-    let guard = fetch.lead.add_waiter();
-    core.edge.collapse.bring_together(&fetch.key);
+    let CacheablePost { fetch, head, times } = cacheable;
+    let guard = fetch.leader.add_waiter();
+    core.edge.collapse.clear_uncacheable(&fetch.key);
     drop(core.tasks.spawn(async move {
-        let Answered { response, upstream } = answered;
+        let UpstreamResponse { response, upstream } = reply;
         fetch.stream_body(&upstream, head, response.into_body(), &times).await;
     }));
-    let FetchResult::Shared(partial) = guard.landed().await else {
+    let FetchResult::Shared(arriving) = guard.wait_for_result().await else {
         let error = FetchError::ProxyInternalError;
         return respond::upstream_error(&core.edge.name, client, &error, &status);
     };
-    let Some(reader) = partial.flow.read() else {
+    let Some(reader) = arriving.body.new_reader() else {
         let error = FetchError::ProxyInternalError;
         return respond::upstream_error(&core.edge.name, client, &error, &status);
     };
     let now = core.now();
-    let status = CacheStatus { stored: true, ttl: Some(partial.head.ttl(now)), ..status };
+    let status = CacheStatus { stored: true, ttl: Some(arriving.head.ttl(now)), ..status };
     // The origin has already evaluated the request's conditions and ranges.
-    let whole = RequestView { method: &Method::GET, headers: &HeaderMap::new() };
-    let age = partial.head.current_age(now);
-    respond::from_partial(&whole, &partial, reader, age, &status)
+    let plain_get = RequestView { method: &Method::GET, headers: &HeaderMap::new() };
+    let age = arriving.head.current_age(now);
+    respond::from_arriving(&plain_get, &arriving, reader, age, &status)
 }
 
 /// Lets the response to a GET or HEAD refresh, outdate or withdraw what is cached under `key`.
@@ -282,12 +282,12 @@ fn apply_to_variants(
         return; // the origin may have answered for another URL
     }
     if client.method == Method::HEAD {
-        let (of_get, matched) = own_key(context);
-        if !site.rules.shape_alike(matched, client.matched) {
+        let (get_key, matched) = own_key(context);
+        if !site.rules.have_same_request_effects(matched, client.matched) {
             return;
         }
         let may_refresh = response.status() == StatusCode::OK
-            && of_get == *key
+            && get_key == *key
             && is_shareable(core, site, client);
         if may_refresh && refresh_by_head(context, key, matched, response, times) {
             return;
@@ -295,5 +295,5 @@ fn apply_to_variants(
     }
     let view = ResponseView { status: response.status(), headers: response.headers() };
     let source = if client.method == Method::GET { Source::Get } else { Source::Pass };
-    apply_uncached(context, key, client.ticket(), source, &view, Fill::of(response), times);
+    apply_uncached(context, key, client.ticket(), source, &view, ShieldFill::from_response(response), times);
 }

@@ -1,7 +1,7 @@
 //! The span of a client's request, if its trace is recorded.
 //!
-//! The request carries the span in its own `traceparent`: what it asks of an upstream belongs to it. Its
-//! [record](crate::downstream::record) ends the span.
+//! The request carries the span in its own `traceparent`, so upstream attempts become its children.
+//! Its [record](crate::downstream::record) ends the span.
 
 use http::Request;
 use meridian_control_node::client_body::ClientBody;
@@ -16,7 +16,7 @@ use crate::http::signed::is_signed;
 use crate::state::Edge;
 
 /// Begins the span. A request that may be signed keeps its own `traceparent`.
-pub(super) fn begin(
+pub(super) fn start_span(
     edge: &Edge,
     request: &mut Request<ClientBody>,
     state: &RequestState<'_>,
@@ -25,17 +25,17 @@ pub(super) fn begin(
     if request.headers().contains_key(TRACEPARENT) && is_signed(request.headers()) {
         return None;
     }
-    let nodes = edge.nodes.as_ref();
-    let nodes =
-        nodes.filter(|_| edge.certificate.admits(state.peer.connection.node(), &[NodeRole::Edge]));
-    let mut span = tracer.serve(request.headers_mut(), |fields| {
+    let protocol = edge.shield_protocol.as_ref();
+    let protocol =
+        protocol.filter(|_| edge.certificate.admits(state.peer.connection.node(), &[NodeRole::Edge]));
+    let mut span = tracer.serve(request.headers_mut(), |headers| {
         state.peer.trusted
-            || edge.trusts(state.peer.address.ip())
-            || nodes.is_some_and(|nodes| nodes.child(fields).is_some())
+            || edge.is_trusted_proxy(state.peer.address.ip())
+            || protocol.is_some_and(|protocol| protocol.authenticate_child(headers).is_some())
     })?;
-    let (uri, fields) = (request.uri(), request.headers());
-    span.request(request.method(), uri, request.version(), state.scheme(fields));
-    if let Some(host) = host::host(uri, fields) {
+    let (uri, headers) = (request.uri(), request.headers());
+    span.request(request.method(), uri, request.version(), state.scheme(headers));
+    if let Some(host) = host::host(uri, headers) {
         span.set("server.address", host.to_owned());
     }
     Some(span)

@@ -6,12 +6,12 @@ use http::Request;
 use meridian_control_node::client_body::ClientBody;
 use meridian_edge_rules::decide::Decision;
 
-use crate::access_rules::passage::find_visitor;
+use crate::access_rules::decision::find_visitor;
 use crate::downstream::request_state::RequestState;
 use crate::site::Site;
 use crate::site::traffic::shadow::{self, Shadow};
-use crate::state::{Asker, Core};
-use crate::store::Stored;
+use crate::state::{RequestSource, Core};
+use crate::store::CacheObject;
 
 /// Call it before any rule has changed the request. One from another edge has a shadow there.
 #[cold]
@@ -21,23 +21,23 @@ pub(super) fn attach_shadow(
     request: &mut Request<ClientBody>,
     state: &RequestState<'_>,
 ) {
-    let at = core.now();
-    let queue = core.edge.traffic.trials.find_queue(&site.name, at.mono);
-    let Some(queue) = queue.filter(|_| state.child.is_none() && core.asker == Asker::Client) else {
+    let now = core.now();
+    let queue = core.edge.traffic.trials.find_queue(&site.name, now.mono);
+    let Some(queue) = queue.filter(|_| state.child.is_none() && core.source == RequestSource::Client) else {
         return;
     };
-    let copy = shadow::Request {
+    let copy = shadow::ShadowRequest {
         method: request.method().clone(),
         target: request.uri().clone(),
         headers: request.headers().clone(),
         scheme: state.scheme(request.headers()),
         visitor: find_visitor(core, request.headers(), state),
-        at,
+        at: now,
     };
     request.extensions_mut().insert(Shadow::new(copy, queue));
 }
 
-pub(super) fn note_decision(request: &Request<ClientBody>, decision: &Decision<Stored>) {
+pub(super) fn record_decision(request: &Request<ClientBody>, decision: &Decision<CacheObject>) {
     if let Some(shadow) = request.extensions().get::<Arc<Shadow>>() {
         shadow.set_decision(decision);
     }

@@ -17,26 +17,27 @@ use meridian_edge_rules::exchange::{Exchange, ResponseView};
 use meridian_edge_rules::verdict::Source;
 
 use crate::downstream::client_request::ClientRequest;
-use crate::range::slices::is_here;
+use crate::range::slices::is_cached;
 use crate::site::Site;
 use crate::site::evaluate;
 use crate::state::request_context::RequestContext;
-use crate::store::Stored;
-use crate::store::key::{CacheKey, counted};
+use crate::store::CacheObject;
+use crate::store::key::{CacheKey, strip_unkeyed};
 
-/// Whether a request has fields outside the cache key, apart from ranges and conditions.
-pub(crate) fn says_more(site: &Site, client: &ClientRequest) -> bool {
+/// Whether a request has headers or parameters outside the cache key, apart from ranges and
+/// conditions.
+pub(crate) fn has_unkeyed_input(site: &Site, client: &ClientRequest) -> bool {
     client.has_override()
         || !is_usual(&client.headers)
-        || counted(&client.target, evaluate::query(site, client.matched))
-            .is_some_and(|counted| counted != client.target)
+        || strip_unkeyed(&client.target, evaluate::query_policy(site, client.matched))
+            .is_some_and(|keyed| keyed != client.target)
 }
 
 /// Whether a GET goes upstream alone and unchanged.
-pub(crate) fn goes_alone(
+pub(crate) fn must_pass_unchanged(
     context: &RequestContext,
     key: &CacheKey,
-    forward: &Forward<Stored>,
+    forward: &Forward<CacheObject>,
 ) -> bool {
     let RequestContext { core, site, client, .. } = context;
     // Only the origin can evaluate these (RFC 9111 §4.3.2). With a range they are about cached bytes.
@@ -45,33 +46,33 @@ pub(crate) fn goes_alone(
     if has_precondition && forward.why != Fwd::Partial && !client.headers.contains_key(RANGE) {
         return true;
     }
-    if !client.has_credentials() || !(client.is_particular() || says_more(site, client)) {
+    if !client.has_credentials() || !(client.is_client_specific() || has_unkeyed_input(site, client)) {
         return false;
     }
     if client.is_signed() {
-        return !is_here(core, key, client);
+        return !is_cached(core, key, client);
     }
     // A response that is known to be shareable is fetched for all clients. So clients that only
     // send conditional or range requests fill the store, too.
-    let is_for_all = forward.why != Fwd::UriMiss || core.edge.collapse.is_shared(key, core.mono());
-    client.has_override() || !is_for_all
+    let is_shareable = forward.why != Fwd::UriMiss || core.edge.collapse.is_shareable(key, core.mono());
+    client.has_override() || !is_shareable
 }
 
 /// Remembers whether the response to a request with credentials may be shared.
-pub(crate) fn learn(
+pub(crate) fn record_shareability(
     context: &RequestContext,
     key: &CacheKey,
     status: StatusCode,
-    answer: &HeaderMap,
+    headers: &HeaderMap,
 ) {
     let core = &context.core;
     let now = core.now();
     let times = Exchange { sent: now, received: now, is_age_sure: false };
-    // A 206 and a 304 say the same as the whole response would.
-    let is_of_whole = [StatusCode::PARTIAL_CONTENT, StatusCode::NOT_MODIFIED].contains(&status);
-    let status = if is_of_whole { StatusCode::OK } else { status };
-    let response = ResponseView { status, headers: answer };
+    // A 206 and a 304 have the same caching headers as the complete response.
+    let stands_for_200 = [StatusCode::PARTIAL_CONTENT, StatusCode::NOT_MODIFIED].contains(&status);
+    let status = if stands_for_200 { StatusCode::OK } else { status };
+    let response = ResponseView { status, headers };
     if context.site_request().judge(Source::Get, &response, &times).new.is_ok() {
-        core.edge.collapse.share(key, now.mono);
+        core.edge.collapse.mark_shareable(key, now.mono);
     }
 }

@@ -9,14 +9,14 @@ use meridian_edge_rules::decide::Lookup;
 use meridian_edge_rules::exchange::RequestView;
 
 use crate::access_rules::forward_auth;
-use crate::access_rules::passage::{Passage, Waiting};
+use crate::access_rules::decision::{AccessDecision, PendingDecision};
 use crate::downstream::body::Body;
-use crate::fetch::recall::{self, Recalled};
-use crate::request::route::{accept_edge, refuse_unknown_host};
+use crate::fetch::disk_read::{self, DiskLookup};
+use crate::request::route::{accept_edge, reject_unknown_host};
 use crate::request::session::{DiskRead, FetchPlan, MissingPurges, Phase, Suspended, Wait};
-use crate::upstream::peer_edges::Nodes;
+use crate::upstream::shield_protocol::ShieldProtocol;
 
-/// The phase at which the request resumes, or its refusal.
+/// The phase at which the request resumes, or its rejection.
 type Resumption = ControlFlow<Response<Body>, Phase>;
 
 /// Awaits `wait`, and records its result in the request's state.
@@ -35,40 +35,40 @@ async fn wait_for_purges(suspended: &mut Suspended, missing: MissingPurges) -> R
     let MissingPurges { child, cursor } = missing;
     let edge = &core.edge;
     // An edge without a control plane receives no purges, so waiting is useless.
-    let nodes = edge.nodes.as_ref().filter(|_| edge.ready_after.is_some());
-    let timeout = nodes.map_or(Duration::ZERO, |nodes| nodes.catch_up);
-    let has_caught_up = edge.cursors.reaches(&cursor, timeout).await;
-    if let Some(Nodes { counters, .. }) = &edge.nodes {
+    let protocol = edge.shield_protocol.as_ref().filter(|_| edge.ready_after.is_some());
+    let timeout = protocol.map_or(Duration::ZERO, |protocol| protocol.catch_up_timeout);
+    let has_caught_up = edge.cursors.wait_until_applied(&cursor, timeout).await;
+    if let Some(ShieldProtocol { counters, .. }) = &edge.shield_protocol {
         let counter = if has_caught_up { &counters.caught_up } else { &counters.bypassed };
         core.meters.shield.increment(counter);
     }
-    let child = if has_caught_up { child } else { child.passing() };
+    let child = if has_caught_up { child } else { child.with_bypass() };
     let sites = edge.sites.load();
-    let Some(current) = sites.named(&child.site) else {
+    let Some(current) = sites.by_name(&child.site) else {
         edits.child = Some(Arc::new(child));
-        return Break(refuse_unknown_host(core, request.method()));
+        return Break(reject_unknown_host(core, request.method()));
     };
     *site = Arc::clone(accept_edge(current, request.headers(), state, child));
     Continue(Phase::Prepare)
 }
 
-async fn wait_for_access_rule(suspended: &mut Suspended, mut check: Waiting) -> Resumption {
+async fn wait_for_access_rule(suspended: &mut Suspended, mut check: PendingDecision) -> Resumption {
     let Suspended { core, site, request, state, progress, edits } = suspended;
     let progress = progress.as_mut().expect("only the access phase waits for a rule");
-    let extra = loop {
+    let effects = loop {
         match check.await {
-            Passage::Later(next) => check = next,
-            Passage::Open(extra) => break extra,
-            Passage::Granted(grant) => break grant.apply(request.headers_mut()),
-            Passage::Answer(refusal) => {
-                // Its permits end now, not when the refusal is sent.
-                drop(progress.extra.take_places());
+            AccessDecision::Wait(next) => check = next,
+            AccessDecision::Allow(effects) => break effects,
+            AccessDecision::Granted(grant) => break grant.apply(request.headers_mut()),
+            AccessDecision::Respond(rejection) => {
+                // Its permits are released now, not when the rejection is sent.
+                drop(progress.effects.take_permits());
                 edits.add_access(core, site, progress, request.method(), &state.visitor);
-                return Break(refusal);
+                return Break(rejection);
             }
         }
     };
-    progress.complete_step(extra);
+    progress.complete_step(effects);
     Continue(Phase::CheckAccess)
 }
 
@@ -79,34 +79,34 @@ async fn wait_for_miss_auth(suspended: &mut Suspended, plan: FetchPlan) -> Resum
     match check.await {
         Ok(grant) => {
             state.miss_auth = None;
-            edits.add_forwarding(grant.extra);
+            edits.add_forwarding(grant.effects);
             Continue(Phase::CheckMiss(plan))
         }
-        Err(refusal) => Break(*refusal),
+        Err(rejection) => Break(*rejection),
     }
 }
 
 async fn wait_for_disk(suspended: &mut Suspended, read: DiskRead) -> Phase {
     let Suspended { core, site, request, state, .. } = suspended;
-    let DiskRead { key, recalled, unread } = read;
-    if let Some(unread) = unread {
-        recall::prepare(core, site, state.matched, &unread).await;
+    let DiskRead { key, disk, prefix } = read;
+    if let Some(prefix) = prefix {
+        disk_read::read_prefix(core, site, state.matched, &prefix).await;
     }
-    let found = match recalled {
-        Recalled::Soon(recall) => recall::wait(core, site, state.matched, &recall).await,
-        Recalled::Nothing | Recalled::Now(_) => {
-            recall::recall(core, site, state.matched, &key).await
+    let found = match disk {
+        DiskLookup::Pending(pending) => disk_read::wait_for_read(core, site, state.matched, &pending).await,
+        DiskLookup::Miss | DiskLookup::Ready(_) => {
+            disk_read::read_variants(core, site, state.matched, &key).await
         }
     };
-    let unread = found.as_ref().and_then(|found| {
+    let prefix = found.as_ref().and_then(|found| {
         let view = RequestView { method: request.method(), headers: request.headers() };
         match core.edge.store.select(key.as_str(), found, view.headers, core.now()) {
-            Lookup::Found(stored) => recall::first_read(core, site, &view, &stored),
+            Lookup::Found(stored) => disk_read::find_unread_prefix(core, site, &view, &stored),
             Lookup::UriMiss | Lookup::VaryMiss => None,
         }
     });
-    if let Some(unread) = unread {
-        recall::prepare(core, site, state.matched, &unread).await;
+    if let Some(prefix) = prefix {
+        disk_read::read_prefix(core, site, state.matched, &prefix).await;
     }
     Phase::LookUpAfterDisk(key, found)
 }

@@ -17,84 +17,84 @@ use crate::downstream::client_request::ClientRequest;
 use crate::error::FetchError;
 use crate::respond;
 use crate::site::Site;
-use crate::site::counters::Lagging;
-use crate::site::rules::Matched;
+use crate::site::counters::LagAction;
+use crate::site::rules::RuleSet;
 use crate::state::Core;
-use crate::store::Stored;
+use crate::store::CacheObject;
 
 /// The restrictions for one request of a route with `revalidate`.
 #[derive(Debug, Default)]
 pub(crate) struct ControlLagPolicy {
     /// The lag as text; `None`: no restrictions.
-    words: Option<String>,
-    /// The greatest age of a fetch that may be shared.
-    share: Duration,
+    lag: Option<String>,
+    /// The max age of a fetch that may be shared.
+    max_shared_age: Duration,
 }
 
 /// No restrictions.
 pub(crate) static UNRESTRICTED: ControlLagPolicy =
-    ControlLagPolicy { words: None, share: Duration::MAX };
+    ControlLagPolicy { lag: None, max_shared_age: Duration::MAX };
 
 impl ControlLagPolicy {
-    pub(crate) fn of(
+    pub(crate) fn for_request(
         core: &Core,
         site: &Site,
         client: &ClientRequest,
-        forward: &Forward<Stored>,
+        forward: &Forward<CacheObject>,
         now: Instant,
     ) -> Self {
-        if !doubts(site, client.matched, now) {
-            return Self { words: None, share: Duration::MAX };
+        if !must_revalidate(site, client.matched, now) {
+            return Self { lag: None, max_shared_age: Duration::MAX };
         }
         if forward.validate.is_some() || forward.stale.is_some() {
-            core.lagging(site, Lagging::Revalidated);
+            core.count_lag_action(site, LagAction::Revalidated);
         }
-        Self { words: site.lag_in_words(now), share: site.max_control_lag(client.matched) }
+        Self { lag: site.describe_lag(now), max_shared_age: site.max_control_lag(client.matched) }
     }
 
-    /// Whether a fetch that started at `began` may be shared.
-    pub(crate) fn allows(&self, began: Instant, now: Instant) -> bool {
-        now.saturating_duration_since(began) <= self.share
+    /// Whether a fetch that started at `started_at` may be shared.
+    pub(crate) fn allows(&self, started_at: Instant, now: Instant) -> bool {
+        now.saturating_duration_since(started_at) <= self.max_shared_age
     }
 
     /// For `Cache-Status`.
     pub(crate) fn detail(&self) -> Option<&str> {
-        self.words.as_deref()
+        self.lag.as_deref()
     }
 }
 
 /// Whether a route now validates stored responses before each use.
-pub(crate) fn doubts(site: &Site, matched: Matched, now: Instant) -> bool {
-    site.lost(matched, now) == Some(ControlLoss::Revalidate)
+pub(crate) fn must_revalidate(site: &Site, matched: RuleSet, now: Instant) -> bool {
+    site.control_loss(matched, now) == Some(ControlLoss::Revalidate)
 }
 
-/// A request that bypasses the store.
+/// A request that bypasses the cache because its route is `fail_closed`.
 #[derive(Debug)]
-pub(crate) struct Closed {
+pub(crate) struct FailClosed {
     /// The lag as text; `None`: its route is not `fail_closed` now.
-    words: Option<String>,
+    lag: Option<String>,
 }
 
-impl Closed {
-    /// `why`: the reason for forwarding the request.
-    pub(crate) fn of(core: &Core, site: &Site, client: &ClientRequest, why: Fwd) -> Self {
+impl FailClosed {
+    /// `reason`: the reason for forwarding the request.
+    pub(crate) fn for_request(core: &Core, site: &Site, client: &ClientRequest, reason: Fwd) -> Self {
         let now = core.mono();
-        let is_closed = why == Fwd::Bypass
-            && site.lost(client.matched, now) == Some(ControlLoss::FailClosed)
+        let is_closed = reason == Fwd::Bypass
+            && site.control_loss(client.matched, now) == Some(ControlLoss::FailClosed)
             && !site.rules.bypasses(client.matched);
         if is_closed {
-            core.lagging(site, Lagging::Bypassed);
+            core.count_lag_action(site, LagAction::Bypassed);
         }
-        Self { words: site.lag_in_words(now).filter(|_| is_closed) }
+        Self { lag: site.describe_lag(now).filter(|_| is_closed) }
     }
 
     /// For `Cache-Status`.
     pub(crate) fn detail(&self) -> Option<&str> {
-        self.words.as_deref()
+        self.lag.as_deref()
     }
 
-    /// The error if the origin does not answer either; `None`: the route is not `fail_closed` now.
-    pub(crate) fn refused(
+    /// The error if the origin fails, too; `None`: the route is not `fail_closed` now.
+    pub(crate) fn build_error(
         &self,
         core: &Core,
         site: &Site,
@@ -102,13 +102,13 @@ impl Closed {
         error: &FetchError,
         status: &CacheStatus<'_>,
     ) -> Option<Response<Body>> {
-        self.words.as_ref()?;
-        core.lagging(site, Lagging::Refused);
+        self.lag.as_ref()?;
+        core.count_lag_action(site, LagAction::Rejected);
         let detail = "the control plane is unreachable, so cached responses must not be used, and \
                       the origin did not answer";
         let (edge, code) = (&core.edge.name, StatusCode::SERVICE_UNAVAILABLE);
         let (error, method) = (error.token(), &client.method);
-        let mut response = respond::own_error(edge, error, method, code, "control_lost", detail);
+        let mut response = respond::proxy_error(edge, error, method, code, "control_lost", detail);
         respond::add_cache_status(response.headers_mut(), status);
         Some(response)
     }

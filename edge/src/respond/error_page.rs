@@ -1,13 +1,13 @@
-//! Errors as pages. Browsers that open a URL get one; programs get the same as JSON.
+//! HTML error pages for browsers. Other clients get the same error as JSON.
 
 use http::header::{self, HeaderMap, HeaderValue};
 use http::{Method, Response, StatusCode};
 
 use crate::downstream::body::Body;
 
-/// Whether a person will see the answer: browsers name HTML when they open a page, and not when a script
-/// or an image asks.
-pub(crate) fn is_wanted(request: &HeaderMap) -> bool {
+/// Whether a person will see the response: browsers accept HTML when they navigate, but not for
+/// scripts or images.
+pub(crate) fn accepts_html(request: &HeaderMap) -> bool {
     let accepts = request.get_all(header::ACCEPT).iter();
     accepts.filter_map(|value| value.to_str().ok()).any(|value| value.contains("text/html"))
 }
@@ -30,12 +30,12 @@ pub(crate) fn error_page(
          edges know of it.</p>\n<p><small>{number} · <code>{code}</code></small></p>\n</html>\n"
     );
     let length = HeaderValue::from(text.len());
-    let body = if *method == Method::HEAD { Body::empty() } else { Body::whole(text.into()) };
+    let body = if *method == Method::HEAD { Body::empty() } else { Body::full(text.into()) };
     let mut response = Response::new(body);
     *response.status_mut() = status;
-    let fields = response.headers_mut();
-    fields.insert(header::CONTENT_LENGTH, length);
-    fields.insert(header::CONTENT_TYPE, HeaderValue::from_static("text/html; charset=utf-8"));
-    fields.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    let headers = response.headers_mut();
+    headers.insert(header::CONTENT_LENGTH, length);
+    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("text/html; charset=utf-8"));
+    headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
     response
 }

@@ -1,10 +1,10 @@
-//! Chooses the form of a stored response for a request: the original one, or an encoding created
-//! from it (RFC 9110 §12.5.3). Also orders the creation of encodings for later requests.
+//! Selects the representation of a cached response for a request: the original, or an encoding
+//! created from it (RFC 9110 §12.5.3). Also queues the creation of encodings for later requests.
 //!
-//! If `If-None-Match` names a form that the client has, the response is about that form. A `Range`
-//! refers to the unencoded form, which exists from the start and does not change, unless `If-Range`
-//! or `If-Match` names another form. An `If-Range` with a date never matches a response with
-//! several forms, since they share the date.
+//! If `If-None-Match` names a representation that the client has, the response is about that one. A
+//! `Range` refers to the unencoded representation, which exists from the start and does not change,
+//! unless `If-Range` or `If-Match` names another. An `If-Range` with a date never matches a
+//! response with several representations, since they share the date.
 
 use std::borrow::Cow;
 
@@ -20,36 +20,36 @@ use meridian_edge_rules::validate::{EntityTag, is_named_by_if_match};
 
 use crate::site::Site;
 use crate::state::Core;
-use crate::store::Stored;
+use crate::store::CacheObject;
 use crate::store::body::StoredBody;
-use crate::store::encoder::Plan;
-use crate::store::encodings::Forms;
-use crate::store::header_lines::{Fields, HeaderLines, closed, opened};
+use crate::store::encoder::CompressionSettings;
+use crate::store::encodings::Encodings;
+use crate::store::header_lines::{HeaderFormat, HeaderLines, pack_head, unpack_head};
 use crate::store::key::CacheKey;
-use crate::upstream::peer_edges::SITE;
+use crate::upstream::shield_protocol::SITE;
 
-/// The form that a request gets.
+/// The head and body that a request gets.
 #[derive(Debug)]
-pub(crate) struct Form<'a, B, F: Clone> {
+pub(crate) struct Representation<'a, B, F: Clone> {
     pub(crate) head: Cow<'a, StoredHead<F>>,
     pub(crate) body: B,
     /// Whether the edge may use a `Range` with it.
-    pub(crate) ranges: bool,
+    pub(crate) allows_ranges: bool,
 }
 
-/// The form of `stored` for `request`. `None`: the client accepts none of them.
-pub(crate) fn of_stored<'a>(
+/// The representation of `stored` for `request`. `None`: the client accepts none.
+pub(crate) fn select_cached<'a>(
     core: &Core,
     site: &Site,
     request: &RequestView<'_>,
-    stored: &'a Stored,
-) -> Option<Form<'a, &'a StoredBody, HeaderLines>> {
+    stored: &'a CacheObject,
+) -> Option<Representation<'a, &'a StoredBody, HeaderLines>> {
     // An edge behind this shield needs the unencoded body for its own deltas.
     if stored.is_dictionary()
         && request.headers.contains_key(SITE)
-        && let Some(Form { head, ranges, .. }) = of_arriving(request, stored.head(), true)
+        && let Some(Representation { head, allows_ranges, .. }) = select_arriving(request, stored.head(), true)
     {
-        return Some(Form { head, body: stored.body(), ranges });
+        return Some(Representation { head, body: stored.body(), allows_ranges });
     }
     select_for_client(core, site, request, stored)
 }
@@ -59,30 +59,30 @@ pub(crate) fn select_for_client<'a>(
     core: &Core,
     site: &Site,
     request: &RequestView<'_>,
-    stored: &'a Stored,
-) -> Option<Form<'a, &'a StoredBody, HeaderLines>> {
-    match (stored.forms(), &site.compression) {
-        (Some(forms), Some(plan)) => among(core, plan, request, stored, forms),
-        (None, _) | (_, None) => Some(as_it_came(stored.head(), stored.body())),
+    stored: &'a CacheObject,
+) -> Option<Representation<'a, &'a StoredBody, HeaderLines>> {
+    match (stored.encodings(), &site.compression) {
+        (Some(encodings), Some(settings)) => select_encoding(core, settings, request, stored, encodings),
+        (None, _) | (_, None) => Some(original(stored.head(), stored.body())),
     }
 }
 
-/// The same for a response that is still arriving: only the original form exists.
-pub(crate) fn of_arriving<'a, F: Fields>(
+/// The same for a response that is still arriving: only the original exists.
+pub(crate) fn select_arriving<'a, F: HeaderFormat>(
     request: &RequestView<'_>,
     head: &'a StoredHead<F>,
-    has_forms: bool,
-) -> Option<Form<'a, (), F>> {
-    let whole = as_it_came(head, ());
-    if !has_forms {
-        return Some(whole);
+    has_encodings: bool,
+) -> Option<Representation<'a, (), F>> {
+    let identity = original(head, ());
+    if !has_encodings {
+        return Some(identity);
     }
     let accepted = Accepted::of(request.headers);
     match client_copy(request, head, accepted) {
-        Some(ClientCopy::Identity) => Some(whole),
-        Some(ClientCopy::Coded(coding, tag)) => Some(unmade(head, coding, tag, ())),
+        Some(ClientCopy::Identity) => Some(identity),
+        Some(ClientCopy::Coded(coding, tag)) => Some(for_not_modified(head, coding, tag, ())),
         None if accepted.accepts_identity() => {
-            Some(Form { ranges: !is_dated(request.headers), ..whole })
+            Some(Representation { allows_ranges: !has_date_if_range(request.headers), ..identity })
         }
         None => None,
     }
@@ -90,36 +90,37 @@ pub(crate) fn of_arriving<'a, F: Fields>(
 
 /// Whether the edge may create encodings of a response of `site` once it is stored. If so, the
 /// response varies by `Accept-Encoding`.
-pub(crate) fn will_have_forms(
+pub(crate) fn vary_if_compressible(
     site: &Site,
     status: StatusCode,
-    fields: &mut HeaderMap,
+    headers: &mut HeaderMap,
     length: Option<u64>,
 ) -> bool {
-    let plan = site.compression.as_ref();
-    let concerned = plan.is_some_and(|plan| plan.concerns(status, fields, length));
-    if concerned {
-        vary_by_coding(fields);
+    let settings = site.compression.as_ref();
+    let is_compressible = settings.is_some_and(|settings| settings.applies_to(status, headers, length));
+    if is_compressible {
+        vary_by_coding(headers);
     }
-    concerned
+    is_compressible
 }
 
-/// Room for the encodings of a response that is about to be stored, if it may have any and is
+/// An empty set of encodings for a response that is about to be cached, if it is compressible and
 /// complete.
-pub(crate) fn first_forms(
+pub(crate) fn init_encodings(
     site: &Site,
     key: &CacheKey,
     head: &mut StoredHead,
     body: &StoredBody,
-) -> Option<Forms<StoredBody>> {
-    let concerned = will_have_forms(site, head.status, &mut head.headers, Some(body.len()));
-    (concerned && body.is_whole()).then(|| {
+) -> Option<Encodings<StoredBody>> {
+    let is_compressible = vary_if_compressible(site, head.status, &mut head.headers, Some(body.len()));
+    (is_compressible && body.is_complete()).then(|| {
         announce_dictionary(site, key, &mut head.headers);
-        Forms::new(key.clone(), body.clone())
+        Encodings::new(key.clone(), body.clone())
     })
 }
 
-/// Makes a response with forms a dictionary for its other versions, if a rule or the origin names them (RFC 9842).
+/// Makes a compressible response a dictionary for its other versions, if a rule or the origin names
+/// them (RFC 9842).
 pub(crate) fn announce_dictionary(site: &Site, key: &CacheKey, headers: &mut HeaderMap) {
     let resource = key.resource();
     if let Some(parts) = site.rules.find_delta_pattern(resource.target) {
@@ -127,112 +128,112 @@ pub(crate) fn announce_dictionary(site: &Site, key: &CacheKey, headers: &mut Hea
     }
     if headers.contains_key(USE_AS_DICTIONARY)
         && site.config.compression.max_deltas() > 0
-        && resource.places().last().is_some_and(|of_client| add_id(headers, of_client.target))
+        && resource.split_targets().last().is_some_and(|client_url| add_id(headers, client_url.target))
     {
         vary_by_dictionary(headers);
     }
 }
 
 /// Creates the best encoding for requests like this one, after `stored` was stored.
-pub(crate) fn prepare(core: &Core, site: &Site, request: &HeaderMap, stored: Option<&Stored>) {
-    if let (Some(forms), Some(plan)) = (stored.and_then(Stored::forms), &site.compression) {
-        order(core, plan, forms, choose(Accepted::of(request), offer(plan, request)));
+pub(crate) fn precompress(core: &Core, site: &Site, request: &HeaderMap, stored: Option<&CacheObject>) {
+    if let (Some(encodings), Some(settings)) = (stored.and_then(CacheObject::encodings), &site.compression) {
+        queue_encoding(core, settings, encodings, choose(Accepted::of(request), allowed_codings(settings, request)));
     }
 }
 
-/// Whether `request` would get an encoding of `stored` that is not made yet.
-pub(crate) fn lacks_form(site: &Site, request: &HeaderMap, stored: &Stored) -> bool {
-    let (Some(forms), Some(plan)) = (stored.forms(), &site.compression) else { return false };
-    let best = choose(Accepted::of(request), offer(plan, request));
-    matches!(best, Choice::Coded(coding) if forms.bodies().coded(coding).is_none())
+/// Whether `request` would get an encoding of `stored` that does not exist yet.
+pub(crate) fn lacks_encoding(site: &Site, request: &HeaderMap, stored: &CacheObject) -> bool {
+    let (Some(encodings), Some(settings)) = (stored.encodings(), &site.compression) else { return false };
+    let best = choose(Accepted::of(request), allowed_codings(settings, request));
+    matches!(best, Choice::Coded(coding) if encodings.bodies().get(coding).is_none())
 }
 
-/// The original form.
-pub(crate) fn as_it_came<B, F: Clone>(head: &StoredHead<F>, body: B) -> Form<'_, B, F> {
-    Form { head: Cow::Borrowed(head), body, ranges: true }
+/// The representation that upstream sent.
+pub(crate) fn original<B, F: Clone>(head: &StoredHead<F>, body: B) -> Representation<'_, B, F> {
+    Representation { head: Cow::Borrowed(head), body, allows_ranges: true }
 }
 
-/// A form that the client has, but the edge has not: only for a 304.
-fn unmade<B, F: Fields>(
+/// An encoding that the client has, but the edge does not: only for a 304.
+fn for_not_modified<B, F: HeaderFormat>(
     head: &StoredHead<F>,
     coding: Coding,
     tag: EntityTag,
     body: B,
-) -> Form<'_, B, F> {
-    let head = closed(&derived(&opened(head), coding, Some(tag), 0));
-    Form { head: Cow::Owned(head), body, ranges: false }
+) -> Representation<'_, B, F> {
+    let head = pack_head(&derived(&unpack_head(head), coding, Some(tag), 0));
+    Representation { head: Cow::Owned(head), body, allows_ranges: false }
 }
 
-fn among<'a>(
+fn select_encoding<'a>(
     core: &Core,
-    plan: &Plan,
+    settings: &CompressionSettings,
     request: &RequestView<'_>,
-    stored: &'a Stored,
-    forms: &'a Forms<StoredBody>,
-) -> Option<Form<'a, &'a StoredBody, HeaderLines>> {
-    let fields = request.headers;
-    let whole = as_it_came(stored.head(), stored.body());
+    stored: &'a CacheObject,
+    encodings: &'a Encodings<StoredBody>,
+) -> Option<Representation<'a, &'a StoredBody, HeaderLines>> {
+    let headers = request.headers;
+    let identity = original(stored.head(), stored.body());
     let coded = |coding| {
-        let (head, body) = forms.form(stored.head(), coding)?;
-        Some(Form { head: Cow::Borrowed(head), body, ranges: true })
+        let (head, body) = encodings.get(stored.head(), coding)?;
+        Some(Representation { head: Cow::Borrowed(head), body, allows_ranges: true })
     };
-    let accepted = Accepted::of(fields);
+    let accepted = Accepted::of(headers);
     match client_copy(request, stored.head(), accepted) {
-        Some(ClientCopy::Identity) => return Some(whole),
+        Some(ClientCopy::Identity) => return Some(identity),
         Some(ClientCopy::Coded(coding, tag)) => {
-            let same = |form: &Form<'_, _, _>| form.head.validators.etag.as_ref() == Some(&tag);
-            let made = coded(coding).filter(same);
-            return made.or_else(|| Some(unmade(stored.head(), coding, tag, stored.body())));
+            let same = |selected: &Representation<'_, _, _>| selected.head.validators.etag.as_ref() == Some(&tag);
+            let available = coded(coding).filter(same);
+            return available.or_else(|| Some(for_not_modified(stored.head(), coding, tag, stored.body())));
         }
         None => {}
     }
-    if *request.method == Method::GET && fields.contains_key(header::RANGE) {
-        let if_range = fields.get(header::IF_RANGE);
-        if if_range.is_some() || fields.contains_key(header::IF_MATCH) {
-            let tag = if_range.and_then(|field| EntityTag::parse(field.as_bytes()));
-            let names = |form: &Form<'_, _, _>| {
-                let ours = &form.head.validators;
+    if *request.method == Method::GET && headers.contains_key(header::RANGE) {
+        let if_range = headers.get(header::IF_RANGE);
+        if if_range.is_some() || headers.contains_key(header::IF_MATCH) {
+            let tag = if_range.and_then(|value| EntityTag::parse(value.as_bytes()));
+            let is_named = |selected: &Representation<'_, _, _>| {
+                let ours = &selected.head.validators;
                 ours.etag.as_ref().zip(tag.as_ref()).is_some_and(|(own, tag)| own.strong_eq(tag))
-                    || is_named_by_if_match(fields, ours)
+                    || is_named_by_if_match(headers, ours)
             };
-            if accepted.accepts_identity() && names(&whole) {
-                return Some(whole);
+            if accepted.accepts_identity() && is_named(&identity) {
+                return Some(identity);
             }
             let wanted = Coding::ALL.into_iter().filter(|coding| accepted.accepts(*coding));
-            if let Some(form) = wanted.filter_map(coded).find(names) {
-                return Some(form);
+            if let Some(selected) = wanted.filter_map(coded).find(is_named) {
+                return Some(selected);
             }
         }
         if if_range.is_none() && accepted.accepts_identity() {
-            return Some(whole);
+            return Some(identity);
         }
     }
-    order(core, plan, forms, choose(accepted, offer(plan, fields)));
-    let made = offer(plan, fields).filter(|coding| forms.bodies().coded(*coding).is_some());
-    let form = match choose(accepted, made) {
-        Choice::Identity => whole,
-        Choice::Coded(coding) => coded(coding).unwrap_or(whole),
+    queue_encoding(core, settings, encodings, choose(accepted, allowed_codings(settings, headers)));
+    let available = allowed_codings(settings, headers).filter(|coding| encodings.bodies().get(*coding).is_some());
+    let selected = match choose(accepted, available) {
+        Choice::Identity => identity,
+        Choice::Coded(coding) => coded(coding).unwrap_or(identity),
         Choice::NotAcceptable => return None,
     };
-    Some(Form { ranges: !is_dated(fields), ..form })
+    Some(Representation { allows_ranges: !has_date_if_range(headers), ..selected })
 }
 
 /// The encodings allowed for a request: none if it forbids transformations.
-fn offer(plan: &Plan, request: &HeaderMap) -> impl Iterator<Item = Coding> {
+fn allowed_codings(settings: &CompressionSettings, request: &HeaderMap) -> impl Iterator<Item = Coding> {
     let forbidden = forbids_transformation(request, &header::CACHE_CONTROL);
-    plan.codings.iter().copied().filter(move |_| !forbidden)
+    settings.codings.iter().copied().filter(move |_| !forbidden)
 }
 
-fn order(core: &Core, plan: &Plan, forms: &Forms<StoredBody>, choice: Choice) {
+fn queue_encoding(core: &Core, settings: &CompressionSettings, encodings: &Encodings<StoredBody>, choice: Choice) {
     if let Choice::Coded(coding) = choice
-        && forms.bodies().coded(coding).is_none()
+        && encodings.bodies().get(coding).is_none()
     {
-        core.edge.compressor.order(forms.bodies(), coding, plan.levels);
+        core.edge.compressor.schedule(encodings.bodies(), coding, settings.levels);
     }
 }
 
 /// Whether `If-Range` is anything else than a single tag.
-fn is_dated(request: &HeaderMap) -> bool {
-    let field = request.get(header::IF_RANGE);
-    field.is_some_and(|field| EntityTag::parse(field.as_bytes()).is_none())
+fn has_date_if_range(request: &HeaderMap) -> bool {
+    let value = request.get(header::IF_RANGE);
+    value.is_some_and(|value| EntityTag::parse(value.as_bytes()).is_none())
 }

@@ -16,7 +16,7 @@ struct Problem {
 }
 
 thread_local! {
-    /// The last body: all redirects have the same, and so do the refusals of a flood.
+    /// The last body: all redirects have the same, and so do the rejections during a flood.
     static LAST: RefCell<Option<(Problem, (Bytes, HeaderValue))>> = const { RefCell::new(None) };
 }
 

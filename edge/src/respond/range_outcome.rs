@@ -1,16 +1,15 @@
-//! The next step after an attempt to answer a range request.
+//! The next step after an attempt to serve a range request.
 
 use http::Response;
 
 use crate::downstream::body::Body;
 
-/// See the module.
 pub(crate) enum RangeOutcome {
     Done(Box<Response<Body>>),
     /// Forward the unchanged request for this client alone.
     Pass,
-    /// Fetch the whole response.
-    Whole,
+    /// Fetch the complete response.
+    FetchFull,
 }
 
 impl RangeOutcome {

@@ -1,92 +1,92 @@
-//! Fields that this edge, as a shield, adds to responses for another edge: tags for its purges, the
-//! purges that the response takes into account, and its remaining lifetime.
+//! Headers that this edge, as a shield, adds to responses for another edge: purge tags, the purges
+//! that the response takes into account, and its remaining TTL.
 //!
 //! The shield has checked a served response against every purge that the child requires: the
-//! request has waited for these purges, or has bypassed the store. So a current response is as good
+//! request has waited for these purges, or has bypassed the cache. So a current response is as good
 //! as a new fetch. Only a response that a soft purge has outdated keeps its own, older stamp.
 //!
 //! # Invariants
-//! - Only other edges of this CDN get these fields.
+//! - Only other edges of this CDN get these headers.
 
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use http::{Response, StatusCode};
 use meridian_edge_rules::stored::StoredHead;
 
 use crate::purge::epochs::PurgeState;
-use crate::respond::refuses_range;
+use crate::respond::is_range_error;
 use crate::state::Core;
-use crate::store::Stored;
-use crate::store::header_lines::{Fields, opened};
-use crate::upstream::peer_edges::{Child, FILL, LIFETIME};
+use crate::store::CacheObject;
+use crate::store::header_lines::{HeaderFormat, unpack_head};
+use crate::upstream::shield_protocol::{ChildEdge, FILL_CURSOR, LIFETIME};
 
 /// For the response of an origin to this request.
-pub(crate) fn of_origin<B>(child: Option<&Child>, response: &mut Response<B>) {
+pub(crate) fn add_for_origin<B>(child: Option<&ChildEdge>, response: &mut Response<B>) {
     if let Some(child) = child {
-        child.confirm_need(response.headers_mut());
+        child.confirm_cursor(response.headers_mut());
     }
 }
 
 /// For the stored response under `key`.
-pub(crate) fn of_stored<B>(
+pub(crate) fn add_for_cached<B>(
     core: &Core,
-    child: Option<&Child>,
+    child: Option<&ChildEdge>,
     key: &str,
-    stored: &Stored,
+    stored: &CacheObject,
     response: &mut Response<B>,
 ) {
     let Some(child) = child else { return };
-    let (status, fields) = (response.status(), response.headers_mut());
+    let (status, headers) = (response.status(), response.headers_mut());
     if core.edge.store.purge_state(key, stored) == PurgeState::Current {
-        child.confirm_need(fields);
+        child.confirm_cursor(headers);
     } else {
-        add_older_stamp(core, stored.mark().stamp(), fields);
+        add_older_stamp(core, stored.mark().stamp(), headers);
     }
-    add_lifetime(stored.head(), status, fields);
-    add_labels(&stored.surrogate(), fields);
+    add_lifetime(stored.head(), status, headers);
+    add_tags(&stored.surrogate(), headers);
 }
 
 /// For the response of a shared fetch.
-pub(crate) fn of_fetched<B>(
-    child: &Child,
-    head: &StoredHead<impl Fields>,
+pub(crate) fn add_for_fetched<B>(
+    child: &ChildEdge,
+    head: &StoredHead<impl HeaderFormat>,
     surrogate: &HeaderMap,
     response: &mut Response<B>,
 ) {
-    let (status, fields) = (response.status(), response.headers_mut());
+    let (status, headers) = (response.status(), response.headers_mut());
     // A request only shares a running fetch that started after every purge which matches the
     // request and was known at its arrival.
-    child.confirm_need(fields);
-    add_lifetime(head, status, fields);
-    add_labels(surrogate, fields);
+    child.confirm_cursor(headers);
+    add_lifetime(head, status, headers);
+    add_tags(surrogate, headers);
 }
 
-fn add_older_stamp(core: &Core, stamp: u64, fields: &mut HeaderMap) {
-    let place = core.edge.cursors.of_stamp(stamp);
-    if let Some(Ok(place)) = place.map(|place| HeaderValue::from_str(place.as_str())) {
-        fields.insert(FILL, place);
+fn add_older_stamp(core: &Core, stamp: u64, headers: &mut HeaderMap) {
+    let cursor = core.edge.cursors.cursor_for_stamp(stamp);
+    if let Some(Ok(cursor)) = cursor.map(|cursor| HeaderValue::from_str(cursor.as_str())) {
+        headers.insert(FILL_CURSOR, cursor);
     }
 }
 
 /// The lifetime and its source. The other edge applies the rules for clients itself.
-fn add_lifetime(head: &StoredHead<impl Fields>, status: StatusCode, fields: &mut HeaderMap) {
-    if head.amended.is_some() && !refuses_range(status) {
-        let original = opened(head).original_headers();
+fn add_lifetime(head: &StoredHead<impl HeaderFormat>, status: StatusCode, headers: &mut HeaderMap) {
+    if head.amended.is_some() && !is_range_error(status) {
+        let original = unpack_head(head).original_headers();
         for name in [header::CACHE_CONTROL, header::EXPIRES] {
-            fields.remove(&name);
+            headers.remove(&name);
             for value in original.get_all(&name) {
-                fields.append(name.clone(), value.clone());
+                headers.append(name.clone(), value.clone());
             }
         }
     }
-    fields.insert(LIFETIME, HeaderValue::from(head.lifetime.get().as_secs()));
+    headers.insert(LIFETIME, HeaderValue::from(head.lifetime.get().as_secs()));
 }
 
-fn add_labels(surrogate: &HeaderMap, fields: &mut HeaderMap) {
+fn add_tags(surrogate: &HeaderMap, headers: &mut HeaderMap) {
     let missing: Vec<&HeaderName> =
-        surrogate.keys().filter(|name| !fields.contains_key(*name)).collect();
+        surrogate.keys().filter(|name| !headers.contains_key(*name)).collect();
     for name in missing {
         for value in surrogate.get_all(name) {
-            fields.append(name.clone(), value.clone());
+            headers.append(name.clone(), value.clone());
         }
     }
 }

@@ -10,24 +10,24 @@ use crate::downstream::body::Body;
 use crate::downstream::gzip_stream::GzipStream;
 use crate::site::Site;
 
-/// The response already varies by `Accept-Encoding` if it may be compressed: see [`crate::fetch::for_client`].
+/// The response already varies by `Accept-Encoding` if it may be compressed: see [`crate::fetch::prepare_for_client`].
 pub(crate) fn compress(
     site: &Site,
     method: &Method,
     request: &HeaderMap,
     response: &mut Response<Body>,
 ) {
-    let Some(plan) = &site.compression else { return };
+    let Some(settings) = &site.compression else { return };
     let is_wanted = method != Method::HEAD
         && Accepted::of(request).accepts(Coding::Gzip)
         && !forbids_transformation(request, &header::CACHE_CONTROL)
         && !response.body().is_end_stream()
-        && plan.concerns(
+        && settings.applies_to(
             response.status(),
             response.headers(),
             response.body().size_hint().exact(),
         );
-    let Some(stream) = is_wanted.then(|| GzipStream::begin(plan.levels.gzip)).flatten() else {
+    let Some(stream) = is_wanted.then(|| GzipStream::try_new(settings.levels.gzip)).flatten() else {
         return;
     };
     response.body_mut().compress(stream);

@@ -1,4 +1,5 @@
-//! Where an edge gets ordered certificates: from the control plane, or from a task of its own process (`[acme]`).
+//! Where an edge gets ACME certificates: from the control plane, or from a task of its own process
+//! (`[acme]`).
 
 use std::collections::BTreeMap;
 use std::sync::Weak;
@@ -13,32 +14,32 @@ use serde_json::Value;
 
 use crate::state::Edge;
 
-/// What the control plane sent before a restart. With `[acme]` it starts empty: the task that orders has the only
-/// copy on disk. Blocks.
+/// Loads the secrets that the control plane sent before a restart. With `[acme]` they start empty:
+/// the ACME task has the only copy on disk. Blocks.
 pub(super) fn open_secrets(config: &EdgeConfig) -> Result<SharedSecrets, SealError> {
-    if let Some(follow) = &config.control {
-        return SharedSecrets::open(follow.encryption_key_file.as_deref(), follow.state.as_deref());
+    if let Some(control) = &config.control {
+        return SharedSecrets::open(control.encryption_key_file.as_deref(), control.state.as_deref());
     }
     SharedSecrets::open(config.acme.as_ref().map(EdgeAcme::encryption_key_file).as_deref(), None)
 }
 
 /// Weak, so that a write that hangs does not keep a stopped edge alive.
-pub(super) struct Handle(pub(super) Weak<Edge>);
+pub(super) struct EdgeHandle(pub(super) Weak<Edge>);
 
-impl SingleEdge for Handle {
+impl SingleEdge for EdgeHandle {
     fn list_hosts(&self) -> Option<BTreeMap<String, Vec<String>>> {
         let sites = self.0.upgrade()?.sites.load_full();
-        let wanted =
+        let acme_sites =
             sites.all().iter().filter(|site| site.config.certificate == CertificateSource::Acme);
         let hosts = |site: &SiteConfig| site.hosts.iter().map(ToString::to_string).collect();
-        Some(wanted.map(|site| (site.name.clone(), hosts(&site.config))).collect())
+        Some(acme_sites.map(|site| (site.name.clone(), hosts(&site.config))).collect())
     }
 
-    fn replace_secrets(&self, sealed: &BTreeMap<&str, &Value>) {
+    fn replace_secrets(&self, encrypted: &BTreeMap<&str, &Value>) {
         let Some(edge) = self.0.upgrade() else { return };
-        sealed.iter().for_each(|(key, value)| edge.secrets.apply(key, Some(value)));
-        edge.secrets.keep_only(&sealed.keys().map(|&key| key.to_owned()).collect());
-        edge.take_certificates();
+        encrypted.iter().for_each(|(key, value)| edge.secrets.apply(key, Some(value)));
+        edge.secrets.keep_only(&encrypted.keys().map(|&key| key.to_owned()).collect());
+        edge.install_certificates();
     }
 
     fn replace_problems(&self, code: &'static str, messages: BTreeMap<String, String>) {

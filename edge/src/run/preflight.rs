@@ -1,4 +1,4 @@
-//! What `meridian check` can find out of an edge without starting it.
+//! The checks that `meridian check` runs without starting the edge.
 
 use std::sync::Arc;
 
@@ -6,17 +6,17 @@ use meridian_config::edge::Edge as EdgeConfig;
 use meridian_control_node::identity::Identity;
 
 use crate::error::RunError;
-use crate::site::settings::Settings;
+use crate::site::settings::EdgeSettings;
 use crate::sys::clock::{SharedClock, SystemClock};
 use crate::tls::read_client_roots;
 
-/// Reads the tokens, the table of countries, the TLS files of origins and the CAs for clients, as a start does. Opens no
-/// socket and writes nothing. Blocks.
+/// Reads the tokens, the GeoIP database, the TLS files of origins and the client CAs, as a start
+/// does. Opens no socket and writes nothing. Blocks.
 ///
 /// # Errors
-/// The first file that the edge would refuse.
+/// The first file that the edge would reject.
 pub fn check_files(config: &EdgeConfig, identity: &Identity) -> Result<(), RunError> {
     let clock: SharedClock = Arc::new(SystemClock);
     config.site.iter().try_for_each(|site| read_client_roots(site).map(drop))?;
-    Settings::read(config, identity, 1, &clock).map(drop)
+    EdgeSettings::read(config, identity, 1, &clock).map(drop)
 }

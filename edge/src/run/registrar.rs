@@ -9,32 +9,32 @@ use meridian_control_wire::Registration;
 use meridian_control_wire::base_url::BaseUrl;
 use tokio::sync::watch;
 
-use crate::control_plane::purge_stream::Stream;
+use crate::control_plane::purge_stream::ChangeStream;
 use crate::control_plane::registration::Registrar;
 use crate::control_plane::replica_connection::ReplicaList;
-use crate::control_plane::seed_orders::Seeder;
+use crate::control_plane::seeder::Seeder;
 use crate::error::RunError;
-use crate::run::names::https_port;
+use crate::run::public_addresses::https_port;
 use crate::state::Edge;
 
 pub(super) fn build_registrar(
     config: &EdgeConfig,
-    follow: &Follow,
+    control: &Follow,
     edge: &Arc<Edge>,
-    stream: Stream,
+    stream: ChangeStream,
     listen: SocketAddr,
     admin: SocketAddr,
 ) -> Result<Registrar, RunError> {
-    let violates =
+    let config_error =
         |key: &str, value: String, rule| RunError::Config { key: key.to_owned(), value, rule };
     let url = |key: &str, configured: &Option<String>, address: SocketAddr| {
         let url = configured.clone().unwrap_or_else(|| format!("http://{address}"));
         url.parse::<BaseUrl>()
-            .map_err(|_rule| violates(key, url, "must be scheme://host, without a path"))
+            .map_err(|_rule| config_error(key, url, "must be scheme://host, without a path"))
     };
-    let replicas = follow.replicas.iter().map(|name| {
+    let replicas = control.replicas.iter().map(|name| {
         let address = config.peers.get(name).ok_or_else(|| {
-            violates("control.replicas", name.to_string(), "must be a name in [peers]")
+            config_error("control.replicas", name.to_string(), "must be a name in [peers]")
         })?;
         Ok::<_, RunError>((name.clone(), address.clone()))
     });
@@ -55,6 +55,6 @@ pub(super) fn build_registrar(
     let addresses = watch::Sender::new(replicas.collect::<Result<_, _>>()?);
     let replicas = ReplicaList { addresses, certificate: edge.certificate.clone() };
     let seeder = Seeder::new(Arc::clone(edge), &config.seeding);
-    let (edge, beat) = (Arc::clone(edge), follow.heartbeat_interval.get());
-    Registrar::new(edge, stream, seeder, registration, replicas, &follow.token_file, beat)
+    let (edge, interval) = (Arc::clone(edge), control.heartbeat_interval.get());
+    Registrar::new(edge, stream, seeder, registration, replicas, &control.token_file, interval)
 }

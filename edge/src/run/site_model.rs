@@ -14,7 +14,7 @@ use crate::http::destination::{Destination, normalize_path};
 use crate::site::cache_key::{KeyInput, write_key};
 use crate::site::forward_auth::SiteAuth;
 use crate::site::languages::SiteLanguages;
-use crate::site::resilience::Resilience;
+use crate::site::resilience::SiteResilience;
 use crate::site::rewrite::rewrite_target;
 use crate::site::rules::SiteRules;
 use crate::site::verdict::predict_head;
@@ -22,7 +22,7 @@ use crate::site::visitor::Visitor;
 use crate::site::{self, RangeRules, Site, evaluate};
 use crate::sys::clock::{Clock as _, SystemClock};
 
-/// Logs do not tell HTTP from HTTPS, so all requests get one scheme.
+/// Logs do not distinguish HTTP from HTTPS, so all requests get one scheme.
 const SCHEME: &str = "https";
 
 /// The caching rules of a site.
@@ -58,7 +58,7 @@ impl SiteModel {
     pub fn predict(&self, uri: &Uri, max_age: Option<Duration>) -> CachePrediction {
         let (site, headers) = (&self.site, &self.request_headers);
         let find_rules = |uri: &Uri| {
-            evaluate::matched(
+            evaluate::match_rules(
                 site,
                 &Method::GET,
                 &Destination::resolve(uri),
@@ -66,15 +66,15 @@ impl SiteModel {
                 &Visitor::UNKNOWN,
             )
         };
-        let of_client = find_rules(uri);
+        let client_rules = find_rules(uri);
         let rewritten =
-            rewrite_target(site, of_client, SCHEME, &Destination::resolve(uri), headers, None);
+            rewrite_target(site, client_rules, SCHEME, &Destination::resolve(uri), headers, None);
         let (uri, matched) =
-            rewritten.as_ref().map_or((uri, of_client), |(to, _)| (to, find_rules(to)));
+            rewritten.as_ref().map_or((uri, client_rules), |(to, _)| (to, find_rules(to)));
         let destination = Destination::resolve(uri);
-        let seen_as = rewritten.as_ref().map(|(_, seen_as)| &**seen_as);
+        let client_targets = rewritten.as_ref().map(|(_, client_targets)| &**client_targets);
         let input =
-            KeyInput { seen_as, ..KeyInput::new(site, SCHEME, &destination, headers, matched) };
+            KeyInput { client_targets, ..KeyInput::new(site, SCHEME, &destination, headers, matched) };
         let mut key = String::new();
         write_key(&mut key, site, &input);
 
@@ -98,14 +98,14 @@ fn build_headers(max_age: Option<Duration>) -> HeaderMap {
     [(ETAG, HeaderValue::from_static("\"1\""))].into_iter().chain(cache_control).collect()
 }
 
-/// A site with what decides keys and TTLs, and without origins, certificates and functions.
+/// A site with only the settings that affect keys and TTLs: no origins, certificates or functions.
 fn build_offline_site(config: &SiteConfig) -> Site {
-    let spelled = |text: &str| normalize_path(text).into_owned();
+    let normalize = |text: &str| normalize_path(text).into_owned();
     let access_rules = site::build_access_rules(config, None);
     Site {
         name: config.name.to_string(),
         config: Box::new(config.clone()),
-        policy: site::policy(config),
+        policy: site::build_policy(config),
         https: config.https,
         hsts: None,
         stage: None,
@@ -113,16 +113,16 @@ fn build_offline_site(config: &SiteConfig) -> Site {
         client_roots: None,
         preserve_host: config.preserves_host(),
         default_host: None,
-        interim: false,
+        forwards_interims: false,
         upgrade: Vec::new(),
         expose_surrogate_headers: false,
         tag_headers: Box::default(),
         query: config.query.clone(),
         languages: SiteLanguages::default(),
-        ranges: RangeRules::of(config, u64::MAX),
+        ranges: RangeRules::from_config(config, u64::MAX),
         compression: None,
-        rules: SiteRules::new(&config.rule, &config.ordered_origins(), spelled),
-        gated_rules: site::list_gated_rules(config, &access_rules),
+        rules: SiteRules::new(&config.rule, &config.ordered_origins(), normalize),
+        access_control_rules: site::list_access_control_rules(config, &access_rules),
         access_rules,
         security_headers: Box::default(),
         function: None,
@@ -134,7 +134,7 @@ fn build_offline_site(config: &SiteConfig) -> Site {
         auth: SiteAuth::default(),
         routes: Box::default(),
         origins: Vec::new(),
-        resilience: Resilience::of(config),
+        resilience: SiteResilience::from_config(config),
         counters: Arc::default(),
         traffic: Arc::default(),
     }

@@ -10,18 +10,18 @@ use meridian_control_wire::purge::PurgeOrder;
 use crate::site::outcome::Outcome;
 use crate::state::Edge;
 use crate::upstream::Upstream;
-use crate::upstream::resilience::breaker::Forced;
+use crate::upstream::resilience::breaker::ForcedState;
 
-/// See the module.
+/// A handle that controls a running edge in site tests.
 pub struct TestBench {
     edge: Arc<Edge>,
-    /// The permits for background fetches while there is none.
+    /// Available permits for background fetches while none is running.
     idle_permits: usize,
 }
 
-/// What an edge has done since its start.
+/// Counters of an edge since its start.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Totals {
+pub struct EdgeTotals {
     /// Requests by the name of their outcome. Each name has an entry.
     pub outcomes: BTreeMap<&'static str, u64>,
     /// Stale responses in place of an error.
@@ -37,12 +37,12 @@ impl TestBench {
 
     /// The names of all outcomes.
     pub fn list_outcomes() -> [&'static str; Outcome::ALL.len()] {
-        Outcome::ALL.map(Outcome::token)
+        Outcome::ALL.map(Outcome::as_str)
     }
 
     /// Applies a purge.
     pub fn purge(&self, order: &PurgeOrder) {
-        self.edge.purges.apply_alone(&self.edge.sites.load(), order);
+        self.edge.purger.apply_local(&self.edge.sites.load(), order);
     }
 
     /// Makes all cached responses older.
@@ -52,7 +52,7 @@ impl TestBench {
 
     /// Holds the circuit breakers of all origins open, or closed. Auth services stay up.
     pub fn set_origins_down(&self, is_down: bool) {
-        let forced = if is_down { Forced::Open } else { Forced::Closed };
+        let forced = if is_down { ForcedState::Open } else { ForcedState::Closed };
         for origin in self.list_origins() {
             origin.guard.force(forced, self.edge.clock.mono());
         }
@@ -69,17 +69,17 @@ impl TestBench {
 
     /// Whether no fetch and no compression is running.
     pub fn is_idle(&self) -> bool {
-        self.edge.collapse.flights() == 0
+        self.edge.collapse.flight_count() == 0
             && self.edge.background.available_permits() >= self.idle_permits
-            && self.edge.compressor.length() == 0
+            && self.edge.compressor.queue_len() == 0
     }
 
     /// Reads its counters.
-    pub fn read_totals(&self) -> Totals {
-        let mut totals = Totals::default();
+    pub fn read_totals(&self) -> EdgeTotals {
+        let mut totals = EdgeTotals::default();
         for counters in self.edge.sites.load().all().iter().flat_map(|site| site.counters.iter()) {
             for outcome in Outcome::ALL {
-                *totals.outcomes.entry(outcome.token()).or_default() += counters.outcome(outcome);
+                *totals.outcomes.entry(outcome.as_str()).or_default() += counters.read_outcome(outcome);
             }
             totals.stale_for_errors += counters.stale_for_errors.load(Ordering::Relaxed);
         }

@@ -17,18 +17,18 @@ use meridian_edge_rules::verdict::Source;
 use crate::downstream::client_request::ClientRequest;
 use crate::fetch::last_resort::store_when_read;
 use crate::fetch::priority::Priority;
-use crate::fetch::recall::{self, Recalled};
+use crate::fetch::disk_read::{self, DiskLookup};
 use crate::fetch::request_head::Purpose;
 use crate::fetch::resume::send_upstream;
 use crate::http::request_body::RequestBody;
 use crate::purge::epochs::PurgeState;
-use crate::seeding::pull::{Puller, aimed, digest, later, never};
+use crate::seeding::prefetch::{Prefetcher, resolve_seed_url, hash_body, transient_failure, permanent_failure};
 use crate::site::Site;
 use crate::site::fallback::Fallback;
 use crate::state::Core;
-use crate::store::Stored;
+use crate::store::CacheObject;
 use crate::store::key::CacheKey;
-use crate::upstream::shield_response::Fill;
+use crate::upstream::shield_response::ShieldFill;
 
 /// The name of the entry within the key of its URL.
 pub(crate) const ERROR_PAGE: &str = "error-page";
@@ -43,7 +43,7 @@ pub(crate) struct PageRequest {
     pub(crate) headers: HeaderMap,
     /// After the site's rules.
     pub(crate) client: Arc<ClientRequest>,
-    /// That of clients which request the page's URL.
+    /// The key under which clients request the page's URL.
     public_key: CacheKey,
     key: CacheKey,
 }
@@ -54,26 +54,26 @@ impl PageRequest {
         let any = || site.config.hosts.first().map(|host| host.as_str().replace('*', "www"));
         let host = site.first_host().map(str::to_owned).or_else(any);
         let url = host.map_or_else(|| path.to_owned(), |host| format!("http://{host}{path}"));
-        let (target, mut headers, _site) = aimed(core, &SeedUrl::new(url).map_err(never)?)?;
+        let (target, mut headers, _site) = resolve_seed_url(core, &SeedUrl::new(url).map_err(permanent_failure)?)?;
         headers.insert(header::ACCEPT_ENCODING, HeaderValue::from_static("identity"));
-        let puller = Puller { core, site, target: &target, pin: None, anew: false };
-        let (client, public_key) = puller.placed(&headers)?;
-        let (core, site, key) = (Arc::clone(core), Arc::clone(site), public_key.within(ERROR_PAGE));
+        let fetcher = Prefetcher { core, site, target: &target, pin: None, force: false };
+        let (client, public_key) = fetcher.prepare_request(&headers)?;
+        let (core, site, key) = (Arc::clone(core), Arc::clone(site), public_key.subkey(ERROR_PAGE));
         Ok(Self { core, site, target, headers, client, public_key, key })
     }
 
     /// The page. Uploads, and the disks of earlier releases, have it under its public key.
     pub(crate) fn find_page(&self) -> Option<Fallback> {
         let Self { core, site, client, .. } = self;
-        // One that always needs validation may have been made for one client.
-        let is_shared = |page: &Stored| {
+        // A page that always needs validation may have been generated for one client.
+        let is_shared = |page: &CacheObject| {
             let head = page.head();
-            let longest_use =
+            let max_use =
                 head.lifetime.max(head.stale_if_error).max(head.stale_if_disconnected);
-            !head.no_cache && !longest_use.get().is_zero()
+            !head.no_cache && !max_use.get().is_zero()
         };
         let page =
-            self.look_up(&self.key).or_else(|| self.look_up(&self.public_key).filter(is_shared))?;
+            self.lookup(&self.key).or_else(|| self.lookup(&self.public_key).filter(is_shared))?;
         Fallback::check(
             site,
             client.matched,
@@ -84,17 +84,17 @@ impl PageRequest {
         )
     }
 
-    fn look_up(&self, key: &CacheKey) -> Option<Stored> {
+    fn lookup(&self, key: &CacheKey) -> Option<CacheObject> {
         let Self { core, site, client, .. } = self;
         let (store, key, now) = (&core.edge.store, key.as_str(), core.now());
         let mut found = store.lookup(key, &client.headers, now);
         if matches!(found, Lookup::UriMiss)
-            && let Recalled::Now(variants) = recall::begin(core, site, key)
+            && let DiskLookup::Ready(variants) = disk_read::start_read(core, site, key)
         {
             found = store.select(key, &variants, &client.headers, now);
         }
         let Lookup::Found(page) = found else { return None };
-        (page.head().status == StatusCode::OK && page.body().is_whole()).then_some(page)
+        (page.head().status == StatusCode::OK && page.body().is_complete()).then_some(page)
     }
 
     /// Whether the page is in memory, and no purge applies to it.
@@ -109,41 +109,41 @@ impl PageRequest {
         for key in [key, public_key] {
             core.edge.store.pin(key, core.mono() + PIN_TIME);
             // After a restart the origin may be down, and only the disk has it.
-            recall::recall(core, site, client.matched, key).await;
+            disk_read::read_variants(core, site, client.matched, key).await;
         }
         let fetched =
-            !self.look_up(key).is_some_and(|page| may_serve_fresh(page.head(), core.now()));
+            !self.lookup(key).is_some_and(|page| may_serve_fresh(page.head(), core.now()));
         if fetched {
             self.fetch_page().await?;
         }
-        core.edge.store.offer(key.as_str());
-        let body = self.look_up(key).ok_or_else(|| later("it was purged"))?.body().clone();
+        core.edge.store.persist(key.as_str());
+        let body = self.lookup(key).ok_or_else(|| transient_failure("it was purged"))?.body().clone();
         let (bytes, sha256) =
-            (body.len(), digest(body).await.map_err(|error| later(error.to_string()))?);
+            (body.len(), hash_body(body).await.map_err(|error| transient_failure(error.to_string()))?);
         Ok(SeedOutcome::Stored { fetched, bytes, sha256 })
     }
 
     async fn fetch_page(&self) -> Result<(), SeedOutcome> {
         let Self { core, site, target, client, key, .. } = self;
-        let puller = Puller { core, site, target, pin: None, anew: false };
-        let (context, sent) = (puller.build_context(client), core.now());
-        let lead = core.edge.collapse.lead_alone(key, sent.mono);
-        lead.flight.set_ticket(|| core.issue_ticket(key));
-        lead.flight.backdate(site.retired.get());
+        let fetcher = Prefetcher { core, site, target, pin: None, force: false };
+        let (context, sent) = (fetcher.build_context(client), core.now());
+        let leader = core.edge.collapse.lead_uncollapsed(key, sent.mono);
+        leader.flight.set_ticket(|| core.issue_ticket(key));
+        leader.flight.backdate(site.retired.get());
         // Not in the background: after a purge of everything, the origin has no free slot for that.
-        let priority = Priority::of_client(client, true);
-        let answered = send_upstream(&context, RequestBody::Empty, Purpose::Store, priority).await;
-        let answered = answered.map_err(|error| later(error.to_string()))?;
-        let (times, fill) = (answered.times(sent, core.now()), Fill::of(&answered.response));
-        let (mut response, mut body) = answered.response.into_parts();
+        let priority = Priority::for_client(client, true);
+        let upstream = send_upstream(&context, RequestBody::Empty, Purpose::Store, priority).await;
+        let upstream = upstream.map_err(|error| transient_failure(error.to_string()))?;
+        let (times, fill) = (upstream.times(sent, core.now()), ShieldFill::from_response(&upstream.response));
+        let (mut response, mut body) = upstream.response.into_parts();
         if response.status != StatusCode::OK {
-            return Err(later(format!("the origin answered {}", response.status)));
+            return Err(transient_failure(format!("the origin answered {}", response.status)));
         }
         if let Some(fill) = fill {
             if !fill.may_be_stored() {
-                return Err(later("the shield has no current copy"));
+                return Err(transient_failure("the shield has no current copy"));
             }
-            lead.flight.fill(fill.stamp());
+            leader.flight.set_fill_stamp(fill.stamp());
         }
         // Clients get only the body and its type.
         response.headers.remove(header::SET_COOKIE);
@@ -151,12 +151,12 @@ impl PageRequest {
         let view = ResponseView { status: response.status, headers: &response.headers };
         let verdict = context.site_request().judge(Source::ErrorPage, &view, &times);
         let draft =
-            verdict.new.map_err(|why| never(format!("the response was not cached: {why}")))?;
+            verdict.new.map_err(|reason| permanent_failure(format!("the response was not cached: {reason}")))?;
         let head = draft.finish(|| view.headers.clone());
-        store_when_read(&context, key, &lead, head, &mut body, &times);
-        let is_stored = puller.finish_copy(key, body, sent.mono).await;
+        store_when_read(&context, key, &leader, head, &mut body, &times);
+        let is_stored = fetcher.finish_copy(key, body, sent.mono).await;
         is_stored
             .then_some(())
-            .ok_or_else(|| later("it was incomplete, too large, or purged meanwhile"))
+            .ok_or_else(|| transient_failure("it was incomplete, too large, or purged meanwhile"))
     }
 }

@@ -5,15 +5,15 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
 use crate::http::destination::Destination;
 use crate::http::proxy_headers::PublicUrl;
-use crate::purge::seen_as::SeenAs;
-use crate::site::rules::Matched;
+use crate::purge::client_targets::ClientTargets;
+use crate::site::rules::RuleSet;
 use crate::site::{Site, evaluate};
 use crate::store::key::{
-    CacheKey, Parts, add_public_url, add_said, add_seen, resource, widen_to_path, write_key_with,
+    CacheKey, KeyParts, add_public_url, add_function_key, add_client_targets, resource, widen_to_path, write_key_with,
 };
 use crate::upstream::s3::object_path::fold_path;
 
-/// Everything that a cache key is made of.
+/// All inputs of a cache key.
 #[derive(Clone, Copy)]
 pub(crate) struct KeyInput<'a> {
     pub(crate) scheme: &'a str,
@@ -22,12 +22,12 @@ pub(crate) struct KeyInput<'a> {
     pub(crate) destination: &'a Destination<'a>,
     /// After the site's rules.
     pub(crate) headers: &'a HeaderMap,
-    pub(crate) matched: Matched,
+    pub(crate) matched: RuleSet,
     /// The client's URL, if a rule or function has changed it.
-    pub(crate) seen_as: Option<&'a SeenAs>,
-    /// What a trusted proxy reports.
+    pub(crate) client_targets: Option<&'a ClientTargets>,
+    /// The port and path prefix that a trusted proxy reports.
     pub(crate) public_url: Option<&'a PublicUrl>,
-    /// What a function adds.
+    /// The component that a function adds.
     pub(crate) function_part: Option<&'a str>,
 }
 
@@ -39,7 +39,7 @@ impl<'a> KeyInput<'a> {
         scheme: &'a str,
         destination: &'a Destination<'a>,
         headers: &'a HeaderMap,
-        matched: Matched,
+        matched: RuleSet,
     ) -> Self {
         Self {
             scheme,
@@ -47,16 +47,16 @@ impl<'a> KeyInput<'a> {
             destination,
             headers,
             matched,
-            seen_as: None,
+            client_targets: None,
             public_url: None,
             function_part: None,
         }
     }
 }
 
-/// Replaces the text of `into` by the key.
-pub(crate) fn write_key(into: &mut String, site: &Site, input: &KeyInput<'_>) {
-    let parts = Parts {
+/// Writes the key to `out`, replacing its content.
+pub(crate) fn write_key(out: &mut String, site: &Site, input: &KeyInput<'_>) {
+    let parts = KeyParts {
         site: &site.name,
         scheme: input.scheme,
         host: input.host.filter(|_| site.preserve_host),
@@ -65,19 +65,20 @@ pub(crate) fn write_key(into: &mut String, site: &Site, input: &KeyInput<'_>) {
     };
     if evaluate::is_for_bucket(site, input.matched) {
         let path = &*fold_path(parts.path);
-        // Rules may treat the spellings differently, so those then share purges, but no response.
-        let spelling = Some(parts.path).filter(|own| *own != path && !site.rules.is_empty());
-        let parts = Parts { path, query: None, ..parts };
-        write_parts(into, site, &parts, spelling, input.headers, input.matched);
+        // Rules may treat differently encoded paths differently, so these share purges but no
+        // response.
+        let literal_path = Some(parts.path).filter(|literal| *literal != path && !site.rules.is_empty());
+        let parts = KeyParts { path, query: None, ..parts };
+        write_parts(out, site, &parts, literal_path, input.headers, input.matched);
     } else {
-        write_parts(into, site, &parts, None, input.headers, input.matched);
+        write_parts(out, site, &parts, None, input.headers, input.matched);
     }
-    add_seen(into, input.seen_as);
+    add_client_targets(out, input.client_targets);
     if let Some(url) = input.public_url {
-        add_public_url(into, url);
+        add_public_url(out, url);
     }
     if let Some(part) = input.function_part {
-        add_said(into, part);
+        add_function_key(out, part);
     }
 }
 
@@ -88,33 +89,33 @@ pub(crate) fn build_key(site: &Site, input: &KeyInput<'_>) -> CacheKey {
 }
 
 fn write_parts(
-    into: &mut String,
+    out: &mut String,
     site: &Site,
-    parts: &Parts<'_>,
-    spelling: Option<&str>,
+    parts: &KeyParts<'_>,
+    literal_path: Option<&str>,
     headers: &HeaderMap,
-    matched: Matched,
+    matched: RuleSet,
 ) {
-    write_key_with(into, parts, evaluate::query(site, matched), |into| {
-        if let Some(spelling) = spelling {
-            into.push_str(";path=");
-            into.extend(utf8_percent_encode(spelling, NON_ALPHANUMERIC));
+    write_key_with(out, parts, evaluate::query_policy(site, matched), |out| {
+        if let Some(literal_path) = literal_path {
+            out.push_str(";path=");
+            out.extend(utf8_percent_encode(literal_path, NON_ALPHANUMERIC));
         }
         if !matched.is_empty() {
-            site.rules.write_key(into, matched, headers);
+            site.rules.write_key(out, matched, headers);
         }
-        site.auth.write_key(into, headers);
+        site.auth.write_key(out, headers);
     });
 }
 
 /// The keys that a purge of `target` covers. A purge does not know whether a request went to a bucket.
 pub(crate) fn list_purge_keys(site: &Site, host: Option<&str>, target: &Uri) -> Vec<String> {
     let destination = Destination::resolve(target);
-    let matched = evaluate::matched_by_url(site, &destination);
+    let matched = evaluate::match_rules_by_url(site, &destination);
     let host = host.filter(|_| site.preserve_host);
     let format_key = |path: &str, query: Option<&str>| {
         let mut key = String::new();
-        let parts = Parts { site: &site.name, scheme: "http", host, path, query };
+        let parts = KeyParts { site: &site.name, scheme: "http", host, path, query };
         write_parts(&mut key, site, &parts, None, &HeaderMap::new(), matched);
         key
     };
@@ -129,10 +130,10 @@ pub(crate) fn list_purge_keys(site: &Site, host: Option<&str>, target: &Uri) -> 
     keys
 }
 
-/// The path and query by which purges know `destination`.
+/// The path and query under which purges address `destination`.
 pub(crate) fn format_purge_target(site: &Site, destination: &Destination<'_>) -> String {
     let (mut key, headers) = (String::new(), HeaderMap::new());
-    let matched = evaluate::matched_by_url(site, destination);
+    let matched = evaluate::match_rules_by_url(site, destination);
     write_key(&mut key, site, &KeyInput::new(site, "http", destination, &headers, matched));
     resource(&key).target.to_owned()
 }

@@ -12,29 +12,29 @@ use crate::site::response_counters::ResponseCounters;
 
 /// How a request was answered while purges may be missing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Lagging {
+pub(crate) enum LagAction {
     /// From the store.
     Served,
     /// From the store after validation.
     Revalidated,
-    /// By the origin, past the store.
+    /// By the origin, bypassing the cache.
     Bypassed,
-    /// With an error, since the origin did not answer either.
-    Refused,
+    /// With an error, since the origin did not respond either.
+    Rejected,
 }
 
-impl Lagging {
+impl LagAction {
     /// All values, in the order of their counters.
     pub(crate) const ALL: [Self; 4] =
-        [Self::Served, Self::Revalidated, Self::Bypassed, Self::Refused];
+        [Self::Served, Self::Revalidated, Self::Bypassed, Self::Rejected];
 
     /// Its name in metrics.
-    pub(crate) const fn token(self) -> &'static str {
+    pub(crate) const fn as_str(self) -> &'static str {
         match self {
             Self::Served => "served",
             Self::Revalidated => "revalidated",
             Self::Bypassed => "bypassed",
-            Self::Refused => "refused",
+            Self::Rejected => "refused",
         }
     }
 }
@@ -47,33 +47,32 @@ pub(crate) struct SiteCounters {
     pub(crate) server_errors: AtomicU64,
     /// Forwarded requests, in the order of [`Cause::ALL`].
     causes: [AtomicU64; Cause::ALL.len()],
-    /// How long those waited for their response headers.
+    /// Total time that forwarded requests waited for their response headers.
     pub(crate) miss_micros: AtomicU64,
-    /// Stale responses in place of an error: their outcome says that the origin was asked.
+    /// Stale responses in place of an error, whose outcome is that of a forwarded request.
     pub(crate) stale_for_errors: AtomicU64,
-    /// In the order of [`Lagging::ALL`].
-    lagging: [AtomicU64; Lagging::ALL.len()],
-    /// What clients have got.
+    /// In the order of [`LagAction::ALL`].
+    lagging: [AtomicU64; LagAction::ALL.len()],
+    /// Status, size and duration of the responses to clients.
     pub(crate) responses: ResponseCounters,
     /// The name of the site, for logs.
     pub(crate) site: Box<str>,
 }
 
 impl SiteCounters {
-    /// Those of a new site.
-    pub(crate) fn of(site: &str) -> Self {
+    pub(crate) fn new(site: &str) -> Self {
         Self { site: site.into(), ..Self::default() }
     }
 
-    pub(crate) fn count_lagging(&self, done: Lagging) {
-        if let Some(count) = self.lagging(done) {
+    pub(crate) fn count_lagging(&self, action: LagAction) {
+        if let Some(count) = self.lag_counter(action) {
             count.fetch_add(1, Ordering::Relaxed);
         }
     }
 
-    /// The counter of `done`.
-    pub(crate) fn lagging(&self, done: Lagging) -> Option<&AtomicU64> {
-        Lagging::ALL.iter().zip(&self.lagging).find(|(one, _)| **one == done).map(|(_, n)| n)
+    /// The counter of `action`.
+    pub(crate) fn lag_counter(&self, action: LagAction) -> Option<&AtomicU64> {
+        LagAction::ALL.iter().zip(&self.lagging).find(|(candidate, _)| **candidate == action).map(|(_, n)| n)
     }
 
     pub(crate) fn count(&self, outcome: Outcome, is_server_error: bool) {
@@ -97,7 +96,7 @@ impl SiteCounters {
     }
 
     /// The count of `outcome`.
-    pub(crate) fn outcome(&self, outcome: Outcome) -> u64 {
+    pub(crate) fn read_outcome(&self, outcome: Outcome) -> u64 {
         self.outcomes.get(outcome.index()).map_or(0, |counter| counter.load(Ordering::Relaxed))
     }
 
@@ -106,13 +105,13 @@ impl SiteCounters {
         Outcome::ALL
             .into_iter()
             .filter(|outcome| outcome.is_hit())
-            .map(|hit| self.outcome(hit))
+            .map(|hit| self.read_outcome(hit))
             .sum()
     }
 
     /// The count of stale responses.
     pub(crate) fn stale(&self) -> u64 {
-        self.outcome(Outcome::HitStale) + self.stale_for_errors.load(Ordering::Relaxed)
+        self.read_outcome(Outcome::HitStale) + self.stale_for_errors.load(Ordering::Relaxed)
     }
 
     /// The count of all requests.

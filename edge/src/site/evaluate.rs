@@ -11,49 +11,49 @@ use meridian_edge_rules::exchange::RequestView;
 use meridian_edge_rules::time::Now;
 
 use crate::http::destination::Destination;
-use crate::http::unkeyed_input::Replaced;
+use crate::http::unkeyed_input::OverriddenParts;
 use crate::site::Site;
 use crate::site::function::SiteFunction;
-use crate::site::rules::guards::Guards;
-use crate::site::rules::{Matched, Seen};
+use crate::site::rules::access_matching::AccessMatches;
+use crate::site::rules::{RuleSet, RuleInput};
 use crate::site::visitor::Visitor;
-use crate::store::Stored;
+use crate::store::CacheObject;
 use crate::upstream::s3::Bucket;
 use crate::upstream::s3::object_path::is_directory;
 
 /// The rules of `site` that match a request, before the response is known.
-pub(crate) fn matched(
+pub(crate) fn match_rules(
     site: &Site,
     method: &Method,
     target: &Destination<'_>,
-    fields: &HeaderMap,
+    headers: &HeaderMap,
     visitor: &Visitor,
-) -> Matched {
+) -> RuleSet {
     if site.rules.is_empty() {
-        return Matched::NONE;
+        return RuleSet::NONE;
     }
-    site.rules.matched(&seen(method, target, fields, visitor))
+    site.rules.match_request(&rule_input(method, target, headers, visitor))
 }
 
-/// The rules for what protects the site, given those that match.
-pub(crate) fn guards(
+/// The access rules that apply to a request, given the rules that match it literally.
+pub(crate) fn match_access_rules(
     site: &Site,
-    matched: Matched,
+    matched: RuleSet,
     method: &Method,
     target: &Destination<'_>,
-    fields: &HeaderMap,
+    headers: &HeaderMap,
     visitor: &Visitor,
-) -> Guards {
-    site.rules.guards(&seen(method, target, fields, visitor), matched, Replaced::by(fields))
+) -> AccessMatches {
+    site.rules.match_access_rules(&rule_input(method, target, headers, visitor), matched, OverriddenParts::from_headers(headers))
 }
 
-pub(super) fn seen<'a>(
+pub(super) fn rule_input<'a>(
     method: &'a Method,
     target: &'a Destination<'a>,
     headers: &'a HeaderMap,
     visitor: &'a Visitor,
-) -> Seen<'a> {
-    Seen {
+) -> RuleInput<'a> {
+    RuleInput {
         method,
         host: target.host(headers),
         path: target.path(),
@@ -64,8 +64,8 @@ pub(super) fn seen<'a>(
 }
 
 /// The rules that match a plain GET for `target`: a purge knows only the URL.
-pub(crate) fn matched_by_url(site: &Site, target: &Destination<'_>) -> Matched {
-    matched(site, &Method::GET, target, &HeaderMap::new(), &Visitor::UNKNOWN)
+pub(crate) fn match_rules_by_url(site: &Site, target: &Destination<'_>) -> RuleSet {
+    match_rules(site, &Method::GET, target, &HeaderMap::new(), &Visitor::UNKNOWN)
 }
 
 /// Whether any origin of `site` is a bucket.
@@ -74,37 +74,38 @@ pub(crate) fn has_bucket(site: &Site) -> bool {
 }
 
 /// Whether only buckets serve these requests. They get neither queries nor cookies.
-pub(super) fn is_for_bucket(site: &Site, matched: Matched) -> bool {
+pub(super) fn is_for_bucket(site: &Site, matched: RuleSet) -> bool {
     has_bucket(site) && site.origins_for(matched).iter().all(|origin| origin.bucket.is_some())
 }
 
 /// The query parameters that are part of the key.
-pub(crate) fn query(site: &Site, matched: Matched) -> &Query {
-    let ruled = if matched.is_empty() { None } else { site.rules.query(matched) };
-    ruled.unwrap_or(&site.query)
+pub(crate) fn query_policy(site: &Site, matched: RuleSet) -> &Query {
+    let from_rule = if matched.is_empty() { None } else { site.rules.query(matched) };
+    from_rule.unwrap_or(&site.query)
 }
 
-/// What a rule can say of a request for `target`.
-pub(crate) fn asked<'a>(
+/// The URL parts that redirects and rewrites can use.
+pub(crate) fn request_url<'a>(
     scheme: &'a str,
     target: &'a Destination<'a>,
-    fields: &'a HeaderMap,
+    headers: &'a HeaderMap,
 ) -> Asked<'a> {
-    let host = target.authority(fields).unwrap_or_default();
+    let host = target.authority(headers).unwrap_or_default();
     Asked { scheme, host, path: target.path(), query: target.query() }
 }
 
-/// The other URLs of the site whose content a request for `target` reads: the path that a route sends to a server
-/// which clients also reach directly, and the index of a bucket. What guards one of them guards this request.
+/// The other URLs of the site whose content a request for `target` reads: the path that a route
+/// sends to a server which clients also reach directly, and the index of a bucket. Their access
+/// rules apply to this request too.
 pub(crate) fn list_aliases(
     site: &Site,
-    matched: Matched,
+    matched: RuleSet,
     target: &Destination<'_>,
-    fields: &HeaderMap,
+    headers: &HeaderMap,
 ) -> Vec<Uri> {
     let mut aliases = list_indexes(site, matched, target);
     let route = site.find_route(matched).filter(|route| route.shares_server);
-    let routed = route.map(|route| route.rewrite.target(&asked("http", target, fields)));
+    let routed = route.map(|route| route.rewrite.target(&request_url("http", target, headers)));
     // An invalid target is not sent either.
     if let Some(routed) = routed.and_then(|routed| target.replace_target(&routed)) {
         aliases.extend(list_indexes(site, matched, &Destination::resolve(&routed)));
@@ -113,7 +114,7 @@ pub(crate) fn list_aliases(
     aliases
 }
 
-fn list_indexes(site: &Site, matched: Matched, target: &Destination<'_>) -> Vec<Uri> {
+fn list_indexes(site: &Site, matched: RuleSet, target: &Destination<'_>) -> Vec<Uri> {
     if !is_directory(target.path()) {
         return Vec::new();
     }
@@ -127,46 +128,46 @@ pub(crate) fn find_function<'s>(
     site: &'s Site,
     method: &Method,
     target: &Destination<'_>,
-    fields: &HeaderMap,
+    headers: &HeaderMap,
 ) -> Option<&'s SiteFunction> {
     let function = site.function.as_deref()?;
     let is_for = |target: &Destination<'_>| {
-        function.is_for(&seen(method, target, fields, &Visitor::UNKNOWN))
+        function.matches(&rule_input(method, target, headers, &Visitor::UNKNOWN))
     };
     let is_for_index = || {
-        let matched = matched(site, method, target, fields, &Visitor::UNKNOWN);
+        let matched = match_rules(site, method, target, headers, &Visitor::UNKNOWN);
         let indexes = list_indexes(site, matched, target);
         indexes.iter().any(|index| is_for(&Destination::resolve(index)))
     };
     (is_for(target) || has_bucket(site) && is_for_index()).then_some(function)
 }
 
-/// The host that seeds mean with a URL at `authority`. An address or a path names no host, and means the one that
-/// most visitors use. `site_host` is that of the edge's `site_url`.
-pub(crate) fn meant_host<'h>(
+/// The host for a seed URL with `authority`. An IP address or a bare path names no host, and stands
+/// for the one that most visitors use. `site_host` is the host of the edge's `site_url`.
+pub(crate) fn resolve_seed_host<'h>(
     site: &'h Site,
     authority: Option<&'h str>,
     site_host: Option<&'h str>,
 ) -> Option<&'h str> {
-    let usual = site.default_host.as_deref().or(site_host).or_else(|| site.first_host());
-    let named = authority.filter(|authority| !is_address(authority));
-    named
-        .or(usual
+    let default = site.default_host.as_deref().or(site_host).or_else(|| site.first_host());
+    let explicit = authority.filter(|authority| !is_address(authority));
+    explicit
+        .or(default
             .filter(|_| site.preserve_host && (site.config.default || site.default_host.is_some())))
         .or(authority)
 }
 
 /// How to answer a request, given the stored response and the age of the purge state.
-pub(crate) fn decision(
+pub(crate) fn decide_cache(
     site: &Site,
-    matched: Matched,
+    matched: RuleSet,
     request: &RequestView<'_>,
-    found: Lookup<Stored>,
+    found: Lookup<CacheObject>,
     now: Now,
-) -> Decision<Stored> {
-    let lost = site.lost(matched, now.mono);
-    if lost != Some(ControlLoss::FailClosed) && !site.rules.bypasses(matched) {
-        return match lost {
+) -> Decision<CacheObject> {
+    let loss = site.control_loss(matched, now.mono);
+    if loss != Some(ControlLoss::FailClosed) && !site.rules.bypasses(matched) {
+        return match loss {
             Some(ControlLoss::Revalidate) => decide_doubting(request, found, &site.policy, now),
             Some(ControlLoss::ServeStale | ControlLoss::FailClosed) | None => {
                 decide(request, found, &site.policy, now)

@@ -1,5 +1,5 @@
-//! Gives [`meridian_edge_rules::fallback`] what only the edge knows: purges, withdrawals, control lag and the current
-//! rules. A cached response replaces a failure only as a [`Fallback`].
+//! Calls [`meridian_edge_rules::fallback`] with the edge's state: purges, withdrawals, control lag
+//! and the current rules. A cached response replaces a failure only as a [`Fallback`].
 
 use std::time::Duration;
 
@@ -9,14 +9,14 @@ use meridian_edge_rules::time::Now;
 
 use crate::purge::epochs::PurgeState;
 use crate::site::Site;
-use crate::site::rules::Matched;
-use crate::store::header_lines::opened;
-use crate::store::{Store, Stored};
+use crate::site::rules::RuleSet;
+use crate::store::header_lines::unpack_head;
+use crate::store::{Store, CacheObject};
 
 /// A cached response that may be served in place of a failure.
 #[derive(Debug)]
 pub(crate) struct Fallback {
-    stored: Stored,
+    stored: CacheObject,
     permit: Permit,
 }
 
@@ -24,13 +24,13 @@ impl Fallback {
     /// `None`: `stored` must not replace this failure now.
     pub(crate) fn check(
         site: &Site,
-        matched: Matched,
+        matched: RuleSet,
         store: &Store,
-        stored: &Stored,
+        stored: &CacheObject,
         failure: Failure,
         now: Now,
     ) -> Option<Self> {
-        let loss = site.lost(matched, now.mono);
+        let loss = site.control_loss(matched, now.mono);
         if stored.is_withdrawn()
             || loss == Some(ControlLoss::FailClosed)
             || store.purge_state(stored.key(), stored) == PurgeState::Purged
@@ -45,7 +45,7 @@ impl Fallback {
         Some(Self { stored: stored.clone(), permit })
     }
 
-    pub(crate) fn stored(&self) -> &Stored {
+    pub(crate) fn stored(&self) -> &CacheObject {
         &self.stored
     }
 
@@ -57,8 +57,8 @@ impl Fallback {
 /// For how much longer `stored` is a last-resort copy.
 pub(crate) fn find_last_resort_time(
     site: &Site,
-    matched: Matched,
-    stored: &Stored,
+    matched: RuleSet,
+    stored: &CacheObject,
     now: Now,
 ) -> Duration {
     let limit = find_last_resort_limit(site, matched, stored);
@@ -66,13 +66,13 @@ pub(crate) fn find_last_resort_time(
 }
 
 /// The current rules decide, so that an operator can extend or end it during an outage.
-fn find_last_resort_limit(site: &Site, matched: Matched, stored: &Stored) -> Duration {
+fn find_last_resort_limit(site: &Site, matched: RuleSet, stored: &CacheObject) -> Duration {
     let head = stored.head();
-    if !head.has_last_resort() || !stored.body().is_whole() || stored.is_withdrawn() {
+    if !head.has_last_resort() || !stored.body().is_complete() || stored.is_withdrawn() {
         return Duration::ZERO;
     }
-    let mut headers = opened(head).original_headers();
+    let mut headers = unpack_head(head).original_headers();
     headers.extend(stored.surrogate());
-    let rules = site.rules.of_response(matched, &site.policy, head.status, &headers);
+    let rules = site.rules.response_effects(matched, &site.policy, head.status, &headers);
     rules.policy.ruled.last_resort.unwrap_or_default()
 }

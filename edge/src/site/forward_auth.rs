@@ -22,12 +22,11 @@ pub(crate) struct AuthService {
     pub(crate) copy_headers: Box<[HeaderName]>,
 }
 
-/// See the module.
 #[derive(Default)]
 pub(crate) struct SiteAuth {
-    /// That of each rule; empty if there is none.
+    /// The service of each rule; empty if no rule has one.
     services: Box<[Option<Arc<AuthService>>]>,
-    identity: Box<[HeaderName]>,
+    identity_headers: Box<[HeaderName]>,
 }
 
 impl SiteAuth {
@@ -53,11 +52,11 @@ impl SiteAuth {
         };
         let services: Box<[_]> =
             site.rule.iter().map(|rule| build(rule.forward_auth.as_ref()?)).collect();
-        let mut identity: Vec<_> =
+        let mut identity_headers: Vec<_> =
             services.iter().flatten().flat_map(|service| service.copy_headers.clone()).collect();
-        identity.sort_by(|one, other| one.as_str().cmp(other.as_str()));
-        identity.dedup();
-        Self { services, identity: identity.into() }
+        identity_headers.sort_by(|left, right| left.as_str().cmp(right.as_str()));
+        identity_headers.dedup();
+        Self { services, identity_headers: identity_headers.into() }
     }
 
     pub(crate) fn find_service(&self, rule: usize) -> Option<&Arc<AuthService>> {
@@ -68,25 +67,26 @@ impl SiteAuth {
         self.services.iter().flatten().any(|service| Arc::ptr_eq(&service.upstream, upstream))
     }
 
-    /// Whether `name` is an identity header in a spelling that some gateway folds, such as `Remote.User`.
-    fn is_identity(&self, name: &[u8]) -> bool {
+    /// Whether `name` is an identity header, or a variant that some gateway maps to one, such as
+    /// `Remote.User`.
+    fn is_identity_alias(&self, name: &[u8]) -> bool {
         let fold =
             |byte: &u8| if byte.is_ascii_alphanumeric() { byte.to_ascii_lowercase() } else { b'-' };
-        self.identity
+        self.identity_headers
             .iter()
-            .any(|known| known.as_str().as_bytes().iter().map(fold).eq(name.iter().map(fold)))
+            .any(|header| header.as_str().as_bytes().iter().map(fold).eq(name.iter().map(fold)))
     }
 
-    /// Removes what a client claims about its identity.
+    /// Removes identity headers that the client has sent.
     pub(crate) fn remove_identity(&self, headers: &mut HeaderMap) {
-        if !self.identity.is_empty() {
-            self.remove_claims(headers);
+        if !self.identity_headers.is_empty() {
+            self.remove_forged_headers(headers);
         }
     }
 
     #[inline(never)] // keeps the check above small enough for the path of a hit
-    fn remove_claims(&self, headers: &mut HeaderMap) {
-        let forged = headers.keys().filter(|name| self.is_identity(name.as_str().as_bytes()));
+    fn remove_forged_headers(&self, headers: &mut HeaderMap) {
+        let forged = headers.keys().filter(|name| self.is_identity_alias(name.as_str().as_bytes()));
         for name in forged.cloned().collect::<Vec<_>>() {
             headers.remove(name);
         }
@@ -94,7 +94,7 @@ impl SiteAuth {
         let lines = headers.get_all(CONNECTION).iter();
         let options = lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b','));
         let (forged, others): (Vec<_>, Vec<_>) =
-            options.partition(|name| self.is_identity(name.trim_ascii()));
+            options.partition(|name| self.is_identity_alias(name.trim_ascii()));
         if !forged.is_empty() {
             let line = HeaderValue::from_bytes(others.join(&b',').trim_ascii());
             headers.insert(CONNECTION, line.unwrap_or(HeaderValue::from_static("close")));
@@ -103,15 +103,15 @@ impl SiteAuth {
 
     /// Whether an auth service names the user in this header.
     pub(super) fn is_identity_header(&self, name: &HeaderName) -> bool {
-        self.identity.contains(name)
+        self.identity_headers.contains(name)
     }
 
     /// Adds the identity to a cache key.
-    pub(crate) fn write_key(&self, into: &mut String, headers: &HeaderMap) {
-        for name in &self.identity {
+    pub(crate) fn write_key(&self, out: &mut String, headers: &HeaderMap) {
+        for name in &self.identity_headers {
             for value in headers.get_all(name) {
-                into.extend([";identity=", name.as_str(), "="]);
-                into.extend(percent_encode(value.as_bytes(), NON_ALPHANUMERIC));
+                out.extend([";identity=", name.as_str(), "="]);
+                out.extend(percent_encode(value.as_bytes(), NON_ALPHANUMERIC));
             }
         }
     }

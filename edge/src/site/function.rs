@@ -1,4 +1,5 @@
-//! `[site.function]` in the form that requests use: whether a request is for the function, and for which version.
+//! The runtime form of `[site.function]`: whether a request goes to the function, and to which
+//! version.
 
 use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
@@ -10,169 +11,171 @@ use meridian_edge_rules::time::Now;
 use tracing::info;
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::functions::record::{Record, masked};
-use crate::functions::shelf::{Saved, Shelf};
-use crate::functions::version::Version;
-use crate::http::unkeyed_input::Replaced;
-use crate::site::rules::{Seen, When};
+use crate::functions::activity::{FunctionActivity, mask_secrets};
+use crate::functions::code_store::{WatchedFile, CodeStore};
+use crate::functions::version::FunctionVersion;
+use crate::http::unkeyed_input::OverriddenParts;
+use crate::site::rules::{RuleInput, When};
 
-/// Warnings quote names that a script chooses.
-const MAX_WARNING: usize = 512;
+/// Warnings are truncated, because they quote names that a script chooses.
+const MAX_WARNING_LEN: usize = 512;
 
 /// The function of one site.
 pub(crate) struct SiteFunction {
     pub(crate) config: Function,
-    pub(crate) record: Arc<Record>,
+    pub(crate) activity: Arc<FunctionActivity>,
     /// `request.cf.colo`
     pub(crate) colo: String,
     site: String,
-    shelf: Arc<Shelf>,
+    code_store: Arc<CodeStore>,
     when: When,
-    main: Source,
-    /// Versions for some clients of this edge, with the share of clients that get them.
-    canaries: Box<[(f64, Told)]>,
+    main: CodeSource,
+    /// The canary versions of this edge's region, each with its share of clients.
+    canaries: Box<[(f64, LazyVersion)]>,
 }
 
 /// Where a version comes from.
-enum Source {
-    Told(Told),
-    Saved(Arc<Saved>, ArcSwapOption<Version>),
+enum CodeSource {
+    ControlPlane(LazyVersion),
+    File(Arc<WatchedFile>, ArcSwapOption<FunctionVersion>),
     /// A file that the configuration of this edge does not name any more.
-    Nowhere,
+    Missing,
 }
 
-/// Code of the control plane, which may come later than the site.
-struct Told(CodeName, OnceLock<Arc<Version>>);
+/// Code from the control plane, which may arrive later than the site.
+struct LazyVersion(CodeName, OnceLock<Arc<FunctionVersion>>);
 
-impl Told {
+impl LazyVersion {
     fn new(name: &CodeName) -> Self {
         Self(name.clone(), OnceLock::new())
     }
 }
 
 impl SiteFunction {
-    /// `spelled` normalizes text as in cache keys. `region` is that of this edge.
+    /// `normalize` normalizes text as in cache keys. `region` is that of this edge.
     pub(crate) fn new(
         site: &str,
         config: &Function,
         region: &Region,
-        shelf: &Arc<Shelf>,
-        spelled: impl Fn(&str) -> String,
+        code_store: &Arc<CodeStore>,
+        normalize: impl Fn(&str) -> String,
     ) -> Self {
-        let saved = config.file.as_ref().and_then(|file| shelf.file(file));
-        if let Some(saved) = &saved {
-            saved.records.lock().insert(site.to_owned(), shelf.record(site));
+        let watched = config.file.as_ref().and_then(|file| code_store.file(file));
+        if let Some(watched) = &watched {
+            watched.activity.lock().insert(site.to_owned(), code_store.activity(site));
         }
-        let main = match (&config.code, saved) {
-            (Some(name), _) => Source::Told(Told::new(name)),
-            (None, Some(saved)) => Source::Saved(saved, ArcSwapOption::empty()),
-            (None, None) => Source::Nowhere,
+        let main = match (&config.code, watched) {
+            (Some(name), _) => CodeSource::ControlPlane(LazyVersion::new(name)),
+            (None, Some(watched)) => CodeSource::File(watched, ArcSwapOption::empty()),
+            (None, None) => CodeSource::Missing,
         };
-        let here = config.canary.iter();
-        let here = here.filter(|one| one.regions.is_empty() || one.regions.contains(region));
+        let local = config.canary.iter();
+        let local = local.filter(|canary| canary.regions.is_empty() || canary.regions.contains(region));
         let share = |share: Option<Ratio>| share.map_or(1.0, Ratio::get);
         Self {
             config: config.clone(),
-            record: shelf.record(site),
+            activity: code_store.activity(site),
             colo: region.as_str().to_ascii_uppercase(),
             site: site.to_owned(),
-            shelf: Arc::clone(shelf),
-            when: When::new(&config.when, spelled),
+            code_store: Arc::clone(code_store),
+            when: When::new(&config.when, normalize),
             main,
-            canaries: here.map(|one| (share(one.share), Told::new(&one.code))).collect(),
+            canaries: local.map(|canary| (share(canary.share), LazyVersion::new(&canary.code))).collect(),
         }
     }
 
-    /// Whether a request is for it: also if only some origins read it so, as the function may guard what it is for.
-    pub(super) fn is_for(&self, request: &Seen<'_>) -> bool {
-        self.when.may_match(request, Replaced::by(request.headers))
+    /// Whether a request goes to the function, under any interpretation by an origin: the function
+    /// may be access control.
+    pub(super) fn matches(&self, request: &RuleInput<'_>) -> bool {
+        self.when.may_match(request, OverriddenParts::from_headers(request.headers))
     }
 
-    /// Whether it is for some paths only, as a function that guards them is.
+    /// Whether it only matches some paths, as a function for access control does.
     pub(crate) fn may_guard(&self) -> bool {
-        !self.when.matches_reading(b"/")
+        !self.when.matches_decoded(b"/")
     }
 
     /// Adds a line to its log, and to the terminal of `up`.
     pub(crate) fn log(&self, version: &str, text: &str, now: Now) {
-        let text = masked(text.to_owned(), &self.config.secrets);
+        let text = mask_secrets(text.to_owned(), &self.config.secrets);
         info!(target: "function", "[{}] {text}", self.site);
-        self.record.say(version, text, now.wall);
+        self.activity.push_line(version, text, now.wall);
     }
 
-    /// Logs what the edge has not done as the function wrote it, unless that was logged recently.
+    /// Logs a warning about something that the edge did not do as the function requested, unless it
+    /// was logged recently.
     pub(crate) fn warn(&self, version: &str, text: &str, now: Now) {
         let text: String =
-            masked(text.to_owned(), &self.config.secrets).chars().take(MAX_WARNING).collect();
-        if self.record.admit_warning(&text, now.mono) {
+            mask_secrets(text.to_owned(), &self.config.secrets).chars().take(MAX_WARNING_LEN).collect();
+        if self.activity.admit_warning(&text, now.mono) {
             self.log(version, &format!("warn: {text}"), now);
         }
     }
 
-    /// Whether clients get the answer without it if it fails.
-    pub(crate) fn may_pass(&self) -> bool {
+    /// Whether a request continues without the function if that fails.
+    pub(crate) fn passes_on_error(&self) -> bool {
         self.config.on_error == OnError::Pass
     }
 
-    /// The version for a client; `None`: its code has not come yet. A client keeps its version while the shares
-    /// stay the same.
-    pub(crate) fn version(&self, client: IpAddr) -> Option<Arc<Version>> {
-        let mut place = if self.canaries.is_empty() { 1.0 } else { place(&self.site, client) };
+    /// The version for a client; `None`: its code has not arrived yet. A client keeps its version
+    /// while the shares stay the same.
+    pub(crate) fn select_version(&self, client: IpAddr) -> Option<Arc<FunctionVersion>> {
+        let mut position = if self.canaries.is_empty() { 1.0 } else { canary_position(&self.site, client) };
         for (share, canary) in &self.canaries {
-            if place < *share {
-                return self.told(canary);
+            if position < *share {
+                return self.resolve_version(canary);
             }
-            place -= share;
+            position -= share;
         }
-        self.usual()
+        self.main_version()
     }
 
-    /// The version for most clients.
-    pub(crate) fn usual(&self) -> Option<Arc<Version>> {
+    /// The version for clients outside any canary.
+    pub(crate) fn main_version(&self) -> Option<Arc<FunctionVersion>> {
         match &self.main {
-            Source::Told(told) => self.told(told),
-            Source::Saved(saved, kept) => {
-                let text = saved.text.load();
-                let last = kept.load_full().filter(|version| version.name == text.name);
+            CodeSource::ControlPlane(lazy) => self.resolve_version(lazy),
+            CodeSource::File(watched, cached) => {
+                let text = watched.source_code.load();
+                let last = cached.load_full().filter(|version| version.name == text.name);
                 Some(last.unwrap_or_else(|| {
-                    let (site, file) = (&self.site, saved.name());
-                    let new = Version::new(site, &file, &text, &self.config, &self.record);
+                    let (site, file) = (&self.site, watched.name());
+                    let new = FunctionVersion::new(site, &file, &text, &self.config, &self.activity);
                     let new = Arc::new(new);
-                    kept.store(Some(Arc::clone(&new)));
+                    cached.store(Some(Arc::clone(&new)));
                     new
                 }))
             }
-            Source::Nowhere => None,
+            CodeSource::Missing => None,
         }
     }
 
-    /// The versions that some clients of this edge get, as far as their code has come.
+    /// The names of the canary versions whose code has arrived.
     pub(crate) fn canaries(&self) -> impl Iterator<Item = String> {
-        let all = self.canaries.iter().filter_map(|(_, canary)| self.told(canary));
+        let all = self.canaries.iter().filter_map(|(_, canary)| self.resolve_version(canary));
         all.map(|version| version.name.to_string())
     }
 
     /// The file that it comes from.
-    pub(crate) fn saved(&self) -> Option<&Saved> {
+    pub(crate) fn watched_file(&self) -> Option<&WatchedFile> {
         match &self.main {
-            Source::Saved(saved, _) => Some(saved),
-            Source::Told(_) | Source::Nowhere => None,
+            CodeSource::File(watched, _) => Some(watched),
+            CodeSource::ControlPlane(_) | CodeSource::Missing => None,
         }
     }
 
-    fn told(&self, Told(name, version): &Told) -> Option<Arc<Version>> {
+    fn resolve_version(&self, LazyVersion(name, version): &LazyVersion) -> Option<Arc<FunctionVersion>> {
         if let Some(version) = version.get() {
             return Some(Arc::clone(version));
         }
-        let text = self.shelf.told(name)?;
+        let text = self.code_store.get(name)?;
         let file = format!("{}.js", self.site);
-        let new = || Version::new(&self.site, &file, &text, &self.config, &self.record);
+        let new = || FunctionVersion::new(&self.site, &file, &text, &self.config, &self.activity);
         Some(Arc::clone(version.get_or_init(|| Arc::new(new()))))
     }
 }
 
-/// Where a client is between 0 and 1. Another site has another order of clients.
-fn place(site: &str, client: IpAddr) -> f64 {
+/// Hashes a client to a position between 0 and 1, independently for each site.
+fn canary_position(site: &str, client: IpAddr) -> f64 {
     let hash = xxh3_64(format!("{site} {client}").as_bytes());
     let hash = u32::try_from(hash >> 32).unwrap_or_default();
     f64::from(hash) / (f64::from(u32::MAX) + 1.0)
@@ -181,15 +184,15 @@ fn place(site: &str, client: IpAddr) -> f64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::functions::version::Text;
+    use crate::functions::version::SourceCode;
 
     const CODES: [&str; 3] = ["export default 0", "export default 1", "export default 2"];
 
     fn function(canary: &str) -> SiteFunction {
-        let shelf = Arc::new(Shelf::default());
+        let shelf = Arc::new(CodeStore::default());
         let names = CODES.map(|source| {
-            let name = Text::of(source).name;
-            shelf.tell(&name.register(), Some(source));
+            let name = SourceCode::new(source).name;
+            shelf.apply_register(&name.register(), Some(source));
             name
         });
         let canary = canary.replace("ONE", names[1].as_str()).replace("TWO", names[2].as_str());
@@ -199,7 +202,7 @@ mod tests {
     }
 
     fn source(function: &SiteFunction, client: u32) -> String {
-        let version = function.version(IpAddr::V4(client.into())).unwrap();
+        let version = function.select_version(IpAddr::V4(client.into())).unwrap();
         version.code.source.to_string()
     }
 
@@ -230,13 +233,13 @@ mod tests {
 
     #[test]
     fn code_may_come_after_the_site() {
-        let shelf = Arc::new(Shelf::default());
-        let text = Text::of(CODES[0]);
+        let shelf = Arc::new(CodeStore::default());
+        let text = SourceCode::new(CODES[0]);
         let config = toml::from_str(&format!("code = \"{}\"", text.name)).unwrap();
         let region = "fra".parse().unwrap();
         let function = SiteFunction::new("s", &config, &region, &shelf, str::to_owned);
-        assert!(function.usual().is_none());
-        shelf.tell(&text.name.register(), Some(CODES[0]));
-        assert!(function.usual().is_some());
+        assert!(function.main_version().is_none());
+        shelf.apply_register(&text.name.register(), Some(CODES[0]));
+        assert!(function.main_version().is_some());
     }
 }

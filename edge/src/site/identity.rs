@@ -1,19 +1,20 @@
-//! Finds the credentials of a request. Every decision that depends on who asks starts here.
+//! Finds the credentials of a request. Every decision that depends on the client's identity starts
+//! here.
 
 use http::header::{COOKIE, HeaderMap, HeaderName};
 use meridian_edge_rules::identity::{Credential, Identity, is_credential_header};
 
 use crate::http::cookies::list_cookies;
-use crate::site::rules::Matched;
+use crate::site::rules::RuleSet;
 use crate::site::{Site, evaluate};
 
-/// Who sends a request. `headers` are those after the site's rules, and `of_function` names the credentials among them
-/// that the site's function has set.
+/// The identity of a request. `headers` are those after the site's rules, and
+/// `function_credentials` names the credentials among them that the site's function has set.
 pub(crate) fn identify(
     site: &Site,
-    matched: Matched,
+    matched: RuleSet,
     headers: &HeaderMap,
-    of_function: &[HeaderName],
+    function_credentials: &[HeaderName],
 ) -> Identity {
     let mut credentials = Vec::new();
     for name in headers.keys() {
@@ -25,8 +26,8 @@ pub(crate) fn identify(
             credentials.push(Credential::Keyed);
         } else if *name == COOKIE {
             credentials.extend(classify_cookies(site, matched, headers));
-            credentials.extend(of_function.contains(name).then_some(Credential::Keyed));
-        } else if of_function.contains(name) {
+            credentials.extend(function_credentials.contains(name).then_some(Credential::Keyed));
+        } else if function_credentials.contains(name) {
             credentials.push(Credential::Keyed);
         } else {
             credentials.push(Credential::Unkeyed(name.clone()));
@@ -43,7 +44,7 @@ pub(crate) fn identify(
 
 fn classify_cookies<'a>(
     site: &'a Site,
-    matched: Matched,
+    matched: RuleSet,
     headers: &'a HeaderMap,
 ) -> impl Iterator<Item = Credential> {
     let cookies = list_cookies(headers);

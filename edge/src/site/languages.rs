@@ -12,12 +12,12 @@ pub(crate) struct SiteLanguages(Vec<HeaderValue>);
 
 impl SiteLanguages {
     pub(crate) fn new(languages: &[Language]) -> Self {
-        let fields = languages.iter().map(|one| HeaderValue::from_str(one.as_str()));
-        Self(fields.filter_map(Result::ok).collect()) // a tag is letters, digits and dashes
+        let values = languages.iter().map(|language| HeaderValue::from_str(language.as_str()));
+        Self(values.filter_map(Result::ok).collect()) // a tag is letters, digits and dashes
     }
 
     /// Replaces `Accept-Language` by the site's best language for the client, so there is at most
-    /// one variant per language, and the origin sees the field that selects it. Requests that may
+    /// one variant per language, and the origin sees the header that selects it. Requests that may
     /// be signed are left unchanged.
     pub(crate) fn negotiate(&self, request: &mut HeaderMap) {
         let Some(default) = self.0.first().filter(|_| !is_signed(request)) else { return };

@@ -2,7 +2,7 @@
 
 use meridian_edge_rules::decide::Fwd;
 
-use crate::http::extra_fields::OutcomeWords;
+use crate::http::header_edits::CacheStatusValues;
 
 /// The outcome of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -17,14 +17,14 @@ pub(crate) enum Outcome {
     Forwarded(Fwd),
     /// Answered by the edge itself: unknown host, a loop, or `only-if-cached` without a stored
     /// response.
-    Refused,
+    Rejected,
     /// A `PURGE` that the edge carried out.
     Purged,
-    /// Refused by a rule about addresses, countries, web origins, signatures or passwords.
+    /// Denied by a rule for addresses, countries, CORS, signatures or basic auth.
     Denied,
-    /// Refused because the client asked too often.
+    /// Rejected by a rate limit.
     Limited,
-    /// Sent to another URL by a rule.
+    /// Redirected by a rule.
     Redirected,
     /// A preflight request, which a rule allowed.
     Preflight,
@@ -40,7 +40,7 @@ impl Outcome {
         Self::Hit,
         Self::HitStale,
         Self::Collapsed,
-        Self::Refused,
+        Self::Rejected,
         Self::Forwarded(Fwd::Bypass),
         Self::Forwarded(Fwd::Method),
         Self::Forwarded(Fwd::UriMiss),
@@ -64,7 +64,7 @@ impl Outcome {
             Self::Hit => 0,
             Self::HitStale => 1,
             Self::Collapsed => 2,
-            Self::Refused => 3,
+            Self::Rejected => 3,
             Self::Forwarded(fwd) => match fwd {
                 Fwd::Bypass => 4,
                 Fwd::Method => 5,
@@ -91,14 +91,14 @@ impl Outcome {
     }
 
     /// Its name, and the nearest value of `$upstream_cache_status` in nginx.
-    pub(crate) fn words(self) -> OutcomeWords {
-        let of_nginx = match self {
+    pub(crate) fn cache_status_values(self) -> CacheStatusValues {
+        let nginx_status = match self {
             Self::Hit | Self::Collapsed => "HIT",
             Self::HitStale => "STALE",
             Self::Forwarded(Fwd::Stale) => "EXPIRED",
             Self::Forwarded(Fwd::Bypass | Fwd::Method | Fwd::Request) => "BYPASS",
             Self::Forwarded(Fwd::UriMiss | Fwd::VaryMiss | Fwd::Miss | Fwd::Partial) => "MISS",
-            Self::Refused
+            Self::Rejected
             | Self::Purged
             | Self::Denied
             | Self::Limited
@@ -107,16 +107,16 @@ impl Outcome {
             | Self::Function
             | Self::Responded => "-",
         };
-        [self.token(), of_nginx]
+        [self.as_str(), nginx_status]
     }
 
-    /// Its name.
-    pub(crate) fn token(self) -> &'static str {
+    /// Its name in `Cache-Status`, metrics and logs.
+    pub(crate) fn as_str(self) -> &'static str {
         match self {
             Self::Hit => "hit",
             Self::HitStale => "hit-stale",
             Self::Collapsed => "collapsed",
-            Self::Refused => "refused",
+            Self::Rejected => "refused",
             Self::Purged => "purged",
             Self::Denied => "denied",
             Self::Limited => "limited",
@@ -137,8 +137,8 @@ mod tests {
     fn every_outcome_has_its_index_and_name() {
         for (n, outcome) in Outcome::ALL.into_iter().enumerate() {
             assert_eq!(outcome.index(), n);
-            let same = Outcome::ALL.iter().filter(|other| other.token() == outcome.token());
-            assert_eq!(same.count(), 1, "{}", outcome.token());
+            let same = Outcome::ALL.iter().filter(|other| other.as_str() == outcome.as_str());
+            assert_eq!(same.count(), 1, "{}", outcome.as_str());
         }
     }
 }

@@ -24,7 +24,7 @@ use tracing::warn;
 
 use crate::http::host;
 use crate::purge::epochs::Epochs;
-use crate::purge::selector::{Selector, Strength};
+use crate::purge::selector::{Selector, PurgeStrength};
 use crate::site::Sites;
 use crate::site::cache_key::list_purge_keys;
 use crate::site::evaluate;
@@ -33,12 +33,12 @@ use crate::store::key;
 use crate::upstream::s3::object_path::fold_prefix;
 
 /// The purge state of this edge.
-pub(crate) struct Purges {
+pub(crate) struct Purger {
     epochs: Arc<Epochs>,
-    known: Mutex<Known>,
+    recent: Mutex<RecentOperations>,
     max_operations: usize,
-    pub(crate) counters: Counters,
-    /// Held during a sweep: two at once would count the same responses.
+    pub(crate) counters: PurgeCounters,
+    /// Held during a sweep: concurrent sweeps would count the same responses.
     pub(crate) sweeping: Arc<AsyncMutex<()>>,
     /// Notified after purges and changes of sites, which may have removed an error page.
     pub(crate) changed: Notify,
@@ -46,10 +46,10 @@ pub(crate) struct Purges {
 
 /// Counters of purges.
 #[derive(Debug, Default)]
-pub(crate) struct Counters {
+pub(crate) struct PurgeCounters {
     pub(crate) applied: AtomicU64,
     pub(crate) repeated: AtomicU64,
-    pub(crate) unreadable: AtomicU64,
+    pub(crate) invalid: AtomicU64,
     pub(crate) dropped_all: AtomicU64,
     pub(crate) snapshots: AtomicU64,
     pub(crate) swept: AtomicU64,
@@ -57,14 +57,14 @@ pub(crate) struct Counters {
 
 /// The last applied operations, oldest first.
 #[derive(Debug, Default)]
-struct Known {
+struct RecentOperations {
     ids: HashSet<Arc<str>>,
     order: VecDeque<(u64, Arc<str>)>,
 }
 
 /// A selector in terms of cache keys.
 #[derive(Debug, PartialEq, Eq)]
-enum Named {
+enum KeySelector {
     All,
     Site(String),
     Url(Vec<String>),
@@ -73,9 +73,9 @@ enum Named {
     SiteTag(String, String),
 }
 
-impl Named {
+impl KeySelector {
     fn list_selectors(&self) -> Vec<Selector<'_>> {
-        let only = match self {
+        let selector = match self {
             Self::All => Selector::All,
             Self::Site(site) => Selector::Site(site),
             Self::Url(keys) => {
@@ -85,10 +85,10 @@ impl Named {
             Self::Tag(tag) => Selector::Tag(tag),
             Self::SiteTag(site, tag) => Selector::SiteTag { site, tag },
         };
-        vec![only]
+        vec![selector]
     }
 
-    /// The same prefix as the keys of buckets spell it, if that differs.
+    /// The prefix in the encoding of bucket cache keys, if that differs.
     fn fold_for_buckets(&self, sites: &Sites) -> Option<Self> {
         let Self::Prefix(name, path) = self else { return None };
         let folded = Some(fold_prefix(path)).filter(|folded| folded != path)?;
@@ -98,12 +98,12 @@ impl Named {
     }
 }
 
-impl Purges {
+impl Purger {
     pub(crate) fn new(epochs: Arc<Epochs>, max_operations: usize) -> Self {
-        let (known, counters) = (Mutex::default(), Counters::default());
+        let (recent, counters) = (Mutex::default(), PurgeCounters::default());
         Self {
             epochs,
-            known,
+            recent,
             max_operations,
             counters,
             sweeping: Arc::default(),
@@ -111,14 +111,14 @@ impl Purges {
         }
     }
 
-    fn known(&self) -> MutexGuard<'_, Known> {
-        self.known.lock()
+    fn lock_recent(&self) -> MutexGuard<'_, RecentOperations> {
+        self.recent.lock()
     }
 
     /// Applies `operation`, unless it was applied before.
     pub(crate) fn apply(&self, sites: &Sites, operation: &Operation) {
-        let mut known = self.known();
-        if known.ids.contains(operation.id.as_str()) {
+        let mut recent = self.lock_recent();
+        if recent.ids.contains(operation.id.as_str()) {
             self.counters.repeated.fetch_add(1, Ordering::Relaxed);
             return;
         }
@@ -126,19 +126,19 @@ impl Purges {
         let epoch = self.purge_within(sites, site.as_deref(), selectors, *soft);
         self.counters.applied.fetch_add(1, Ordering::Relaxed);
         let id: Arc<str> = operation.id.as_str().into();
-        known.ids.insert(Arc::clone(&id));
-        known.order.push_back((epoch, id));
-        if known.order.len() > self.max_operations
-            && let Some((_, oldest)) = known.order.pop_front()
+        recent.ids.insert(Arc::clone(&id));
+        recent.order.push_back((epoch, id));
+        if recent.order.len() > self.max_operations
+            && let Some((_, oldest)) = recent.order.pop_front()
         {
-            known.ids.remove(&oldest);
+            recent.ids.remove(&oldest);
         }
     }
 
     /// Applies a purge that only this edge receives, and returns its number.
-    pub(crate) fn apply_alone(&self, sites: &Sites, order: &PurgeOrder) -> u64 {
+    pub(crate) fn apply_local(&self, sites: &Sites, spec: &PurgeOrder) -> u64 {
         self.counters.applied.fetch_add(1, Ordering::Relaxed);
-        self.purge_within(sites, order.site.as_deref(), &order.selectors, order.soft)
+        self.purge_within(sites, spec.site.as_deref(), &spec.selectors, spec.soft)
     }
 
     /// Applies the selectors of a snapshot, and returns the purge number.
@@ -154,27 +154,27 @@ impl Purges {
         selectors: &[WireSelector],
         soft: bool,
     ) -> u64 {
-        let site = site.filter(|name| sites.named(name).is_some());
-        let named = selectors.iter().filter_map(|selector| match (selector, site) {
+        let site = site.filter(|name| sites.by_name(name).is_some());
+        let translated = selectors.iter().filter_map(|selector| match (selector, site) {
             (WireSelector::Tag(tag), Some(site)) => {
-                Some(Named::SiteTag(site.to_owned(), tag.clone()))
+                Some(KeySelector::SiteTag(site.to_owned(), tag.clone()))
             }
-            _ => self.read(sites, selector),
+            _ => self.translate_or_warn(sites, selector),
         });
         // Sites without a `signed` rule cache a signed link under its whole path.
         let literal = selectors.iter().filter_map(|selector| match selector {
             WireSelector::Prefix { host: None, path } if strip_token(path) != path => {
-                Some(Named::Prefix(None, key::prefix(path)))
+                Some(KeySelector::Prefix(None, key::normalize_prefix(path)))
             }
             _ => None,
         });
-        let named: Vec<Named> = named.chain(literal).collect();
-        let folded: Vec<Named> =
-            named.iter().filter_map(|one| one.fold_for_buckets(sites)).collect();
-        let strength = if soft { Strength::Soft } else { Strength::Hard };
+        let translated: Vec<KeySelector> = translated.chain(literal).collect();
+        let folded: Vec<KeySelector> =
+            translated.iter().filter_map(|entry| entry.fold_for_buckets(sites)).collect();
+        let strength = if soft { PurgeStrength::Soft } else { PurgeStrength::Hard };
         let epoch = self
             .epochs
-            .apply(named.iter().chain(&folded).flat_map(Named::list_selectors), strength);
+            .apply(translated.iter().chain(&folded).flat_map(KeySelector::list_selectors), strength);
         self.changed.notify_one();
         epoch
     }
@@ -182,34 +182,34 @@ impl Purges {
     /// Purges everything: no stored response can be trusted.
     pub(crate) fn purge_all(&self) {
         self.counters.dropped_all.fetch_add(1, Ordering::Relaxed);
-        self.epochs.apply([Selector::All], Strength::Hard);
+        self.epochs.apply([Selector::All], PurgeStrength::Hard);
         self.changed.notify_one();
     }
 
     /// Purges a site whose keys have changed: its stored responses are under the old keys.
     pub(crate) fn purge_site(&self, site: &str) {
-        self.epochs.apply([Selector::Site(site)], Strength::Hard);
+        self.epochs.apply([Selector::Site(site)], PurgeStrength::Hard);
         self.changed.notify_one();
     }
 
     /// Operations applied since the start.
-    pub(crate) fn applied(&self) -> u64 {
+    pub(crate) fn applied_count(&self) -> u64 {
         self.counters.applied.load(Ordering::Relaxed)
     }
 
-    /// The operation with the number `epoch`, if it is still remembered.
-    pub(crate) fn operation(&self, epoch: u64) -> Option<String> {
-        let known = self.known();
-        let at = known.order.binary_search_by_key(&epoch, |(epoch, _)| *epoch).ok()?;
-        known.order.get(at).map(|(_, id)| id.to_string())
+    /// The id of the operation with the number `epoch`, if it is still remembered.
+    pub(crate) fn operation_id(&self, epoch: u64) -> Option<String> {
+        let recent = self.lock_recent();
+        let index = recent.order.binary_search_by_key(&epoch, |(epoch, _)| *epoch).ok()?;
+        recent.order.get(index).map(|(_, id)| id.to_string())
     }
 
-    fn read(&self, sites: &Sites, selector: &WireSelector) -> Option<Named> {
-        match named(sites, selector) {
-            Ok(named) => named,
-            Err(why) => {
-                self.counters.unreadable.fetch_add(1, Ordering::Relaxed);
-                warn!(kind = selector.kind(), %why, "ignored a selector that cannot match any request");
+    fn translate_or_warn(&self, sites: &Sites, selector: &WireSelector) -> Option<KeySelector> {
+        match translate_selector(sites, selector) {
+            Ok(translated) => translated,
+            Err(error) => {
+                self.counters.invalid.fetch_add(1, Ordering::Relaxed);
+                warn!(kind = selector.kind(), why = %error, "ignored a selector that cannot match any request");
                 None
             }
         }
@@ -218,36 +218,37 @@ impl Purges {
 
 /// Whether `selector` can match a request for one of `sites`.
 pub(crate) fn has_site(sites: &Sites, selector: &WireSelector) -> bool {
-    matches!(named(sites, selector), Ok(Some(_)))
+    matches!(translate_selector(sites, selector), Ok(Some(_)))
 }
 
 /// Translates `selector`; `None`: no site has its host.
-fn named(sites: &Sites, selector: &WireSelector) -> Result<Option<Named>, http::uri::InvalidUri> {
-    let at = |host: Option<&str>| sites.route(|| host.and_then(host::without_port));
+fn translate_selector(sites: &Sites, selector: &WireSelector) -> Result<Option<KeySelector>, http::uri::InvalidUri> {
+    let find_site = |host: Option<&str>| sites.route(|| host.and_then(host::without_port));
     let read_prefix = |path: &str, may_be_signed: bool| {
-        key::prefix(if may_be_signed { strip_token(path) } else { path })
+        key::normalize_prefix(if may_be_signed { strip_token(path) } else { path })
     };
     Ok(match selector {
-        WireSelector::All => Some(Named::All),
-        WireSelector::Host(host) => at(Some(host)).map(|site| Named::Site(site.name.clone())),
-        WireSelector::Tag(tag) => Some(Named::Tag(tag.clone())),
+        WireSelector::All => Some(KeySelector::All),
+        WireSelector::Host(host) => find_site(Some(host)).map(|site| KeySelector::Site(site.name.clone())),
+        WireSelector::Tag(tag) => Some(KeySelector::Tag(tag.clone())),
         WireSelector::Prefix { host: None, path } => {
             let may_be_signed =
                 strip_token(path) != path && sites.all().iter().any(|site| site.rules.has_signed());
-            Some(Named::Prefix(None, read_prefix(path, may_be_signed)))
+            Some(KeySelector::Prefix(None, read_prefix(path, may_be_signed)))
         }
-        WireSelector::Prefix { host: Some(host), path } => at(Some(host)).map(|site| {
-            Named::Prefix(Some(site.name.clone()), read_prefix(path, site.rules.has_signed()))
+        WireSelector::Prefix { host: Some(host), path } => find_site(Some(host)).map(|site| {
+            KeySelector::Prefix(Some(site.name.clone()), read_prefix(path, site.rules.has_signed()))
         }),
         WireSelector::Url(url) => {
-            let is_whole = url.starts_with('/') || url.contains("://");
-            let uri: Uri = if is_whole { url.parse()? } else { format!("http://{url}").parse()? };
+            let is_absolute = url.starts_with('/') || url.contains("://");
+            let uri: Uri = if is_absolute { url.parse()? } else { format!("http://{url}").parse()? };
             let authority = uri.authority().map(http::uri::Authority::as_str);
-            at(authority).map(|site| {
-                // An address is only one of those that lead to a site: the URL is meant at all of them.
+            find_site(authority).map(|site| {
+                // An IP address is only one of several that reach a site, so the purge covers the
+                // URL at all of them.
                 let authority = authority.filter(|host| !is_address(host));
                 let uri = &without_signature(site, &uri).unwrap_or_else(|| uri.clone());
-                Named::Url(list_purge_keys(site, authority, uri))
+                KeySelector::Url(list_purge_keys(site, authority, uri))
             })
         }
     })
@@ -259,21 +260,21 @@ mod tests {
     use meridian_config::query::Query;
 
     use super::*;
-    use crate::purge::epochs::Limits;
+    use crate::purge::epochs::EpochLimits;
     use crate::purge::selector::Resource;
-    use crate::purge::selector_table::Newest;
+    use crate::purge::selector_table::NewestEpochs;
     use crate::site::languages::SiteLanguages;
-    use crate::site::resilience::Resilience;
+    use crate::site::resilience::SiteResilience;
     use crate::site::rules::SiteRules;
-    use crate::site::{RangeRules, Site, policy};
-    use crate::store::key::{Parts, write_key};
+    use crate::site::{RangeRules, Site, build_policy};
+    use crate::store::key::{KeyParts, write_key};
 
     fn site(text: &str) -> Arc<Site> {
         let config: SiteConfig = toml::from_str(text).unwrap();
         let site = Site {
             name: config.name.to_string(),
             config: Box::new(config.clone()),
-            policy: policy(&config),
+            policy: build_policy(&config),
             https: config.https,
             hsts: None,
             stage: None,
@@ -283,14 +284,14 @@ mod tests {
             default_host: None,
             routes: Box::default(),
             upgrade: Vec::new(),
-            interim: false,
+            forwards_interims: false,
             auth: crate::site::forward_auth::SiteAuth::default(),
-            gated_rules: crate::site::rules::Matched::NONE,
+            access_control_rules: crate::site::rules::RuleSet::NONE,
             tag_headers: Box::default(),
             expose_surrogate_headers: false,
             query: config.query.clone(),
             languages: SiteLanguages::default(),
-            ranges: RangeRules::of(&config, u64::MAX),
+            ranges: RangeRules::from_config(&config, u64::MAX),
             compression: None,
             rules: SiteRules::new(&config.rule, &[], str::to_owned),
             access_rules: Box::default(),
@@ -302,7 +303,7 @@ mod tests {
             shows_key: false,
             shielded: false,
             origins: Vec::new(),
-            resilience: Resilience::of(&config),
+            resilience: SiteResilience::from_config(&config),
             counters: Arc::default(),
             traffic: Arc::default(),
         };
@@ -320,8 +321,8 @@ mod tests {
         ])
     }
 
-    fn purges(max_operations: usize) -> Purges {
-        Purges::new(Epochs::new(Limits { selectors: 1_000, shards: 4 }, 1), max_operations)
+    fn purges(max_operations: usize) -> Purger {
+        Purger::new(Epochs::new(EpochLimits { selectors: 1_000, shards: 4 }, 1), max_operations)
     }
 
     fn operation(id: &str, selector: &str) -> Operation {
@@ -331,14 +332,14 @@ mod tests {
 
     #[test]
     fn selectors_match_the_keys_of_requests() {
-        let site = |name: &str| Some(Named::Site(name.to_owned()));
-        let url = |key: &str| Some(Named::Url(vec![key.to_owned()]));
+        let site = |name: &str| Some(KeySelector::Site(name.to_owned()));
+        let url = |key: &str| Some(KeySelector::Url(vec![key.to_owned()]));
         let prefix = |site: Option<&str>, path: &str| {
-            Some(Named::Prefix(site.map(str::to_owned), path.to_owned()))
+            Some(KeySelector::Prefix(site.map(str::to_owned), path.to_owned()))
         };
         let rows = [
-            (r#"{"all":true}"#, Some(Named::All)),
-            (r#"{"tag":"a"}"#, Some(Named::Tag("a".to_owned()))),
+            (r#"{"all":true}"#, Some(KeySelector::All)),
+            (r#"{"tag":"a"}"#, Some(KeySelector::Tag("a".to_owned()))),
             (r#"{"host":"shop.example"}"#, site("shop")),
             (r#"{"host":"SHOP.example.:8080"}"#, site("shop")),
             (r#"{"host":"127.0.0.1:8080"}"#, site("default")),
@@ -361,7 +362,7 @@ mod tests {
         let sites = sites();
         for (selector, want) in rows {
             let selector: WireSelector = serde_json::from_str(selector).unwrap();
-            assert_eq!(named(&sites, &selector).unwrap(), want, "{selector:?}");
+            assert_eq!(translate_selector(&sites, &selector).unwrap(), want, "{selector:?}");
         }
     }
 
@@ -388,7 +389,7 @@ mod tests {
         let sites = Sites::new(Vec::new());
         for selector in [r#"{"host":"a"}"#, r#"{"url":"/a"}"#, r#"{"prefix":"a/b"}"#] {
             let selector: WireSelector = serde_json::from_str(selector).unwrap();
-            assert_eq!(named(&sites, &selector).unwrap(), None, "{selector:?}");
+            assert_eq!(translate_selector(&sites, &selector).unwrap(), None, "{selector:?}");
         }
     }
 
@@ -398,15 +399,15 @@ mod tests {
         let first = operation("first", r#"{"tag":"a"}"#);
         purges.apply(&sites, &first);
         purges.apply(&sites, &first);
-        assert_eq!(purges.epochs.of(Selector::Tag("a")), Newest { hard: 1, soft: 0 });
-        assert_eq!((purges.applied(), purges.epochs.current()), (1, 1));
+        assert_eq!(purges.epochs.newest_for_selector(Selector::Tag("a")), NewestEpochs { hard: 1, soft: 0 });
+        assert_eq!((purges.applied_count(), purges.epochs.current()), (1, 1));
         purges.apply(&sites, &operation("second", r#"{"url":"/b"}"#));
-        assert_eq!(purges.operation(1).as_deref(), Some("first"));
+        assert_eq!(purges.operation_id(1).as_deref(), Some("first"));
         purges.apply(&sites, &operation("third", r#"{"tag":"c"}"#));
-        assert_eq!(purges.operation(1), None);
-        assert_eq!(purges.operation(3).as_deref(), Some("third"));
+        assert_eq!(purges.operation_id(1), None);
+        assert_eq!(purges.operation_id(3).as_deref(), Some("third"));
         purges.apply(&sites, &first); // not remembered any more: applied again
-        assert_eq!(purges.epochs.of(Selector::Tag("a")), Newest { hard: 4, soft: 0 });
+        assert_eq!(purges.epochs.newest_for_selector(Selector::Tag("a")), NewestEpochs { hard: 4, soft: 0 });
     }
 
     #[test]
@@ -417,7 +418,7 @@ mod tests {
         let newest = |query: &str| {
             let mut key = String::new();
             let query = Some(query);
-            let parts = Parts { site: &shop.name, scheme: "https", host: None, path: "/a", query };
+            let parts = KeyParts { site: &shop.name, scheme: "https", host: None, path: "/a", query };
             write_key(&mut key, &parts, &shop.query);
             purges.epochs.newest(&key::resource(&key), &crate::purge::epochs::Tags::default()).hard
         };

@@ -1,4 +1,4 @@
-//! Counters of what the clients of a site have got: how soon, how much, and with which status.
+//! Counters of a site's responses to clients: duration, size and status.
 //!
 //! A response is counted once, when its last byte is sent or its client has left. As with
 //! [`SiteCounters`](crate::site::counters::SiteCounters), each core has its own.
@@ -10,9 +10,8 @@ use meridian_control_wire::rollout::RolloutCounts;
 
 use crate::site::outcome::Outcome;
 
-/// Upper limits of the classes of durations. Hits end in the first two, misses in the others: each is what
-/// separates a good day from a bad one.
-pub(crate) const LIMITS: [Duration; 7] = [
+/// Upper bounds of the histogram buckets. Hits fall into the first two, misses into the others.
+pub(crate) const BUCKET_BOUNDS: [Duration; 7] = [
     Duration::from_millis(1),
     Duration::from_millis(5),
     Duration::from_millis(25),
@@ -23,29 +22,29 @@ pub(crate) const LIMITS: [Duration; 7] = [
 ];
 
 /// The classes of statuses, in the order of their counters.
-pub(crate) const STATUSES: [&str; 5] = ["1xx", "2xx", "3xx", "4xx", "5xx"];
+pub(crate) const STATUS_CLASSES: [&str; 5] = ["1xx", "2xx", "3xx", "4xx", "5xx"];
 
 /// The counters of one core for one site.
 #[derive(Debug, Default)]
 pub(crate) struct ResponseCounters {
-    /// In the order of [`STATUSES`].
-    pub(crate) statuses: [AtomicU64; STATUSES.len()],
-    /// The same for other edges. Rollouts leave them out, since those may have another version of the site.
-    edge_statuses: [AtomicU64; STATUSES.len()],
-    /// Those of `statuses` that went upstream.
+    /// In the order of [`STATUS_CLASSES`].
+    pub(crate) statuses: [AtomicU64; STATUS_CLASSES.len()],
+    /// Like `statuses`, for responses to other edges. Rollouts exclude them, since those edges may
+    /// have another version of the site.
+    edge_statuses: [AtomicU64; STATUS_CLASSES.len()],
+    /// The responses in `statuses` that came from upstream.
     forwarded: AtomicU64,
     /// Bytes of bodies.
-    pub(crate) sent: AtomicU64,
-    pub(crate) hits: Durations,
-    /// Of all that were no hits.
-    pub(crate) misses: Durations,
+    pub(crate) bytes_sent: AtomicU64,
+    pub(crate) hits: DurationHistogram,
+    /// Durations of all responses other than hits.
+    pub(crate) misses: DurationHistogram,
 }
 
-/// How long responses took.
 #[derive(Debug, Default)]
-pub(crate) struct Durations {
-    /// In the order of [`LIMITS`], and those above.
-    classes: [AtomicU64; LIMITS.len() + 1],
+pub(crate) struct DurationHistogram {
+    /// In the order of [`BUCKET_BOUNDS`], followed by the overflow bucket.
+    buckets: [AtomicU64; BUCKET_BOUNDS.len() + 1],
     nanoseconds: AtomicU64,
 }
 
@@ -56,7 +55,7 @@ impl ResponseCounters {
         status: u16,
         outcome: Option<Outcome>,
         is_for_edge: bool,
-        took: Duration,
+        duration: Duration,
     ) {
         let statuses = if is_for_edge { &self.edge_statuses } else { &self.statuses };
         let class = usize::from(status / 100).checked_sub(1);
@@ -64,15 +63,15 @@ impl ResponseCounters {
             count.fetch_add(1, Ordering::Relaxed);
         }
         if outcome.is_some_and(Outcome::is_hit) {
-            return self.hits.count(took);
+            return self.hits.count(duration);
         }
-        self.misses.count(took);
+        self.misses.count(duration);
         if matches!(outcome, Some(Outcome::Forwarded(_))) && !is_for_edge {
             self.forwarded.fetch_add(1, Ordering::Relaxed);
         }
     }
 
-    /// All responses with the class of statuses at this index of [`STATUSES`].
+    /// All responses with the class of statuses at this index of [`STATUS_CLASSES`].
     pub(crate) fn read_class(&self, index: usize) -> u64 {
         let both = self.statuses.get(index).into_iter().chain(self.edge_statuses.get(index));
         both.map(|count| count.load(Ordering::Relaxed)).sum()
@@ -86,21 +85,21 @@ impl ResponseCounters {
     }
 }
 
-impl Durations {
-    fn count(&self, took: Duration) {
-        let class = LIMITS.iter().position(|limit| took <= *limit).unwrap_or(LIMITS.len());
-        if let Some(count) = self.classes.get(class) {
+impl DurationHistogram {
+    fn count(&self, duration: Duration) {
+        let bucket = BUCKET_BOUNDS.iter().position(|limit| duration <= *limit).unwrap_or(BUCKET_BOUNDS.len());
+        if let Some(count) = self.buckets.get(bucket) {
             count.fetch_add(1, Ordering::Relaxed);
         }
-        let nanoseconds = u64::try_from(took.as_nanos()).unwrap_or(u64::MAX);
+        let nanoseconds = u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX);
         self.nanoseconds.fetch_add(nanoseconds, Ordering::Relaxed);
     }
 
-    /// The sum in seconds, and the count of each class.
-    pub(crate) fn read(&self) -> (f64, [u64; LIMITS.len() + 1]) {
+    /// The sum in seconds, and the count of each bucket.
+    pub(crate) fn read(&self) -> (f64, [u64; BUCKET_BOUNDS.len() + 1]) {
         let nanoseconds = self.nanoseconds.load(Ordering::Relaxed);
-        let classes = self.classes.each_ref().map(|count| count.load(Ordering::Relaxed));
-        (Duration::from_nanos(nanoseconds).as_secs_f64(), classes)
+        let buckets = self.buckets.each_ref().map(|count| count.load(Ordering::Relaxed));
+        (Duration::from_nanos(nanoseconds).as_secs_f64(), buckets)
     }
 }
 

@@ -5,26 +5,26 @@ use std::sync::Arc;
 use http::{HeaderMap, Uri};
 
 use crate::http::destination::Destination;
-use crate::purge::seen_as::SeenAs;
+use crate::purge::client_targets::ClientTargets;
 use crate::site::Site;
 use crate::site::cache_key::format_purge_target;
-use crate::site::evaluate::asked;
-use crate::site::rules::Matched;
+use crate::site::evaluate::request_url;
+use crate::site::rules::RuleSet;
 
-/// The target by which key and origin know a request, and where its client sees the response. `None`: no rule
-/// rewrites it. The rules for what is stored are those that match the new target.
+/// The rewritten target, which the cache key and the origin use, and the client-facing URL. `None`:
+/// no rule rewrites it. Caching follows the rules that match the new target.
 pub(crate) fn rewrite_target(
     site: &Site,
-    matched: Matched,
+    matched: RuleSet,
     scheme: &str,
     target: &Destination<'_>,
-    fields: &HeaderMap,
-    seen_as: Option<&SeenAs>,
-) -> Option<(Uri, Arc<SeenAs>)> {
-    let to =
-        target.replace_target(&site.rewrite(matched)?.target(&asked(scheme, target, fields)))?;
-    if Destination::resolve(&to).format_target() == target.format_target() {
+    headers: &HeaderMap,
+    client_targets: Option<&ClientTargets>,
+) -> Option<(Uri, Arc<ClientTargets>)> {
+    let rewritten =
+        target.replace_target(&site.rewrite(matched)?.target(&request_url(scheme, target, headers)))?;
+    if Destination::resolve(&rewritten).format_target() == target.format_target() {
         return None;
     }
-    Some((to, SeenAs::at(&format_purge_target(site, target), seen_as)))
+    Some((rewritten, ClientTargets::prepend(&format_purge_target(site, target), client_targets)))
 }

@@ -12,7 +12,8 @@ use crate::upstream::Upstream;
 /// The route of one rule.
 pub(crate) struct Route {
     pub(crate) rewrite: Rewrite,
-    /// Whether its server also gets paths as clients send them, so that access rules speak of its paths.
+    /// Whether clients also reach its server without a rewrite, so that access rules apply to that
+    /// server's paths.
     pub(crate) shares_server: bool,
 }
 
@@ -22,17 +23,17 @@ pub(crate) fn build_routes(site: &SiteConfig, origins: &[Arc<Upstream>]) -> Box<
         return Box::default();
     }
     let names = site.ordered_origins();
-    let find = |name| origins.get(names.iter().position(|known| *known == name)?);
-    let of_rules = site.rule.iter().filter(|rule| !rule.is_route()).flat_map(|rule| &rule.origin);
+    let find = |name| origins.get(names.iter().position(|candidate| *candidate == name)?);
+    let rule_origins = site.rule.iter().filter(|rule| !rule.is_route()).flat_map(|rule| &rule.origin);
     let direct: Vec<_> = site
         .primary_origins()
         .chain(&site.backup_origins)
-        .chain(of_rules)
+        .chain(rule_origins)
         .filter_map(find)
         .collect();
     let routes = site.rule.iter().map(|rule| {
         let origin = find(rule.origin.as_ref().filter(|_| rule.is_route())?)?;
-        let rewrite = Rewrite::new(rule.rewrite.as_deref()?, &spell_paths(rule).when)?;
+        let rewrite = Rewrite::new(rule.rewrite.as_deref()?, &normalize_paths(rule).when)?;
         Some(Route {
             rewrite,
             shares_server: direct.iter().any(|other| other.is_same_server(origin)),
@@ -42,11 +43,11 @@ pub(crate) fn build_routes(site: &SiteConfig, origins: &[Arc<Upstream>]) -> Box<
 }
 
 /// `rule` with its path patterns normalized as in cache keys.
-pub(super) fn spell_paths(rule: &SiteRule) -> SiteRule {
+pub(super) fn normalize_paths(rule: &SiteRule) -> SiteRule {
     let mut rule = rule.clone();
     for path in &mut rule.when.path {
-        let known = normalize_path(path.as_str()).parse();
-        *path = known.unwrap_or_else(|_unlike| path.clone());
+        let normalized = normalize_path(path.as_str()).parse();
+        *path = normalized.unwrap_or_else(|_invalid| path.clone());
     }
     rule
 }

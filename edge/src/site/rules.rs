@@ -2,20 +2,20 @@
 //! effect on requests and responses.
 //!
 //! All matching rules apply, in order; if two set the same key, the later one wins. Effects on the
-//! request (bypass, origin, cache key, request fields) are known before the lookup. Effects on the
+//! request (bypass, origin, cache key, request headers) are known before the lookup. Effects on the
 //! response are determined when it arrives, and are stored with it.
 //!
 //! # Invariants
-//! - A site without rules costs one comparison per request. Matching allocates nothing, and
-//!   looks only at the rules that the [`index`] finds for the path and host.
-//! - If a rule depends on something that is not in the cache key (host, header, parameter, client), its name
-//!   is added to the key. So one client's fields never determine what others get.
+//! - A site without rules costs one comparison per request. Matching allocates nothing, and checks
+//!   only the rules that the [`index`] finds for the path and host.
+//! - If a rule depends on something that is not in the cache key (host, header, parameter, client),
+//!   its name is added to the key. So one client's headers never determine what others get.
 
 mod glob;
-pub(crate) mod guards;
+pub(crate) mod access_matching;
 mod index;
-mod matched;
-mod of_response;
+mod rule_set;
+mod response_effects;
 mod request_headers;
 mod rule;
 #[cfg(test)]
@@ -36,36 +36,37 @@ use meridian_edge_rules::policy::Policy;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 
 use crate::http::cookies::find_cookies;
-use crate::http::extra_fields::{Change, Extra};
-use crate::purge::control_lag::Plan;
-use crate::purge::selector::BETWEEN;
+use crate::http::header_edits::{HeaderAction, AccessEffects};
+use crate::purge::control_lag::LagPolicy;
+use crate::purge::selector::TARGET_SEPARATOR;
 use crate::site::rules::index::RuleIndex;
-use crate::site::rules::rule::Rule;
+use crate::site::rules::rule::CompiledRule;
 use crate::site::visitor::Visitor;
 
-pub(crate) use self::matched::Matched;
-pub(crate) use self::of_response::OfResponse;
-pub(crate) use self::variables::Values;
-pub(crate) use self::when::{Seen, When};
+pub(crate) use self::rule_set::RuleSet;
+pub(crate) use self::response_effects::ResponseEffects;
+pub(crate) use self::variables::VariableValues;
+pub(crate) use self::when::{RuleInput, When};
 
 /// Characters that need no encoding in the part of the key that rules add.
-const IN_KEY: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'/');
+const KEY_ENCODE_SET: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'/');
 
 /// The rules of one site.
 #[derive(Debug, Default)]
 pub(crate) struct SiteRules {
-    rules: Box<[Rule]>,
+    rules: Box<[CompiledRule]>,
     index: RuleIndex,
-    /// Those that restrict clients or cancel such a rule, and their index for the readings of a path.
-    access_rules: Matched,
+    /// The rules that restrict clients or cancel such a rule, and their index for the
+    /// interpretations of a path.
+    access_rules: RuleSet,
     access_index: RuleIndex,
     /// Whether a condition or variable needs a [`crate::site::visitor::Visitor`].
     uses_visitor: bool,
     filters_cookies: bool,
     has_image_types: bool,
     has_deltas: bool,
-    /// Changes with any of the rules.
-    set: u64,
+    /// A hash of all rules.
+    fingerprint: u64,
     /// Whether any rule sets the behaviour without the control plane.
     has_control: bool,
     rewrites_by_header: bool,
@@ -73,21 +74,21 @@ pub(crate) struct SiteRules {
 }
 
 impl SiteRules {
-    /// `spelled` normalizes text as in cache keys. `check` has already validated the rules.
+    /// `normalize` normalizes text as in cache keys. `check` has already validated the rules.
     pub(crate) fn new(
         config: &[SiteRule],
         origins: &[&OriginRef],
-        spelled: impl Fn(&str) -> String,
+        normalize: impl Fn(&str) -> String,
     ) -> Self {
-        let rule = |config: &SiteRule| Rule::new(config, origins, &spelled);
+        let rule = |config: &SiteRule| CompiledRule::new(config, origins, &normalize);
         let mut hasher = DefaultHasher::new();
         format!("{config:?}").hash(&mut hasher);
         let has_control =
             config.iter().any(|rule| rule.control_loss.is_some() || rule.max_control_lag.is_some());
         let rewrites = config.iter().filter(|rule| rule.rewrite.is_some());
-        let rewrites_by_header = rewrites.flat_map(|rule| rule.conditions()).any(|one| {
+        let rewrites_by_header = rewrites.flat_map(|rule| rule.conditions()).any(|condition| {
             !matches!(
-                one,
+                condition,
                 Condition::Path(_)
                     | Condition::PathRegex(_)
                     | Condition::Host(_)
@@ -95,28 +96,28 @@ impl SiteRules {
                     | Condition::Query(_)
             )
         });
-        let rules: Box<[Rule]> = config.iter().map(rule).collect();
+        let rules: Box<[CompiledRule]> = config.iter().map(rule).collect();
         let all = || rules.iter().enumerate();
-        let of_access = || all().filter(|(_, rule)| rule.is_access_rule);
-        let is_of_client = |one| matches!(one, Condition::Network(_) | Condition::Country(_));
+        let access = || all().filter(|(_, rule)| rule.is_access_rule);
+        let needs_visitor = |condition| matches!(condition, Condition::Network(_) | Condition::Country(_));
         Self {
             index: RuleIndex::new(
-                all().map(|(place, rule)| (place, rule.when.list_anchors())).collect(),
+                all().map(|(index, rule)| (index, rule.when.list_anchors())).collect(),
             ),
-            access_rules: of_access().map(|(place, _)| place).collect(),
+            access_rules: access().map(|(index, _)| index).collect(),
             access_index: RuleIndex::new(
-                of_access()
-                    .map(|(place, rule)| (place, rule.when.list_reading_anchors()))
+                access()
+                    .map(|(index, rule)| (index, rule.when.list_decoded_anchors()))
                     .collect(),
             ),
             uses_visitor: config
                 .iter()
-                .any(|rule| rule.variables == Some(true) || rule.conditions().any(is_of_client)),
+                .any(|rule| rule.variables == Some(true) || rule.conditions().any(needs_visitor)),
             has_image_types: config.iter().any(|rule| rule.image_types.is_some()),
             has_deltas: config.iter().any(|rule| rule.delta.is_some()),
             filters_cookies: config.iter().any(|rule| rule.cookies.is_some()),
             rules,
-            set: hasher.finish(),
+            fingerprint: hasher.finish(),
             has_control,
             rewrites_by_header,
             has_signed: config.iter().any(|rule| rule.signed.is_some()),
@@ -141,155 +142,157 @@ impl SiteRules {
         self.rules.is_empty()
     }
 
-    /// A number that changes with any of the rules.
-    pub(crate) fn set(&self) -> u64 {
-        self.set
+    /// A hash that changes with any of the rules.
+    pub(crate) fn fingerprint(&self) -> u64 {
+        self.fingerprint
     }
 
     /// The rules that match a request, before the response is known.
-    pub(crate) fn matched(&self, seen: &Seen<'_>) -> Matched {
-        let host = seen.host.unwrap_or_default().trim_end_matches('.');
-        let candidates = self.index.find_candidates(seen.path.as_bytes(), host.as_bytes());
-        let matching = self.enumerate(candidates).filter(|(_, rule)| rule.matches_request(seen));
-        matching.map(|(place, _)| place).collect()
+    pub(crate) fn match_request(&self, input: &RuleInput<'_>) -> RuleSet {
+        let host = input.host.unwrap_or_default().trim_end_matches('.');
+        let candidates = self.index.find_candidates(input.path.as_bytes(), host.as_bytes());
+        let matching = self.enumerate(candidates).filter(|(_, rule)| rule.matches_request(input));
+        matching.map(|(index, _)| index).collect()
     }
 
-    fn enumerate(&self, set: Matched) -> impl DoubleEndedIterator<Item = (usize, &Rule)> + Clone {
-        set.places().filter_map(|place| Some((place, self.rules.get(place)?)))
+    fn enumerate(&self, set: RuleSet) -> impl DoubleEndedIterator<Item = (usize, &CompiledRule)> + Clone {
+        set.indices().filter_map(|index| Some((index, self.rules.get(index)?)))
     }
 
-    fn of(&self, matched: Matched) -> impl DoubleEndedIterator<Item = &Rule> {
+    fn select(&self, matched: RuleSet) -> impl DoubleEndedIterator<Item = &CompiledRule> {
         self.enumerate(matched).map(|(_, rule)| rule)
     }
 
-    /// Those of `matched` that do not depend on the response.
-    fn of_request(&self, matched: Matched) -> impl DoubleEndedIterator<Item = &Rule> {
-        self.of(matched).filter(|rule| !rule.needs_response)
+    /// The rules in `matched` that do not depend on the response.
+    fn request_rules(&self, matched: RuleSet) -> impl DoubleEndedIterator<Item = &CompiledRule> {
+        self.select(matched).filter(|rule| !rule.needs_response)
     }
 
     /// Whether the request bypasses the store.
-    pub(crate) fn bypasses(&self, matched: Matched) -> bool {
+    pub(crate) fn bypasses(&self, matched: RuleSet) -> bool {
         !matched.is_empty()
-            && self.of_request(matched).rev().find_map(|rule| rule.bypass) == Some(true)
+            && self.request_rules(matched).rev().find_map(|rule| rule.bypass) == Some(true)
     }
 
     /// Whether a response to the request may get a `last_resort`.
-    pub(crate) fn has_last_resort(&self, matched: Matched) -> bool {
-        self.of(matched).any(|rule| rule.ruled.last_resort.is_some_and(|limit| !limit.is_zero()))
+    pub(crate) fn has_last_resort(&self, matched: RuleSet) -> bool {
+        self.select(matched).any(|rule| rule.overrides.last_resort.is_some_and(|limit| !limit.is_zero()))
     }
 
-    /// The `delta` pattern, split at its stars, for the last of these URLs: that of the client.
-    pub(crate) fn find_delta_pattern(&self, places: &str) -> Option<Vec<String>> {
+    /// The `delta` pattern, split at its stars, for the last URL in `targets`, which is the
+    /// client's.
+    pub(crate) fn find_delta_pattern(&self, targets: &str) -> Option<Vec<String>> {
         if !self.has_deltas {
             return None;
         }
-        let path = places.rsplit(BETWEEN).next()?.split('?').next()?;
+        let path = targets.rsplit(TARGET_SEPARATOR).next()?.split('?').next()?;
         let (method, headers, visitor) = (&Method::GET, &HeaderMap::new(), &Visitor::UNKNOWN);
         let matched =
-            self.matched(&Seen { method, host: None, path, query: None, headers, visitor });
-        let last = self.of(matched).rev().find_map(|rule| rule.delta.as_ref())?;
+            self.match_request(&RuleInput { method, host: None, path, query: None, headers, visitor });
+        let last = self.select(matched).rev().find_map(|rule| rule.delta.as_ref())?;
         Some(last.as_ref()?.fill_pattern(path))
     }
 
     /// The query parameters in the key, if a rule sets them.
-    pub(crate) fn query(&self, matched: Matched) -> Option<&Query> {
-        self.of_request(matched).rev().find_map(|rule| rule.query.as_ref())
+    pub(crate) fn query(&self, matched: RuleSet) -> Option<&Query> {
+        self.request_rules(matched).rev().find_map(|rule| rule.query.as_ref())
     }
 
-    /// The behaviour without the control plane; `plan` is that of the site.
-    pub(crate) fn control(&self, matched: Matched, plan: Plan) -> Plan {
+    /// The behaviour without the control plane; `default` is the site's default.
+    pub(crate) fn lag_policy(&self, matched: RuleSet, default: LagPolicy) -> LagPolicy {
         if !self.has_control || matched.is_empty() {
-            return plan;
+            return default;
         }
-        let loss = self.of_request(matched).rev().find_map(|rule| rule.control_loss);
-        let limit = self.of_request(matched).rev().find_map(|rule| rule.max_control_lag);
-        Plan { loss: loss.unwrap_or(plan.loss), limit: limit.unwrap_or(plan.limit) }
+        let loss = self.request_rules(matched).rev().find_map(|rule| rule.control_loss);
+        let limit = self.request_rules(matched).rev().find_map(|rule| rule.max_control_lag);
+        LagPolicy { loss: loss.unwrap_or(default.loss), limit: limit.unwrap_or(default.limit) }
     }
 
     /// Index of the only origin to use, if a rule sets one.
-    pub(crate) fn origin(&self, matched: Matched) -> Option<usize> {
-        self.of_request(matched).rev().find_map(|rule| rule.origin)
+    pub(crate) fn origin(&self, matched: RuleSet) -> Option<usize> {
+        self.request_rules(matched).rev().find_map(|rule| rule.origin)
     }
 
     /// Adds the effects of rules to the key. Writes no spaces, which separate the parts of a key.
-    pub(crate) fn write_key(&self, into: &mut String, matched: Matched, fields: &HeaderMap) {
-        for rule in self.of(matched) {
+    pub(crate) fn write_key(&self, out: &mut String, matched: RuleSet, headers: &HeaderMap) {
+        for rule in self.select(matched) {
             if rule.in_key {
-                into.push_str(";rule=");
-                into.push_str(&rule.name);
+                out.push_str(";rule=");
+                out.push_str(&rule.name);
             }
             for name in &rule.key_headers {
-                into.push_str(";field=");
-                into.push_str(name.as_str());
-                for line in fields.get_all(name) {
-                    into.push('=');
-                    into.extend(percent_encode(line.as_bytes(), IN_KEY));
+                out.push_str(";field=");
+                out.push_str(name.as_str());
+                for line in headers.get_all(name) {
+                    out.push('=');
+                    out.extend(percent_encode(line.as_bytes(), KEY_ENCODE_SET));
                 }
             }
             for name in &rule.key_cookies {
-                into.push_str(";cookie=");
-                into.extend(percent_encode(name.as_bytes(), IN_KEY));
-                for value in find_cookies(fields, name) {
-                    into.push('=');
-                    into.extend(percent_encode(value, IN_KEY));
+                out.push_str(";cookie=");
+                out.extend(percent_encode(name.as_bytes(), KEY_ENCODE_SET));
+                for value in find_cookies(headers, name) {
+                    out.push('=');
+                    out.extend(percent_encode(value, KEY_ENCODE_SET));
                 }
             }
         }
     }
 
-    /// The largest request body, if a rule sets it.
-    pub(crate) fn body_size(&self, matched: Matched) -> Option<u64> {
-        self.of_request(matched).rev().find_map(|rule| rule.body_size)
+    /// The max request body size, if a rule sets it.
+    pub(crate) fn body_size(&self, matched: RuleSet) -> Option<u64> {
+        self.request_rules(matched).rev().find_map(|rule| rule.body_size)
     }
 
     /// Adds the headers of `response_set` that have variables, unless a later rule changes them again.
     pub(crate) fn add_variable_headers(
         &self,
-        matched: Matched,
-        values: &Values<'_>,
-        extra: &mut Extra,
+        matched: RuleSet,
+        values: &VariableValues<'_>,
+        effects: &mut AccessEffects,
     ) {
-        for (place, rule) in self.enumerate(matched) {
+        for (index, rule) in self.enumerate(matched) {
             let is_final = |name: &HeaderName| {
                 let later = self
                     .enumerate(matched)
-                    .filter(|(other, rule)| *other > place && !rule.needs_response);
+                    .filter(|(other, rule)| *other > index && !rule.needs_response);
                 !later.flat_map(|(_, rule)| &rule.response).any(|(other, _)| other == name)
             };
             for (name, template) in
                 rule.response_templates.iter().filter(|(name, _)| is_final(name))
             {
-                extra
-                    .push(name.clone(), template.fill(values).map_or(Change::Remove, Change::Fill));
+                effects
+                    .push(name.clone(), template.render(values).map_or(HeaderAction::Remove, HeaderAction::SetTemplate));
             }
         }
     }
 
     /// Whether two sets of rules agree on the origin of a request, its headers, and which requests share its response.
-    pub(crate) fn shape_alike(&self, one: Matched, other: Matched) -> bool {
-        !self.of(one.without(other).and(other.without(one))).any(Rule::shapes_request)
+    pub(crate) fn have_same_request_effects(&self, first: RuleSet, second: RuleSet) -> bool {
+        !self.select(first.without(second).union(second.without(first))).any(CompiledRule::affects_request)
     }
 
-    /// Whether that depends on anything but path and method.
-    pub(crate) fn shapes_conditionally(&self) -> bool {
-        self.rules.iter().any(|rule| rule.affects_key && rule.shapes_request())
+    /// Whether the origin, headers or sharing of a request depend on anything but its path and
+    /// method.
+    pub(crate) fn has_conditional_request_effects(&self) -> bool {
+        self.rules.iter().any(|rule| rule.affects_key && rule.affects_request())
     }
 
     /// Whether the cache key has the value of this header.
-    pub(crate) fn is_key_header(&self, matched: Matched, name: &HeaderName) -> bool {
-        self.of(matched).any(|rule| rule.key_headers.contains(name))
+    pub(crate) fn is_key_header(&self, matched: RuleSet, name: &HeaderName) -> bool {
+        self.select(matched).any(|rule| rule.key_headers.contains(name))
     }
 
     /// Whether the cache key has the value of this cookie.
-    pub(super) fn is_key_cookie(&self, matched: Matched, name: &[u8]) -> bool {
-        self.of(matched).flat_map(|rule| &rule.key_cookies).any(|keyed| keyed.as_bytes() == name)
+    pub(super) fn is_key_cookie(&self, matched: RuleSet, name: &[u8]) -> bool {
+        self.select(matched).flat_map(|rule| &rule.key_cookies).any(|keyed| keyed.as_bytes() == name)
     }
 
     /// Whether a rule fills this request header from variables.
-    pub(super) fn sets_header(&self, matched: Matched, name: &HeaderName) -> bool {
-        self.of_request(matched)
+    pub(super) fn sets_header(&self, matched: RuleSet, name: &HeaderName) -> bool {
+        self.request_rules(matched)
             .flat_map(|rule| &rule.request_templates)
-            .any(|(own, _)| own == name)
+            .any(|(header, _)| header == name)
     }
 
     /// Removes the response headers that any rule fills from variables: their values are for one request.
@@ -300,32 +303,32 @@ impl SiteRules {
     }
 
     /// The effects on a response to a request that matched these rules.
-    pub(crate) fn of_response(
+    pub(crate) fn response_effects(
         &self,
-        matched: Matched,
+        matched: RuleSet,
         policy: &Policy,
         status: StatusCode,
-        fields: &HeaderMap,
-    ) -> OfResponse {
-        let mut said = OfResponse::none(policy);
+        headers: &HeaderMap,
+    ) -> ResponseEffects {
+        let mut effects = ResponseEffects::none(policy);
         if matched.is_empty() {
-            return said;
+            return effects;
         }
-        said.amendment.set = self.set;
-        let of_cache = self.of(matched).filter(|rule| !rule.is_before_cache);
-        for rule in of_cache.filter(|rule| rule.matches_response(status, fields)) {
-            rule.say(&mut said, status);
+        effects.edits.set = self.fingerprint;
+        let cache_rules = self.select(matched).filter(|rule| !rule.is_access_only);
+        for rule in cache_rules.filter(|rule| rule.matches_response(status, headers)) {
+            rule.apply_to_response(&mut effects, status);
         }
-        said
+        effects
     }
 
     /// The names of the matching rules, and whether each also depends on the response.
-    pub(crate) fn names(&self, matched: Matched) -> impl Iterator<Item = (&str, bool)> {
-        self.of(matched).map(|rule| (&*rule.name, rule.needs_response))
+    pub(crate) fn names(&self, matched: RuleSet) -> impl Iterator<Item = (&str, bool)> {
+        self.select(matched).map(|rule| (&*rule.name, rule.needs_response))
     }
 
     /// Describes the effects of a rule.
-    pub(crate) fn does(&self, name: &str) -> Vec<String> {
-        self.rules.iter().find(|rule| &*rule.name == name).map(Rule::words).unwrap_or_default()
+    pub(crate) fn describe_effects(&self, name: &str) -> Vec<String> {
+        self.rules.iter().find(|rule| &*rule.name == name).map(CompiledRule::describe_effects).unwrap_or_default()
     }
 }

@@ -1,11 +1,11 @@
-//! What a changed configuration replaces while the edge runs, apart from the sites.
+//! The reloadable settings of an edge, other than its sites.
 //!
 //! # Invariants
-//! - It is replaced as a whole, and an origin whose configuration stays the same goes on with its connections, limits
-//!   and breaker. A running request keeps the origins that it began with.
-//! - A hit reads it once.
+//! - They are replaced atomically. An origin whose configuration is unchanged keeps its
+//!   connections, limits and breaker. A running request keeps the origins that it started with.
+//! - A hit reads them once.
 
-pub(crate) mod client_countries;
+pub(crate) mod geoip;
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -17,54 +17,55 @@ use meridian_control_node::identity::Identity;
 use meridian_control_node::tokens::Tokens;
 
 use crate::error::RunError;
-use crate::site::settings::client_countries::ClientCountries;
+use crate::site::settings::geoip::GeoIpResolver;
 use crate::sys::clock::SharedClock;
 use crate::upstream::shields::Shields;
-use crate::upstream::{Earlier, Limits, Upstream};
+use crate::upstream::{PreviousUpstreams, UpstreamLimits, Upstream};
 
 /// The settings that all listeners and cores share.
-pub(crate) type SharedSettings = Arc<ArcSwap<Settings>>;
+pub(crate) type SharedSettings = Arc<ArcSwap<EdgeSettings>>;
 
-/// See the module.
 #[derive(Clone)]
-pub(crate) struct Settings {
+pub(crate) struct EdgeSettings {
     /// Shared with open connections.
     pub(crate) accept: Arc<Accept>,
-    pub(crate) silence: Silence,
+    pub(crate) stall_timeouts: StallTimeouts,
     pub(crate) cache: Cache,
     /// Memory limit of pinned responses, in addition to the store.
-    pub(crate) pinned: u64,
+    pub(crate) pin_capacity: u64,
     pub(crate) upstreams: Vec<Arc<Upstream>>,
-    /// The upstreams that are asked before the origins.
+    /// The upstreams that are tried before the origins.
     pub(crate) shields: Shields,
     /// `metrics.max_label_values`.
     pub(crate) max_label_values: usize,
     /// The tokens of operators.
     pub(crate) tokens: Arc<Tokens>,
-    /// Where the countries of clients are known from.
-    pub(crate) countries: Arc<ClientCountries>,
+    /// Looks up the countries of clients.
+    pub(crate) geoip: Arc<GeoIpResolver>,
 }
 
-/// Limits for a request in flight without a byte in either direction: longer than any upstream may take.
+/// Timeouts for a request in flight without a byte in either direction: longer than any upstream
+/// may take.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Silence {
-    pub(crate) usual: Duration,
+pub(crate) struct StallTimeouts {
+    pub(crate) default: Duration,
     /// While a stream is in flight.
-    pub(crate) of_streams: Duration,
+    pub(crate) streams: Duration,
 }
 
-impl Silence {
+impl StallTimeouts {
     /// The longer limit of each kind.
     fn max(self, other: Self) -> Self {
         Self {
-            usual: self.usual.max(other.usual),
-            of_streams: self.of_streams.max(other.of_streams),
+            default: self.default.max(other.default),
+            streams: self.streams.max(other.streams),
         }
     }
 }
 
-impl Settings {
-    /// Reads the files that `config` names. `certificate` is what this edge shows its shields. Blocks.
+impl EdgeSettings {
+    /// Reads the files that `config` names. `certificate` is the one that this edge presents to its
+    /// shields. Blocks.
     ///
     /// # Errors
     /// If one of them, or an origin, cannot be used.
@@ -74,74 +75,75 @@ impl Settings {
         cores: usize,
         clock: &SharedClock,
     ) -> Result<Self, RunError> {
-        let upstreams = Upstream::all(config, certificate, cores, clock, None)?;
-        let countries = Arc::new(ClientCountries::open(&config.geoip)?);
-        Self::of(config, upstreams, countries)
+        let upstreams = Upstream::build_all(config, certificate, cores, clock, None)?;
+        let geoip = Arc::new(GeoIpResolver::open(&config.geoip)?);
+        Self::build(config, upstreams, geoip)
     }
 
-    /// The same after these settings, which came from `before`.
+    /// Builds the settings for `config`, reusing what is unchanged in these settings, which came
+    /// from `old_config`.
     ///
     /// # Errors
     /// As for [`Self::read`].
-    pub(crate) fn changed(
+    pub(crate) fn reload(
         &self,
-        before: &EdgeConfig,
+        old_config: &EdgeConfig,
         config: &EdgeConfig,
         certificate: &Identity,
         cores: usize,
         clock: &SharedClock,
     ) -> Result<Self, RunError> {
-        let earlier = Earlier { config: before, upstreams: &self.upstreams };
-        let upstreams = Upstream::all(config, certificate, cores, clock, Some(earlier))?;
-        let countries = if before.geoip == config.geoip {
-            Arc::clone(&self.countries)
+        let previous = PreviousUpstreams { config: old_config, upstreams: &self.upstreams };
+        let upstreams = Upstream::build_all(config, certificate, cores, clock, Some(previous))?;
+        let geoip = if old_config.geoip == config.geoip {
+            Arc::clone(&self.geoip)
         } else {
-            Arc::new(ClientCountries::open(&config.geoip)?)
+            Arc::new(GeoIpResolver::open(&config.geoip)?)
         };
-        let next = Self::of(config, upstreams, countries)?;
+        let next = Self::build(config, upstreams, geoip)?;
         // Requests in flight may still wait for an origin with longer limits.
-        Ok(Self { silence: next.silence.max(self.silence), ..next })
+        Ok(Self { stall_timeouts: next.stall_timeouts.max(self.stall_timeouts), ..next })
     }
 
-    fn of(
+    fn build(
         config: &EdgeConfig,
         upstreams: Vec<Arc<Upstream>>,
-        countries: Arc<ClientCountries>,
+        geoip: Arc<GeoIpResolver>,
     ) -> Result<Self, RunError> {
         let max_label_values = config.metrics.clone().unwrap_or_default().max_label_values;
         Ok(Self {
             max_label_values: usize::try_from(max_label_values.get()).unwrap_or(usize::MAX),
-            silence: silence(&config.accept, &upstreams),
+            stall_timeouts: compute_stall_timeouts(&config.accept, &upstreams),
             accept: Arc::new(config.accept.clone()),
             cache: config.cache.clone(),
-            pinned: config.seeding.pinned_of(config.cache.capacity).get(),
-            shields: Shields::of(&upstreams),
+            pin_capacity: config.seeding.pinned_of(config.cache.capacity).get(),
+            shields: Shields::from_upstreams(&upstreams),
             upstreams,
             tokens: Arc::new(Tokens::read(&config.token)?),
-            countries,
+            geoip,
         })
     }
 
-    /// Raises the limits of silence to what the origins of sites need. `None`: they are long enough.
-    pub(crate) fn cover_origins(&self, upstreams: &[Arc<Upstream>]) -> Option<Self> {
-        let silence = self.silence.max(silence(&self.accept, upstreams));
-        (silence != self.silence).then(|| Self { silence, ..self.clone() })
+    /// Raises the stall timeouts to cover the origins of sites. `None`: they are long enough.
+    pub(crate) fn extend_stall_timeouts(&self, upstreams: &[Arc<Upstream>]) -> Option<Self> {
+        let stall_timeouts = self.stall_timeouts.max(compute_stall_timeouts(&self.accept, upstreams));
+        (stall_timeouts != self.stall_timeouts).then(|| Self { stall_timeouts, ..self.clone() })
     }
 
     /// Whether `peer` is one of `accept.trusted_proxies`.
-    pub(crate) fn trusts(&self, peer: IpAddr) -> bool {
+    pub(crate) fn is_trusted_proxy(&self, peer: IpAddr) -> bool {
         self.accept.trusted_proxies.contains(peer)
     }
 }
 
-fn silence(accept: &Accept, upstreams: &[Arc<Upstream>]) -> Silence {
-    let longest = |between: fn(&Limits) -> Duration| {
-        let each = upstreams.iter().map(|upstream| &upstream.limits);
-        let longest = each.map(|limits| limits.total + between(limits)).max();
-        accept.send_timeout.get() + longest.unwrap_or_default()
+fn compute_stall_timeouts(accept: &Accept, upstreams: &[Arc<Upstream>]) -> StallTimeouts {
+    let max = |between: fn(&UpstreamLimits) -> Duration| {
+        let all_limits = upstreams.iter().map(|upstream| &upstream.limits);
+        let max = all_limits.map(|limits| limits.total + between(limits)).max();
+        accept.send_timeout.get() + max.unwrap_or_default()
     };
-    Silence {
-        usual: longest(|limits| limits.between_bytes),
-        of_streams: longest(|limits| limits.between_events),
+    StallTimeouts {
+        default: max(|limits| limits.between_bytes),
+        streams: max(|limits| limits.between_events),
     }
 }

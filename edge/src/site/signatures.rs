@@ -1,5 +1,5 @@
-//! Signatures in URLs: which ones a site demands, and how they are taken out. Neither keys nor purges, seeds and
-//! `explain` know them.
+//! Signed URLs: which signatures a site requires, and how they are removed. Cache keys, purges,
+//! seeds and `explain` use URLs without them.
 
 use http::uri::PathAndQuery;
 use http::{HeaderMap, Method, Uri};
@@ -12,28 +12,28 @@ use crate::site::rewrite::rewrite_target;
 use crate::site::visitor::Visitor;
 use crate::site::{Site, evaluate};
 
-/// The signatures that the site demands for `target`, or for the URL that it is rewritten to.
-pub(crate) fn demanded<'s>(site: &'s Site, target: &Uri) -> Option<&'s Signed> {
+/// The signature policy for `target`, or for the URL that it is rewritten to.
+pub(crate) fn find_signature_policy<'s>(site: &'s Site, target: &Uri) -> Option<&'s Signed> {
     if site.access_rules.is_empty() {
         return None;
     }
     let headers = &HeaderMap::new();
     let find_rule = |target: &Uri| {
         let target = &Destination::resolve(target);
-        let matched = evaluate::matched_by_url(site, target);
+        let matched = evaluate::match_rules_by_url(site, target);
         let rules =
             AccessRules::select(site, matched, &Method::GET, target, headers, &Visitor::UNKNOWN)
                 .signed;
-        site.access_rules.get(rules.places().next_back()?)?.signed.as_ref()?.as_ref()
+        site.access_rules.get(rules.indices().next_back()?)?.signed.as_ref()?.as_ref()
     };
     find_rule(target).or_else(|| {
         let target = &Destination::resolve(target);
-        let matched = evaluate::matched_by_url(site, target);
+        let matched = evaluate::match_rules_by_url(site, target);
         find_rule(&rewrite_target(site, matched, "http", target, headers, None)?.0)
     })
 }
 
-/// `target` without the signatures that the site would take out of a request. `None`: it has none.
+/// `target` without the signatures that the site would remove from a request. `None`: it has none.
 pub(crate) fn without_signature(site: &Site, target: &Uri) -> Option<Uri> {
     let in_path = split_token(target.path()).filter(|_| site.rules.has_signed());
     let stripped = in_path.and_then(|(_, path)| replace_target(target, path, target.query()));
@@ -41,7 +41,7 @@ pub(crate) fn without_signature(site: &Site, target: &Uri) -> Option<Uri> {
 }
 
 fn remove_from_query(site: &Site, target: &Uri) -> Option<Uri> {
-    let signed = demanded(site, target)?;
+    let signed = find_signature_policy(site, target)?;
     let (_signature, rest) = taken_from_query(target.query()?, &signed.parameter)?;
     replace_target(target, target.path(), rest.as_deref())
 }

@@ -2,11 +2,11 @@
 
 use http::{HeaderName, HeaderValue};
 
-use crate::upstream::peer_edges::ROLLOUT;
+use crate::upstream::shield_protocol::ROLLOUT;
 
 /// A site's part in a staged rollout.
 #[derive(Clone, PartialEq)]
-pub(crate) struct Stage<S> {
+pub(crate) struct RolloutStage<S> {
     /// The id of the rollout.
     pub(crate) id: u64,
     /// Whether shields have this version, too.
@@ -15,7 +15,7 @@ pub(crate) struct Stage<S> {
     pub(crate) base: Option<S>,
 }
 
-impl<S> Stage<S> {
+impl<S> RolloutStage<S> {
     /// The header that names this version in requests to a shield.
     pub(crate) fn to_header(&self) -> (HeaderName, HeaderValue) {
         (ROLLOUT, self.id.into())

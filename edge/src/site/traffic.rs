@@ -1,9 +1,10 @@
-//! What the edge knows about its traffic, for `meridian traffic`, `site try` and the console.
+//! Traffic analytics, for `meridian traffic`, `site try` and the console.
 //!
-//! - [`of_site`], [`findings`], [`history`]: the details of a site's misses, and its counts by minute
+//! - [`site_traffic`], [`findings`], [`history`]: the details of a site's misses, and its counts by
+//!   minute
 //! - [`inputs`], [`recent_paths`]: how two requests for one path differ
-//! - [`top_lists`], [`tails`]: URLs and clients, summed up and live
-//! - [`trials`], [`shadow`], [`simulation`]: a proposed site in the shadow of live traffic
+//! - [`top_lists`], [`tails`]: URLs and clients, aggregated and live
+//! - [`trials`], [`shadow`], [`simulation`]: a proposed site, evaluated on mirrored live traffic
 //!
 //! # Invariants
 //! - Nothing here affects a response.
@@ -13,7 +14,7 @@
 pub(crate) mod findings;
 pub(crate) mod history;
 pub(crate) mod inputs;
-pub(crate) mod of_site;
+pub(crate) mod site_traffic;
 pub(crate) mod recent_paths;
 pub(crate) mod shadow;
 mod simulation;
@@ -31,15 +32,15 @@ use crate::site::traffic::tails::Tails;
 use crate::site::traffic::top_lists::TopLists;
 use crate::site::traffic::trials::Trials;
 
-/// Requests of each core and second that all count in the top lists, so that those of a quiet edge
-/// are exact.
-const UNSAMPLED: u32 = 64;
-/// Beyond these, one request in this many counts.
+/// Requests per core and second that the top lists count without sampling, so that those of a quiet
+/// edge are exact.
+const EXACT_PER_SECOND: u32 = 64;
+/// Further requests are sampled at one in this many.
 const SAMPLE_RATE: u32 = 32;
 
 /// The part that all sites of an edge share.
 #[derive(Debug)]
-pub(crate) struct Traffic {
+pub(crate) struct TrafficAnalytics {
     pub(crate) recent_paths: RecentPaths,
     pub(crate) top_lists: TopLists,
     pub(crate) tails: Tails,
@@ -48,7 +49,7 @@ pub(crate) struct Traffic {
     samplers: Box<[[Sampler; 2]]>,
 }
 
-/// Only its core counts it down.
+/// Only its own core decrements it.
 #[derive(Debug)]
 #[repr(align(128))]
 struct Sampler {
@@ -56,17 +57,17 @@ struct Sampler {
     to_skip: AtomicU32,
 }
 
-/// A request that the top lists or a tail want to see.
+/// A request that is selected for the top lists or a tail.
 #[derive(Debug)]
-pub(crate) struct Watch {
-    pub(crate) traffic: Arc<Traffic>,
+pub(crate) struct TrafficSample {
+    pub(crate) traffic: Arc<TrafficAnalytics>,
     /// The number of requests that it represents in the top lists; may be 0.
     pub(crate) weight: u32,
 }
 
-impl Traffic {
+impl TrafficAnalytics {
     pub(crate) fn new(config: &Config, cores: usize) -> Arc<Self> {
-        let sampler = |()| Sampler { unsampled: UNSAMPLED.into(), to_skip: 0.into() };
+        let sampler = |()| Sampler { unsampled: EXACT_PER_SECOND.into(), to_skip: 0.into() };
         Arc::new(Self {
             recent_paths: RecentPaths::new(config.remembered),
             top_lists: TopLists::new(config.top),
@@ -76,10 +77,10 @@ impl Traffic {
         })
     }
 
-    /// Decides whether the next request of `core` is wanted.
-    pub(crate) fn watch(self: &Arc<Self>, core: usize) -> Option<Watch> {
+    /// Decides whether the next request of `core` is recorded.
+    pub(crate) fn sample_request(self: &Arc<Self>, core: usize) -> Option<TrafficSample> {
         let weight = self.samplers.get(core).map_or(0, |[all, _]| all.draw_weight());
-        (weight > 0 || self.tails.is_active()).then(|| Watch { traffic: Arc::clone(self), weight })
+        (weight > 0 || self.tails.is_active()).then(|| TrafficSample { traffic: Arc::clone(self), weight })
     }
 
     /// The number of misses that the next one of `core` represents in the top lists; may be 0.
@@ -92,15 +93,15 @@ impl Traffic {
         self.samplers
             .iter()
             .flatten()
-            .for_each(|one| one.unsampled.store(UNSAMPLED, Ordering::Relaxed));
+            .for_each(|sampler| sampler.unsampled.store(EXACT_PER_SECOND, Ordering::Relaxed));
     }
 }
 
 impl Sampler {
     fn draw_weight(&self) -> u32 {
-        let count_down = |left: &AtomicU32| {
-            let next = left.load(Ordering::Relaxed).checked_sub(1);
-            next.inspect(|next| left.store(*next, Ordering::Relaxed)).is_some()
+        let count_down = |remaining: &AtomicU32| {
+            let next = remaining.load(Ordering::Relaxed).checked_sub(1);
+            next.inspect(|next| remaining.store(*next, Ordering::Relaxed)).is_some()
         };
         if count_down(&self.unsampled) {
             return 1;
@@ -119,10 +120,10 @@ mod tests {
 
     #[test]
     fn weights_add_up_to_the_requests() {
-        let traffic = Traffic::new(&Config::default(), 1);
-        let add = |count| (0..count).filter_map(|_| traffic.watch(0)).map(|one| one.weight).sum();
-        let (exact, sampled): (u32, u32) = (add(UNSAMPLED), add(1_000_000));
-        assert_eq!(exact, UNSAMPLED);
+        let traffic = TrafficAnalytics::new(&Config::default(), 1);
+        let add = |count| (0..count).filter_map(|_| traffic.sample_request(0)).map(|one| one.weight).sum();
+        let (exact, sampled): (u32, u32) = (add(EXACT_PER_SECOND), add(1_000_000));
+        assert_eq!(exact, EXACT_PER_SECOND);
         assert!(sampled.abs_diff(1_000_000) < 30_000, "{sampled}"); // 9 standard deviations
     }
 }

@@ -1,4 +1,5 @@
-//! Gives [`meridian_edge_rules::verdict::judge`] the policy that a site's rules and function set for one response.
+//! Calls [`meridian_edge_rules::verdict::judge`] with the policy that a site's rules and function
+//! set for one response.
 
 use http::HeaderMap;
 use meridian_edge_rules::exchange::{Exchange, ResponseView};
@@ -9,26 +10,27 @@ use meridian_edge_rules::verdict::{self, Request, Source, Verdict};
 
 use crate::functions::cache_entry::build_entry_policy;
 use crate::functions::cache_options::CacheOptions;
-use crate::http::signed::keeps_codings;
+use crate::http::signed::must_keep_accept_encoding;
 use crate::site::Site;
 use crate::site::identity::identify;
-use crate::site::rules::{Matched, OfResponse};
-use crate::store::header_lines::{Fields as _, HeaderLines};
+use crate::site::rules::{RuleSet, ResponseEffects};
+use crate::store::header_lines::{HeaderFormat as _, HeaderLines};
 
 /// The request that a response answers, at its site.
 #[derive(Clone, Copy)]
 pub(crate) struct SiteRequest<'a> {
     pub(crate) site: &'a Site,
-    pub(crate) matched: Matched,
+    pub(crate) matched: RuleSet,
     /// After the site's rules.
     pub(crate) headers: &'a HeaderMap,
     pub(crate) identity: &'a Identity,
-    /// Those of a function's `fetch()`.
+    /// The options of a function's `fetch()`.
     pub(crate) options: Option<&'a CacheOptions>,
 }
 
 impl SiteRequest<'_> {
-    /// Whether `response` may be cached, and what it means for older ones. Its heads have the changes of the rules.
+    /// Whether `response` may be cached, and its effect on older ones. The heads in the verdict
+    /// include the rules' header edits.
     pub(crate) fn judge(
         &self,
         source: Source<'_>,
@@ -38,7 +40,7 @@ impl SiteRequest<'_> {
         let request = Request {
             headers: self.headers,
             identity: self.identity,
-            keeps_codings: keeps_codings(self.headers),
+            keeps_codings: must_keep_accept_encoding(self.headers),
             has_site_authorization: self.options.is_some_and(|options| options.has_own_credentials),
         };
         if self.matched.is_empty() && self.options.is_none() && !matches!(source, Source::CacheApi)
@@ -50,21 +52,21 @@ impl SiteRequest<'_> {
             rules.policy.ruled.bypass = false;
         } else if let Source::CacheApi = source {
             rules =
-                OfResponse::none(&build_entry_policy(&self.site.policy, rules.policy.ruled.bypass));
+                ResponseEffects::none(&build_entry_policy(&self.site.policy, rules.policy.ruled.bypass));
         }
-        let headers = rules.kept(response.headers);
+        let headers = rules.filter_headers(response.headers);
         let response = ResponseView { status: response.status, headers: &headers };
         let mut verdict = verdict::judge(&request, source, &response, &rules.policy, times);
         verdict.new = verdict.new.map(|draft| {
             let mut head = draft.finish(|| response.headers.clone());
-            amend(&mut head, &rules);
+            apply_header_edits(&mut head, &rules);
             head.map_headers(Some)
         });
         if let Some(copy) = &mut verdict.last_resort {
-            amend(copy, &rules);
+            apply_header_edits(copy, &rules);
         }
         if let Some(personal) = &mut verdict.personal_headers {
-            rules.amendment.changes.iter().for_each(|(name, _)| drop(personal.remove(name)));
+            rules.edits.changes.iter().for_each(|(name, _)| drop(personal.remove(name)));
         }
         verdict
     }
@@ -77,16 +79,16 @@ impl SiteRequest<'_> {
     ) -> StoredHead {
         let rules = self.apply_rules(response);
         let response =
-            ResponseView { status: response.status, headers: &rules.kept(response.headers) };
+            ResponseView { status: response.status, headers: &rules.filter_headers(response.headers) };
         let mut head = StoredHead::for_one_client(&response, &rules.policy, times);
-        amend(&mut head, &rules);
+        apply_header_edits(&mut head, &rules);
         head
     }
 
-    fn apply_rules(&self, response: &ResponseView<'_>) -> OfResponse {
+    fn apply_rules(&self, response: &ResponseView<'_>) -> ResponseEffects {
         let Self { site, matched, options, .. } = *self;
         let mut rules =
-            site.rules.of_response(matched, &site.policy, response.status, response.headers);
+            site.rules.response_effects(matched, &site.policy, response.status, response.headers);
         options.inspect(|options| options.apply(response.status, &mut rules.policy.ruled));
         rules
     }
@@ -95,7 +97,7 @@ impl SiteRequest<'_> {
 /// The head that the site would cache for a GET with these `headers`. For reports, which cache nothing.
 pub(crate) fn predict_head(
     site: &Site,
-    matched: Matched,
+    matched: RuleSet,
     headers: &HeaderMap,
     response: &ResponseView<'_>,
     times: &Exchange,
@@ -106,10 +108,10 @@ pub(crate) fn predict_head(
     Ok(draft.finish(|| response.headers.clone()).into_head())
 }
 
-fn amend(head: &mut StoredHead, rules: &OfResponse) {
-    if !rules.amendment.rules.is_empty() {
+fn apply_header_edits(head: &mut StoredHead, rules: &ResponseEffects) {
+    if !rules.edits.rules.is_empty() {
         // The originals are kept, and must not hold on to the buffer that they arrived in.
-        head.headers = HeaderLines::of(&head.headers).to_map();
-        head.amend(&rules.amendment);
+        head.headers = HeaderLines::from_map(&head.headers).to_map();
+        head.amend(&rules.edits);
     }
 }

@@ -1,13 +1,12 @@
-//! What rules know of a client beyond its request.
+//! Client attributes that rules can use, beyond the request itself.
 //!
-//! The first edge determines it once, and only for sites whose rules use it. Shields and subrequests get that value, so
-//! all of them match the same rules.
+//! The first edge determines them once, and only for sites whose rules use them. Shields and
+//! subrequests inherit that value, so all of them match the same rules.
 
 use std::net::IpAddr;
 
 use meridian_edge_access::countries::Country;
 
-/// See the module.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Visitor {
     /// `None` for the edge's own requests, such as seeds.

@@ -8,9 +8,9 @@ use meridian_edge_rules::decide::Fwd;
 
 use crate::downstream::client_request::ClientRequest;
 use crate::http::host::without_port;
-use crate::purge::selector::BETWEEN;
+use crate::purge::selector::TARGET_SEPARATOR;
 use crate::site::Site;
-use crate::site::traffic::findings::Miss;
+use crate::site::traffic::findings::MissDetail;
 use crate::state::Core;
 
 /// `None`: the request is in no statistics.
@@ -18,12 +18,12 @@ pub(super) fn count_miss(
     core: &Core,
     site: &Site,
     client: &ClientRequest,
-    why: Fwd,
+    reason: Fwd,
     status: StatusCode,
     waited: Duration,
 ) -> Option<Cause> {
     let counters = core.counters(site)?;
-    let miss = choose_cause(site, client, why, status);
+    let miss = choose_cause(site, client, reason, status);
     let micros = u64::try_from(waited.as_micros()).unwrap_or(u64::MAX);
     counters.count_miss(miss.cause, micros);
     if !miss.detail.is_empty() {
@@ -35,9 +35,9 @@ pub(super) fn count_miss(
         return Some(miss.cause);
     }
     // Like the other lists, these name the URL of the client rather than that after a rewrite.
-    let seen = client.seen_as.as_ref().and_then(|seen| seen.as_str().rsplit(BETWEEN).next());
+    let client_target = client.client_targets.as_ref().and_then(|client_target| client_target.as_str().rsplit(TARGET_SEPARATOR).next());
     let host = client.authority.as_deref().and_then(without_port).unwrap_or_default();
-    let name = [host, strip_query(seen.unwrap_or(&client.target))].map(str::as_bytes);
+    let name = [host, strip_query(client_target.unwrap_or(&client.target))].map(str::as_bytes);
     let amounts = [
         (TopList::Misses, weight),
         (TopList::OriginTime, weight * micros),
@@ -51,31 +51,31 @@ pub(crate) fn strip_query(target: &str) -> &str {
     target.split_once('?').map_or(target, |(path, _)| path)
 }
 
-/// What keeps a request from the cache counts first, then what keeps its response out, and last what
-/// became of an earlier response.
-fn choose_cause(site: &Site, client: &ClientRequest, why: Fwd, status: StatusCode) -> Miss {
-    let fallback = match why {
-        Fwd::Method => return Miss::new(Cause::Method, name_method(&client.method)),
+/// Precedence: why the request bypassed the cache, then why its response was not cached, then why
+/// an earlier response is gone.
+fn choose_cause(site: &Site, client: &ClientRequest, reason: Fwd, status: StatusCode) -> MissDetail {
+    let fallback = match reason {
+        Fwd::Method => return MissDetail::new(Cause::Method, name_method(&client.method)),
         Fwd::Bypass if site.rules.bypasses(client.matched) => {
-            return Miss::new(Cause::Rule, "bypass");
+            return MissDetail::new(Cause::Rule, "bypass");
         }
-        Fwd::Bypass if site.lost(client.matched, client.since).is_some() => {
-            return Miss::new(Cause::Rule, "control-loss");
+        Fwd::Bypass if site.control_loss(client.matched, client.received_at).is_some() => {
+            return MissDetail::new(Cause::Rule, "control-loss");
         }
-        Fwd::Bypass => return Miss::new(Cause::Rule, "uncacheable-request"),
-        Fwd::Request => return Miss::new(Cause::Rule, "request-cache-control"),
-        _ if status.is_server_error() => return Miss::new(Cause::NotStored, SERVER_ERROR),
-        _ if client.method == Method::HEAD => Miss::new(Cause::Method, "HEAD"),
-        Fwd::Stale => Miss::new(Cause::Expired, ""),
-        Fwd::VaryMiss => Miss::new(Cause::Variant, ""),
-        Fwd::Partial => Miss::new(Cause::First, "range"),
-        Fwd::UriMiss | Fwd::Miss => Miss::new(Cause::First, ""),
+        Fwd::Bypass => return MissDetail::new(Cause::Rule, "uncacheable-request"),
+        Fwd::Request => return MissDetail::new(Cause::Rule, "request-cache-control"),
+        _ if status.is_server_error() => return MissDetail::new(Cause::NotStored, SERVER_ERROR),
+        _ if client.method == Method::HEAD => MissDetail::new(Cause::Method, "HEAD"),
+        Fwd::Stale => MissDetail::new(Cause::Expired, ""),
+        Fwd::VaryMiss => MissDetail::new(Cause::Variant, ""),
+        Fwd::Partial => MissDetail::new(Cause::First, "range"),
+        Fwd::UriMiss | Fwd::Miss => MissDetail::new(Cause::First, ""),
     };
     client.miss.lock().take().unwrap_or(fallback)
 }
 
 /// Clients can invent methods, so only the usual ones get a row.
 fn name_method(method: &Method) -> &'static str {
-    let usual = ["POST", "PUT", "PATCH", "DELETE", "OPTIONS"];
-    usual.into_iter().find(|name| *name == method.as_str()).unwrap_or("other")
+    let common = ["POST", "PUT", "PATCH", "DELETE", "OPTIONS"];
+    common.into_iter().find(|name| *name == method.as_str()).unwrap_or("other")
 }

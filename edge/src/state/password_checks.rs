@@ -1,4 +1,4 @@
-//! What the edge knows of the passwords of clients, and how many it checks at a time.
+//! The state of basic auth: verified passwords, failed attempts, and concurrency limits.
 
 use std::num::NonZeroU32;
 use std::sync::Arc;
@@ -11,22 +11,22 @@ use tokio::sync::Semaphore;
 
 /// Shared by all sites and cores.
 pub(crate) struct PasswordChecks {
-    /// Passwords that were right.
+    /// Verified passwords.
     pub(crate) remembered: Remembered,
-    /// Clients whose passwords were wrong.
+    /// Failed attempts by client.
     pub(crate) attempts: Attempts,
-    /// Places for hashes that are computed.
+    /// Permits for computing a hash.
     pub(crate) workers: Arc<Semaphore>,
-    /// Places for requests that wait for their hash.
+    /// Permits for requests that wait for their hash.
     pub(crate) queue: Arc<Semaphore>,
 }
 
 impl PasswordChecks {
     pub(crate) fn new(config: &Config) -> Self {
         let count = |count: NonZeroU32| usize::try_from(count.get()).unwrap_or(usize::MAX);
-        let most = count(config.remembered);
+        let capacity = count(config.remembered);
         Self {
-            remembered: Remembered::new(&sys::random_key(), most, config.idle.get()),
+            remembered: Remembered::new(&sys::random_key(), capacity, config.idle.get()),
             attempts: Attempts::new(config.attempts.get()),
             workers: Arc::new(Semaphore::new(count(config.workers))),
             queue: Arc::new(Semaphore::new(count(config.queue))),

@@ -12,15 +12,15 @@ use meridian_control_wire::edge_status::MemoryPressure;
 use meridian_control_wire::node_problem::{NodeProblem, Problems, summarize};
 use meridian_edge_disk::State;
 
-use crate::downstream::error_window::Counts;
-use crate::downstream::problem_board::{History, SiteWindows};
-use crate::functions::record::Ending;
-use crate::functions::version::short;
+use crate::downstream::error_window::ErrorCounts;
+use crate::downstream::problem_tracker::{ProblemHistory, SiteWindows};
+use crate::functions::activity::FunctionOutcome;
+use crate::functions::version::short_name;
 use crate::site::Site;
 use crate::site::function::SiteFunction;
 use crate::state::Edge;
-use crate::tls::since_1970;
-use crate::upstream::resilience::breaker::{Forced, Phase};
+use crate::tls::unix_time;
+use crate::upstream::resilience::breaker::{ForcedState, BreakerPhase};
 
 /// An election, or a move to another replica, takes less.
 const RECONNECT_TIME: Duration = Duration::from_secs(3);
@@ -29,12 +29,12 @@ const MAX_PURGE_LAG: Duration = Duration::from_secs(10);
 
 /// The current problems of `edge`. Takes time in proportion to the number of sites.
 pub(crate) fn list(edge: &Edge) -> Vec<NodeProblem> {
-    let (board, mut problems) = (&edge.counters.problems, Problems::default());
-    let mut history = board.history.lock();
+    let (tracker, mut problems) = (&edge.counters.problems, Problems::default());
+    let mut history = tracker.history.lock();
     let now = edge.clock.mono();
     check_control(edge, &mut history, now, &mut problems);
-    board.list_raised(&mut problems);
-    for (code, message) in board.reloads.get().into_iter().flat_map(|reloads| reloads.problems()) {
+    tracker.list_raised(&mut problems);
+    for (code, message) in tracker.reloader.get().into_iter().flat_map(|reloads| reloads.problems()) {
         problems.add(code, "", message);
     }
     check_sites(edge, &mut history, now, &mut problems);
@@ -53,7 +53,7 @@ pub(crate) fn refresh(edge: &Edge) {
     *edge.counters.problems.summary.lock() = summary;
 }
 
-fn check_control(edge: &Edge, history: &mut History, now: Instant, problems: &mut Problems) {
+fn check_control(edge: &Edge, history: &mut ProblemHistory, now: Instant, problems: &mut Problems) {
     if edge.ready_after.is_none() {
         return;
     }
@@ -63,12 +63,12 @@ fn check_control(edge: &Edge, history: &mut History, now: Instant, problems: &mu
     history.disconnected = (!is_connected).then(|| history.disconnected.unwrap_or(now));
     let age = |time: Instant| now.saturating_duration_since(time);
     let is_lost = history.disconnected.is_some_and(|since| age(since) >= RECONNECT_TIME);
-    let lag = edge.control_staleness().unwrap_or_else(|| age(edge.began));
+    let lag = edge.control_staleness().unwrap_or_else(|| age(edge.started_at));
     // The lag grows until the next ping.
-    let interval = counters.problems.reloads.get().and_then(|reloads| {
+    let interval = counters.problems.reloader.get().and_then(|reloads| {
         reloads.look(|config| Some(config.control.as_ref()?.heartbeat_interval.get()))?
     });
-    if let Some(reason) = &*counters.control_refusal.lock() {
+    if let Some(reason) = &*counters.control_rejection.lock() {
         let message = format!("the control plane refuses it: {reason}; check control.token_file");
         problems.add("control_refused", "", message);
     } else if is_lost && !is_reachable {
@@ -82,28 +82,28 @@ fn check_control(edge: &Edge, history: &mut History, now: Instant, problems: &mu
 }
 
 /// `5 of 20`.
-struct Share(Counts);
+struct ErrorRatio(ErrorCounts);
 
-impl fmt::Display for Share {
+impl fmt::Display for ErrorRatio {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} of the last {}", self.0.errors, self.0.total)
     }
 }
 
-fn check_sites(edge: &Edge, history: &mut History, now: Instant, problems: &mut Problems) {
-    let (sites, mut all) = (edge.sites.load(), Counts::default());
+fn check_sites(edge: &Edge, history: &mut ProblemHistory, now: Instant, problems: &mut Problems) {
+    let (sites, mut all) = (edge.sites.load(), ErrorCounts::default());
     // Moving the entries drops those of removed sites.
-    let mut before = std::mem::take(&mut history.sites);
-    history.sites.reserve(before.len());
+    let mut previous = std::mem::take(&mut history.sites);
+    history.sites.reserve(previous.len());
     for site in sites.all() {
-        let known = before.remove_entry(&site.name);
-        let (name, mut windows) = known.unwrap_or_else(|| (site.name.clone(), Default::default()));
+        let existing = previous.remove_entry(&site.name);
+        let (name, mut windows) = existing.unwrap_or_else(|| (site.name.clone(), Default::default()));
         all.add(check_responses(site, &mut windows, now, problems));
         if let Some(function) = &site.function {
             check_function(edge, &site.name, function, problems);
             let recent = windows.function.sample(count_calls(function), now);
             if recent.is_high() {
-                let message = format_args!("{} calls of its function failed", Share(recent));
+                let message = format_args!("{} calls of its function failed", ErrorRatio(recent));
                 problems.add("function_failing", &site.name, message);
             }
         }
@@ -112,7 +112,7 @@ fn check_sites(edge: &Edge, history: &mut History, now: Instant, problems: &mut 
     // Errors may be spread so widely that no single site has enough.
     let recent = history.all_sites.sample(all, now);
     if recent.is_high() && !problems.has("server_errors") {
-        problems.add("server_errors", "", format_args!("{} responses were 5xx", Share(recent)));
+        problems.add("server_errors", "", format_args!("{} responses were 5xx", ErrorRatio(recent)));
     }
 }
 
@@ -122,32 +122,32 @@ fn check_responses(
     windows: &mut SiteWindows,
     now: Instant,
     problems: &mut Problems,
-) -> Counts {
+) -> ErrorCounts {
     let (mut total, mut errors, mut stale) = (0, 0, 0);
     for core in site.counters.iter() {
         errors += core.server_errors.load(Ordering::Relaxed);
         stale += core.stale_for_errors.load(Ordering::Relaxed);
         total += core.requests();
     }
-    let recent = windows.server_errors.sample(Counts { total, errors }, now);
+    let recent = windows.server_errors.sample(ErrorCounts { total, errors }, now);
     if recent.is_high() {
-        let message = format_args!("{} responses were 5xx", Share(recent));
+        let message = format_args!("{} responses were 5xx", ErrorRatio(recent));
         problems.add("server_errors", &site.name, message);
     }
-    let recent = windows.stale.sample(Counts { total, errors: stale }, now);
+    let recent = windows.stale.sample(ErrorCounts { total, errors: stale }, now);
     if recent.is_high() {
-        let message = format_args!("{} responses were stale: its origin failed", Share(recent));
+        let message = format_args!("{} responses were stale: its origin failed", ErrorRatio(recent));
         problems.add("serving_stale", &site.name, message);
     }
-    Counts { total, errors }
+    ErrorCounts { total, errors }
 }
 
-fn count_calls(function: &SiteFunction) -> Counts {
-    let mut calls = Counts::default();
-    for (_version, counters) in function.record.versions() {
-        for ending in Ending::ALL {
-            let total = counters.of(ending);
-            calls.add(Counts { total, errors: if ending == Ending::Answered { 0 } else { total } });
+fn count_calls(function: &SiteFunction) -> ErrorCounts {
+    let mut calls = ErrorCounts::default();
+    for (_version, counters) in function.activity.versions() {
+        for outcome in FunctionOutcome::ALL {
+            let total = counters.get(outcome);
+            calls.add(ErrorCounts { total, errors: if outcome == FunctionOutcome::Answered { 0 } else { total } });
         }
     }
     calls
@@ -155,37 +155,37 @@ fn count_calls(function: &SiteFunction) -> Counts {
 
 /// A new site is accepted even if its code cannot be used.
 fn check_function(edge: &Edge, site: &str, function: &SiteFunction, problems: &mut Problems) {
-    let shelf = &edge.functions.shelf;
+    let code_store = &edge.functions.code_store;
     for code in function.config.codes() {
-        if let Some(broken) = shelf.broken(code) {
-            let message = format_args!("its function {} cannot be loaded: {broken}", short(code));
+        if let Some(load_error) = code_store.load_error(code) {
+            let message = format_args!("its function {} cannot be loaded: {load_error}", short_name(code));
             problems.add("function_rejected", site, message);
-        } else if shelf.told(code).is_none() {
-            let message = format_args!("the code {} of its function is missing", short(code));
+        } else if code_store.get(code).is_none() {
+            let message = format_args!("the code {} of its function is missing", short_name(code));
             problems.add("function_rejected", site, message);
         }
     }
-    if let Some(error) = function.saved().and_then(|saved| saved.describe_error()) {
+    if let Some(error) = function.watched_file().and_then(|saved| saved.describe_error()) {
         problems.add("function_rejected", site, error);
     }
 }
 
-fn check_upstreams(edge: &Edge, history: &mut History, now: Instant, problems: &mut Problems) {
-    let mut before = std::mem::take(&mut history.breakers);
+fn check_upstreams(edge: &Edge, history: &mut ProblemHistory, now: Instant, problems: &mut Problems) {
+    let mut previous = std::mem::take(&mut history.breakers);
     for upstream in &edge.list_upstreams() {
         let (name, guard) = (&upstream.name, &upstream.guard);
         let role = if upstream.is_shield { "shield" } else { "origin" };
         let breaker = guard.breaker(now);
         let changes = guard.counters.changes.iter().map(|count| count.load(Ordering::Relaxed));
-        let mut window = before.remove(name).unwrap_or_default();
+        let mut window = previous.remove(name).unwrap_or_default();
         // Without traffic, a breaker stays half-open long after its origin has recovered.
-        let has_changed = window.sample_rise(changes.sum(), now) > 0;
+        let has_changed = window.sample_increase(changes.sum(), now) > 0;
         history.breakers.insert(name.clone(), window);
-        let has_failed = has_changed && breaker.why.is_some(); // none after an operator set `auto`
-        if breaker.forced == Forced::Open {
+        let has_failed = has_changed && breaker.last_reason.is_some(); // none after an operator set `auto`
+        if breaker.forced == ForcedState::Open {
             let message = format_args!("an operator has opened the circuit breaker of this {role}");
             problems.add("breaker_open", name, message);
-        } else if breaker.phase == Phase::Open || breaker.phase == Phase::HalfOpen && has_failed {
+        } else if breaker.phase == BreakerPhase::Open || breaker.phase == BreakerPhase::HalfOpen && has_failed {
             let message = format_args!("this {role} fails, and its circuit breaker is open");
             problems.add("breaker_open", name, message);
         }
@@ -221,10 +221,10 @@ fn check_disk(edge: &Edge, problems: &mut Problems) {
 }
 
 fn check_certificates(edge: &Edge, problems: &mut Problems) {
-    let now = since_1970(edge.clock.now().wall);
+    let now = unix_time(edge.clock.now().wall);
     problems.check_node_certificate(edge.certificate.expires(), now);
     let Some(tls) = &edge.tls else { return };
-    for (code, subject, message) in tls.shown.list_problems(now) {
+    for (code, subject, message) in tls.client_tls.list_problems(now) {
         problems.add(code, &subject, message);
     }
     for site in edge.secrets.list_unusable() {
@@ -236,7 +236,7 @@ fn check_certificates(edge: &Edge, problems: &mut Problems) {
 
 /// Files that the edge reads again when they change. It keeps using their last good content.
 fn check_files(edge: &Edge, problems: &mut Problems) {
-    if let Some(error) = edge.settings().countries.last_error() {
+    if let Some(error) = edge.settings().geoip.last_error() {
         problems.add("file_rejected", "geoip.file", error);
     }
     if edge.secrets.is_key_file_broken() {
@@ -245,13 +245,13 @@ fn check_files(edge: &Edge, problems: &mut Problems) {
     }
 }
 
-fn check_telemetry(edge: &Edge, history: &mut History, now: Instant, problems: &mut Problems) {
-    let lines = history.access_log.sample_rise(edge.access.lost(), now);
+fn check_telemetry(edge: &Edge, history: &mut ProblemHistory, now: Instant, problems: &mut Problems) {
+    let lines = history.access_log.sample_increase(edge.access_log.dropped_lines(), now);
     if lines > 0 {
         let message = format_args!("{lines} access log lines were dropped in the last minute");
         problems.add("access_log_dropped", "", message);
     }
-    let spans = history.traces.sample_rise(traces::count_lost(), now);
+    let spans = history.traces.sample_increase(traces::count_lost(), now);
     if spans > 0 {
         let message = format_args!("{spans} spans did not reach the collector in the last minute");
         problems.add("traces_dropped", "", message);

@@ -1,4 +1,5 @@
-//! How requests reach the code that sends purges to the control plane, which is above this module.
+//! The callback through which requests send purges to the control plane, whose client depends on
+//! this module.
 
 use std::pin::Pin;
 
@@ -6,12 +7,12 @@ use http::HeaderValue;
 use meridian_control_wire::purge::PurgeOrder;
 use serde_json::Value;
 
-/// Sends an order with the `Authorization` of its sender, or else with the edge's token.
+/// Sends a purge with the `Authorization` of its sender, or else with the edge's token.
 pub(crate) type PurgeRelay =
-    Box<dyn Fn(&PurgeOrder, Option<HeaderValue>) -> Relaying + Send + Sync>;
+    Box<dyn Fn(&PurgeOrder, Option<HeaderValue>) -> RelayFuture + Send + Sync>;
 
 /// Resolves to the receipt of the control plane.
-pub(crate) type Relaying = Pin<Box<dyn Future<Output = Result<Value, RelayError>> + Send>>;
+pub(crate) type RelayFuture = Pin<Box<dyn Future<Output = Result<Value, RelayError>> + Send>>;
 
 /// Why a purge was not accepted.
 pub(crate) enum RelayError {

@@ -8,22 +8,22 @@ use meridian_edge_rules::decide::Forward;
 use meridian_edge_rules::exchange::RequestView;
 use meridian_edge_rules::identity::{Credential, Identity, is_credential_header};
 
-use crate::collapse::Role;
+use crate::collapse::CollapseRole;
 use crate::downstream::body::Body;
 use crate::downstream::client_request::ClientRequest;
 use crate::http::destination::Destination;
-use crate::http::withheld::Withheld;
-use crate::purge::epochs::Demand;
+use crate::http::withheld_headers::WithheldHeaders;
+use crate::purge::epochs::RequiredEpoch;
 use crate::site::identity::identify;
-use crate::site::origin_links::{lead_back, restore_query};
+use crate::site::origin_links::{rewrite_origin_links, restore_query};
 use crate::site::outcome::Outcome;
-use crate::site::rules::Matched;
+use crate::site::rules::RuleSet;
 use crate::site::verdict::SiteRequest;
 use crate::site::{Site, evaluate};
 use crate::state::Core;
 use crate::state::miss_count::count_miss;
-use crate::store::Stored;
-use crate::store::key::{CacheKey, counted};
+use crate::store::CacheObject;
+use crate::store::key::{CacheKey, strip_unkeyed};
 
 /// Cheap to clone: a fetch keeps one, and may run longer than its client stays.
 #[derive(Clone)]
@@ -32,7 +32,7 @@ pub(crate) struct RequestContext {
     pub(crate) site: Arc<Site>,
     /// The effective request.
     pub(crate) client: Arc<ClientRequest>,
-    pub(crate) withheld: Withheld,
+    pub(crate) withheld: WithheldHeaders,
 }
 
 impl RequestContext {
@@ -40,24 +40,24 @@ impl RequestContext {
         core: &Arc<Core>,
         site: &Arc<Site>,
         client: ClientRequest,
-        withheld: Withheld,
+        withheld: WithheldHeaders,
     ) -> Self {
         Self { core: Arc::clone(core), site: Arc::clone(site), client: Arc::new(client), withheld }
     }
 
-    /// Makes links of the origin to itself lead back to where the client came in. Other edges do that
+    /// Rewrites the origin's links to itself to the client's scheme and host. Other edges do that
     /// for their own clients.
-    pub(crate) fn lead_back<B>(&self, response: &mut Response<B>) {
-        self.lead_back_from(&self.client.target, response);
+    pub(crate) fn rewrite_links<B>(&self, response: &mut Response<B>) {
+        self.rewrite_links_for(&self.client.target, response);
     }
 
     /// The same for a cached response, or that of a shared fetch, which lacked dropped parameters.
-    pub(crate) fn lead_back_shared<B>(&self, response: &mut Response<B>) {
+    pub(crate) fn rewrite_shared_links<B>(&self, response: &mut Response<B>) {
         let Self { site, client, .. } = self;
         let is_redirect = response.status().is_redirection();
         let sent =
-            is_redirect.then(|| counted(&client.target, evaluate::query(site, client.matched)));
-        self.lead_back_from(sent.flatten().as_deref().unwrap_or(&client.target), response);
+            is_redirect.then(|| strip_unkeyed(&client.target, evaluate::query_policy(site, client.matched)));
+        self.rewrite_links_for(sent.flatten().as_deref().unwrap_or(&client.target), response);
         if is_redirect {
             self.restore_query(response);
         }
@@ -71,22 +71,22 @@ impl RequestContext {
     }
 
     /// `sent`: the target that the origin got.
-    fn lead_back_from<B>(&self, sent: &str, response: &mut Response<B>) {
+    fn rewrite_links_for<B>(&self, sent: &str, response: &mut Response<B>) {
         let Self { site, client, .. } = self;
         if client.child.is_none() {
-            let (scheme, own) = (client.scheme, client.authority.as_deref());
-            lead_back(site, &client.method, sent, scheme, own, response.headers_mut());
+            let (scheme, authority) = (client.scheme, client.authority.as_deref());
+            rewrite_origin_links(site, &client.method, sent, scheme, authority, response.headers_mut());
         }
     }
 
     /// Counts the outcome of the request, which has waited for an upstream until now.
-    pub(crate) fn counted(&self, outcome: Outcome, response: Response<Body>) -> Response<Body> {
+    pub(crate) fn count_response(&self, outcome: Outcome, response: Response<Body>) -> Response<Body> {
         let Self { core, site, client, .. } = self;
-        let mut response = core.counted(site, outcome, response);
-        let waited = core.mono().saturating_duration_since(client.since);
+        let mut response = core.count_response(site, outcome, response);
+        let waited = core.mono().saturating_duration_since(client.received_at);
         let cause = match outcome {
-            Outcome::Forwarded(why) => {
-                count_miss(core, site, client, why, response.status(), waited)
+            Outcome::Forwarded(reason) => {
+                count_miss(core, site, client, reason, response.status(), waited)
             }
             _ => None,
         };
@@ -97,43 +97,43 @@ impl RequestContext {
     }
 
     /// Joins or leads a fetch for `key`. No other request may share the failure of a rehearsal.
-    pub(crate) fn join_fetch(&self, key: &CacheKey, tried: &[u64], demand: Demand) -> Role {
+    pub(crate) fn join_fetch(&self, key: &CacheKey, tried: &[u64], required: RequiredEpoch) -> CollapseRole {
         let (collapse, now) = (&self.core.edge.collapse, self.core.mono());
         if self.core.is_rehearsal() {
-            return Role::Apart(collapse.lead_alone(key, now));
+            return CollapseRole::Uncollapsed(collapse.lead_uncollapsed(key, now));
         }
-        match collapse.join(key, &self.client.headers, tried, demand, now) {
+        match collapse.join(key, &self.client.headers, tried, required, now) {
             // On an uncacheable page, one anonymous failure must not lock out the logged-in clients.
-            Role::Follower(guard)
-                if guard.failure().is_some()
-                    && collapse.is_apart(key, now)
+            CollapseRole::Follower(guard)
+                if guard.failure_expiry().is_some()
+                    && collapse.is_uncacheable(key, now)
                     && !self.identity().is_anonymous() =>
             {
-                Role::Apart(collapse.lead_alone(key, now))
+                CollapseRole::Uncollapsed(collapse.lead_uncollapsed(key, now))
             }
             role => role,
         }
     }
 
     /// The rules that would match the client's request if it were a GET for `target`.
-    pub(crate) fn match_get(&self, target: &Destination<'_>) -> Matched {
+    pub(crate) fn match_get(&self, target: &Destination<'_>) -> RuleSet {
         let headers = self.withheld.restore(&self.client.headers);
-        evaluate::matched(&self.site, &Method::GET, target, &headers, &self.client.visitor)
+        evaluate::match_rules(&self.site, &Method::GET, target, &headers, &self.client.visitor)
     }
 
     /// Who sends the request.
     pub(crate) fn identity(&self) -> &Identity {
         let Self { site, client, .. } = self;
         client.identity.get_or_init(|| {
-            let of_function = client.inner.as_ref().map_or(&[][..], |inner| &inner.credentials);
-            let mut identity = identify(site, client.matched, &client.headers, of_function);
+            let from_function = client.subrequest.as_ref().map_or(&[][..], |subrequest| &subrequest.credentials);
+            let mut identity = identify(site, client.matched, &client.headers, from_function);
             // NTLM and Negotiate authenticate the connection, so later requests have no header.
             identity.extend(client.login.as_ref().map(|_| Credential::Unkeyed(AUTHORIZATION)));
             // A shield knows that the other edge's function has set headers, but not which.
-            let may_be_of_function = |name| is_credential_header(name) && *name != COOKIE;
+            let may_be_from_function = |name| is_credential_header(name) && *name != COOKIE;
             if client.child.is_some()
-                && client.said.is_some()
-                && client.headers.keys().any(may_be_of_function)
+                && client.function_key.is_some()
+                && client.headers.keys().any(may_be_from_function)
             {
                 identity.extend([Credential::Keyed]);
             }
@@ -141,7 +141,7 @@ impl RequestContext {
         })
     }
 
-    /// The request as the verdict on its response sees it.
+    /// The request as input for the verdict on its response.
     pub(crate) fn site_request(&self) -> SiteRequest<'_> {
         let Self { site, client, .. } = self;
         SiteRequest {
@@ -159,7 +159,7 @@ impl RequestContext {
     }
 
     /// Call it after each lookup: the stale response that it has found may be withdrawn while the request waits.
-    pub(crate) fn watch_stale(&self, key: &CacheKey, forward: &Forward<Stored>) {
+    pub(crate) fn watch_stale(&self, key: &CacheKey, forward: &Forward<CacheObject>) {
         if forward.stale.is_some() {
             self.take_ticket(key);
         }

@@ -14,77 +14,77 @@ use tokio::sync::{mpsc, oneshot};
 use crate::purge::epochs::Stamp;
 use crate::site::Site;
 
-/// Orders that wait for the core that processes them.
-const QUEUE: usize = 64;
+/// The max number of orders that wait for the core that processes them.
+const QUEUE_CAPACITY: usize = 64;
 
 /// An uploaded response to store.
-pub(crate) struct Push {
+pub(crate) struct SeedUpload {
     pub(crate) url: SeedUrl,
-    pub(crate) fields: HeaderMap,
+    pub(crate) headers: HeaderMap,
     pub(crate) body: Bytes,
     /// Time of the upload.
-    pub(crate) began: Now,
+    pub(crate) started_at: Now,
     /// Keeps the purges since then in the table.
     pub(crate) stamp: Stamp,
     /// The number of the newest purge that the content takes into account.
-    pub(crate) made: u64,
+    pub(crate) epoch: u64,
     pub(crate) pin: Option<Duration>,
 }
 
-/// How to get a URL into the store.
-pub(crate) enum Work {
+/// How to get a URL into the cache.
+pub(crate) enum SeedJob {
     /// Fetch it.
     Fetch(SeedTask),
     /// Store an upload.
-    Keep(Box<Push>),
+    Upload(Box<SeedUpload>),
     /// Fetch the error page of a site at this path.
     ErrorPage(Arc<Site>, String),
 }
 
 /// One URL and the channel for its result.
 pub(crate) struct SeedOrder {
-    pub(crate) work: Work,
-    pub(crate) to: oneshot::Sender<SeedOutcome>,
+    pub(crate) job: SeedJob,
+    pub(crate) reply: oneshot::Sender<SeedOutcome>,
 }
 
 /// The queue and its counters.
-pub(crate) struct Pulls {
+pub(crate) struct SeedQueue {
     orders: mpsc::Sender<SeedOrder>,
-    waiting: Mutex<Option<mpsc::Receiver<SeedOrder>>>,
-    pub(crate) counters: Counters,
+    receiver: Mutex<Option<mpsc::Receiver<SeedOrder>>>,
+    pub(crate) counters: SeedCounters,
 }
 
 /// URLs by result.
 #[derive(Debug, Default)]
-pub(crate) struct Counters {
+pub(crate) struct SeedCounters {
     /// Fetched and stored.
     pub(crate) fetched: AtomicU64,
     /// Uploaded and stored.
-    pub(crate) sent: AtomicU64,
+    pub(crate) uploaded: AtomicU64,
     /// Already in the store.
     pub(crate) present: AtomicU64,
     /// Not stored.
     pub(crate) failed: AtomicU64,
 }
 
-impl Default for Pulls {
+impl Default for SeedQueue {
     fn default() -> Self {
-        let (orders, waiting) = mpsc::channel(QUEUE);
-        Self { orders, waiting: Mutex::new(Some(waiting)), counters: Counters::default() }
+        let (orders, receiver) = mpsc::channel(QUEUE_CAPACITY);
+        Self { orders, receiver: Mutex::new(Some(receiver)), counters: SeedCounters::default() }
     }
 }
 
-impl Pulls {
+impl SeedQueue {
     /// Processes one URL and returns the result.
-    pub(crate) async fn order(&self, work: Work) -> SeedOutcome {
-        let (to, outcome) = oneshot::channel();
-        let is_sent = matches!(work, Work::Keep(_));
-        let sent = self.orders.send(SeedOrder { work, to }).await.is_ok();
+    pub(crate) async fn submit(&self, job: SeedJob) -> SeedOutcome {
+        let (reply, outcome) = oneshot::channel();
+        let is_upload = matches!(job, SeedJob::Upload(_));
+        let sent = self.orders.send(SeedOrder { job, reply }).await.is_ok();
         let outcome = if sent { outcome.await.ok() } else { None };
         let stopping = || SeedOutcome::Failed { why: "the edge is stopping".into(), again: true };
         let outcome = outcome.unwrap_or_else(stopping);
         let counter = match &outcome {
-            SeedOutcome::Stored { .. } if is_sent => &self.counters.sent,
+            SeedOutcome::Stored { .. } if is_upload => &self.counters.uploaded,
             SeedOutcome::Stored { fetched: true, .. } => &self.counters.fetched,
             SeedOutcome::Stored { fetched: false, .. } => &self.counters.present,
             SeedOutcome::Failed { .. } => &self.counters.failed,
@@ -94,7 +94,7 @@ impl Pulls {
     }
 
     /// Takes the receiver; `None` after the first call.
-    pub(crate) fn take(&self) -> Option<mpsc::Receiver<SeedOrder>> {
-        self.waiting.lock().take()
+    pub(crate) fn take_receiver(&self) -> Option<mpsc::Receiver<SeedOrder>> {
+        self.receiver.lock().take()
     }
 }

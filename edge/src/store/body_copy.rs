@@ -1,4 +1,4 @@
-//! Collects a body that passes by on its way to one client.
+//! Collects a copy of a body while it is streamed to one client.
 
 use std::fmt;
 use std::sync::Arc;
@@ -6,26 +6,26 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::store::body::{Rope, StoredBody};
-use crate::store::memory::{Memory, Reservation};
-use crate::sys::memory_file::PIECE;
+use crate::store::memory::{MemoryTracker, Reservation};
+use crate::sys::memory_file::CHUNK_SIZE;
 
 /// Dropping it discards an incomplete body.
 pub(crate) struct BodyCopy {
     bytes: Vec<u8>,
     max: u64,
-    memory: Arc<Memory>,
+    memory: Arc<MemoryTracker>,
     reservation: Reservation,
-    done: Box<dyn FnOnce(StoredBody) + Send + Sync>,
+    on_complete: Box<dyn FnOnce(StoredBody) + Send + Sync>,
 }
 
 impl BodyCopy {
     pub(crate) fn new(
-        memory: &Arc<Memory>,
+        memory: &Arc<MemoryTracker>,
         max: u64,
-        done: impl FnOnce(StoredBody) + Send + Sync + 'static,
+        on_complete: impl FnOnce(StoredBody) + Send + Sync + 'static,
     ) -> Self {
         let (memory, reservation) = (Arc::clone(memory), Reservation::new(Arc::clone(memory)));
-        Self { bytes: Vec::new(), max, memory, reservation, done: Box::new(done) }
+        Self { bytes: Vec::new(), max, memory, reservation, on_complete: Box::new(on_complete) }
     }
 
     /// `false`: the body is too large, or there is no memory for it now.
@@ -39,8 +39,8 @@ impl BodyCopy {
     }
 
     pub(crate) fn finish(self) {
-        let pieces = self.bytes.chunks(PIECE).map(Bytes::copy_from_slice).collect();
-        (self.done)(StoredBody::whole(Rope::of(pieces).tracked(&self.memory)));
+        let chunks = self.bytes.chunks(CHUNK_SIZE).map(Bytes::copy_from_slice).collect();
+        (self.on_complete)(StoredBody::from_rope(Rope::new(chunks).track(&self.memory)));
     }
 }
 

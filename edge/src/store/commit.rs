@@ -1,4 +1,5 @@
-//! The one way for a response into the cache. It needs a [`Storable`], which only the verdict gives, and a [`Ticket`].
+//! The only way to insert a response into the cache. It needs a [`Storable`], which only a verdict
+//! provides, and a [`Ticket`].
 
 use std::ops::Deref;
 use std::sync::atomic::Ordering;
@@ -10,66 +11,66 @@ use meridian_edge_rules::time::Now;
 use meridian_edge_rules::vary::Vary;
 use meridian_edge_rules::verdict::Storable;
 
-use crate::purge::epochs::{Mark, PurgeState};
+use crate::purge::epochs::{PurgeMark, PurgeState};
 use crate::store::body::StoredBody;
-use crate::store::encodings::Forms;
+use crate::store::encodings::Encodings;
 use crate::store::header_lines::HeaderLines;
 use crate::store::key::CacheKey;
-use crate::store::table::Change;
+use crate::store::table::TableUpdate;
 use crate::store::ticket::Ticket;
-use crate::store::{Slot, Store, Stored};
+use crate::store::{VariantSet, Store, CacheObject};
 
 /// A response that may be cached.
 #[derive(Debug)]
-pub(crate) struct Entry {
-    stored: Stored,
+pub(crate) struct NewEntry {
+    stored: CacheObject,
     /// The variant that it was made from, if a 304 has changed `Vary`.
     former_vary: Option<Vary>,
 }
 
-impl Deref for Entry {
-    type Target = Stored;
+impl Deref for NewEntry {
+    type Target = CacheObject;
 
-    fn deref(&self) -> &Stored {
+    fn deref(&self) -> &CacheObject {
         &self.stored
     }
 }
 
-impl Entry {
+impl NewEntry {
     /// `surrogate` has the headers that clients do not get.
     pub(crate) fn new(
         key: &CacheKey,
         head: Storable,
         surrogate: &HeaderMap,
         body: StoredBody,
-        mark: Mark,
+        mark: PurgeMark,
     ) -> Self {
         let head = head.into_head().map_headers(|mut headers| {
-            let lines = HeaderLines::stored(key.as_str(), &headers, surrogate);
+            let lines = HeaderLines::from_maps(key.as_str(), &headers, surrogate);
             recycle_map(&mut headers);
             lines
         });
-        Self { stored: Stored::of(head, body, mark), former_vary: None }
+        Self { stored: CacheObject::from_parts(head, body, mark), former_vary: None }
     }
 
-    pub(crate) fn with_forms(self, forms: Option<Forms<StoredBody>>) -> Self {
-        Self { stored: self.stored.with_forms(forms), ..self }
+    pub(crate) fn with_encodings(self, forms: Option<Encodings<StoredBody>>) -> Self {
+        Self { stored: self.stored.with_encodings(forms), ..self }
     }
 
-    /// Marks it as `before` with a new head.
-    pub(crate) fn renewing(self, before: &Stored, now: Now) -> Self {
-        let former = &before.head().vary;
+    /// Marks the entry as a refresh of `previous`: the same response with a new head.
+    pub(crate) fn mark_refresh_of(self, previous: &CacheObject, now: Now) -> Self {
+        let former = &previous.head().vary;
         let former_vary = (*former != self.head().vary).then(|| former.clone());
-        Self { stored: self.stored.renewing(before, now), former_vary }
+        Self { stored: self.stored.mark_refresh_of(previous, now), former_vary }
     }
 }
 
 /// What a new entry does with the cached variant that has the same selecting headers.
-pub(crate) enum Merge {
+pub(crate) enum MergeAction {
     Replace,
     KeepOld,
     /// Caches this in place of both.
-    Combine(Entry),
+    Combine(NewEntry),
 }
 
 impl Store {
@@ -80,37 +81,38 @@ impl Store {
 
     /// Caches the response to `request`, unless it was purged or withdrawn while it arrived. It replaces the variant with
     /// the same selecting headers, and those that `request` would select before it.
-    pub(crate) fn commit(&self, ticket: &Ticket, entry: Entry, request: &HeaderMap) -> Stored {
-        self.commit_with(ticket, entry, request, |_| Merge::Replace)
+    pub(crate) fn commit(&self, ticket: &Ticket, entry: NewEntry, request: &HeaderMap) -> CacheObject {
+        self.commit_with(ticket, entry, request, |_| MergeAction::Replace)
     }
 
-    /// The same, but `merge` decides about the variant that is cached, unless that is purged or withdrawn.
+    /// Commits a response, and lets `merge` decide about the cached variant, unless that is purged
+    /// or withdrawn.
     pub(crate) fn commit_with(
         &self,
         ticket: &Ticket,
-        entry: Entry,
+        entry: NewEntry,
         request: &HeaderMap,
-        merge: impl FnOnce(&Stored) -> Merge,
-    ) -> Stored {
-        let Entry { stored, former_vary } = entry;
+        merge: impl FnOnce(&CacheObject) -> MergeAction,
+    ) -> CacheObject {
+        let NewEntry { stored, former_vary } = entry;
         let key = stored.key();
-        let is_purged = |stored: &Stored| self.purge_state(key, stored) == PurgeState::Purged;
+        let is_purged = |stored: &CacheObject| self.purge_state(key, stored) == PurgeState::Purged;
         if is_purged(&stored) {
             return stored;
         }
-        self.change(key, |held| {
+        self.modify(key, |existing| {
             // Under the lock of the key, which a withdrawal takes after it has voided the tickets.
             if !ticket.allows_write() {
-                return Change::Keep;
+                return TableUpdate::Keep;
             }
-            let Some(held) = held else { return Change::Put(Slot::One(stored.clone())) };
+            let Some(existing) = existing else { return TableUpdate::Put(VariantSet::One(stored.clone())) };
             let vary = &stored.head().vary;
-            let mut variants = held.variants().to_vec();
+            let mut variants = existing.variants().to_vec();
             let same = variants.iter().find(|old| old.head().vary == *vary);
             let new = match same.filter(|old| !is_purged(old) && !old.is_withdrawn()).map(merge) {
-                None | Some(Merge::Replace) => stored.clone(),
-                Some(Merge::KeepOld) => return Change::Keep,
-                Some(Merge::Combine(combined)) => combined.stored,
+                None | Some(MergeAction::Replace) => stored.clone(),
+                Some(MergeAction::KeepOld) => return TableUpdate::Keep,
+                Some(MergeAction::Combine(combined)) => combined.stored,
             };
             variants.retain(|old| {
                 let is_replaced = old.head().vary == *vary
@@ -123,7 +125,7 @@ impl Store {
                 variants.remove(0);
             }
             variants.push(new);
-            Slot::of(variants).map_or(Change::Keep, Change::Put)
+            VariantSet::from_variants(variants).map_or(TableUpdate::Keep, TableUpdate::Put)
         });
         stored
     }

@@ -1,10 +1,10 @@
 //! Compresses stored bodies in a few background threads, from a bounded queue.
 //!
 //! # Invariants
-//! - No request waits for compression: until the coded body exists, the client gets the unencoded
+//! - No request waits for compression: until the encoded body exists, the client gets the unencoded
 //!   one.
 //! - The queue does not keep bodies alive: a response that was evicted meanwhile is not compressed.
-//! - A job that ends without a result can be ordered again, unless compression would not save
+//! - A job that ends without a result can be scheduled again, unless compression would not save
 //!   enough.
 
 mod delta;
@@ -25,46 +25,45 @@ use tracing::warn;
 use crate::store::Store;
 use crate::store::body::{Rope, StoredBody};
 use crate::store::deltas::{BodyHash, DeltaStatus};
-use crate::store::encoder::{EncodeError, Levels, encode};
-use crate::store::encodings::{Bodies, Coded};
-use crate::store::memory::Memory;
-use crate::sys::memory_file::PIECE;
+use crate::store::encoder::{EncodeError, CompressionLevels, encode};
+use crate::store::encodings::{EncodedBodies, EncodedBody};
+use crate::store::memory::MemoryTracker;
+use crate::sys::memory_file::CHUNK_SIZE;
 
-/// Memory of an encoder at usual levels, in addition to its input and output.
-const ENCODER: u64 = 4 << 20;
+/// Memory of an encoder at typical levels, in addition to its input and output.
+const ENCODER_MEMORY: u64 = 4 << 20;
 
 /// The queue and its counters.
 #[derive(Debug)]
 pub(crate) struct Compressor {
-    waiting: Mutex<VecDeque<Job>>,
-    more: Condvar,
+    queue: Mutex<VecDeque<Job>>,
+    not_empty: Condvar,
     /// Length of the queue, readable without the lock.
     length: AtomicUsize,
-    most: usize,
+    max_queue: usize,
     closed: AtomicBool,
     /// Memory of the running jobs, and its limit.
-    used: AtomicU64,
-    room: AtomicU64,
-    bodies: Arc<Memory>,
+    memory_used: AtomicU64,
+    memory_limit: AtomicU64,
+    tracker: Arc<MemoryTracker>,
     pub(crate) counters: Counters,
 }
 
-/// What is counted.
 #[derive(Debug, Default)]
 pub(crate) struct Counters {
     /// Compressed bodies, by [`Coding::index`].
-    pub(crate) made: [AtomicU64; Coding::ALL.len()],
+    pub(crate) compressed: [AtomicU64; Coding::ALL.len()],
     /// Their bytes before compression.
     pub(crate) bytes_in: AtomicU64,
     pub(crate) bytes_out: AtomicU64,
-    pub(crate) useless: AtomicU64,
+    pub(crate) no_saving: AtomicU64,
     /// Jobs rejected because the queue was full, or for lack of memory.
     pub(crate) shed: AtomicU64,
     pub(crate) failed: AtomicU64,
-    pub(crate) deltas_made: AtomicU64,
+    pub(crate) deltas: AtomicU64,
     /// Hits of clients with a dictionary, by [`DeltaStatus`].
     pub(crate) delta_requests: [AtomicU64; DeltaStatus::ALL.len()],
-    /// Bytes that deltas have saved them.
+    /// Bytes saved by serving deltas.
     pub(crate) delta_saved: AtomicU64,
 }
 
@@ -77,9 +76,9 @@ enum Job {
 /// Compresses one response with one coding.
 #[derive(Debug)]
 struct CodingJob {
-    bodies: Weak<Bodies<StoredBody>>,
+    bodies: Weak<EncodedBodies<StoredBody>>,
     coding: Coding,
-    levels: Levels,
+    levels: CompressionLevels,
     done: bool,
 }
 
@@ -88,7 +87,7 @@ impl Drop for CodingJob {
         if !self.done
             && let Some(bodies) = self.bodies.upgrade()
         {
-            bodies.give_back(self.coding);
+            bodies.release(self.coding);
         }
     }
 }
@@ -96,11 +95,11 @@ impl Drop for CodingJob {
 /// Compresses one response with another one as the dictionary.
 #[derive(Debug)]
 struct DeltaJob {
-    bodies: Weak<Bodies<StoredBody>>,
-    dictionary: Weak<Bodies<StoredBody>>,
-    /// What the client claims of the dictionary.
+    bodies: Weak<EncodedBodies<StoredBody>>,
+    dictionary: Weak<EncodedBodies<StoredBody>>,
+    /// The hash of the dictionary, as claimed by the client.
     hash: BodyHash,
-    levels: Levels,
+    levels: CompressionLevels,
 }
 
 impl Drop for DeltaJob {
@@ -112,28 +111,28 @@ impl Drop for DeltaJob {
 }
 
 impl Compressor {
-    pub(crate) fn new(config: &Config, bodies: Arc<Memory>) -> Self {
+    pub(crate) fn new(config: &Config, tracker: Arc<MemoryTracker>) -> Self {
         Self {
-            waiting: Mutex::default(),
-            more: Condvar::new(),
+            queue: Mutex::default(),
+            not_empty: Condvar::new(),
             length: AtomicUsize::new(0),
-            most: usize::try_from(config.queue.get()).unwrap_or(usize::MAX),
+            max_queue: usize::try_from(config.queue.get()).unwrap_or(usize::MAX),
             closed: AtomicBool::new(false),
-            used: AtomicU64::new(0),
-            room: AtomicU64::new(u64::MAX),
-            bodies,
+            memory_used: AtomicU64::new(0),
+            memory_limit: AtomicU64::new(u64::MAX),
+            tracker,
             counters: Counters::default(),
         }
     }
 
     /// Queues `bodies` for `coding`, unless that has happened before or the queue is full.
-    pub(crate) fn order(&self, bodies: &Arc<Bodies<StoredBody>>, coding: Coding, levels: Levels) {
-        if self.length.load(Ordering::Relaxed) >= self.most {
+    pub(crate) fn schedule(&self, bodies: &Arc<EncodedBodies<StoredBody>>, coding: Coding, levels: CompressionLevels) {
+        if self.length.load(Ordering::Relaxed) >= self.max_queue {
             // The next hit tries again, and must not wait for the lock.
             self.counters.shed.fetch_add(1, Ordering::Relaxed);
             return;
         }
-        if !bodies.order(coding) {
+        if !bodies.claim(coding) {
             return;
         }
         let job = CodingJob { bodies: Arc::downgrade(bodies), coding, levels, done: false };
@@ -141,101 +140,101 @@ impl Compressor {
     }
 
     fn enqueue(&self, job: Job) {
-        let mut waiting = self.waiting();
-        if waiting.len() < self.most {
-            waiting.push_back(job);
-            self.length.store(waiting.len(), Ordering::Relaxed);
-            self.more.notify_one();
+        let mut queue = self.lock_queue();
+        if queue.len() < self.max_queue {
+            queue.push_back(job);
+            self.length.store(queue.len(), Ordering::Relaxed);
+            self.not_empty.notify_one();
         } else {
             self.counters.shed.fetch_add(1, Ordering::Relaxed);
         }
     }
 
     /// Memory of the running jobs, estimated.
-    pub(crate) fn memory(&self) -> u64 {
-        self.used.load(Ordering::Relaxed)
+    pub(crate) fn memory_used(&self) -> u64 {
+        self.memory_used.load(Ordering::Relaxed)
     }
 
-    /// Limits that memory. Jobs beyond it are dropped, and a later hit orders them again.
-    pub(crate) fn set_room(&self, room: u64) {
-        self.room.store(room, Ordering::Relaxed);
+    /// Limits the memory of running jobs. Jobs beyond it are dropped, and a later hit schedules
+    /// them again.
+    pub(crate) fn set_memory_limit(&self, memory_limit: u64) {
+        self.memory_limit.store(memory_limit, Ordering::Relaxed);
     }
 
-    /// Number of queued jobs.
-    pub(crate) fn length(&self) -> u64 {
+    pub(crate) fn queue_len(&self) -> u64 {
         self.length.load(Ordering::Relaxed) as u64
     }
 
     /// Stops the threads: cancels running jobs and drops queued ones.
     pub(crate) fn close(&self) {
         self.closed.store(true, Ordering::Relaxed);
-        self.waiting().clear();
-        self.more.notify_all();
+        self.lock_queue().clear();
+        self.not_empty.notify_all();
     }
 
     /// Runs jobs until [`Compressor::close`], on a thread of its own.
-    pub(crate) fn work(&self, store: &Store) {
-        while let Some(job) = self.next() {
-            self.make(job, store);
+    pub(crate) fn run(&self, store: &Store) {
+        while let Some(job) = self.wait_for_job() {
+            self.run_job(job, store);
         }
     }
 
-    fn next(&self) -> Option<Job> {
-        let mut waiting = self.waiting();
+    fn wait_for_job(&self) -> Option<Job> {
+        let mut queue = self.lock_queue();
         loop {
             if self.is_closed() {
                 return None;
             }
-            if let Some(job) = waiting.pop_front() {
-                self.length.store(waiting.len(), Ordering::Relaxed);
+            if let Some(job) = queue.pop_front() {
+                self.length.store(queue.len(), Ordering::Relaxed);
                 return Some(job);
             }
-            self.more.wait(&mut waiting);
+            self.not_empty.wait(&mut queue);
         }
     }
 
-    fn make(&self, job: Job, store: &Store) {
+    fn run_job(&self, job: Job, store: &Store) {
         let job = match job {
             Job::Coding(job) => job,
-            Job::Delta(job) => return self.make_delta(&job, store),
+            Job::Delta(job) => return self.run_delta_job(&job, store),
         };
         let Some(bodies) = job.bodies.upgrade() else { return };
-        let needed = ENCODER + bodies.identity.len(); // the output is no longer than the input
+        let needed = ENCODER_MEMORY + bodies.identity.len(); // the output is no longer than the input
         self.run_within_memory(needed, || self.compress(job, &bodies, store));
     }
 
     fn run_within_memory(&self, needed: u64, work: impl FnOnce()) {
-        let used = self.used.fetch_add(needed, Ordering::Relaxed) + needed;
-        if used <= self.room.load(Ordering::Relaxed) {
+        let memory_used = self.memory_used.fetch_add(needed, Ordering::Relaxed) + needed;
+        if memory_used <= self.memory_limit.load(Ordering::Relaxed) {
             work();
         } else {
             self.counters.shed.fetch_add(1, Ordering::Relaxed);
         }
-        self.used.fetch_sub(needed, Ordering::Relaxed);
+        self.memory_used.fetch_sub(needed, Ordering::Relaxed);
     }
 
-    fn compress(&self, mut job: CodingJob, bodies: &Arc<Bodies<StoredBody>>, store: &Store) {
-        let Some(pieces) = bodies.identity.load() else { return };
-        let work = || encode(job.coding, job.levels, &pieces, || !self.is_closed());
+    fn compress(&self, mut job: CodingJob, bodies: &Arc<EncodedBodies<StoredBody>>, store: &Store) {
+        let Some(chunks) = bodies.identity.load() else { return };
+        let work = || encode(job.coding, job.levels, &chunks, || !self.is_closed());
         // A panic in an encoder must not end the edge.
         let outcome = catch_unwind(AssertUnwindSafe(work));
-        job.done = !matches!(outcome, Ok(Err(EncodeError::GivenUp)));
-        let count = |counter: &AtomicU64, by: u64| {
-            counter.fetch_add(by, Ordering::Relaxed);
+        job.done = !matches!(outcome, Ok(Err(EncodeError::Cancelled)));
+        let count = |counter: &AtomicU64, amount: u64| {
+            counter.fetch_add(amount, Ordering::Relaxed);
         };
         match outcome {
             Ok(Ok(bytes)) => {
-                let coded = coded(&bytes, &self.bodies);
+                let encoded = build_encoded_body(&bytes, &self.tracker);
                 count(&self.counters.bytes_in, bodies.identity.len());
-                count(&self.counters.bytes_out, coded.length);
-                bodies.put(job.coding, coded);
-                store.weigh_again(bodies);
-                if let Some(made) = self.counters.made.get(job.coding.index()) {
-                    count(made, 1);
+                count(&self.counters.bytes_out, encoded.length);
+                bodies.insert(job.coding, encoded);
+                store.update_weight(bodies);
+                if let Some(compressed) = self.counters.compressed.get(job.coding.index()) {
+                    count(compressed, 1);
                 }
             }
-            Ok(Err(EncodeError::Useless)) => count(&self.counters.useless, 1),
-            Ok(Err(EncodeError::GivenUp)) => {}
+            Ok(Err(EncodeError::NoSaving)) => count(&self.counters.no_saving, 1),
+            Ok(Err(EncodeError::Cancelled)) => {}
             failed => self.record_failure(job.coding.token(), failed.ok().and_then(Result::err)),
         }
     }
@@ -253,22 +252,22 @@ impl Compressor {
         self.closed.load(Ordering::Relaxed)
     }
 
-    fn waiting(&self) -> MutexGuard<'_, VecDeque<Job>> {
-        self.waiting.lock()
+    fn lock_queue(&self) -> MutexGuard<'_, VecDeque<Job>> {
+        self.queue.lock()
     }
 }
 
-fn coded(bytes: &[u8], memory: &Arc<Memory>) -> Coded<StoredBody> {
+fn build_encoded_body(bytes: &[u8], memory: &Arc<MemoryTracker>) -> EncodedBody<StoredBody> {
     let hash = Sha256::digest(bytes);
     let digest = hash.first_chunk().map_or(0, |first| u64::from_be_bytes(*first));
     // Copies to exactly the memory that it needs.
-    let pieces = bytes.chunks(PIECE).map(Bytes::copy_from_slice).collect();
-    let body = StoredBody::whole(Rope::of(pieces).tracked(memory));
-    Coded { length: bytes.len() as u64, body, digest }
+    let chunks = bytes.chunks(CHUNK_SIZE).map(Bytes::copy_from_slice).collect();
+    let body = StoredBody::from_rope(Rope::new(chunks).track(memory));
+    EncodedBody { length: bytes.len() as u64, body, digest }
 }
 
 /// Lowers the priority of the calling thread below that of the serving threads.
-pub(crate) fn step_back() {
+pub(crate) fn lower_priority() {
     if let Err(error) = platform::lower_thread_priority() {
         warn!(%error, "could not lower the priority of the compression threads");
     }
@@ -279,24 +278,24 @@ mod tests {
     use meridian_config::edge::Cache;
 
     use super::*;
-    use crate::purge::epochs::{Epochs, Limits};
-    use crate::store::encodings::Forms;
+    use crate::purge::epochs::{Epochs, EpochLimits};
+    use crate::store::encodings::Encodings;
     use crate::store::key::CacheKey;
 
-    const LEVELS: Levels = Levels { gzip: 6, br: 5, zstd: 7 };
+    const LEVELS: CompressionLevels = CompressionLevels { gzip: 6, br: 5, zstd: 7 };
 
     fn compressor(queue: u32) -> Compressor {
         let config = Config { queue: queue.try_into().unwrap(), ..Config::default() };
-        Compressor::new(&config, Memory::new(0))
+        Compressor::new(&config, MemoryTracker::new(0))
     }
 
-    fn forms() -> Forms<StoredBody> {
+    fn forms() -> Encodings<StoredBody> {
         let text = Bytes::from("some text\n".repeat(200));
-        Forms::new(CacheKey::from("s http  /k"), StoredBody::One(text))
+        Encodings::new(CacheKey::from("s http  /k"), StoredBody::One(text))
     }
 
     fn store() -> Store {
-        Store::new(&Cache::default(), 0, Epochs::new(Limits { selectors: 100, shards: 1 }, 0))
+        Store::new(&Cache::default(), 0, Epochs::new(EpochLimits { selectors: 100, shards: 1 }, 0))
     }
 
     fn shed(compressor: &Compressor) -> u64 {
@@ -306,43 +305,43 @@ mod tests {
     #[test]
     fn rejects_jobs_while_the_queue_is_full() {
         let (compressor, store, first, second) = (compressor(1), store(), forms(), forms());
-        compressor.order(first.bodies(), Coding::Gzip, LEVELS);
-        compressor.order(first.bodies(), Coding::Gzip, LEVELS); // already queued, but the queue is full
-        compressor.order(second.bodies(), Coding::Gzip, LEVELS);
-        assert_eq!((compressor.length(), shed(&compressor)), (1, 2));
-        compressor.make(compressor.next().unwrap(), &store);
-        compressor.order(first.bodies(), Coding::Gzip, LEVELS);
-        assert_eq!(compressor.length(), 0, "it is made");
-        compressor.order(second.bodies(), Coding::Gzip, LEVELS);
-        compressor.make(compressor.next().unwrap(), &store);
-        assert!(first.bodies().coded(Coding::Gzip).is_some());
-        assert!(second.bodies().coded(Coding::Gzip).is_some());
+        compressor.schedule(first.bodies(), Coding::Gzip, LEVELS);
+        compressor.schedule(first.bodies(), Coding::Gzip, LEVELS); // already queued, but the queue is full
+        compressor.schedule(second.bodies(), Coding::Gzip, LEVELS);
+        assert_eq!((compressor.queue_len(), shed(&compressor)), (1, 2));
+        compressor.run_job(compressor.wait_for_job().unwrap(), &store);
+        compressor.schedule(first.bodies(), Coding::Gzip, LEVELS);
+        assert_eq!(compressor.queue_len(), 0, "it is made");
+        compressor.schedule(second.bodies(), Coding::Gzip, LEVELS);
+        compressor.run_job(compressor.wait_for_job().unwrap(), &store);
+        assert!(first.bodies().get(Coding::Gzip).is_some());
+        assert!(second.bodies().get(Coding::Gzip).is_some());
     }
 
     #[test]
     fn jobs_without_memory_are_left_to_a_later_hit() {
         let (compressor, store, forms) = (compressor(1), store(), forms());
-        for (room, is_made) in [(ENCODER + 1_999, false), (ENCODER + 2_000, true)] {
-            compressor.set_room(room);
-            compressor.order(forms.bodies(), Coding::Gzip, LEVELS);
-            compressor.make(compressor.next().unwrap(), &store);
-            assert_eq!(forms.bodies().coded(Coding::Gzip).is_some(), is_made);
+        for (room, is_made) in [(ENCODER_MEMORY + 1_999, false), (ENCODER_MEMORY + 2_000, true)] {
+            compressor.set_memory_limit(room);
+            compressor.schedule(forms.bodies(), Coding::Gzip, LEVELS);
+            compressor.run_job(compressor.wait_for_job().unwrap(), &store);
+            assert_eq!(forms.bodies().get(Coding::Gzip).is_some(), is_made);
         }
-        assert_eq!((shed(&compressor), compressor.memory()), (1, 0));
+        assert_eq!((shed(&compressor), compressor.memory_used()), (1, 0));
     }
 
     #[test]
     fn cancelled_jobs_can_be_ordered_again() {
         let (compressor, store, kept) = (compressor(10), store(), forms());
         let gone = forms();
-        compressor.order(gone.bodies(), Coding::Br, LEVELS);
-        compressor.order(kept.bodies(), Coding::Br, LEVELS);
+        compressor.schedule(gone.bodies(), Coding::Br, LEVELS);
+        compressor.schedule(kept.bodies(), Coding::Br, LEVELS);
         drop(gone);
-        compressor.make(compressor.next().unwrap(), &store);
+        compressor.run_job(compressor.wait_for_job().unwrap(), &store);
         assert_eq!(compressor.counters.bytes_in.load(Ordering::Relaxed), 0);
-        drop(compressor.next().unwrap());
-        assert!(kept.bodies().order(Coding::Br), "given back");
+        drop(compressor.wait_for_job().unwrap());
+        assert!(kept.bodies().claim(Coding::Br), "given back");
         compressor.close();
-        assert!(compressor.next().is_none());
+        assert!(compressor.wait_for_job().is_none());
     }
 }

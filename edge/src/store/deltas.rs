@@ -1,11 +1,13 @@
-//! The deltas of a stored response (RFC 9842): its body, compressed with that of another version as the dictionary.
+//! The deltas of a stored response (RFC 9842): its body, compressed with that of another version as
+//! the dictionary.
 //!
-//! They are in memory only, and go with their response like its other [encodings](crate::store::encodings).
+//! They exist in memory only, and are dropped with their response like its other
+//! [encodings](crate::store::encodings).
 //!
 //! # Invariants
-//! - A response has at most one job at a time, and each dictionary is tried once. Nothing is replaced, so clients
-//!   cannot keep the compressor busy.
-//! - Only hashes that the edge has computed are kept.
+//! - A response has at most one job at a time, and each dictionary is tried once. Nothing is
+//!   replaced, so clients cannot keep the compressor busy.
+//! - Only hashes that the edge has computed are stored.
 
 use std::sync::{Arc, OnceLock};
 
@@ -15,9 +17,9 @@ use parking_lot::Mutex;
 pub(crate) type BodyHash = [u8; 32];
 
 /// Max dictionaries of one response whose delta was too large.
-const MAX_USELESS: usize = 16;
+const MAX_REJECTED: usize = 16;
 
-/// What became of a request with a dictionary, for `Delta-Status` and metrics.
+/// The outcome of a request with a dictionary, for `Delta-Status` and metrics.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum DeltaStatus {
     Hit,
@@ -51,24 +53,24 @@ impl DeltaStatus {
     }
 }
 
-/// See the module. `D` is a delta.
+/// The deltas `D` of one response.
 #[derive(Debug)]
 pub(crate) struct Deltas<D> {
-    /// Of the response itself, once a job has used it as a dictionary.
+    /// The hash of the response itself, once a job has used it as a dictionary.
     pub(crate) hash: OnceLock<BodyHash>,
     state: Mutex<State<D>>,
 }
 
 #[derive(Debug)]
 struct State<D> {
-    made: Vec<(BodyHash, Arc<D>)>,
-    useless: Vec<BodyHash>,
+    deltas: Vec<(BodyHash, Arc<D>)>,
+    rejected: Vec<BodyHash>,
     is_claimed: bool,
 }
 
 impl<D> Deltas<D> {
     pub(crate) fn new() -> Self {
-        let state = State { made: Vec::new(), useless: Vec::new(), is_claimed: false };
+        let state = State { deltas: Vec::new(), rejected: Vec::new(), is_claimed: false };
         Self { hash: OnceLock::new(), state: Mutex::new(state) }
     }
 
@@ -80,7 +82,8 @@ impl<D> Deltas<D> {
         self.state.lock().find(hash, max)
     }
 
-    /// Claims the work for a dictionary, until [`Self::release`]. `false` if there is none, or another job runs.
+    /// Claims the job for a dictionary, until [`Self::release`]. `false` if there is nothing to do,
+    /// or another job is running.
     pub(crate) fn claim(&self, hash: &BodyHash, max: usize) -> bool {
         let mut state = self.state.lock();
         let is_free = !state.is_claimed && matches!(state.find(hash, max), Ok(None));
@@ -93,27 +96,27 @@ impl<D> Deltas<D> {
     }
 
     /// Records the result of a job.
-    pub(crate) fn put(&self, hash: BodyHash, delta: Option<D>) {
+    pub(crate) fn insert(&self, hash: BodyHash, delta: Option<D>) {
         let mut state = self.state.lock();
         match delta {
-            Some(delta) => state.made.push((hash, Arc::new(delta))),
-            None => state.useless.push(hash),
+            Some(delta) => state.deltas.push((hash, Arc::new(delta))),
+            None => state.rejected.push(hash),
         }
     }
 
-    pub(crate) fn sum(&self, weigh: impl Fn(&D) -> u64) -> u64 {
-        self.state.lock().made.iter().map(|(_, delta)| weigh(delta)).sum()
+    pub(crate) fn total_weight(&self, weigh: impl Fn(&D) -> u64) -> u64 {
+        self.state.lock().deltas.iter().map(|(_, delta)| weigh(delta)).sum()
     }
 }
 
 impl<D> State<D> {
     fn find(&self, hash: &BodyHash, max: usize) -> Result<Option<Arc<D>>, DeltaStatus> {
-        match self.made.iter().find(|(known, _)| known == hash) {
+        match self.deltas.iter().find(|(other, _)| other == hash) {
             Some((_, delta)) => Ok(Some(Arc::clone(delta))),
-            None if self.useless.len() >= MAX_USELESS || self.useless.contains(hash) => {
+            None if self.rejected.len() >= MAX_REJECTED || self.rejected.contains(hash) => {
                 Err(DeltaStatus::NoSaving)
             }
-            None if self.made.len() >= max => Err(DeltaStatus::MaxDeltas),
+            None if self.deltas.len() >= max => Err(DeltaStatus::MaxDeltas),
             None => Ok(None),
         }
     }

@@ -1,8 +1,8 @@
-//! A large body that stays on disk: it is read in pieces, or sent by the kernel.
+//! A large body that stays on disk: it is read in chunks, or sent with `sendfile`.
 //!
 //! # Invariants
-//! - When its file is given up, the room of that becomes free: [`DiskBody::let_go`]. A
-//!   response on its way keeps the file until it is sent.
+//! - When its file is evicted, the disk space is freed: [`DiskBody::release_if_unavailable`]. A
+//!   response in progress keeps the file open until it is sent.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -17,51 +17,50 @@ use meridian_edge_rules::ranges::ByteRange;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-use crate::sys::memory_file::PIECE;
+use crate::sys::memory_file::CHUNK_SIZE;
 
-/// So many bytes are checked before a response begins, and then again and again for the kernel.
-pub(crate) const CHECKED: u64 = 1 << 20;
-/// The system keeps pages in memory for at least so many milliseconds after their last use. To look for them costs
-/// a tenth of a response of 1 MiB.
-const STAYS: u64 = 1_000;
-/// The same if no other source could take over when the disk fails.
-const ALONE: u64 = 16 << 20;
-/// How long [`DiskBody::load`] waits for a piece: a disk that hangs must not hold the threads that compress
-/// and write.
-const MAX_WAIT: Duration = Duration::from_secs(10);
+/// Bytes verified before a response begins, and then for each step of `sendfile`.
+pub(crate) const CHECK_WINDOW: u64 = 1 << 20;
+/// Milliseconds that pages are assumed to stay in the page cache after their last use. Checking
+/// costs a tenth of a 1 MiB response.
+const PAGE_CACHE_MILLIS: u64 = 1_000;
+/// Bytes verified before a response begins if no other source can take over when the disk fails.
+const NO_FALLBACK_WINDOW: u64 = 16 << 20;
+/// How long [`DiskBody::load`] waits for a chunk: a hung disk must not block the compressor and
+/// writer threads.
+const READ_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What is checked of `part` before a response with it begins: if nothing else has the rest, all of it, unless it is very
-/// large.
-pub(crate) fn beginning(part: ByteRange, has_other_source: bool) -> Range<u64> {
-    let most = if has_other_source { CHECKED } else { ALONE };
-    part.first..(part.last + 1).min(part.first.saturating_add(most))
+/// The range of `part` to verify before a response begins. Without a fallback source that is all of
+/// it, unless it is very large.
+pub(crate) fn precheck_range(part: ByteRange, has_fallback: bool) -> Range<u64> {
+    let max = if has_fallback { CHECK_WINDOW } else { NO_FALLBACK_WINDOW };
+    part.first..(part.last + 1).min(part.first.saturating_add(max))
 }
 
-/// See the module.
 #[derive(Debug)]
 pub(crate) struct DiskBody {
     length: u64,
-    /// `None` after it was let go.
+    /// `None` after the file was released.
     file: ArcSwapOption<FileRange>,
-    /// Until then, what the kernel sends counts as being in memory.
-    seen: AtomicU64,
+    /// Until this time, the body is assumed to be in the page cache.
+    resident_until: AtomicU64,
 }
 
 impl DiskBody {
-    /// Memory that one takes.
+    /// Memory that one instance takes.
     pub(crate) const WEIGHT: u64 = 1024;
 
     pub(crate) fn new(file: FileRange) -> Self {
-        let (length, seen) = (file.len(), AtomicU64::new(0));
-        Self { length, file: ArcSwapOption::from_pointee(file), seen }
+        let (length, resident_until) = (file.len(), AtomicU64::new(0));
+        Self { length, file: ArcSwapOption::from_pointee(file), resident_until }
     }
 
     pub(crate) fn len(&self) -> u64 {
         self.length
     }
 
-    /// All of its bytes. It is never empty: such bodies are in memory.
-    pub(crate) fn whole(&self) -> ByteRange {
+    /// The range of the complete body. It is never empty: empty bodies are stored in memory.
+    pub(crate) fn full_range(&self) -> ByteRange {
         ByteRange { first: 0, last: self.length.saturating_sub(1) }
     }
 
@@ -70,50 +69,51 @@ impl DiskBody {
         self.file.load_full()
     }
 
-    /// Whether it was given up: the response may be elsewhere on the disk by now.
-    pub(crate) fn is_gone(&self) -> bool {
+    /// Whether the file was evicted or released. The response may be elsewhere on the disk by now.
+    pub(crate) fn is_unavailable(&self) -> bool {
         self.file.load().as_ref().is_none_or(|file| file.is_gone())
     }
 
-    /// Whether these bytes are whole and in memory.
+    /// Whether these bytes are verified and in the page cache.
     pub(crate) fn is_ready(&self, part: &Range<u64>) -> bool {
         let file = self.file.load();
         file.as_ref().is_some_and(|file| file.is_ready(part))
     }
 
-    /// Whether the kernel may send all of it. No other source can take over from the kernel: so the disk must have
-    /// given every byte before. `now`: milliseconds on the clock.
-    pub(crate) fn may_be_sent(&self, now: u64) -> bool {
+    /// Whether the complete body may be sent with `sendfile`. No other source can take over from
+    /// the kernel, so every byte must have been read successfully before. `now`: milliseconds on
+    /// the clock.
+    pub(crate) fn can_sendfile(&self, now: u64) -> bool {
         let file = self.file.load();
         if !file.as_ref().is_some_and(|file| file.was_whole()) {
             return false;
         }
-        if now < self.seen.load(Ordering::Relaxed) {
+        if now < self.resident_until.load(Ordering::Relaxed) {
             return true;
         }
-        let is_ready = self.is_ready(&beginning(self.whole(), true));
+        let is_ready = self.is_ready(&precheck_range(self.full_range(), true));
         if is_ready {
-            self.seen.store(now + STAYS, Ordering::Relaxed);
+            self.resident_until.store(now + PAGE_CACHE_MILLIS, Ordering::Relaxed);
         }
         is_ready
     }
 
-    /// Reads these bytes. `false`: that failed, or took longer than `most`.
-    pub(crate) async fn prepare(&self, part: Range<u64>, most: Duration) -> bool {
+    /// Reads and verifies these bytes. `false`: that failed, or took longer than `limit`.
+    pub(crate) async fn prefetch(&self, part: Range<u64>, limit: Duration) -> bool {
         let Some(file) = self.file() else { return false };
-        let (tell, told) = oneshot::channel();
-        file.checked(part, move |checked| drop(tell.send(checked)));
-        matches!(timeout(most, told).await, Ok(Ok(Ok(()))))
+        let (sender, receiver) = oneshot::channel();
+        file.checked(part, move |checked| drop(sender.send(checked)));
+        matches!(timeout(limit, receiver).await, Ok(Ok(Ok(()))))
     }
 
-    /// From now on the body counts as gone. The disk may still have it.
-    pub(crate) fn give_up(&self) {
+    /// Treats the body as unavailable from now on. The disk may still have it.
+    pub(crate) fn mark_unavailable(&self) {
         self.file.store(None);
     }
 
-    /// Lets its file go if that was given up. Returns whether the body is gone.
-    pub(crate) fn let_go(&self) -> bool {
-        let is_gone = self.is_gone();
+    /// Releases the file if it was evicted. Returns whether the body is unavailable.
+    pub(crate) fn release_if_unavailable(&self) -> bool {
+        let is_gone = self.is_unavailable();
         if is_gone {
             self.file.store(None);
         }
@@ -123,14 +123,14 @@ impl DiskBody {
     /// All bytes. Blocks: not for threads that serve clients.
     pub(crate) fn load(&self) -> Option<Vec<Bytes>> {
         let file = self.file()?;
-        let (mut chunks, mut at) = (Vec::new(), 0);
-        while at < self.length {
-            let (tell, told) = sync_channel(1);
-            let end = self.length.min(at + PIECE as u64);
-            file.read(at..end, move |read| drop(tell.send(read)));
-            let read = told.recv_timeout(MAX_WAIT).ok()?;
+        let (mut chunks, mut offset) = (Vec::new(), 0);
+        while offset < self.length {
+            let (sender, receiver) = sync_channel(1);
+            let end = self.length.min(offset + CHUNK_SIZE as u64);
+            file.read(offset..end, move |read| drop(sender.send(read)));
+            let read = receiver.recv_timeout(READ_TIMEOUT).ok()?;
             let bytes = read.ok().filter(|bytes| !bytes.is_empty())?;
-            at += bytes.len() as u64;
+            offset += bytes.len() as u64;
             chunks.push(bytes);
         }
         Some(chunks)

@@ -30,19 +30,19 @@ const MIN_SAVING: u64 = 20;
 
 /// Compression settings of a site.
 #[derive(Debug, Clone)]
-pub(crate) struct Plan {
+pub(crate) struct CompressionSettings {
     /// In order of preference; never empty.
     pub(crate) codings: Box<[Coding]>,
-    pub(crate) levels: Levels,
+    pub(crate) levels: CompressionLevels,
     pub(crate) max_deltas: usize,
     types: Box<[MediaPattern]>,
     min_size: u64,
     max_size: u64,
 }
 
-impl Plan {
+impl CompressionSettings {
     /// `None` if the site does not compress.
-    pub(crate) fn of(site: &SiteConfig) -> Option<Self> {
+    pub(crate) fn for_site(site: &SiteConfig) -> Option<Self> {
         let config = &site.compression;
         let coding = |configured: &Configured| match configured {
             Configured::Gzip => Coding::Gzip,
@@ -52,7 +52,7 @@ impl Plan {
         let codings: Box<[Coding]> = site.codings().iter().map(coding).collect();
         (!codings.is_empty()).then(|| Self {
             codings,
-            levels: Levels {
+            levels: CompressionLevels {
                 gzip: config.gzip_level,
                 br: config.br_level,
                 zstd: config.zstd_level,
@@ -64,9 +64,9 @@ impl Plan {
         })
     }
 
-    /// Whether a response with these fields may be compressed. An unknown length counts as long
-    /// enough.
-    pub(crate) fn concerns(
+    /// Whether a response with these headers may be compressed. An unknown length is treated as
+    /// long enough.
+    pub(crate) fn applies_to(
         &self,
         status: StatusCode,
         headers: &HeaderMap,
@@ -82,7 +82,7 @@ impl Plan {
 
 /// Compression level by coding.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Levels {
+pub(crate) struct CompressionLevels {
     pub(crate) gzip: u8,
     pub(crate) br: u8,
     pub(crate) zstd: u8,
@@ -92,32 +92,32 @@ pub(crate) struct Levels {
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum EncodeError {
     #[error("compressing would not save enough")]
-    Useless,
+    NoSaving,
     #[error("cancelled")]
-    GivenUp,
+    Cancelled,
     #[error("encoder failed")]
     Encoder(#[from] io::Error),
 }
 
-/// Encodes `pieces` with `coding`. Calls `goes_on` between them.
+/// Encodes `chunks` with `coding`. Calls `should_continue` between them.
 ///
 /// # Errors
 /// If it does not save enough, is cancelled, or an encoder fails.
 pub(crate) fn encode(
     coding: Coding,
-    levels: Levels,
-    pieces: &[Bytes],
-    goes_on: impl Fn() -> bool,
+    levels: CompressionLevels,
+    chunks: &[Bytes],
+    should_continue: impl Fn() -> bool,
 ) -> Result<Bytes, EncodeError> {
-    let length: u64 = pieces.iter().map(|piece| piece.len() as u64).sum();
-    let most = length - length.div_ceil(MIN_SAVING).min(length);
-    let most = usize::try_from(most).unwrap_or(usize::MAX);
-    let mut out = Bounded { bytes: Vec::new(), most };
-    let fed = match coding {
+    let length: u64 = chunks.iter().map(|chunk| chunk.len() as u64).sum();
+    let max = length - length.div_ceil(MIN_SAVING).min(length);
+    let max = usize::try_from(max).unwrap_or(usize::MAX);
+    let mut out = BoundedWriter { bytes: Vec::new(), max };
+    let result = match coding {
         Coding::Gzip => {
             let level = flate2::Compression::new(levels.gzip.into());
             let mut encoder = flate2::write::GzEncoder::new(&mut out, level);
-            feed(&mut encoder, pieces, goes_on).and_then(|()| Ok(encoder.try_finish()?))
+            write_chunks(&mut encoder, chunks, should_continue).and_then(|()| Ok(encoder.try_finish()?))
         }
         Coding::Br => {
             let params = brotli::enc::BrotliEncoderParams {
@@ -128,7 +128,7 @@ pub(crate) fn encode(
             };
             let mut encoder =
                 brotli::CompressorWriter::with_params(&mut out, BROTLI_BUFFER, &params);
-            feed(&mut encoder, pieces, goes_on).map(|()| {
+            write_chunks(&mut encoder, chunks, should_continue).map(|()| {
                 let _out = encoder.into_inner(); // writes the rest
             })
         }
@@ -136,67 +136,67 @@ pub(crate) fn encode(
             .map_err(EncodeError::from)
             .and_then(|mut encoder| {
                 encoder.set_pledged_src_size(Some(length))?;
-                feed(&mut encoder, pieces, goes_on)?;
+                write_chunks(&mut encoder, chunks, should_continue)?;
                 encoder.finish()?;
                 Ok(())
             }),
     };
     // A write error means that the output exceeded its limit.
-    if out.bytes.len() > out.most {
-        return Err(EncodeError::Useless);
+    if out.bytes.len() > out.max {
+        return Err(EncodeError::NoSaving);
     }
-    fed.map(|()| out.bytes.into())
+    result.map(|()| out.bytes.into())
 }
 
-/// Encodes `pieces` as `dcz`, for clients that have the `dictionary` with this `hash`.
+/// Encodes `chunks` as `dcz`, for clients that have the `dictionary` with this `hash`.
 ///
 /// # Errors
 /// If it is cancelled, or the encoder fails.
 pub(crate) fn encode_delta(
     dictionary: &[u8],
     hash: &BodyHash,
-    levels: Levels,
-    pieces: &[Bytes],
-    goes_on: impl Fn() -> bool,
+    levels: CompressionLevels,
+    chunks: &[Bytes],
+    should_continue: impl Fn() -> bool,
 ) -> Result<Vec<u8>, EncodeError> {
     let out = [&DELTA_START[..], hash].concat();
     let mut encoder =
         zstd::stream::write::Encoder::with_ref_prefix(out, levels.zstd.into(), dictionary)?;
-    encoder.set_pledged_src_size(Some(pieces.iter().map(|piece| piece.len() as u64).sum()))?;
+    encoder.set_pledged_src_size(Some(chunks.iter().map(|chunk| chunk.len() as u64).sum()))?;
     encoder.window_log(DELTA_WINDOW)?;
-    // The tables of the usual levels index only the end of a large dictionary.
+    // At typical levels, the match tables index only the end of a large dictionary.
     encoder.long_distance_matching(dictionary.len() > 1 << 20)?;
-    feed(&mut encoder, pieces, goes_on)?;
+    write_chunks(&mut encoder, chunks, should_continue)?;
     Ok(encoder.finish()?)
 }
 
-fn feed(
+fn write_chunks(
     encoder: &mut impl Write,
-    pieces: &[Bytes],
-    goes_on: impl Fn() -> bool,
+    chunks: &[Bytes],
+    should_continue: impl Fn() -> bool,
 ) -> Result<(), EncodeError> {
-    for piece in pieces {
-        if !goes_on() {
-            return Err(EncodeError::GivenUp);
+    for chunk in chunks {
+        if !should_continue() {
+            return Err(EncodeError::Cancelled);
         }
-        encoder.write_all(piece)?;
+        encoder.write_all(chunk)?;
     }
     Ok(())
 }
 
-/// Accepts up to `most` bytes plus one, which marks the overflow.
-struct Bounded {
+/// Accepts up to `max` bytes plus one, which marks the overflow.
+struct BoundedWriter {
     bytes: Vec<u8>,
-    most: usize,
+    max: usize,
 }
 
-impl Write for Bounded {
+impl Write for BoundedWriter {
     fn write(&mut self, part: &[u8]) -> io::Result<usize> {
-        let room = (self.most + 1).saturating_sub(self.bytes.len());
-        if room == 0 && !part.is_empty() {
+        let remaining = (self.max + 1).saturating_sub(self.bytes.len());
+        if remaining == 0 && !part.is_empty() {
             return Err(io::Error::other("compressing would not save enough"));
         }
-        let fitting = part.get(..room.min(part.len())).unwrap_or_default();
+        let fitting = part.get(..remaining.min(part.len())).unwrap_or_default();
         self.bytes.extend_from_slice(fitting);
         Ok(fitting.len())
     }
@@ -214,7 +214,7 @@ mod tests {
 
     use super::*;
 
-    const LEVELS: Levels = Levels { gzip: 6, br: 5, zstd: 7 };
+    const LEVELS: CompressionLevels = CompressionLevels { gzip: 6, br: 5, zstd: 7 };
 
     fn decoded(coding: Coding, bytes: &[u8]) -> Vec<u8> {
         let mut out = Vec::new();
@@ -244,12 +244,12 @@ mod tests {
             let whole = pieces.concat();
             let pieces: Vec<Bytes> = pieces.into_iter().map(Bytes::from).collect();
             for coding in Coding::ALL {
-                match encode(coding, Levels { gzip, br, zstd }, &pieces, || true) {
+                match encode(coding, CompressionLevels { gzip, br, zstd }, &pieces, || true) {
                     Ok(coded) => {
                         prop_assert!(coded.len() < whole.len());
                         prop_assert_eq!(decoded(coding, &coded), &*whole, "{:?}", coding);
                     }
-                    Err(EncodeError::Useless) => {}
+                    Err(EncodeError::NoSaving) => {}
                     Err(error) => prop_assert!(false, "{coding:?}: {error}"),
                 }
             }
@@ -271,11 +271,11 @@ mod tests {
             let coded = encode(coding, LEVELS, &text, || true).unwrap();
             assert_eq!(decoded(coding, &coded), text.concat(), "{coding:?}");
             let noise = encode(coding, LEVELS, &[noise.clone().into()], || true);
-            assert!(matches!(noise, Err(EncodeError::Useless)), "{coding:?}");
+            assert!(matches!(noise, Err(EncodeError::NoSaving)), "{coding:?}");
             let empty = encode(coding, LEVELS, &[], || true);
-            assert!(matches!(empty, Err(EncodeError::Useless)), "{coding:?}");
+            assert!(matches!(empty, Err(EncodeError::NoSaving)), "{coding:?}");
             let stopped = encode(coding, LEVELS, &text, || false);
-            assert!(matches!(stopped, Err(EncodeError::GivenUp)), "{coding:?}");
+            assert!(matches!(stopped, Err(EncodeError::Cancelled)), "{coding:?}");
         }
     }
 }

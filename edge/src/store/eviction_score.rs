@@ -13,7 +13,7 @@
 pub(crate) const MAX_USES: u8 = 63;
 
 /// The last bits of a score keep the order of arrival among equal scores.
-const ORDER: u64 = (1 << 20) - 1;
+const SEQUENCE_MASK: u64 = (1 << 20) - 1;
 
 /// A score. Entries used now start from the score of the last evicted one.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -23,18 +23,18 @@ impl EvictionScore {
     /// The score after `uses` of an entry that takes `weight` of a store of `capacity`.
     pub(crate) fn new(uses: u8, weight: u32, capacity: u64, floor: Self) -> Self {
         let weight = f64::from(weight.max(1));
-        let own = (f64::from(uses).powi(7) / weight.powi(3)).sqrt().sqrt();
+        let base = (f64::from(uses).powi(7) / weight.powi(3)).sqrt().sqrt();
         let thirds = (3.0 * weight / capacity as f64).max(1.0);
-        Self((f64::from_bits(floor.0) + own / thirds.powi(2)).to_bits() & !ORDER)
+        Self((f64::from_bits(floor.0) + base / thirds.powi(2)).to_bits() & !SEQUENCE_MASK)
     }
 
     pub(crate) const fn to_bits(self) -> u64 {
         self.0
     }
 
-    /// Orders equal scores by arrival `nth`, which may wrap around.
-    pub(crate) const fn in_line(self, nth: u64) -> Self {
-        Self(self.0 | nth & ORDER)
+    /// Orders equal scores by arrival `sequence`, which may wrap around.
+    pub(crate) const fn with_sequence(self, sequence: u64) -> Self {
+        Self(self.0 | sequence & SEQUENCE_MASK)
     }
 
     pub(crate) const fn from_bits(bits: u64) -> Self {
@@ -44,50 +44,51 @@ impl EvictionScore {
 
 /// Approximate use counts of evicted entries, so that a returning entry keeps its popularity. This
 /// is a count-min sketch: each entry has four shared counters, of which the lowest is closest to
-/// the truth. With fewer, or a longer memory, entries that never came before would often seem known.
+/// the truth. With fewer counters, or slower decay, new entries would often appear to have been
+/// seen before.
 #[derive(Debug)]
-pub(crate) struct Memory {
+pub(crate) struct FrequencySketch {
     /// Its length is a power of two.
     counts: Vec<u8>,
     /// New entries since all counters were halved.
-    came: usize,
+    insertions: usize,
 }
 
-impl Memory {
+impl FrequencySketch {
     pub(crate) fn new() -> Self {
-        Self { counts: vec![0; 4096], came: 0 }
+        Self { counts: vec![0; 4096], insertions: 0 }
     }
 
-    /// The positions of its counters.
-    fn places(&self, hash: u64) -> [usize; 4] {
-        let (last, step) = (self.counts.len() - 1, hash.rotate_right(32) | 1);
+    /// The indices of an entry's counters.
+    fn indices(&self, hash: u64) -> [usize; 4] {
+        let (mask, step) = (self.counts.len() - 1, hash.rotate_right(32) | 1);
         [0, 1, 2, 3].map(|nth| {
-            let place = hash.wrapping_add(step.wrapping_mul(nth));
-            usize::try_from(place).unwrap_or_default() & last
+            let index = hash.wrapping_add(step.wrapping_mul(nth));
+            usize::try_from(index).unwrap_or_default() & mask
         })
     }
 
-    /// Returns the initial use count of a new entry; `others` is the number of stored entries.
-    pub(crate) fn comes(&mut self, hash: u64, others: usize) -> u8 {
-        self.came += 1;
-        if self.came > others.max(128) {
-            self.came = 0;
+    /// Returns the initial use count of a new entry; `entries` is the number of stored entries.
+    pub(crate) fn record_insert(&mut self, hash: u64, entries: usize) -> u8 {
+        self.insertions += 1;
+        if self.insertions > entries.max(128) {
+            self.insertions = 0;
             self.counts.iter_mut().for_each(|count| *count /= 2);
         }
-        if self.counts.len() < 8 * others {
+        if self.counts.len() < 8 * entries {
             self.counts.extend_from_within(..); // each entry finds its counters at the new positions
         }
-        let counts = self.places(hash).map(|place| self.counts.get(place).copied());
+        let counts = self.indices(hash).map(|index| self.counts.get(index).copied());
         let before = counts.into_iter().flatten().min().unwrap_or_default();
         let uses = before.saturating_add(1).min(MAX_USES);
-        self.remember(hash, uses);
+        self.record_uses(hash, uses);
         uses
     }
 
     /// Remembers that an entry was used at least `uses` times.
-    pub(crate) fn remember(&mut self, hash: u64, uses: u8) {
-        for place in self.places(hash) {
-            if let Some(count) = self.counts.get_mut(place) {
+    pub(crate) fn record_uses(&mut self, hash: u64, uses: u8) {
+        for index in self.indices(hash) {
+            if let Some(count) = self.counts.get_mut(index) {
                 *count = uses.max(*count);
             }
         }
@@ -124,16 +125,16 @@ mod tests {
 
     #[test]
     fn remembers_evicted_entries_for_a_while() {
-        let mut memory = Memory::new();
-        assert_eq!(memory.comes(7, 0), 1);
-        memory.remember(7, 40);
-        assert_eq!(memory.comes(7, 5_000), 41, "also when there is more room");
-        assert_eq!(memory.comes(8, 5_000), 1);
-        memory.remember(7, MAX_USES);
-        assert_eq!(memory.comes(7, 0), MAX_USES);
+        let mut memory = FrequencySketch::new();
+        assert_eq!(memory.record_insert(7, 0), 1);
+        memory.record_uses(7, 40);
+        assert_eq!(memory.record_insert(7, 5_000), 41, "also when there is more room");
+        assert_eq!(memory.record_insert(8, 5_000), 1);
+        memory.record_uses(7, MAX_USES);
+        assert_eq!(memory.record_insert(7, 0), MAX_USES);
         for stranger in 0..2_000 {
-            memory.comes(1_000 + stranger, 0);
+            memory.record_insert(1_000 + stranger, 0);
         }
-        assert_eq!(memory.comes(7, 0), 1);
+        assert_eq!(memory.record_insert(7, 0), 1);
     }
 }

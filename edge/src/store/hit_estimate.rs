@@ -1,14 +1,14 @@
-//! Estimates the hit ratio of the store with less and with more memory, and with another disk.
+//! Estimates the hit ratio of the store with less and with more memory, and with another disk size.
 //!
-//! Feeds a sample of the requests into a list of names, the latest last (SHARDS; Waldspurger et
-//! al., 2015). The bytes requested between two requests for one name tell how large an LRU store
-//! must be to still hold it. The store's own policy is not LRU, so only the ratio of the misses is
-//! used, and applied to the real ones. The disk also has what is in memory, but only what was
-//! requested often enough.
+//! Feeds a sample of the requests into an LRU list of keys (SHARDS; Waldspurger et al., 2015). The
+//! bytes requested between two requests for one key give the size that an LRU store needs to still
+//! hold it. The store's own policy is not LRU, so only the ratio of the misses is used, and applied
+//! to the real ones. The disk also holds what is in memory, but only keys that were requested often
+//! enough.
 //!
 //! # Invariants
 //! - A request outside the sample costs one hash and one comparison.
-//! - At most [`MAX_SAMPLED`] names are remembered, and requests never wait for the lock.
+//! - At most [`MAX_SAMPLED`] keys are tracked, and requests never wait for the lock.
 
 use std::collections::HashMap;
 use std::hash::BuildHasher;
@@ -17,14 +17,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use foldhash::fast::RandomState;
 use parking_lot::Mutex;
 
-/// Sizes to estimate, as multiples of those of the store. The store as it is has to be one of them.
+/// Sizes to estimate, as multiples of the current size. Must include 1.0.
 const SIZES: [f64; 4] = [0.5, 1.0, 2.0, 4.0];
 
-/// Limit of names. Beyond it, every other name is dropped and the sample is halved.
+/// Max sampled keys. Beyond it, every other key is dropped and the sampling rate is halved.
 const MAX_SAMPLED: usize = 8_192;
 
-/// The initial sample has 1 of 32 names, enough for a store of a few megabytes.
-const FIRST_MASK: u64 = 31;
+/// The initial sample has 1 of 32 keys, enough for a store of a few megabytes.
+const INITIAL_MASK: u64 = 31;
 
 /// Misses are halved after this many sampled requests, so that recent ones count more.
 const WINDOW: u32 = 16_384;
@@ -32,9 +32,9 @@ const WINDOW: u32 = 16_384;
 /// With fewer misses there is no estimate.
 const MIN_MISSES: f64 = 32.0;
 
-/// What the store has room for.
+/// The configured cache sizes.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Room {
+pub(crate) struct CacheSizes {
     /// `cache.capacity`.
     pub(crate) memory: u64,
     /// `disk.capacity`; 0 without a disk.
@@ -43,171 +43,170 @@ pub(crate) struct Room {
     pub(crate) min_uses: Option<u16>,
 }
 
-/// See the module.
 #[derive(Debug)]
-pub(crate) struct Ghosts {
+pub(crate) struct HitEstimator {
     hasher: RandomState,
-    room: Room,
-    /// `room.memory` and `room.disk`, which may change.
+    sizes: CacheSizes,
+    /// The current memory and disk capacity, which may change.
     memory: AtomicU64,
     disk: AtomicU64,
-    /// A name is in the sample if its hash has none of these bits.
+    /// A key is in the sample if its hash has none of these bits.
     mask: AtomicU64,
-    names: Mutex<Names>,
+    sample: Mutex<SampledKeys>,
 }
 
 /// Misses with other sizes, relative to the current ones: pairs of a size from [`SIZES`] and a share.
 #[derive(Debug, Clone)]
-pub(crate) struct Misses {
+pub(crate) struct MissRatios {
     pub(crate) by_memory: Vec<(f64, f64)>,
     /// Empty without a disk.
     pub(crate) by_disk: Vec<(f64, f64)>,
 }
 
 #[derive(Debug, Default)]
-struct Names {
+struct SampledKeys {
     /// By hash.
-    known: HashMap<u64, Name, RandomState>,
+    keys: HashMap<u64, SampledKey, RandomState>,
     /// Weights by position, as a Fenwick tree (1994): updates and sums take logarithmic time.
     sums: Vec<u64>,
     /// The next free position.
     next: usize,
-    /// Weight of all names.
+    /// Weight of all keys.
     weight: u64,
     /// Sampled requests since the misses were halved.
-    asked: u32,
-    /// Misses with other memory, then with another disk, in the order of [`SIZES`].
-    missed: [[f64; SIZES.len()]; 2],
+    requests: u32,
+    /// Misses for each memory size, then for each disk size, in the order of [`SIZES`].
+    misses: [[f64; SIZES.len()]; 2],
 }
 
-/// The last request for a name.
+/// The last request for a key.
 #[derive(Debug, Clone, Copy)]
-struct Name {
-    place: usize,
+struct SampledKey {
+    position: usize,
     weight: u64,
     /// Requests so far.
     uses: u8,
 }
 
-impl Ghosts {
-    pub(crate) fn new(room: Room) -> Self {
-        let mask = AtomicU64::new(FIRST_MASK);
-        let (memory, disk) = (room.memory.into(), room.disk.into());
-        Self { hasher: RandomState::default(), room, memory, disk, mask, names: Mutex::default() }
+impl HitEstimator {
+    pub(crate) fn new(sizes: CacheSizes) -> Self {
+        let mask = AtomicU64::new(INITIAL_MASK);
+        let (memory, disk) = (sizes.memory.into(), sizes.disk.into());
+        Self { hasher: RandomState::default(), sizes, memory, disk, mask, sample: Mutex::default() }
     }
 
-    /// The store has another size now, or its disk. What was recorded for the old one counts less and less.
+    /// Sets new capacities. Misses recorded for the old ones decay over time.
     pub(crate) fn resize(&self, memory: u64, disk: u64) {
         self.memory.store(memory, Ordering::Relaxed);
         self.disk.store(disk, Ordering::Relaxed);
     }
 
-    /// Records a request for a stored response. `weight` is called only if the name is in the
+    /// Records a request for a stored response. `weight` is called only if the key is in the
     /// sample.
     pub(crate) fn record_request(&self, key: &str, weight: impl FnOnce() -> u32) {
         let (hash, mask) = (self.hasher.hash_one(key), self.mask.load(Ordering::Relaxed));
         if hash & mask == 0 {
-            self.sampled(hash, mask, u64::from(weight()));
+            self.record_sample(hash, mask, u64::from(weight()));
         }
     }
 
     #[cold]
-    fn sampled(&self, hash: u64, mask: u64, weight: u64) {
-        let Some(mut names) = self.names.try_lock() else { return };
-        // The sample has a share of the names, so the simulated store has the same share of the
-        // room.
+    fn record_sample(&self, hash: u64, mask: u64, weight: u64) {
+        let Some(mut sample) = self.sample.try_lock() else { return };
+        // The sample has a fraction of the keys, so the simulated store has the same fraction of
+        // the capacity.
         let (memory, disk) = (&self.memory, &self.disk);
-        let now = |size: &AtomicU64| size.load(Ordering::Relaxed);
-        let room = Room { memory: now(memory), disk: now(disk), ..self.room };
-        names.request(hash, weight, room, 1.0 / (mask + 1) as f64);
-        if names.known.len() > MAX_SAMPLED {
+        let load = |size: &AtomicU64| size.load(Ordering::Relaxed);
+        let sizes = CacheSizes { memory: load(memory), disk: load(disk), ..self.sizes };
+        sample.record(hash, weight, sizes, 1.0 / (mask + 1) as f64);
+        if sample.keys.len() > MAX_SAMPLED {
             let mask = mask * 2 + 1;
-            names.arrange(|hash| hash & mask == 0);
+            sample.compact(|hash| hash & mask == 0);
             self.mask.store(mask, Ordering::Relaxed);
         }
     }
 
     /// `None` with too little data.
-    pub(crate) fn misses(&self) -> Option<Misses> {
-        let names = self.names.lock();
-        let [by_memory, by_disk] = names.missed;
-        let [_, now, ..] = by_memory;
-        let relative = |missed: [f64; SIZES.len()]| {
-            SIZES.into_iter().zip(missed).map(|(size, missed)| (size, missed / now)).collect()
+    pub(crate) fn miss_ratios(&self) -> Option<MissRatios> {
+        let sample = self.sample.lock();
+        let [by_memory, by_disk] = sample.misses;
+        let [_, current, ..] = by_memory;
+        let relative = |misses: [f64; SIZES.len()]| {
+            SIZES.into_iter().zip(misses).map(|(size, misses)| (size, misses / current)).collect()
         };
-        (now >= MIN_MISSES).then(|| Misses {
+        (current >= MIN_MISSES).then(|| MissRatios {
             by_memory: relative(by_memory),
-            by_disk: if self.room.disk > 0 { relative(by_disk) } else { Vec::new() },
+            by_disk: if self.sizes.disk > 0 { relative(by_disk) } else { Vec::new() },
         })
     }
 }
 
-impl Names {
-    /// `share` is that of the sample.
-    fn request(&mut self, hash: u64, weight: u64, room: Room, share: f64) {
+impl SampledKeys {
+    /// `share` is the sampling rate.
+    fn record(&mut self, hash: u64, weight: u64, sizes: CacheSizes, share: f64) {
         if self.next >= 2 * MAX_SAMPLED || self.sums.is_empty() {
-            self.arrange(|_| true);
+            self.compact(|_| true);
         }
-        let before = self.known.get(&hash).copied();
-        let uses = before.map_or(0, |name| name.uses);
-        let name = Name { place: self.next, weight, uses: uses.saturating_add(1) };
-        self.known.insert(hash, name);
-        let distance = before.map(|name| (self.weight - self.sum(name.place)) as f64);
-        if let Some(Name { place, weight, .. }) = before {
-            self.change(place, |sum| *sum -= weight);
+        let previous = self.keys.get(&hash).copied();
+        let uses = previous.map_or(0, |entry| entry.uses);
+        let entry = SampledKey { position: self.next, weight, uses: uses.saturating_add(1) };
+        self.keys.insert(hash, entry);
+        let distance = previous.map(|entry| (self.weight - self.prefix_sum(entry.position)) as f64);
+        if let Some(SampledKey { position, weight, .. }) = previous {
+            self.update_sums(position, |sum| *sum -= weight);
             self.weight -= weight;
         }
-        self.change(self.next, |sum| *sum += weight);
+        self.update_sums(self.next, |sum| *sum += weight);
         self.weight += weight;
         self.next += 1;
-        let memory = room.memory as f64 * share;
+        let memory = sizes.memory as f64 * share;
         let disk = |size: f64| {
-            let capacity = room.disk as f64 * share * size;
+            let capacity = sizes.disk as f64 * share * size;
             let min_uses =
-                room.min_uses.unwrap_or(if self.weight as f64 <= capacity { 1 } else { 2 });
+                sizes.min_uses.unwrap_or(if self.weight as f64 <= capacity { 1 } else { 2 });
             if u16::from(uses) >= min_uses { capacity } else { 0.0 }
         };
-        let is_miss = |room: f64| if distance.is_some_and(|far| far <= room) { 0.0 } else { 1.0 };
-        let [by_memory, by_disk] = &mut self.missed;
+        let is_miss = |sizes: f64| if distance.is_some_and(|bytes| bytes <= sizes) { 0.0 } else { 1.0 };
+        let [by_memory, by_disk] = &mut self.misses;
         for ((with_memory, with_disk), size) in by_memory.iter_mut().zip(by_disk).zip(SIZES) {
             *with_memory += is_miss((memory * size).max(disk(1.0)));
             *with_disk += is_miss(disk(size).max(memory));
         }
-        self.asked += 1;
-        if self.asked >= WINDOW {
-            self.asked = 0;
-            self.missed.as_flattened_mut().iter_mut().for_each(|missed| *missed /= 2.0);
+        self.requests += 1;
+        if self.requests >= WINDOW {
+            self.requests = 0;
+            self.misses.as_flattened_mut().iter_mut().for_each(|misses| *misses /= 2.0);
         }
     }
 
-    /// Closes gaps between positions, and drops the names that `stays` rejects.
-    fn arrange(&mut self, stays: impl Fn(u64) -> bool) {
-        let mut left: Vec<(u64, Name)> =
-            self.known.drain().filter(|(hash, _)| stays(*hash)).collect();
-        left.sort_unstable_by_key(|(_, name)| name.place);
+    /// Closes gaps between positions, and drops the keys that `keep` rejects.
+    fn compact(&mut self, keep: impl Fn(u64) -> bool) {
+        let mut remaining: Vec<(u64, SampledKey)> =
+            self.keys.drain().filter(|(hash, _)| keep(*hash)).collect();
+        remaining.sort_unstable_by_key(|(_, entry)| entry.position);
         (self.sums, self.next, self.weight) = (vec![0; 2 * MAX_SAMPLED + 1], 0, 0);
-        for (hash, name) in left {
-            self.known.insert(hash, Name { place: self.next, ..name });
-            self.change(self.next, |sum| *sum += name.weight);
+        for (hash, entry) in remaining {
+            self.keys.insert(hash, SampledKey { position: self.next, ..entry });
+            self.update_sums(self.next, |sum| *sum += entry.weight);
             self.next += 1;
-            self.weight += name.weight;
+            self.weight += entry.weight;
         }
     }
 
-    fn change(&mut self, place: usize, change: impl Fn(&mut u64)) {
-        let mut at = place + 1;
-        while let Some(sum) = self.sums.get_mut(at) {
-            change(sum);
-            at += at & at.wrapping_neg();
+    fn update_sums(&mut self, position: usize, update: impl Fn(&mut u64)) {
+        let mut index = position + 1;
+        while let Some(sum) = self.sums.get_mut(index) {
+            update(sum);
+            index += index & index.wrapping_neg();
         }
     }
 
-    /// The weight of all names before a position.
-    fn sum(&self, place: usize) -> u64 {
-        let (mut at, mut sum) = (place, 0);
-        while at > 0 {
-            sum += self.sums.get(at).copied().unwrap_or_default();
-            at &= at - 1;
+    /// The weight of all keys before a position.
+    fn prefix_sum(&self, position: usize) -> u64 {
+        let (mut index, mut sum) = (position, 0);
+        while index > 0 {
+            sum += self.sums.get(index).copied().unwrap_or_default();
+            index &= index - 1;
         }
         sum
     }
@@ -217,7 +216,7 @@ impl Names {
 mod tests {
     use std::hash::BuildHasher as _;
 
-    use super::{FIRST_MASK, Ghosts, MAX_SAMPLED, Room};
+    use super::{INITIAL_MASK, HitEstimator, MAX_SAMPLED, CacheSizes};
 
     fn format_key(n: u64) -> String {
         format!("s http  /{n}")
@@ -225,20 +224,20 @@ mod tests {
 
     /// Estimates vary with the size of the sample, which depends on the random hash seed. This
     /// picks a seed that samples the expected share of 20,000 names, 625.
-    fn pick_ghosts(room: Room) -> Ghosts {
-        let is_typical = |ghosts: &Ghosts| {
+    fn pick_ghosts(room: CacheSizes) -> HitEstimator {
+        let is_typical = |ghosts: &HitEstimator| {
             let hashes = (0..20_000).map(|n| ghosts.hasher.hash_one(format_key(n).as_str()));
-            (605..=645).contains(&hashes.filter(|hash| hash & FIRST_MASK == 0).count())
+            (605..=645).contains(&hashes.filter(|hash| hash & INITIAL_MASK == 0).count())
         };
-        (0..1_000).map(|_| Ghosts::new(room)).find(is_typical).unwrap()
+        (0..1_000).map(|_| HitEstimator::new(room)).find(is_typical).unwrap()
     }
 
     /// Requests `things` names of weight 100 in turn and at random, `rounds` times each.
-    fn requested(memory: u64, things: u64, rounds: u64) -> Ghosts {
-        requested_with(Room { memory, disk: 0, min_uses: None }, things, rounds)
+    fn requested(memory: u64, things: u64, rounds: u64) -> HitEstimator {
+        requested_with(CacheSizes { memory, disk: 0, min_uses: None }, things, rounds)
     }
 
-    fn requested_with(room: Room, things: u64, rounds: u64) -> Ghosts {
+    fn requested_with(room: CacheSizes, things: u64, rounds: u64) -> HitEstimator {
         let ghosts = pick_ghosts(room);
         let mut random = 1_u64;
         for _ in 0..things * rounds {
@@ -253,7 +252,7 @@ mod tests {
         // The store holds half of the names, requested evenly: half of the requests miss. With half
         // the memory three quarters miss, with twice as much only the first request of each name.
         let ghosts = requested(20_000 * 50, 20_000, 30);
-        let misses = ghosts.misses().unwrap();
+        let misses = ghosts.miss_ratios().unwrap();
         let [half, now, twice, four_times] = misses.by_memory[..] else { panic!("{misses:?}") };
         let [half, twice, four_times] = [half, twice, four_times].map(|(_, missed)| missed);
         assert_eq!((now, misses.by_disk.len()), ((1.0, 1.0), 0));
@@ -264,8 +263,8 @@ mod tests {
     #[test]
     fn more_memory_does_not_help_before_a_larger_disk() {
         // A tenth of the names is in memory, half of them on disk.
-        let room = Room { memory: 20_000 * 10, disk: 20_000 * 50, min_uses: None };
-        let misses = requested_with(room, 20_000, 30).misses().unwrap();
+        let room = CacheSizes { memory: 20_000 * 10, disk: 20_000 * 50, min_uses: None };
+        let misses = requested_with(room, 20_000, 30).miss_ratios().unwrap();
         let of = |all: &[(f64, f64)], size: f64| all.iter().find(|one| one.0 == size).unwrap().1;
         assert!(of(&misses.by_memory, 4.0) > 0.9, "{misses:?}");
         let (half, twice) = (of(&misses.by_disk, 0.5), of(&misses.by_disk, 2.0));
@@ -275,15 +274,15 @@ mod tests {
     #[test]
     fn names_are_limited() {
         let ghosts = requested(1 << 30, 400_000, 2);
-        let names = ghosts.names.lock();
-        assert!(names.known.len() <= MAX_SAMPLED && names.known.len() > MAX_SAMPLED / 4);
+        let names = ghosts.sample.lock();
+        assert!(names.keys.len() <= MAX_SAMPLED && names.keys.len() > MAX_SAMPLED / 4);
         assert!(names.sums.len() <= 2 * MAX_SAMPLED + 1);
-        let weight: u64 = names.known.values().map(|name| name.weight).sum();
-        assert_eq!((names.weight, names.sum(names.next)), (weight, weight));
+        let weight: u64 = names.keys.values().map(|name| name.weight).sum();
+        assert_eq!((names.weight, names.prefix_sum(names.next)), (weight, weight));
     }
 
     #[test]
     fn needs_enough_data() {
-        assert!(requested(1_000, 10, 1).misses().is_none());
+        assert!(requested(1_000, 10, 1).miss_ratios().is_none());
     }
 }

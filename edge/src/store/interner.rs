@@ -1,9 +1,9 @@
-//! Keeps one copy of what many stored responses have in common.
+//! Interns values that many stored responses have in common.
 //!
 //! # Invariants
-//! - All shared copies take at most [`ROOM`] bytes, in addition to the capacity of the store. What does not fit
-//!   belongs to its response alone, which is weighed with it.
-//! - What came only once is not shared, so it cannot take the room of what is common.
+//! - All shared copies take at most [`CAPACITY`] bytes, in addition to the capacity of the store. A
+//!   value that does not fit belongs to its response alone, and adds to its weight.
+//! - A value seen only once is not interned, so it cannot displace common ones.
 
 use std::hash::{BuildHasher, Hash};
 use std::sync::Arc;
@@ -14,24 +14,23 @@ use hashbrown::HashTable;
 use hashbrown::hash_table::Entry;
 use parking_lot::{RwLock, RwLockWriteGuard};
 
-/// Bytes of all shared copies.
-const ROOM: usize = 4 << 20;
+/// Max bytes of all shared copies.
+const CAPACITY: usize = 4 << 20;
 /// The largest shared copy.
 const MAX_INTERNED: usize = 4 << 10;
-/// Hashes of what came once; a new one replaces the old one in its place.
-const PLACES: usize = 4_096;
+/// Slots for the hashes of values seen once; a new hash replaces the old one in its slot.
+const SLOTS: usize = 4_096;
 
-/// What can be shared.
-pub(super) trait Common: Eq + Hash {
+/// A value that can be interned.
+pub(super) trait Internable: Eq + Hash {
     /// Its memory in bytes.
     fn weight(&self) -> usize;
 }
 
-/// See the module.
 #[derive(Debug)]
 pub(super) struct Interner<T> {
     hasher: RandomState,
-    came_once: Box<[AtomicU64]>,
+    seen_once: Box<[AtomicU64]>,
     shared: RwLock<Shared<T>>,
 }
 
@@ -39,16 +38,16 @@ pub(super) struct Interner<T> {
 struct Shared<T> {
     copies: HashTable<Arc<T>>,
     weight: usize,
-    /// Attempts until unused copies are looked for again.
-    pause: usize,
+    /// Failed insertions until the next scan for unused copies.
+    cleanup_delay: usize,
 }
 
-impl<T: Common> Interner<T> {
+impl<T: Internable> Interner<T> {
     pub(super) fn new() -> Self {
         Self {
             hasher: RandomState::default(),
-            came_once: (0..PLACES).map(|_| AtomicU64::new(0)).collect(),
-            shared: RwLock::new(Shared { copies: HashTable::new(), weight: 0, pause: 0 }),
+            seen_once: (0..SLOTS).map(|_| AtomicU64::new(0)).collect(),
+            shared: RwLock::new(Shared { copies: HashTable::new(), weight: 0, cleanup_delay: 0 }),
         }
     }
 
@@ -58,29 +57,29 @@ impl<T: Common> Interner<T> {
         self.shared.read().copies.find(hash, |copy| is_same(copy)).cloned()
     }
 
-    /// Replaces `own` by the shared copy, if there is one. Returns the bytes that `own` takes alone.
-    pub(super) fn share(&self, own: &mut Arc<T>) -> usize {
-        if let Some(known) = self.find(&**own, |copy| *copy == **own) {
-            *own = known;
+    /// Replaces `value` by the shared copy, if there is one. Returns the bytes that `value` takes alone.
+    pub(super) fn intern(&self, value: &mut Arc<T>) -> usize {
+        if let Some(existing) = self.find(&**value, |copy| *copy == **value) {
+            *value = existing;
             return 0;
         }
-        let (hash, weight) = (self.hasher.hash_one(&**own), own.weight());
-        if weight > MAX_INTERNED || !self.came_before(hash) {
+        let (hash, weight) = (self.hasher.hash_one(&**value), value.weight());
+        if weight > MAX_INTERNED || !self.check_and_record(hash) {
             return weight;
         }
         let mut shared = self.write();
         let shared = &mut *shared;
-        if !shared.has_room(weight) {
+        if !shared.ensure_capacity(weight) {
             return weight;
         }
         match shared.copies.entry(
             hash,
-            |copy| **copy == **own,
+            |copy| **copy == **value,
             |copy| self.hasher.hash_one(&**copy),
         ) {
-            Entry::Occupied(known) => *own = Arc::clone(known.get()),
-            Entry::Vacant(place) => {
-                place.insert(Arc::clone(own));
+            Entry::Occupied(existing) => *value = Arc::clone(existing.get()),
+            Entry::Vacant(slot) => {
+                slot.insert(Arc::clone(value));
                 shared.weight += weight;
             }
         }
@@ -91,28 +90,28 @@ impl<T: Common> Interner<T> {
         self.shared.write()
     }
 
-    /// Whether the last one in its place had this hash.
-    fn came_before(&self, hash: u64) -> bool {
-        let place = usize::try_from(hash >> 32).unwrap_or_default() % PLACES;
-        let place = self.came_once.get(place);
-        place.is_some_and(|place| place.swap(hash, Ordering::Relaxed) == hash)
+    /// Records `hash`, and returns whether its slot already held it.
+    fn check_and_record(&self, hash: u64) -> bool {
+        let slot = usize::try_from(hash >> 32).unwrap_or_default() % SLOTS;
+        let slot = self.seen_once.get(slot);
+        slot.is_some_and(|slot| slot.swap(hash, Ordering::Relaxed) == hash)
     }
 }
 
-impl<T: Common> Shared<T> {
-    /// Whether there is room for `weight` more, if need be after unused copies are dropped.
-    fn has_room(&mut self, weight: usize) -> bool {
-        if self.weight + weight > ROOM {
-            if self.pause > 0 {
-                self.pause -= 1;
+impl<T: Internable> Shared<T> {
+    /// Whether `weight` more bytes fit, after dropping unused copies if necessary.
+    fn ensure_capacity(&mut self, weight: usize) -> bool {
+        if self.weight + weight > CAPACITY {
+            if self.cleanup_delay > 0 {
+                self.cleanup_delay -= 1;
                 return false;
             }
-            // Only this table has those that are dropped, and it is locked.
+            // Only this table references the dropped copies, and it is locked.
             self.copies.retain(|copy| Arc::strong_count(copy) > 1);
             self.weight = self.copies.iter().map(|copy| copy.weight()).sum();
-            self.pause = self.copies.len();
+            self.cleanup_delay = self.copies.len();
         }
-        self.weight + weight <= ROOM
+        self.weight + weight <= CAPACITY
     }
 }
 
@@ -120,7 +119,7 @@ impl<T: Common> Shared<T> {
 mod tests {
     use super::*;
 
-    impl Common for String {
+    impl Internable for String {
         fn weight(&self) -> usize {
             self.len()
         }
@@ -129,7 +128,7 @@ mod tests {
     /// The copy that is kept, and its weight.
     fn kept(interner: &Interner<String>, text: &str) -> (Arc<String>, usize) {
         let mut own = Arc::new(text.to_owned());
-        let weight = interner.share(&mut own);
+        let weight = interner.intern(&mut own);
         (own, weight)
     }
 
@@ -149,13 +148,13 @@ mod tests {
         let interner = Interner::new();
         let text = |n: usize| format!("{n:0width$}", width = MAX_INTERNED);
         let twice = |n| [kept(&interner, &text(n)), kept(&interner, &text(n))];
-        let held: Vec<_> = (0..2 * ROOM / MAX_INTERNED).map(twice).collect();
+        let held: Vec<_> = (0..2 * CAPACITY / MAX_INTERNED).map(twice).collect();
         let free = held.iter().filter(|[_, (_, weight)]| *weight == 0).count();
-        assert_eq!(free, ROOM / MAX_INTERNED, "the others are weighed with their responses");
-        assert!(interner.write().weight <= ROOM);
+        assert_eq!(free, CAPACITY / MAX_INTERNED, "the others are weighed with their responses");
+        assert!(interner.write().weight <= CAPACITY);
         drop(held);
         // The room of copies that are no longer used is found again.
-        assert!((0..2 * ROOM / MAX_INTERNED).any(|_| kept(&interner, &text(usize::MAX)).1 == 0));
+        assert!((0..2 * CAPACITY / MAX_INTERNED).any(|_| kept(&interner, &text(usize::MAX)).1 == 0));
         assert!(interner.write().weight <= MAX_INTERNED);
         let large = "x".repeat(MAX_INTERNED + 1);
         assert!((0..3).all(|_| kept(&interner, &large).1 == MAX_INTERNED + 1));

@@ -1,11 +1,11 @@
-//! Cache keys: site, scheme, method class, host if it counts, path and normalised query. All
-//! variants that `Vary` selects share one key. If a rule has rewritten the path, that of the client
-//! follows ([`SeenAs`]).
+//! Cache keys: site, scheme, method class, host if it is forwarded, path and normalised query. All
+//! variants that `Vary` selects share one key. If a rule has rewritten the path, the client's path
+//! follows ([`ClientTargets`]).
 //!
 //! # Invariants
-//! - Targets that RFC 3986 §6.2.2 calls equivalent have one key. Upstream gets the same spelling as
-//!   the key (`meridian_edge_rules::target`), so that an answer is never stored under another
-//!   spelling.
+//! - Targets that RFC 3986 §6.2.2 calls equivalent have one key. Upstream gets the same normalised
+//!   target as the key (`meridian_edge_rules::target`), so that a response is never stored under a
+//!   target that did not produce it.
 //! - Parts cannot be confused: they are separated by bytes that no target contains.
 
 use std::borrow::{Borrow, Cow};
@@ -19,16 +19,17 @@ use meridian_config::query::Query;
 use meridian_edge_rules::target::normalise;
 use percent_encoding::percent_decode_str;
 
-use crate::http::host::folded;
+use crate::http::host::normalize_authority;
 use crate::http::proxy_headers::PublicUrl;
-use crate::purge::seen_as::SeenAs;
-use crate::purge::selector::{BETWEEN, Resource};
+use crate::purge::client_targets::ClientTargets;
+use crate::purge::selector::{TARGET_SEPARATOR, Resource};
 
 /// Separates a key from the name of an entry that belongs to it, such as a slice. No target
 /// contains it.
-const WITHIN: u8 = b'\n';
+const SUBKEY_SEPARATOR: u8 = b'\n';
 
-/// In what a function adds to a key: that replaces the query ([`widen_to_path`]).
+/// In a function's addition to a key, this marks that the addition replaces the query
+/// ([`widen_to_path`]).
 pub(crate) const REPLACES_QUERY: char = '#';
 
 /// A key. Cheap to clone.
@@ -41,13 +42,13 @@ impl CacheKey {
     }
 
     /// The key of an entry that belongs to this one: a purge of this key's resource covers both.
-    pub(crate) fn within(&self, name: impl fmt::Display) -> Self {
-        Self(Arc::from(format!("{}{}{name}", self.0, char::from(WITHIN))))
+    pub(crate) fn subkey(&self, name: impl fmt::Display) -> Self {
+        Self(Arc::from(format!("{}{}{name}", self.0, char::from(SUBKEY_SEPARATOR))))
     }
 
     /// The key of slice number `index`, counted from 0.
     pub(crate) fn for_slice(&self, size: u64, index: u64) -> Self {
-        self.within(format_args!("{size}.{index}"))
+        self.subkey(format_args!("{size}.{index}"))
     }
 
     /// The resource that is stored under this key.
@@ -58,38 +59,38 @@ impl CacheKey {
 
 /// The resource of a key. It has no scheme: a purge covers both.
 pub(crate) fn resource(key: &str) -> Resource<'_> {
-    let key = key.get(..memchr(WITHIN, key.as_bytes()).unwrap_or(key.len())).unwrap_or_default();
-    let (site, rest) = cut(key);
-    let (_scheme, rest) = cut(rest);
-    let (host, target) = cut(rest);
+    let key = key.get(..memchr(SUBKEY_SEPARATOR, key.as_bytes()).unwrap_or(key.len())).unwrap_or_default();
+    let (site, rest) = split_at_space(key);
+    let (_scheme, rest) = split_at_space(rest);
+    let (host, target) = split_at_space(rest);
     Resource { site, host, target }
 }
 
-/// Whether `key` was made by [`CacheKey::within`].
-pub(crate) fn is_within(key: &str) -> bool {
-    memchr(WITHIN, key.as_bytes()).is_some()
+/// Whether `key` was made by [`CacheKey::subkey`].
+pub(crate) fn is_subkey(key: &str) -> bool {
+    memchr(SUBKEY_SEPARATOR, key.as_bytes()).is_some()
 }
 
-/// The scheme of the clients that get what is stored under a key.
+/// The client scheme of a key.
 pub(crate) fn scheme(key: &str) -> &'static str {
-    let (_site, rest) = cut(key);
+    let (_site, rest) = split_at_space(key);
     if rest.starts_with("https") { "https" } else { "http" }
 }
 
 /// Splits at the first space.
-fn cut(text: &str) -> (&str, &str) {
+fn split_at_space(text: &str) -> (&str, &str) {
     let at = text.bytes().position(|byte| byte == b' ').unwrap_or(text.len());
     (text.get(..at).unwrap_or_default(), text.get(at + 1..).unwrap_or_default())
 }
 
 /// Normalises the beginning of a path in the same way as keys. An incomplete encoding at the end is
 /// dropped, so that the result is still a prefix of every matching path.
-pub(crate) fn prefix(text: &str) -> String {
-    let whole = text.len().saturating_sub(2);
-    let cut = text.as_bytes().iter().skip(whole).position(|byte| *byte == b'%');
-    let mut into = String::with_capacity(text.len());
-    normalise(&mut into, cut.map_or(text, |cut| text.get(..whole + cut).unwrap_or(text)));
-    into
+pub(crate) fn normalize_prefix(text: &str) -> String {
+    let tail_start = text.len().saturating_sub(2);
+    let offset = text.as_bytes().iter().skip(tail_start).position(|byte| *byte == b'%');
+    let mut out = String::with_capacity(text.len());
+    normalise(&mut out, offset.map_or(text, |offset| text.get(..tail_start + offset).unwrap_or(text)));
+    out
 }
 
 impl From<&str> for CacheKey {
@@ -112,7 +113,7 @@ impl fmt::Display for CacheKey {
 
 /// Parts of a key.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Parts<'a> {
+pub(crate) struct KeyParts<'a> {
     pub(crate) site: &'a str,
     pub(crate) scheme: &'a str,
     /// Only if the site forwards the client's host upstream.
@@ -123,72 +124,72 @@ pub(crate) struct Parts<'a> {
 }
 
 thread_local! {
-    static ROOM: RefCell<String> = const { RefCell::new(String::new()) };
+    static BUFFER: RefCell<String> = const { RefCell::new(String::new()) };
 }
 
-/// Lends a buffer for a key, so that a lookup does not allocate.
-pub(crate) fn with_room<T>(look: impl FnOnce(&mut String) -> T) -> T {
-    ROOM.with_borrow_mut(look)
+/// Passes a thread-local buffer for a key, so that a lookup does not allocate.
+pub(crate) fn with_key_buffer<T>(use_buffer: impl FnOnce(&mut String) -> T) -> T {
+    BUFFER.with_borrow_mut(use_buffer)
 }
 
 /// Writes the key of `parts` into `into`, after clearing it.
 ///
 /// The key names no method: only answers to GET and HEAD are stored, and they share one.
 #[cfg(test)]
-pub(crate) fn write_key(into: &mut String, parts: &Parts<'_>, rules: &Query) {
+pub(crate) fn write_key(into: &mut String, parts: &KeyParts<'_>, rules: &Query) {
     let path = &crate::http::destination::normalize_path(parts.path);
-    write_key_with(into, &Parts { path, ..*parts }, rules, |_| {});
+    write_key_with(into, &KeyParts { path, ..*parts }, rules, |_| {});
 }
 
-/// Like `write_key`. `more` may write text without spaces next to the scheme, which purges
+/// Like `write_key`. `write_extra` may write text without spaces next to the scheme, which purges
 /// ignore.
 pub(crate) fn write_key_with(
-    into: &mut String,
-    parts: &Parts<'_>,
+    out: &mut String,
+    parts: &KeyParts<'_>,
     rules: &Query,
-    more: impl FnOnce(&mut String),
+    write_extra: impl FnOnce(&mut String),
 ) {
-    into.clear();
-    into.push_str(parts.site);
-    into.push(' ');
-    into.push_str(parts.scheme);
-    more(into);
-    into.push(' ');
+    out.clear();
+    out.push_str(parts.site);
+    out.push(' ');
+    out.push_str(parts.scheme);
+    write_extra(out);
+    out.push(' ');
     if let Some(host) = parts.host {
-        into.push_str(&folded(host));
+        out.push_str(&normalize_authority(host));
     }
-    into.push(' ');
-    into.push_str(parts.path);
+    out.push(' ');
+    out.push_str(parts.path);
     if let Some(query) = parts.query {
-        write_query(into, query, rules);
+        write_query(out, query, rules);
     }
 }
 
-/// Adds to a key where clients see the response, if that is another place.
-pub(crate) fn add_seen(into: &mut String, seen: Option<&SeenAs>) {
-    if let Some(seen) = seen {
-        into.push(BETWEEN);
-        into.push_str(seen.as_str());
+/// Appends the client's targets to a key, if the request was rewritten.
+pub(crate) fn add_client_targets(out: &mut String, targets: Option<&ClientTargets>) {
+    if let Some(targets) = targets {
+        out.push(TARGET_SEPARATOR);
+        out.push_str(targets.as_str());
     }
 }
 
-/// Adds what a function has said of the request, where purges do not look.
-pub(crate) fn add_said(key: &mut String, said: &str) {
-    if said.contains(REPLACES_QUERY) {
+/// Adds a function's custom key to the part of the key that purges ignore.
+pub(crate) fn add_function_key(key: &mut String, suffix: &str) {
+    if suffix.contains(REPLACES_QUERY) {
         *key = widen_to_path(key);
     }
-    add_to_scheme(key, ";function=", said);
+    add_to_scheme(key, ";function=", suffix);
 }
 
 /// The key without its host, and with a query that no request has. A purge of any URL with that path includes it.
 pub(crate) fn widen_to_path(key: &str) -> String {
-    let (site, rest) = cut(key);
-    let mut wide = format!("{site} {} ", cut(rest).0);
-    wide.extend(resource(key).places().flat_map(|place| [" ", place.path(), "?#"]));
+    let (site, rest) = split_at_space(key);
+    let mut wide = format!("{site} {} ", split_at_space(rest).0);
+    wide.extend(resource(key).split_targets().flat_map(|target| [" ", target.path(), "?#"]));
     wide
 }
 
-/// Adds a trusted proxy's port and prefix in the same way. Call it before [`add_said`].
+/// Adds a trusted proxy's port and prefix in the same way. Call it before [`add_function_key`].
 pub(crate) fn add_public_url(key: &mut String, url: &PublicUrl) {
     if let Some(port) = url.custom_port() {
         add_to_scheme(key, ";port=", &port.to_string());
@@ -199,53 +200,53 @@ pub(crate) fn add_public_url(key: &mut String, url: &PublicUrl) {
 }
 
 fn add_to_scheme(key: &mut String, label: &str, value: &str) {
-    let behind_scheme = key.match_indices(' ').nth(1).map(|(at, _)| at);
-    if let Some(at) = behind_scheme {
+    let scheme_end = key.match_indices(' ').nth(1).map(|(at, _)| at);
+    if let Some(at) = scheme_end {
         key.insert_str(at, value);
         key.insert_str(at, label);
     }
 }
 
-fn write_query(into: &mut String, query: &str, rules: &Query) {
+fn write_query(out: &mut String, query: &str, rules: &Query) {
     if rules.keep.is_none() && rules.drop.is_empty() && !rules.sort {
-        into.push('?');
-        normalise(into, query);
+        out.push('?');
+        normalise(out, query);
         return;
     }
     // Compares decoded names, as the origin does: `%69d` is `id`.
-    let named = |parameter| (name(parameter), parameter);
+    let named = |parameter| (parameter_name(parameter), parameter);
     let mut parameters: Vec<_> =
-        query.split('&').map(named).filter(|(name, text)| counts(rules, name, text)).collect();
+        query.split('&').map(named).filter(|(name, text)| is_keyed(rules, name, text)).collect();
     if rules.sort {
         // A stable sort, because the order of equal names may matter.
         parameters.sort_by(|(one, _), (other, _)| one.cmp(other));
     }
     for (n, (_, parameter)) in parameters.into_iter().enumerate() {
-        into.push(if n == 0 { '?' } else { '&' });
-        normalise(into, parameter);
+        out.push(if n == 0 { '?' } else { '&' });
+        normalise(out, parameter);
     }
 }
 
 /// Whether a parameter is part of the key. One with a `;` always is: some origins split it into
 /// several parameters, and its first name would hide the others.
-fn counts(rules: &Query, name: &[u8], parameter: &str) -> bool {
-    let kept = rules.keep.as_ref().is_none_or(|keep| keep.iter().any(|p| names(p, name)));
-    kept && !rules.drop.iter().any(|p| names(p, name)) || parameter.contains(';')
+fn is_keyed(rules: &Query, name: &[u8], parameter: &str) -> bool {
+    let is_allowed = rules.keep.as_ref().is_none_or(|keep| keep.iter().any(|p| matches_name(p, name)));
+    is_allowed && !rules.drop.iter().any(|p| matches_name(p, name)) || parameter.contains(';')
 }
 
 /// `target` without the parameters that the site excludes from the key; `None` if it excludes none.
-pub(crate) fn counted(target: &str, rules: &Query) -> Option<String> {
+pub(crate) fn strip_unkeyed(target: &str, rules: &Query) -> Option<String> {
     if rules.keep.is_none() && rules.drop.is_empty() {
         return None;
     }
     let (path, query) = target.split_once('?')?;
-    let mut into = path.to_owned();
-    let counting = query.split('&').filter(|text| counts(rules, &name(text), text));
-    for (n, parameter) in counting.enumerate() {
-        into.push(if n == 0 { '?' } else { '&' });
-        into.push_str(parameter);
+    let mut out = path.to_owned();
+    let keyed = query.split('&').filter(|text| is_keyed(rules, &parameter_name(text), text));
+    for (n, parameter) in keyed.enumerate() {
+        out.push(if n == 0 { '?' } else { '&' });
+        out.push_str(parameter);
     }
-    Some(into)
+    Some(out)
 }
 
 /// The normalised parameters of `query` that the site excludes from the key, apart from those whose
@@ -254,11 +255,11 @@ pub(crate) fn list_dropped(query: &str, rules: &Query, present: &str) -> String 
     if rules.keep.is_none() && rules.drop.is_empty() {
         return String::new();
     }
-    let present: HashSet<_> = present.split('&').map(name).collect();
+    let present: HashSet<_> = present.split('&').map(parameter_name).collect();
     let mut dropped = String::new();
     for parameter in query.split('&').filter(|parameter| !parameter.is_empty()) {
-        let decoded = name(parameter);
-        if !counts(rules, &decoded, parameter) && !present.contains(&decoded) {
+        let decoded = parameter_name(parameter);
+        if !is_keyed(rules, &decoded, parameter) && !present.contains(&decoded) {
             dropped.push_str(if dropped.is_empty() { "" } else { "&" });
             normalise(&mut dropped, parameter);
         }
@@ -267,12 +268,12 @@ pub(crate) fn list_dropped(query: &str, rules: &Query, present: &str) -> String 
 }
 
 /// The decoded name of a parameter.
-fn name(parameter: &str) -> Cow<'_, [u8]> {
+fn parameter_name(parameter: &str) -> Cow<'_, [u8]> {
     percent_decode_str(parameter.split('=').next().unwrap_or_default()).into()
 }
 
 /// Whether `pattern` matches `name`; a `*` at its end matches any rest.
-fn names(pattern: &str, name: &[u8]) -> bool {
+fn matches_name(pattern: &str, name: &[u8]) -> bool {
     match pattern.strip_suffix('*') {
         Some(start) => name.starts_with(start.as_bytes()),
         None => name == pattern.as_bytes(),
@@ -287,7 +288,7 @@ mod tests {
 
     fn key(path: &str, query: Option<&str>, rules: &Query) -> String {
         let mut into = String::new();
-        let parts = Parts { site: "s", scheme: "http", host: None, path, query };
+        let parts = KeyParts { site: "s", scheme: "http", host: None, path, query };
         write_key(&mut into, &parts, rules);
         into
     }
@@ -318,7 +319,7 @@ mod tests {
     #[test]
     fn entries_of_a_key_share_its_resource() {
         let key = CacheKey::from("s http h.example /a?b");
-        let slice = key.within(format_args!("{}.{}", 1024, 7));
+        let slice = key.subkey(format_args!("{}.{}", 1024, 7));
         assert_eq!(slice.resource(), key.resource());
         assert_ne!(slice, key);
         assert_eq!(slice.as_str(), "s http h.example /a?b\n1024.7");
@@ -327,13 +328,13 @@ mod tests {
     #[test]
     fn keys_name_each_place_where_clients_see_the_response() {
         let mut text = key("/b", Some("x"), &Query::default());
-        let seen = SeenAs::at("/c", Some(&SeenAs::at("/a?x", None)));
-        add_seen(&mut text, Some(&seen));
-        let slice = CacheKey::from(text.as_str()).within("1024.7");
-        let places = slice.resource().places().map(|place| place.target).collect::<Vec<_>>();
+        let seen = ClientTargets::prepend("/c", Some(&ClientTargets::prepend("/a?x", None)));
+        add_client_targets(&mut text, Some(&seen));
+        let slice = CacheKey::from(text.as_str()).subkey("1024.7");
+        let places = slice.resource().split_targets().map(|place| place.target).collect::<Vec<_>>();
         assert_eq!(places, ["/b?x", "/c", "/a?x"]);
-        assert_eq!(SeenAs::read(seen.as_str()), Some(seen));
-        assert_eq!(SeenAs::read("/c a"), None);
+        assert_eq!(ClientTargets::parse(seen.as_str()), Some(seen));
+        assert_eq!(ClientTargets::parse("/c a"), None);
     }
 
     #[test]
@@ -396,7 +397,7 @@ mod tests {
     fn purges_do_not_see_what_a_function_says() {
         let mut key = "s https;rule=a h.example /a b".to_owned();
         let before = CacheKey::from(key.as_str());
-        add_said(&mut key, "1f");
+        add_function_key(&mut key, "1f");
         assert_eq!(key, "s https;rule=a;function=1f h.example /a b");
         assert_eq!((resource(&key), scheme(&key)), (before.resource(), "https"));
     }
@@ -413,7 +414,7 @@ mod tests {
             ("", ""),
         ];
         for (text, want) in rows {
-            assert_eq!(prefix(text), want, "{text}");
+            assert_eq!(normalize_prefix(text), want, "{text}");
         }
     }
 
@@ -466,7 +467,7 @@ mod tests {
         ) {
             let mut whole = String::new();
             normalise(&mut whole, &text);
-            let begins = prefix(text.get(..at.min(text.len())).unwrap());
+            let begins = normalize_prefix(text.get(..at.min(text.len())).unwrap());
             proptest::prop_assert!(whole.starts_with(&begins), "{whole} {begins}");
         }
 

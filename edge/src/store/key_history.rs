@@ -14,12 +14,12 @@ const WAYS: usize = 8;
 
 /// How a key left the store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Loss {
+pub(crate) enum RemovalCause {
     Purged = 0,
     Evicted = 1,
 }
 
-/// Entries are 31 bits of a key's hash and its [`Loss`]; 0 is free. Races can lose an entry.
+/// Entries are 31 bits of a key's hash and its [`RemovalCause`]; 0 is free. Races can lose an entry.
 #[derive(Debug)]
 pub(crate) struct KeyHistory {
     /// Allocated with the first stored response.
@@ -34,7 +34,7 @@ impl KeyHistory {
         Self { buckets: OnceLock::new(), bucket_count, hasher: RandomState::default() }
     }
 
-    /// The bucket of `key`, and its entry without the loss.
+    /// The bucket of `key`, and its entry without the cause bit.
     fn locate(&self, key: &[u8]) -> Option<(&[AtomicU32; WAYS], u32)> {
         let hash = self.hasher.hash_one(key);
         let index = usize::try_from(hash >> 32).ok()?.checked_rem(self.bucket_count)?;
@@ -43,21 +43,21 @@ impl KeyHistory {
         Some((self.buckets.get_or_init(allocate).get(index)?, tag))
     }
 
-    pub(crate) fn record(&self, key: &[u8], loss: Loss) {
+    pub(crate) fn record(&self, key: &[u8], cause: RemovalCause) {
         let Some((bucket, tag)) = self.locate(key) else { return };
         // Entries are never freed, so the key cannot come after a free one.
-        let own =
+        let existing =
             bucket.iter().find(|entry| [tag, 0].contains(&(entry.load(Ordering::Relaxed) & !1)));
-        if let Some(entry) = own.or_else(|| bucket.get((tag >> 1) as usize % WAYS)) {
-            entry.store(tag | loss as u32, Ordering::Relaxed);
+        if let Some(entry) = existing.or_else(|| bucket.get((tag >> 1) as usize % WAYS)) {
+            entry.store(tag | cause as u32, Ordering::Relaxed);
         }
     }
 
-    pub(crate) fn find(&self, key: &[u8]) -> Option<Loss> {
+    pub(crate) fn find(&self, key: &[u8]) -> Option<RemovalCause> {
         let (bucket, tag) = self.locate(key)?;
         let mut entries = bucket.iter().map(|entry| entry.load(Ordering::Relaxed));
         let entry = entries.find(|entry| entry & !1 == tag)?;
-        Some(if entry & 1 == 0 { Loss::Purged } else { Loss::Evicted })
+        Some(if entry & 1 == 0 { RemovalCause::Purged } else { RemovalCause::Evicted })
     }
 }
 
@@ -69,10 +69,10 @@ mod tests {
     fn the_last_mark_of_each_key_is_found() {
         let history = KeyHistory::new(100_000);
         let keys = || (0..2_000_u32).map(u32::to_le_bytes);
-        keys().for_each(|key| history.record(&key, Loss::Purged));
-        keys().step_by(2).for_each(|key| history.record(&key, Loss::Evicted));
+        keys().for_each(|key| history.record(&key, RemovalCause::Purged));
+        keys().step_by(2).for_each(|key| history.record(&key, RemovalCause::Evicted));
         for (index, key) in keys().enumerate() {
-            assert_eq!(history.find(&key), Some([Loss::Evicted, Loss::Purged][index % 2]));
+            assert_eq!(history.find(&key), Some([RemovalCause::Evicted, RemovalCause::Purged][index % 2]));
         }
         assert_eq!(history.find(b"never stored"), None);
     }
@@ -80,7 +80,7 @@ mod tests {
     #[test]
     fn it_can_be_turned_off() {
         let history = KeyHistory::new(0);
-        history.record(b"a", Loss::Evicted);
+        history.record(b"a", RemovalCause::Evicted);
         assert_eq!(history.find(b"a"), None);
     }
 }

@@ -17,24 +17,24 @@ use bytes::Bytes;
 use meridian_control_wire::edge_status::MemoryStatus;
 use parking_lot::Mutex;
 
-use crate::sys::memory_file::{MIN_FILE_SIZE, PIECE};
+use crate::sys::memory_file::{MIN_FILE_SIZE, CHUNK_SIZE};
 
 /// Bodies from this size on are tracked after their eviction. A smaller one is no more than its connection's buffers.
 pub(crate) const MIN_TRACKED: u64 = MIN_FILE_SIZE as u64;
 
 /// Size classes of bodies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Class {
+enum SizeClass {
     Small,
     Medium,
     Large,
 }
 
-impl Class {
-    const fn of(length: u64) -> Self {
+impl SizeClass {
+    const fn for_length(length: u64) -> Self {
         if length < MIN_TRACKED {
             Self::Small
-        } else if length < PIECE as u64 {
+        } else if length < CHUNK_SIZE as u64 {
             Self::Medium
         } else {
             Self::Large // includes slices of the default size
@@ -42,14 +42,13 @@ impl Class {
     }
 }
 
-/// See the module.
 #[derive(Debug, Default)]
-pub(crate) struct Memory {
+pub(crate) struct MemoryTracker {
     /// Arriving and evicted bytes of each class.
     small: AtomicU64,
     medium: AtomicU64,
     large: AtomicU64,
-    /// The evicted ones among them.
+    /// The part of those bytes that is evicted.
     evicted: AtomicU64,
     /// `cache.in_flight`, or less under pressure.
     in_flight_limit: AtomicU64,
@@ -65,7 +64,7 @@ pub(crate) struct Memory {
     pub(crate) status: Mutex<MemoryStatus>,
 }
 
-impl Memory {
+impl MemoryTracker {
     pub(crate) fn new(in_flight: u64) -> Arc<Self> {
         let memory = Self::default();
         memory.set_limits(in_flight, in_flight / 8, u64::MAX);
@@ -87,57 +86,57 @@ impl Memory {
         self.evicted.load(Relaxed)
     }
 
-    pub(crate) fn in_files(&self) -> u64 {
+    pub(crate) fn file_bytes(&self) -> u64 {
         self.files.load(Relaxed)
     }
 
     /// Whether a body of this length could be reserved now.
-    pub(crate) fn has_room(&self, length: u64) -> bool {
-        self.fits(Class::of(length), length)
+    pub(crate) fn can_reserve(&self, length: u64) -> bool {
+        self.fits(SizeClass::for_length(length), length)
     }
 
-    fn fits(&self, class: Class, more: u64) -> bool {
-        let is_within = |used: u64, max: &AtomicU64| used.saturating_add(more) <= max.load(Relaxed);
-        let (fits, of_class) =
+    fn fits(&self, class: SizeClass, additional: u64) -> bool {
+        let is_within = |used: u64, max: &AtomicU64| used.saturating_add(additional) <= max.load(Relaxed);
+        let (fits, class_used) =
             (is_within(self.in_flight(), &self.in_flight_limit), self.used_by(class).load(Relaxed));
         match class {
-            Class::Large => {
-                fits && is_within(of_class + self.sending.load(Relaxed), &self.sending_limit)
+            SizeClass::Large => {
+                fits && is_within(class_used + self.sending.load(Relaxed), &self.sending_limit)
             }
-            Class::Small | Class::Medium => fits || is_within(of_class, &self.share),
+            SizeClass::Small | SizeClass::Medium => fits || is_within(class_used, &self.share),
         }
     }
 
-    const fn used_by(&self, class: Class) -> &AtomicU64 {
+    const fn used_by(&self, class: SizeClass) -> &AtomicU64 {
         match class {
-            Class::Small => &self.small,
-            Class::Medium => &self.medium,
-            Class::Large => &self.large,
+            SizeClass::Small => &self.small,
+            SizeClass::Medium => &self.medium,
+            SizeClass::Large => &self.large,
         }
     }
 
     /// Starts to track a body of `length` bytes that is meant for the cache.
-    pub(crate) fn track(self: &Arc<Self>, length: u64, is_file: bool) -> Cached {
+    pub(crate) fn track(self: &Arc<Self>, length: u64, is_file: bool) -> CacheRef {
         if is_file {
             self.files.fetch_add(length, Relaxed);
         }
         let (memory, is_evicted) = (Arc::clone(self), AtomicBool::new(false));
-        Cached(Arc::new(Allocation { memory, length, is_file, is_evicted }))
+        CacheRef(Arc::new(Allocation { memory, length, is_file, is_evicted }))
     }
 }
 
 /// Memory for an arriving body, released on drop.
 #[derive(Debug)]
 pub(crate) struct Reservation {
-    memory: Arc<Memory>,
-    class: Class,
+    memory: Arc<MemoryTracker>,
+    class: SizeClass,
     bytes: u64,
     sending: u64,
 }
 
 impl Reservation {
-    pub(crate) const fn new(memory: Arc<Memory>) -> Self {
-        Self { memory, class: Class::Small, bytes: 0, sending: 0 }
+    pub(crate) const fn new(memory: Arc<MemoryTracker>) -> Self {
+        Self { memory, class: SizeClass::Small, bytes: 0, sending: 0 }
     }
 
     /// Grows to at least `bytes`, if they fit.
@@ -146,18 +145,18 @@ impl Reservation {
         if bytes <= before {
             return true;
         }
-        // Adding before checking keeps two cores from taking the same room.
-        self.set(Class::of(bytes), bytes);
+        // Adding before checking keeps two cores from reserving the same memory.
+        self.set(SizeClass::for_length(bytes), bytes);
         let fits = self.memory.fits(self.class, 0);
         if !fits {
-            self.set(Class::of(before), before);
+            self.set(SizeClass::for_length(before), before);
         }
         fits
     }
 
     /// The cache accounts for the body from now on.
-    pub(crate) fn hand_over(&mut self) {
-        if self.class == Class::Large {
+    pub(crate) fn transfer_to_cache(&mut self) {
+        if self.class == SizeClass::Large {
             self.sending += self.bytes;
             self.memory.sending.fetch_add(self.bytes, Relaxed);
         }
@@ -171,7 +170,7 @@ impl Reservation {
         }
     }
 
-    fn set(&mut self, class: Class, bytes: u64) {
+    fn set(&mut self, class: SizeClass, bytes: u64) {
         if self.bytes > 0 {
             self.memory.used_by(self.class).fetch_sub(self.bytes, Relaxed);
         }
@@ -191,42 +190,43 @@ impl Drop for Reservation {
     }
 }
 
-/// The cache's reference to a body. Once it is dropped, the body is evicted until its last piece is dropped, too.
+/// The cache's reference to a body. Once it is dropped, the body is accounted as evicted until its
+/// last chunk is dropped, too.
 #[derive(Debug)]
-pub(crate) struct Cached(Arc<Allocation>);
+pub(crate) struct CacheRef(Arc<Allocation>);
 
 #[derive(Debug)]
 struct Allocation {
-    memory: Arc<Memory>,
+    memory: Arc<MemoryTracker>,
     length: u64,
     is_file: bool,
     is_evicted: AtomicBool,
 }
 
 /// Bytes of a tracked body.
-struct Piece<T> {
+struct TrackedChunk<T> {
     bytes: T,
     _allocation: Arc<Allocation>,
 }
 
-impl<T: AsRef<[u8]>> AsRef<[u8]> for Piece<T> {
+impl<T: AsRef<[u8]>> AsRef<[u8]> for TrackedChunk<T> {
     fn as_ref(&self) -> &[u8] {
         self.bytes.as_ref()
     }
 }
 
-impl Cached {
-    /// Makes `bytes` a piece of this body.
+impl CacheRef {
+    /// Ties `bytes` to this body as one of its chunks.
     pub(crate) fn attach(&self, bytes: impl AsRef<[u8]> + Send + 'static) -> Bytes {
-        Bytes::from_owner(Piece { bytes, _allocation: Arc::clone(&self.0) })
+        Bytes::from_owner(TrackedChunk { bytes, _allocation: Arc::clone(&self.0) })
     }
 }
 
-impl Drop for Cached {
+impl Drop for CacheRef {
     fn drop(&mut self) {
         let Allocation { memory, length, is_evicted, .. } = &*self.0;
         is_evicted.store(true, Relaxed);
-        memory.used_by(Class::of(*length)).fetch_add(*length, Relaxed);
+        memory.used_by(SizeClass::for_length(*length)).fetch_add(*length, Relaxed);
         memory.evicted.fetch_add(*length, Relaxed);
     }
 }
@@ -234,7 +234,7 @@ impl Drop for Cached {
 impl Drop for Allocation {
     fn drop(&mut self) {
         if *self.is_evicted.get_mut() {
-            self.memory.used_by(Class::of(self.length)).fetch_sub(self.length, Relaxed);
+            self.memory.used_by(SizeClass::for_length(self.length)).fetch_sub(self.length, Relaxed);
             self.memory.evicted.fetch_sub(self.length, Relaxed);
         }
         if self.is_file {
@@ -249,39 +249,39 @@ mod tests {
 
     const MIB: u64 = 1 << 20;
 
-    fn reserve(memory: &Arc<Memory>, bytes: u64) -> Option<Reservation> {
+    fn reserve(memory: &Arc<MemoryTracker>, bytes: u64) -> Option<Reservation> {
         let mut reservation = Reservation::new(Arc::clone(memory));
         reservation.grow_to(bytes).then_some(reservation)
     }
 
     #[test]
     fn evicted_bodies_use_the_limit_until_their_last_piece_is_dropped() {
-        let memory = Memory::new(16 * MIB);
+        let memory = MemoryTracker::new(16 * MIB);
         let cached = memory.track(12 * MIB, true);
         let piece = cached.attach(vec![1, 2, 3]).slice(1..);
-        assert_eq!((memory.in_flight(), memory.in_files()), (0, 12 * MIB));
+        assert_eq!((memory.in_flight(), memory.file_bytes()), (0, 12 * MIB));
         drop(cached);
         assert_eq!((memory.in_flight(), memory.evicted()), (12 * MIB, 12 * MIB));
-        assert!(memory.has_room(4 * MIB) && !memory.has_room(4 * MIB + 1));
+        assert!(memory.can_reserve(4 * MIB) && !memory.can_reserve(4 * MIB + 1));
         drop(piece);
-        assert_eq!((memory.in_flight(), memory.evicted(), memory.in_files()), (0, 0, 0));
+        assert_eq!((memory.in_flight(), memory.evicted(), memory.file_bytes()), (0, 0, 0));
     }
 
     #[test]
     fn cached_bodies_that_are_still_being_sent_hold_back_large_ones() {
-        let memory = Memory::new(0);
+        let memory = MemoryTracker::new(0);
         memory.set_limits(16 * MIB, 0, 20 * MIB);
         let mut first = reserve(&memory, 12 * MIB).unwrap();
-        first.hand_over();
+        first.transfer_to_cache();
         assert_eq!(memory.in_flight(), 0);
-        assert!(memory.has_room(8 * MIB) && !memory.has_room(8 * MIB + 1));
+        assert!(memory.can_reserve(8 * MIB) && !memory.can_reserve(8 * MIB + 1));
         drop(first);
-        assert!(memory.has_room(16 * MIB));
+        assert!(memory.can_reserve(16 * MIB));
     }
 
     #[test]
     fn large_bodies_leave_a_share_to_each_smaller_class() {
-        let memory = Memory::new(16 * MIB);
+        let memory = MemoryTracker::new(16 * MIB);
         let large = reserve(&memory, 16 * MIB).unwrap();
         assert!(reserve(&memory, MIB).is_none());
         let medium = [reserve(&memory, MIB - 1).unwrap(), reserve(&memory, MIB - 1).unwrap()];

@@ -6,12 +6,12 @@ use std::sync::Arc;
 
 use proptest::prelude::*;
 
-use crate::purge::epochs::{Epochs, Limits, Mark, PurgeState, Tags};
-use crate::purge::seen_as::SeenAs;
-use crate::purge::selector::{Resource, Selector, Strength};
-use crate::store::key::{add_seen, resource};
+use crate::purge::epochs::{Epochs, EpochLimits, PurgeMark, PurgeState, Tags};
+use crate::purge::client_targets::ClientTargets;
+use crate::purge::selector::{Resource, Selector, PurgeStrength};
+use crate::store::key::{add_client_targets, resource};
 
-const LIMITS: Limits = Limits { selectors: 1_000, shards: 2 };
+const LIMITS: EpochLimits = EpochLimits { selectors: 1_000, shards: 2 };
 
 /// What the key of a rewritten response names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -35,7 +35,7 @@ enum Event {
 struct World {
     keys: Keys,
     epochs: Arc<Epochs>,
-    stored: HashMap<String, (usize, Mark)>,
+    stored: HashMap<String, (usize, PurgeMark)>,
     /// The last event that purged each URL.
     purged: HashMap<&'static str, usize>,
 }
@@ -52,7 +52,7 @@ impl World {
             Event::Request(seen, from) => {
                 let mut key = format!("shop http  {from}");
                 if self.keys == Keys::BothPlaces && seen != from {
-                    add_seen(&mut key, Some(&SeenAs::at(seen, None)));
+                    add_client_targets(&mut key, Some(&ClientTargets::prepend(seen, None)));
                 }
                 let made = self.answer(now, &key);
                 return [seen, from].iter().all(|url| self.purged.get(url) <= Some(&made));
@@ -75,14 +75,14 @@ impl World {
             }
             Event::Restart => {
                 // What a sweep has marked is dropped from the store before its selectors are forgotten.
-                let is_left = |key: &str, mark: &Mark| {
+                let is_left = |key: &str, mark: &PurgeMark| {
                     self.epochs.purge_state(mark, || resource(key)) == PurgeState::Current
                 };
                 self.stored.retain(|key, (_, mark)| is_left(key, mark));
-                let kept = self.epochs.kept();
-                self.epochs = Epochs::restored(LIMITS, 5, kept);
+                let kept = self.epochs.snapshot();
+                self.epochs = Epochs::restore(LIMITS, 5, kept);
                 for (_, mark) in self.stored.values_mut() {
-                    *mark = Mark::new(self.epochs.kept_stamp(mark.stamp()), Tags::default());
+                    *mark = PurgeMark::new(self.epochs.map_disk_stamp(mark.stamp()), Tags::default());
                 }
             }
         }
@@ -96,7 +96,7 @@ impl World {
         {
             return *made;
         }
-        let mark = Mark::new(self.epochs.stamp().epoch(), Tags::default());
+        let mark = PurgeMark::new(self.epochs.stamp().epoch(), Tags::default());
         self.stored.insert(key.to_owned(), (now, mark));
         now
     }
@@ -108,8 +108,8 @@ fn at(target: &str) -> Resource<'_> {
     Resource { site: "shop", host: "", target }
 }
 
-const fn strength(soft: bool) -> Strength {
-    if soft { Strength::Soft } else { Strength::Hard }
+const fn strength(soft: bool) -> PurgeStrength {
+    if soft { PurgeStrength::Soft } else { PurgeStrength::Hard }
 }
 
 fn event() -> impl Strategy<Value = Event> {

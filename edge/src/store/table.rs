@@ -2,12 +2,12 @@
 //! [`crate::store::eviction_queue`].
 //!
 //! A hit takes a shared lock on one shard, and increments a counter in the entry. The eviction
-//! queue is not updated: an entry's score is computed when its turn comes, and if it has risen, the
-//! entry gets a later turn.
+//! queue is not updated: an entry's score is recomputed when it reaches the front of the queue, and
+//! if the score has risen, the entry is queued again.
 //!
 //! # Invariants
 //! - The weight of all entries is at most the capacity, except during a write.
-//! - Each entry has exactly one turn in the queue; removing the entry removes its turn.
+//! - Each entry has exactly one position in the queue; removing the entry removes its position.
 //! - Lock order: shard first, then queue.
 
 use std::hash::BuildHasher;
@@ -17,7 +17,7 @@ use foldhash::fast::SeedableRandomState;
 use hashbrown::HashTable;
 use parking_lot::{Mutex, MutexGuard, RwLock, RwLockWriteGuard};
 
-use crate::store::eviction_queue::{Balance, Kind, Queue, Turn};
+use crate::store::eviction_queue::{ClassBalance, EvictionClass, EvictionQueue, QueuePosition};
 use crate::store::eviction_score::{EvictionScore, MAX_USES};
 
 /// Number of shards, high enough that cores rarely wait for each other.
@@ -29,52 +29,52 @@ pub(crate) trait TableValue: Clone {
 
     fn weight(&self) -> u32;
 
-    /// Its kind, if that does not depend on its uses.
-    fn fixed_kind(&self) -> Option<Kind>;
+    /// Its eviction class, if that does not depend on its uses.
+    fn fixed_kind(&self) -> Option<EvictionClass>;
 }
 
 /// How to change a value.
 #[derive(Debug)]
-pub(crate) enum Change<V> {
+pub(crate) enum TableUpdate<V> {
     Keep,
     Put(V),
     Remove,
 }
 
-/// What happened to an entry. It is told under the lock of its key.
+/// An event of an entry. It is reported under the lock of its key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Event {
+pub(crate) enum TableEvent {
     /// It has a new value.
-    Placed,
-    /// It was used often enough for the tier behind.
+    Inserted,
+    /// It was used often enough for the lower tier.
     Popular,
-    /// Others needed its room.
+    /// It was evicted to make room for others.
     Evicted,
     /// It was removed, or its new value does not fit.
     Removed,
 }
 
-/// There are millions: it has no padding that could be avoided.
+/// There are millions of entries, so the layout avoids padding.
 #[derive(Debug)]
 struct Entry<V> {
     value: V,
-    /// Of its [`Turn`].
+    /// The score of its [`QueuePosition`].
     score: EvictionScore,
     /// The score of the last evicted entry at the time of the last use.
     floor: AtomicU64,
     weight: u32,
-    /// Of its turn, too.
-    kind: Kind,
+    /// The class of its queue position.
+    kind: EvictionClass,
     uses: AtomicU8,
 }
 
 impl<V: TableValue> Entry<V> {
-    const fn turn(&self) -> Turn {
-        Turn { kind: self.kind, score: self.score }
+    const fn position(&self) -> QueuePosition {
+        QueuePosition { kind: self.kind, score: self.score }
     }
 
     /// Counts a use, and returns their number.
-    fn used(&self, balance: &Balance) -> u8 {
+    fn record_use(&self, balance: &ClassBalance) -> u8 {
         // Two simultaneous uses may count as one, which is cheaper and accurate enough.
         let uses = self.uses.load(Ordering::Relaxed);
         if uses < MAX_USES {
@@ -87,12 +87,12 @@ impl<V: TableValue> Entry<V> {
         uses + 1
     }
 
-    /// Its kind and score now.
-    fn standing(&self, capacity: u64) -> (Kind, EvictionScore) {
+    /// Its current class and score.
+    fn current_rank(&self, capacity: u64) -> (EvictionClass, EvictionScore) {
         let uses = self.uses.load(Ordering::Relaxed);
         let floor = EvictionScore::from_bits(self.floor.load(Ordering::Relaxed));
         let score = EvictionScore::new(uses, self.weight, capacity, floor);
-        (Kind::of(uses, self.value.fixed_kind()), score)
+        (EvictionClass::from_uses(uses, self.value.fixed_kind()), score)
     }
 }
 
@@ -112,14 +112,14 @@ impl<V> Shard<V> {
 pub(crate) struct Table<V> {
     shards: Box<[Shard<V>]>,
     hasher: SeedableRandomState,
-    balance: Balance,
-    queue: Mutex<Queue>,
+    balance: ClassBalance,
+    queue: Mutex<EvictionQueue>,
     evicted: AtomicU64,
 }
 
 impl<V: TableValue> Table<V> {
     pub(crate) fn new(capacity: u64) -> Self {
-        Self::hashing(capacity, SeedableRandomState::random())
+        Self::with_hasher(capacity, SeedableRandomState::random())
     }
 
     /// Limits last-resort copies to this share of a full table.
@@ -131,47 +131,48 @@ impl<V: TableValue> Table<V> {
     /// A table with a fixed hash seed, for reproducible tests.
     #[cfg(test)]
     pub(crate) fn repeatable(capacity: u64) -> Self {
-        Self::hashing(capacity, SeedableRandomState::fixed())
+        Self::with_hasher(capacity, SeedableRandomState::fixed())
     }
 
-    fn hashing(capacity: u64, hasher: SeedableRandomState) -> Self {
+    fn with_hasher(capacity: u64, hasher: SeedableRandomState) -> Self {
         Self {
             shards: (0..SHARDS).map(|_| Shard(RwLock::new(HashTable::new()))).collect(),
             hasher,
-            balance: Balance::new(capacity),
-            queue: Mutex::new(Queue::new()),
+            balance: ClassBalance::new(capacity),
+            queue: Mutex::new(EvictionQueue::new()),
             evicted: AtomicU64::new(0),
         }
     }
 
     fn shard(&self, hash: u64) -> &Shard<V> {
         // The table within the shard uses the lowest bits and the highest seven.
-        let place = usize::try_from(hash >> 40).unwrap_or_default() % SHARDS;
-        self.shards.get(place).expect("there are as many shards as that")
+        let index = usize::try_from(hash >> 40).unwrap_or_default() % SHARDS;
+        self.shards.get(index).expect("there are as many shards as that")
     }
 
-    fn queue(&self) -> MutexGuard<'_, Queue> {
+    fn queue(&self) -> MutexGuard<'_, EvictionQueue> {
         self.queue.lock()
     }
 
     /// The value of `key`; counts as a use.
     #[cfg(test)]
     pub(crate) fn get(&self, key: &str) -> Option<V> {
-        self.get_telling(key, u8::MAX, |_| {})
+        self.get_and_notify(key, u8::MAX, |_| {})
     }
 
-    /// The same. `popular` is called at the use with this number.
-    pub(crate) fn get_telling(
+    /// The value of `key`; counts as a use. `on_popular` is called when the use count reaches
+    /// `min_uses`.
+    pub(crate) fn get_and_notify(
         &self,
         key: &str,
-        popular_from: u8,
-        popular: impl FnOnce(&V),
+        min_uses: u8,
+        on_popular: impl FnOnce(&V),
     ) -> Option<V> {
         let hash = self.hasher.hash_one(key.as_bytes());
         let shard = self.shard(hash).0.read();
         let entry = shard.find(hash, |entry| entry.value.key() == key.as_bytes())?;
-        if entry.used(&self.balance) == popular_from {
-            popular(&entry.value);
+        if entry.record_use(&self.balance) == min_uses {
+            on_popular(&entry.value);
         }
         Some(entry.value.clone())
     }
@@ -184,75 +185,75 @@ impl<V: TableValue> Table<V> {
         Some(entry.value.clone())
     }
 
-    /// Like [`Table::change_telling`], without a callback for events.
+    /// Like [`Table::modify`], without a callback for events.
     #[cfg(test)]
-    pub(crate) fn change(&self, key: &str, change: impl FnOnce(Option<&V>) -> Change<V>) {
-        self.change_telling(key, change, |_, _, _| {});
+    pub(crate) fn change(&self, key: &str, change: impl FnOnce(Option<&V>) -> TableUpdate<V>) {
+        self.modify(key, change, |_, _, _| {});
     }
 
-    /// Changes the value of `key` atomically. `tell` is called for each entry that changes, in the same
+    /// Changes the value of `key` atomically. `notify` is called for each entry that changes, in the same
     /// step, with the number of its uses.
-    pub(crate) fn change_telling(
+    pub(crate) fn modify(
         &self,
         key: &str,
-        change: impl FnOnce(Option<&V>) -> Change<V>,
-        mut tell: impl FnMut(Event, &V, u8),
+        change: impl FnOnce(Option<&V>) -> TableUpdate<V>,
+        mut notify: impl FnMut(TableEvent, &V, u8),
     ) {
         let hash = self.hasher.hash_one(key.as_bytes());
         let _old; // dropped after the lock is released
         let mut shard = self.shard(hash).write();
         match shard.find_entry(hash, |entry| entry.value.key() == key.as_bytes()) {
-            Ok(mut held) => match change(Some(&held.get().value)) {
-                Change::Keep => return,
-                Change::Put(value) if self.fits(&value) => {
-                    let (entry, weight) = (held.get_mut(), value.weight());
+            Ok(mut occupied) => match change(Some(&occupied.get().value)) {
+                TableUpdate::Keep => return,
+                TableUpdate::Put(value) if self.fits(&value) => {
+                    let (entry, weight) = (occupied.get_mut(), value.weight());
                     self.balance.add(entry.kind, weight);
                     self.balance.subtract(entry.kind, entry.weight);
                     entry.weight = weight;
                     _old = std::mem::replace(&mut entry.value, value);
-                    tell(Event::Placed, &entry.value, *entry.uses.get_mut());
+                    notify(TableEvent::Inserted, &entry.value, *entry.uses.get_mut());
                 }
-                Change::Put(_) | Change::Remove => {
-                    let (entry, _) = held.remove();
+                TableUpdate::Put(_) | TableUpdate::Remove => {
+                    let (entry, _) = occupied.remove();
                     self.balance.subtract(entry.kind, entry.weight);
-                    self.queue().remove(entry.turn(), hash);
-                    tell(Event::Removed, &entry.value, entry.uses.into_inner());
+                    self.queue().remove(entry.position(), hash);
+                    notify(TableEvent::Removed, &entry.value, entry.uses.into_inner());
                     _old = entry.value;
                 }
             },
-            Err(absent) => match change(None) {
-                Change::Put(value) if self.fits(&value) => {
-                    let mut entry = self.entry(hash, value);
-                    tell(Event::Placed, &entry.value, *entry.uses.get_mut());
-                    absent.into_table().insert_unique(hash, entry, |entry| {
+            Err(vacant) => match change(None) {
+                TableUpdate::Put(value) if self.fits(&value) => {
+                    let mut entry = self.new_entry(hash, value);
+                    notify(TableEvent::Inserted, &entry.value, *entry.uses.get_mut());
+                    vacant.into_table().insert_unique(hash, entry, |entry| {
                         self.hasher.hash_one(entry.value.key())
                     });
                 }
-                Change::Put(value) => return tell(Event::Removed, &value, 0),
-                Change::Keep | Change::Remove => return,
+                TableUpdate::Put(value) => return notify(TableEvent::Removed, &value, 0),
+                TableUpdate::Keep | TableUpdate::Remove => return,
             },
         }
         drop(shard);
-        self.make_room(tell);
+        self.evict_to_fit(notify);
     }
 
-    /// Makes the table larger, or smaller at once. `tell` is called for each evicted entry, as by
-    /// [`Table::change_telling`].
-    pub(crate) fn resize(&self, capacity: u64, tell: impl FnMut(Event, &V, u8)) {
+    /// Grows the table, or shrinks it immediately. `notify` is called for each evicted entry, as by
+    /// [`Table::modify`].
+    pub(crate) fn resize(&self, capacity: u64, notify: impl FnMut(TableEvent, &V, u8)) {
         self.balance.set_capacity(capacity);
-        self.make_room(tell);
+        self.evict_to_fit(notify);
     }
 
     fn fits(&self, value: &V) -> bool {
         u64::from(value.weight()) <= self.balance.capacity()
     }
 
-    fn entry(&self, hash: u64, value: V) -> Entry<V> {
+    fn new_entry(&self, hash: u64, value: V) -> Entry<V> {
         let weight = value.weight();
         let mut queue = self.queue();
-        let others = queue.len();
-        let uses = queue.memory.comes(hash, others);
-        let kind = Kind::of(uses, value.fixed_kind());
+        let entries = queue.len();
+        let uses = queue.sketch.record_insert(hash, entries);
+        let kind = EvictionClass::from_uses(uses, value.fixed_kind());
         let floor = self.balance.floor(kind);
         let score = EvictionScore::new(
             uses,
@@ -260,58 +261,58 @@ impl<V: TableValue> Table<V> {
             self.balance.capacity(),
             EvictionScore::from_bits(floor),
         );
-        let turn = queue.line_up(kind, score, hash);
+        let position = queue.push(kind, score, hash);
         self.balance.add(kind, weight);
         let (uses, floor) = (AtomicU8::new(uses), AtomicU64::new(floor));
-        Entry { value, score: turn.score, floor, weight, kind, uses }
+        Entry { value, score: position.score, floor, weight, kind, uses }
     }
 
     /// Evicts entries until the rest fits.
-    fn make_room(&self, mut tell: impl FnMut(Event, &V, u8)) {
+    fn evict_to_fit(&self, mut notify: impl FnMut(TableEvent, &V, u8)) {
         let capacity = self.balance.capacity();
         while self.balance.weight() > capacity {
-            let Some((turn, hash)) = self.queue().next(&self.balance) else { return };
+            let Some((position, hash)) = self.queue().pop_victim(&self.balance) else { return };
             let _entry; // dropped after the lock is released
             let mut shard = self.shard(hash).write();
-            let Ok(mut held) = shard.find_entry(hash, |entry| entry.turn() == turn) else {
+            let Ok(mut occupied) = shard.find_entry(hash, |entry| entry.position() == position) else {
                 continue; // removed just now
             };
-            let (kind, score) = held.get().standing(capacity);
+            let (kind, score) = occupied.get().current_rank(capacity);
             let mut queue = self.queue();
-            queue.remove(turn, hash); // belongs to an entry that was replaced just now
-            if kind != turn.kind || score > turn.score {
-                let entry = held.get_mut();
-                entry.score = queue.line_up(kind, score, hash).score;
+            queue.remove(position, hash); // belongs to an entry that was replaced just now
+            if kind != position.kind || score > position.score {
+                let entry = occupied.get_mut();
+                entry.score = queue.push(kind, score, hash).score;
                 entry.kind = kind;
                 self.balance.add(kind, entry.weight);
-                self.balance.subtract(turn.kind, entry.weight);
+                self.balance.subtract(position.kind, entry.weight);
                 continue;
             }
-            let (entry, _) = held.remove();
-            self.balance.evicting(kind, turn.score);
+            let (entry, _) = occupied.remove();
+            self.balance.record_eviction(kind, position.score);
             self.balance.subtract(kind, entry.weight);
             self.evicted.fetch_add(1, Ordering::Relaxed);
             let uses = entry.uses.load(Ordering::Relaxed);
-            queue.memory.remember(hash, uses);
+            queue.sketch.record_uses(hash, uses);
             drop(queue);
-            tell(Event::Evicted, &entry.value, uses);
+            notify(TableEvent::Evicted, &entry.value, uses);
             _entry = entry;
         }
     }
 
     /// All values; each shard is read when the iteration reaches it.
-    pub(crate) fn all(&self) -> impl Iterator<Item = V> {
+    pub(crate) fn values(&self) -> impl Iterator<Item = V> {
         self.shards.iter().flat_map(|shard| {
             let shard = shard.0.read();
             shard.iter().map(|entry| entry.value.clone()).collect::<Vec<_>>()
         })
     }
 
-    /// All values that were used at least this often, like [`Table::all`].
-    pub(crate) fn popular(&self, from: u8) -> impl Iterator<Item = V> {
+    /// All values that were used at least this often, like [`Table::values`].
+    pub(crate) fn popular_values(&self, min_uses: u8) -> impl Iterator<Item = V> {
         self.shards.iter().flat_map(move |shard| {
             let shard = shard.0.read();
-            let is_popular = |entry: &&Entry<V>| entry.uses.load(Ordering::Relaxed) >= from;
+            let is_popular = |entry: &&Entry<V>| entry.uses.load(Ordering::Relaxed) >= min_uses;
             shard.iter().filter(is_popular).map(|entry| entry.value.clone()).collect::<Vec<_>>()
         })
     }
@@ -327,7 +328,7 @@ impl<V: TableValue> Table<V> {
     }
 
     /// Weight that can be added without an eviction.
-    pub(crate) fn room(&self) -> u64 {
+    pub(crate) fn free_capacity(&self) -> u64 {
         self.balance.capacity().saturating_sub(self.balance.weight())
     }
 
@@ -358,8 +359,8 @@ mod tests {
             self.1
         }
 
-        fn fixed_kind(&self) -> Option<Kind> {
-            (self.0.contains('?')).then_some(Kind::Error)
+        fn fixed_kind(&self) -> Option<EvictionClass> {
+            (self.0.contains('?')).then_some(EvictionClass::Error)
         }
     }
 
@@ -369,7 +370,7 @@ mod tests {
 
     impl Table<Thing> {
         fn put(&self, n: u32, weight: u32) {
-            self.change(&key(n), |_| Change::Put((key(n), weight)));
+            self.change(&key(n), |_| TableUpdate::Put((key(n), weight)));
         }
 
         fn weight_of(&self, n: u32) -> Option<u32> {
@@ -379,7 +380,7 @@ mod tests {
 
     /// Checks that the table's counters match its contents.
     fn is_sound(table: &Table<Thing>) {
-        let all: Vec<_> = table.all().collect();
+        let all: Vec<_> = table.values().collect();
         let weight: u64 = all.iter().map(|(_, weight)| u64::from(*weight)).sum();
         assert_eq!((table.len(), table.weight()), (all.len(), weight));
         assert!(weight <= table.balance.capacity(), "{weight}");
@@ -410,7 +411,7 @@ mod tests {
         let ask = |key: &str, weight| {
             let hit = table.get(key).is_some();
             if !hit {
-                table.change(key, |_| Change::Put((key.to_owned(), weight)));
+                table.change(key, |_| TableUpdate::Put((key.to_owned(), weight)));
             }
             hit
         };
@@ -461,7 +462,7 @@ mod tests {
                     for n in 0..20_000_u32 {
                         let name = n.wrapping_mul(7 + thread) % 300;
                         match n % 5 {
-                            0 => table.change(&key(name), |_| Change::Remove),
+                            0 => table.change(&key(name), |_| TableUpdate::Remove),
                             1 | 2 => table.put(name, n % 200),
                             _ => drop(table.weight_of(name)),
                         }
@@ -481,9 +482,9 @@ mod tests {
                 table.change(&key(n), |held| {
                     assert_eq!(held.map(|(_, weight)| weight), map.get(&n));
                     match step {
-                        0 => Change::Keep,
-                        1 => Change::Remove,
-                        _ => Change::Put((key(n), step)),
+                        0 => TableUpdate::Keep,
+                        1 => TableUpdate::Remove,
+                        _ => TableUpdate::Put((key(n), step)),
                     }
                 });
                 match step {
@@ -501,7 +502,7 @@ mod tests {
             let table = Table::new(1_000);
             for (n, weight) in steps {
                 if weight > 500 {
-                    table.change(&key(n), |_| Change::Remove);
+                    table.change(&key(n), |_| TableUpdate::Remove);
                 } else {
                     table.put(n, weight);
                 }

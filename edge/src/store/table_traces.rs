@@ -7,7 +7,7 @@ use std::env;
 use std::fs;
 use std::path::Path;
 
-use crate::store::table::{Change, Table};
+use crate::store::table::{TableUpdate, Table};
 
 /// Trace, percent of its working set, and the lowest miss ratio of the four policies for requests
 /// and bytes.
@@ -56,7 +56,7 @@ fn misses(trace: &[(String, u32)], capacity: u64) -> (f64, f64) {
         bytes += u64::from(*size);
         if table.get(key).is_none() {
             (requests, missed) = (requests + 1, missed + u64::from(*size));
-            table.change(key, |_| Change::Put((key.clone(), *size)));
+            table.change(key, |_| TableUpdate::Put((key.clone(), *size)));
         }
     }
     (f64::from(requests) / trace.len() as f64, missed as f64 / bytes as f64)

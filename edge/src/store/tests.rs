@@ -9,32 +9,32 @@ use meridian_edge_rules::policy::Policy;
 use meridian_edge_rules::verdict::{Request, Source, Storable, Verdict, judge};
 
 use super::*;
-use crate::purge::epochs::{Limits, Mark};
-use crate::purge::selector::{Selector, Strength};
-use crate::store::commit::Entry;
+use crate::purge::epochs::{EpochLimits, PurgeMark};
+use crate::purge::selector::{Selector, PurgeStrength};
+use crate::store::commit::NewEntry;
 use crate::sys::clock::{Clock, SystemClock};
 
 /// A tier behind the store that has one URL.
 #[derive(Debug, Default)]
-struct Copies(Mutex<Vec<Stored>>);
+struct Copies(Mutex<Vec<CacheObject>>);
 
-impl Behind<Stored> for Copies {
+impl LowerTier<CacheObject> for Copies {
     fn min_uses(&self) -> u8 {
         1
     }
 
-    fn admits(&self, _stored: &Stored) -> bool {
+    fn admits(&self, _stored: &CacheObject) -> bool {
         false
     }
 
     fn remember_uses(&self, _key: &str, _uses: u8) {}
 
-    fn keep(&self, variants: &[Stored]) {
-        variants.iter().for_each(|stored| stored.set_copied(Copied::Yes));
+    fn persist(&self, variants: &[CacheObject]) {
+        variants.iter().for_each(|stored| stored.set_copy_state(CopyState::Current));
         *self.0.lock().unwrap() = variants.to_vec();
     }
 
-    fn forget(&self, _key: &str) {
+    fn invalidate(&self, _key: &str) {
         self.0.lock().unwrap().clear();
     }
 
@@ -43,7 +43,7 @@ impl Behind<Stored> for Copies {
     }
 }
 
-const LIMITS: Limits = Limits { selectors: 100, shards: 1 };
+const LIMITS: EpochLimits = EpochLimits { selectors: 100, shards: 1 };
 
 fn store() -> (Store, Arc<Epochs>) {
     let epochs = Epochs::new(LIMITS, 1);
@@ -52,19 +52,19 @@ fn store() -> (Store, Arc<Epochs>) {
 
 /// A response with a lifetime of one hour, a `tag`, and `Vary: Plan`, for a request with `Plan:
 /// plan`.
-fn response(epochs: &Arc<Epochs>, plan: &str, tag: &str, now: Now) -> Entry {
+fn response(epochs: &Arc<Epochs>, plan: &str, tag: &str, now: Now) -> NewEntry {
     selecting("plan", epochs, plan, tag, now)
 }
 
-fn selecting(vary: &str, epochs: &Arc<Epochs>, plan: &str, tag: &str, now: Now) -> Entry {
+fn selecting(vary: &str, epochs: &Arc<Epochs>, plan: &str, tag: &str, now: Now) -> NewEntry {
     let (request, mut fields) = (fields(plan), HeaderMap::new());
     for (name, value) in [("cache-control", "max-age=3600"), ("vary", vary)] {
         fields.insert(name, value.parse().unwrap());
     }
     let head = judge_page(&request, &fields, now);
-    let mark = Mark::new(epochs.stamp().epoch(), epochs.tags([tag].into_iter()));
+    let mark = PurgeMark::new(epochs.stamp().epoch(), epochs.hash_tags([tag].into_iter()));
     let key = CacheKey::from("s http  /k");
-    Entry::new(&key, head, &HeaderMap::new(), StoredBody::One(Bytes::new()), mark)
+    NewEntry::new(&key, head, &HeaderMap::new(), StoredBody::One(Bytes::new()), mark)
 }
 
 fn judge_response(request: &HeaderMap, status: u16, response: &HeaderMap, now: Now) -> Verdict {
@@ -82,7 +82,7 @@ pub(crate) fn judge_page(request: &HeaderMap, response: &HeaderMap, now: Now) ->
 }
 
 impl Store {
-    fn insert(&self, entry: Entry, request: &HeaderMap) {
+    fn insert(&self, entry: NewEntry, request: &HeaderMap) {
         self.commit(&self.issue_ticket(&CacheKey::from(entry.key())), entry, request);
     }
 }
@@ -125,21 +125,21 @@ fn purges_apply_to_variants_until_a_sweep_drops_them() {
         store.insert(response(&epochs, plan, tag, now), &fields(plan));
     }
     let late = response(&epochs, "free", "red", now);
-    epochs.apply([Selector::Tag("red")], Strength::Hard);
-    epochs.apply([Selector::Tag("blue")], Strength::Soft);
+    epochs.apply([Selector::Tag("red")], PurgeStrength::Hard);
+    epochs.apply([Selector::Tag("blue")], PurgeStrength::Soft);
     store.insert(late, &fields("free")); // purged while it arrived
     for round in 0..2 {
         assert_eq!(found(&store, "free", now), "vary-miss", "{round}");
         assert_eq!(found(&store, "paid", now), "ttl=0", "{round}");
         assert_eq!(found(&store, "team", now), "ttl=3600", "{round}");
         assert_eq!(store.sweep(|| true), usize::from(round == 0));
-        assert_eq!(epochs.selectors(), 0);
+        assert_eq!(epochs.selector_count(), 0);
         assert_eq!(store.variants(key.as_str()).len(), 2);
     }
-    epochs.apply([Selector::Site("s")], Strength::Hard);
+    epochs.apply([Selector::Site("s")], PurgeStrength::Hard);
     assert_eq!(found(&store, "team", now), "uri-miss");
     assert_eq!(store.sweep(|| true), 2);
-    assert_eq!(store.counts().urls, 0);
+    assert_eq!(store.stats().urls, 0);
 }
 
 #[test]
@@ -149,7 +149,7 @@ fn invalidation_also_blocks_responses_in_flight() {
         let (now, key) = (SystemClock.now(), CacheKey::from("s http  /k"));
         let under_way = response(&epochs, "a", "t", now);
         if by_epoch {
-            epochs.apply([Selector::Url(key.resource())], Strength::Hard);
+            epochs.apply([Selector::Url(key.resource())], PurgeStrength::Hard);
         }
         store.invalidate(key.as_str());
         store.insert(under_way, &fields("a"));
@@ -164,14 +164,14 @@ fn updates_see_each_variant_once() {
     for (plan, tag) in [("a", "red"), ("b", "blue"), ("c", "blue")] {
         store.insert(response(&epochs, plan, tag, now), &fields(plan));
     }
-    epochs.apply([Selector::Tag("red")], Strength::Hard);
+    epochs.apply([Selector::Tag("red")], PurgeStrength::Hard);
     let seen = std::cell::Cell::new(0);
     store.update(&key, |stored| {
         seen.set(seen.get() + 1);
         if stored.head().vary.matches(&fields("b")) {
-            Fate::Drop
+            VariantUpdate::Drop
         } else {
-            Fate::Replace(stored.outdated(now))
+            VariantUpdate::Replace(stored.to_outdated(now))
         }
     });
     assert_eq!(seen.get(), 2);
@@ -183,7 +183,7 @@ fn updates_see_each_variant_once() {
 fn what_was_superseded_is_fresh_nowhere() {
     let (epochs, now) = (Epochs::new(LIMITS, 1), SystemClock.now());
     let behind = Arc::new(Copies::default());
-    let store = Store::new(&CacheConfig::default(), 0, Arc::clone(&epochs)).before(Some(&behind));
+    let store = Store::new(&CacheConfig::default(), 0, Arc::clone(&epochs)).with_lower_tier(Some(&behind));
     let copied = || -> Vec<i64> {
         behind.0.lock().unwrap().iter().map(|stored| stored.head().ttl(now)).collect()
     };
@@ -191,7 +191,7 @@ fn what_was_superseded_is_fresh_nowhere() {
     assert_eq!(found(&store, "free", now), "ttl=3600");
     assert_eq!(copied(), [3_600]);
     let key = CacheKey::from("s http  /k");
-    store.update(&key, |stored| Fate::Replace(stored.superseded(now).unwrap()));
+    store.update(&key, |stored| VariantUpdate::Replace(stored.to_superseded(now).unwrap()));
     assert_eq!(found(&store, "free", now), "ttl=0");
     assert!(copied().iter().all(|ttl| *ttl == 0), "{:?}", copied());
 }
@@ -200,27 +200,27 @@ fn what_was_superseded_is_fresh_nowhere() {
 fn copies_of_stale_responses_stay_if_they_are_alike() {
     let (epochs, now) = (Epochs::new(LIMITS, 1), SystemClock.now());
     let fresh = response(&epochs, "free", "t", now);
-    fresh.set_copied(Copied::Yes);
-    let stale = fresh.outdated(now);
-    let copied = |new: Entry, before: &Stored| new.renewing(before, now).copied();
-    assert_eq!(copied(response(&epochs, "free", "t", now), &stale), Copied::Older);
-    assert_eq!(copied(response(&epochs, "free", "t", now), &fresh), Copied::No, "it is fresh");
-    assert_eq!(copied(response(&epochs, "free", "u", now), &stale), Copied::No, "other purges");
+    fresh.set_copy_state(CopyState::Current);
+    let stale = fresh.to_outdated(now);
+    let copied = |new: NewEntry, before: &CacheObject| new.mark_refresh_of(before, now).copy_state();
+    assert_eq!(copied(response(&epochs, "free", "t", now), &stale), CopyState::Stale);
+    assert_eq!(copied(response(&epochs, "free", "t", now), &fresh), CopyState::Missing, "it is fresh");
+    assert_eq!(copied(response(&epochs, "free", "u", now), &stale), CopyState::Missing, "other purges");
     let other = selecting("", &epochs, "free", "t", now);
-    assert_eq!(copied(other, &stale), Copied::No, "other requests");
+    assert_eq!(copied(other, &stale), CopyState::Missing, "other requests");
 }
 
 #[test]
 fn dropped_variants_are_dropped_from_copies() {
     let (epochs, now) = (Epochs::new(LIMITS, 1), SystemClock.now());
     let behind = Arc::new(Copies::default());
-    let store = Store::new(&CacheConfig::default(), 0, Arc::clone(&epochs)).before(Some(&behind));
+    let store = Store::new(&CacheConfig::default(), 0, Arc::clone(&epochs)).with_lower_tier(Some(&behind));
     for plan in ["free", "paid"] {
         store.insert(response(&epochs, plan, "t", now), &fields(plan));
     }
     assert_eq!(behind.0.lock().unwrap().len(), 2);
     store.update(&CacheKey::from("s http  /k"), |stored| {
-        if stored.head().vary.matches(&fields("free")) { Fate::Drop } else { Fate::Keep }
+        if stored.head().vary.matches(&fields("free")) { VariantUpdate::Drop } else { VariantUpdate::Keep }
     });
     assert_eq!(behind.0.lock().unwrap().len(), 1);
 }
@@ -229,7 +229,7 @@ fn dropped_variants_are_dropped_from_copies() {
 fn a_withdrawal_hides_all_variants_and_voids_running_fetches() {
     let (epochs, now) = (Epochs::new(LIMITS, 1), SystemClock.now());
     let behind = Arc::new(Copies::default());
-    let store = Store::new(&CacheConfig::default(), 0, Arc::clone(&epochs)).before(Some(&behind));
+    let store = Store::new(&CacheConfig::default(), 0, Arc::clone(&epochs)).with_lower_tier(Some(&behind));
     let key = CacheKey::from("s http  /k");
     for plan in ["free", "paid"] {
         store.insert(response(&epochs, plan, "t", now), &fields(plan));
@@ -243,7 +243,7 @@ fn a_withdrawal_hides_all_variants_and_voids_running_fetches() {
     assert_eq!(refuse().len(), 2);
     store.commit(&slow_fetch, response(&epochs, "team", "t", now), &fields("team"));
     assert_eq!(["free", "paid", "team"].map(|plan| found(&store, plan, now)), ["uri-miss"; 3]);
-    assert!(behind.0.lock().unwrap().iter().all(Stored::is_withdrawn), "the disk skips those");
+    assert!(behind.0.lock().unwrap().iter().all(CacheObject::is_withdrawn), "the disk skips those");
 
     let overtaken = store.issue_ticket(&key);
     refuse();

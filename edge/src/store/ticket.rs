@@ -15,10 +15,10 @@ use parking_lot::{Mutex, MutexGuard};
 
 const SHARDS: usize = 16;
 
-type Shard = HashMap<u64, Listing, RandomState>;
+type Shard = HashMap<u64, KeyState, RandomState>;
 
 #[derive(Debug, Default)]
-struct Listing {
+struct KeyState {
     tickets: usize,
     withdrawals: u64,
 }
@@ -34,19 +34,19 @@ impl Tickets {
     pub(super) fn issue(self: &Arc<Self>, key: &str) -> Ticket {
         let hash = self.hasher.hash_one(key);
         let mut shard = self.lock(hash);
-        let listing = shard.entry(hash).or_default();
-        listing.tickets += 1;
-        let withdrawals = listing.withdrawals.into();
-        Ticket(Some(Issued { tickets: Arc::clone(self), hash, withdrawals }))
+        let state = shard.entry(hash).or_default();
+        state.tickets += 1;
+        let withdrawals = state.withdrawals.into();
+        Ticket(Some(IssuedTicket { tickets: Arc::clone(self), hash, withdrawals }))
     }
 
     /// Voids all tickets of `key` but `own`: that of the request whose response withdraws it.
     pub(super) fn void_others(&self, key: &str, own: &Ticket) {
         let hash = self.hasher.hash_one(key);
-        if let Some(listing) = self.lock(hash).get_mut(&hash) {
-            listing.withdrawals += 1;
+        if let Some(state) = self.lock(hash).get_mut(&hash) {
+            state.withdrawals += 1;
             if let Some(own) = own.0.as_ref().filter(|own| own.hash == hash) {
-                own.withdrawals.store(listing.withdrawals, Relaxed);
+                own.withdrawals.store(state.withdrawals, Relaxed);
             }
         }
     }
@@ -60,17 +60,18 @@ impl Tickets {
 
 /// The right to cache a response under one key. Take it before the request is sent.
 #[derive(Debug)]
-pub(crate) struct Ticket(Option<Issued>);
+pub(crate) struct Ticket(Option<IssuedTicket>);
 
 #[derive(Debug)]
-struct Issued {
+struct IssuedTicket {
     tickets: Arc<Tickets>,
     hash: u64,
-    /// Those of its key that it has seen. It changes only under the lock of its shard.
+    /// The withdrawals of its key that this ticket has seen. It changes only under the lock of its
+    /// shard.
     withdrawals: AtomicU64,
 }
 
-/// What a request has that must not change the cache.
+/// The ticket of a request that must not change the cache.
 pub(crate) static NO_TICKET: Ticket = Ticket::none();
 
 impl Ticket {
@@ -82,7 +83,7 @@ impl Ticket {
     pub(crate) fn is_void(&self) -> bool {
         self.0.as_ref().is_some_and(|issued| {
             let shard = issued.tickets.lock(issued.hash);
-            let current = shard.get(&issued.hash).map(|listing| listing.withdrawals);
+            let current = shard.get(&issued.hash).map(|state| state.withdrawals);
             current != Some(issued.withdrawals.load(Relaxed))
         })
     }
@@ -97,17 +98,17 @@ impl Clone for Ticket {
         Self(self.0.as_ref().map(|issued| {
             issued.tickets.lock(issued.hash).entry(issued.hash).or_default().tickets += 1;
             let withdrawals = issued.withdrawals.load(Relaxed).into();
-            Issued { tickets: Arc::clone(&issued.tickets), hash: issued.hash, withdrawals }
+            IssuedTicket { tickets: Arc::clone(&issued.tickets), hash: issued.hash, withdrawals }
         }))
     }
 }
 
-impl Drop for Issued {
+impl Drop for IssuedTicket {
     fn drop(&mut self) {
-        if let Entry::Occupied(mut listing) = self.tickets.lock(self.hash).entry(self.hash) {
-            listing.get_mut().tickets -= 1;
-            if listing.get().tickets == 0 {
-                listing.remove();
+        if let Entry::Occupied(mut state) = self.tickets.lock(self.hash).entry(self.hash) {
+            state.get_mut().tickets -= 1;
+            if state.get().tickets == 0 {
+                state.remove();
             }
         }
     }

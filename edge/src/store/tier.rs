@@ -1,85 +1,87 @@
-//! The store before a slower tier ([`crate::store::behind`]): what it hands over, and takes back.
+//! Moves responses between the store and its lower tier ([`crate::store::lower_tier`]).
 
-use crate::store::behind::Copied;
+use crate::store::lower_tier::CopyState;
 use crate::store::key::CacheKey;
-use crate::store::key_history::Loss;
-use crate::store::stored::SMALL;
-use crate::store::table::{Change, Event, TableValue};
-use crate::store::{Slot, Store, Stored};
+use crate::store::key_history::RemovalCause;
+use crate::store::cache_object::SMALL_WEIGHT;
+use crate::store::table::{TableUpdate, TableEvent, TableValue};
+use crate::store::{VariantSet, Store, CacheObject};
 
 impl Store {
-    pub(super) fn changed(&self, event: Event, slot: &Slot, uses: u8) {
-        if event == Event::Evicted {
-            self.pins.evicted(slot.name(), slot, Slot::weight);
+    pub(super) fn on_event(&self, event: TableEvent, slot: &VariantSet, uses: u8) {
+        if event == TableEvent::Evicted {
+            self.pins.on_evicted(slot.key_str(), slot, VariantSet::weight);
         }
         match event {
-            Event::Placed => self.history.record(slot.key(), Loss::Purged),
-            Event::Evicted => self.history.record(slot.key(), Loss::Evicted),
-            Event::Popular | Event::Removed => {}
+            TableEvent::Inserted => self.history.record(slot.key(), RemovalCause::Purged),
+            TableEvent::Evicted => self.history.record(slot.key(), RemovalCause::Evicted),
+            TableEvent::Popular | TableEvent::Removed => {}
         }
-        self.tell(event, slot, uses);
+        self.notify_lower_tier(event, slot, uses);
     }
 
-    /// Why nothing usable is stored under `key`; `None`: it never was, or that is forgotten.
-    pub(crate) fn find_loss(&self, key: &str) -> Option<Loss> {
-        let loss = self.history.find(key.as_bytes())?;
-        let has_left_disk = || self.slots.peek(key).is_some_and(|slot| !slot.is_there());
-        Some(if loss == Loss::Purged && has_left_disk() { Loss::Evicted } else { loss })
+    /// Why nothing usable is stored under `key`; `None`: it was never stored, or the history has
+    /// dropped it.
+    pub(crate) fn removal_cause(&self, key: &str) -> Option<RemovalCause> {
+        let cause = self.history.find(key.as_bytes())?;
+        let has_left_disk = || self.slots.peek(key).is_some_and(|slot| !slot.is_available());
+        Some(if cause == RemovalCause::Purged && has_left_disk() { RemovalCause::Evicted } else { cause })
     }
 
-    /// Changes its size, and that of pinned responses in addition.
+    /// Sets the capacity, and the additional limit for pinned responses.
     pub(crate) fn resize(&self, capacity: u64, pinned: u64) {
-        self.pins.set_most(pinned);
+        self.pins.set_max_bytes(pinned);
         self.set_capacity(capacity);
     }
 
-    /// Changes its size, and evicts what no longer fits.
+    /// Sets the capacity, and evicts what no longer fits.
     pub(crate) fn set_capacity(&self, capacity: u64) {
-        self.slots.resize(capacity, |event, slot, uses| self.changed(event, slot, uses));
+        self.slots.resize(capacity, |event, slot, uses| self.on_event(event, slot, uses));
     }
 
-    /// Tells the tier behind what it can keep, and what is no longer right there.
-    pub(super) fn tell(&self, event: Event, slot: &Slot, uses: u8) {
-        let Some(behind) = &self.behind else { return };
+    /// Persists or invalidates the entry in the lower tier, depending on the event.
+    pub(super) fn notify_lower_tier(&self, event: TableEvent, slot: &VariantSet, uses: u8) {
+        let Some(tier) = &self.lower_tier else { return };
         let variants = slot.variants();
-        let is_wanted =
-            || uses >= self.popular_from || variants.iter().any(|stored| behind.admits(stored));
+        let is_admitted =
+            || uses >= self.min_uses || variants.iter().any(|stored| tier.admits(stored));
         match event {
-            Event::Placed if variants.iter().all(|stored| stored.copied() != Copied::No) => {}
-            Event::Placed if is_wanted() && variants.iter().all(Stored::is_lasting) => {
-                behind.keep(variants);
+            TableEvent::Inserted if variants.iter().all(|stored| stored.copy_state() != CopyState::Missing) => {}
+            TableEvent::Inserted if is_admitted() && variants.iter().all(CacheObject::is_write_through) => {
+                tier.persist(variants);
             }
-            Event::Placed | Event::Removed => behind.forget(slot.name()),
-            Event::Popular => behind.keep(variants),
-            // Offering it again would count as a use of its record.
-            Event::Evicted
-                if uses < self.popular_from
-                    && variants.iter().all(|stored| stored.copied() == Copied::Yes) => {}
-            Event::Evicted if is_wanted() => behind.keep(variants),
-            Event::Evicted => behind.remember_uses(slot.name(), uses),
+            TableEvent::Inserted | TableEvent::Removed => tier.invalidate(slot.key_str()),
+            TableEvent::Popular => tier.persist(variants),
+            // Persisting it again would count as a use of its record.
+            TableEvent::Evicted
+                if uses < self.min_uses
+                    && variants.iter().all(|stored| stored.copy_state() == CopyState::Current) => {}
+            TableEvent::Evicted if is_admitted() => tier.persist(variants),
+            TableEvent::Evicted => tier.remember_uses(slot.key_str(), uses),
         }
     }
 
-    /// Offers all that is popular to the tier behind: before the store ends, or when that tier begins.
-    pub(crate) fn offer_all(&self) {
-        for slot in self.slots.popular(self.popular_from) {
-            self.change(slot.name(), |held| {
-                held.iter().for_each(|held| self.tell(Event::Popular, held, self.popular_from));
-                Change::Keep
+    /// Writes all popular URLs to the lower tier: before shutdown, or when that tier becomes
+    /// available.
+    pub(crate) fn persist_popular(&self) {
+        for slot in self.slots.popular_values(self.min_uses) {
+            self.modify(slot.key_str(), |existing| {
+                existing.iter().for_each(|existing| self.notify_lower_tier(TableEvent::Popular, existing, self.min_uses));
+                TableUpdate::Keep
             });
         }
     }
 
-    /// Offers `key` to the tier behind, however rarely it was used.
-    pub(crate) fn offer(&self, key: &str) {
-        self.slots.change_telling(
+    /// Writes `key` to the lower tier, however rarely it was used.
+    pub(crate) fn persist(&self, key: &str) {
+        self.slots.modify(
             key,
-            |held| {
+            |existing| {
                 let pinned = self.pins.get(key);
-                if let Some(slot) = held.or(pinned.as_ref()) {
-                    self.tell(Event::Popular, slot, self.popular_from);
+                if let Some(slot) = existing.or(pinned.as_ref()) {
+                    self.notify_lower_tier(TableEvent::Popular, slot, self.min_uses);
                 }
-                Change::Keep
+                TableUpdate::Keep
             },
             |_, _, _| {},
         );
@@ -87,32 +89,32 @@ impl Store {
 
     /// Whether a small response has to evict another one, or soon will.
     pub(crate) fn is_full(&self) -> bool {
-        self.slots.room() < SMALL.into()
+        self.slots.free_capacity() < SMALL_WEIGHT.into()
     }
 
-    /// The least stamp that the tier behind may have; `None`: it has nothing.
-    pub(crate) fn oldest_behind(&self) -> Option<u64> {
-        self.behind.as_ref().and_then(|behind| behind.oldest_stamp())
+    /// A lower bound for the stamps in the lower tier; `None`: it is empty.
+    pub(crate) fn oldest_persisted_stamp(&self) -> Option<u64> {
+        self.lower_tier.as_ref().and_then(|tier| tier.oldest_stamp())
     }
 
-    /// Drops what only the tier behind has for `key`. Call it under the lock of the key.
-    pub(super) fn forget_behind(&self, key: &str) {
-        if let Some(behind) = &self.behind {
-            behind.forget(key);
+    /// Removes `key` from the lower tier. Call it under the lock of the key.
+    pub(super) fn invalidate_lower_tier(&self, key: &str) {
+        if let Some(tier) = &self.lower_tier {
+            tier.invalidate(key);
         }
     }
 
-    /// Puts back what the tier behind has kept, unless something newer is stored, or `is_right` says that
-    /// it has been forgotten meanwhile.
+    /// Inserts variants read from the lower tier, unless something newer is stored, or `is_valid`
+    /// reports that they were invalidated meanwhile.
     pub(crate) fn restore(
         &self,
         key: &CacheKey,
-        variants: Vec<Stored>,
-        is_right: impl FnOnce() -> bool,
+        variants: Vec<CacheObject>,
+        is_valid: impl FnOnce() -> bool,
     ) {
-        self.change(key.as_str(), |held| match Slot::of(variants) {
-            Some(slot) if !held.is_some_and(Slot::is_there) && is_right() => Change::Put(slot),
-            Some(_) | None => Change::Keep,
+        self.modify(key.as_str(), |existing| match VariantSet::from_variants(variants) {
+            Some(slot) if !existing.is_some_and(VariantSet::is_available) && is_valid() => TableUpdate::Put(slot),
+            Some(_) | None => TableUpdate::Keep,
         });
     }
 }

@@ -1,7 +1,9 @@
-//! Applies what a newer response shows to the cached ones: outdates them, withdraws them, and reinstates them.
+//! Applies the findings from a newer response to the cached ones: outdates, withdraws or reinstates
+//! them.
 //!
 //! # Invariants
-//! - A withdrawn response keeps its body and validators, but is served only after the origin has confirmed it.
+//! - A withdrawn response keeps its body and validators, but is served only after the origin has
+//!   confirmed it.
 //! - It is not on disk, so a restart does not bring it back.
 
 use http::{HeaderMap, StatusCode};
@@ -9,11 +11,11 @@ use meridian_edge_rules::identity::Identity;
 use meridian_edge_rules::time::Now;
 use meridian_edge_rules::verdict::{Effect, Finding};
 
-use crate::store::behind::Copied;
+use crate::store::lower_tier::CopyState;
 use crate::store::key::CacheKey;
-use crate::store::table::Change;
+use crate::store::table::TableUpdate;
 use crate::store::ticket::Ticket;
-use crate::store::{Fate, Store, Stored};
+use crate::store::{VariantUpdate, Store, CacheObject};
 
 impl Store {
     /// Changes the variants of `key` as `finding` demands. `ticket`, `request` and `identity` belong to its response.
@@ -26,9 +28,9 @@ impl Store {
         request: &HeaderMap,
         identity: &Identity,
         now: Now,
-    ) -> Vec<Stored> {
-        let decide = |old: &Stored| match self.apply_purges(key.as_str(), old, now) {
-            Some(seen) => finding.decide_effect(seen.head(), request, identity, now),
+    ) -> Vec<CacheObject> {
+        let decide = |old: &CacheObject| match self.apply_purges(key.as_str(), old, now) {
+            Some(visible) => finding.decide_effect(visible.head(), request, identity, now),
             None => Effect::Keep,
         };
         let mut withdraws = finding.closes_page(identity);
@@ -44,16 +46,16 @@ impl Store {
         }
         let mut withdrawn = Vec::new();
         self.update(key, |old| match decide(old) {
-            Effect::Keep => Fate::Keep,
-            Effect::Outdate => old.superseded(now).map_or(Fate::Keep, Fate::Replace),
+            Effect::Keep => VariantUpdate::Keep,
+            Effect::Outdate => old.to_superseded(now).map_or(VariantUpdate::Keep, VariantUpdate::Replace),
             Effect::Withdraw => {
                 withdrawn.push(old.clone());
                 if old.is_withdrawn() {
-                    return Fate::Keep;
+                    return VariantUpdate::Keep;
                 }
-                self.forget_behind(key.as_str());
+                self.invalidate_lower_tier(key.as_str());
                 old.set_withdrawn(true);
-                Fate::Replace(old.clone())
+                VariantUpdate::Replace(old.clone())
             }
         });
         withdrawn
@@ -68,31 +70,31 @@ impl Store {
         status: StatusCode,
     ) -> Option<usize> {
         let mut count = None;
-        self.change(key.as_str(), |held| {
+        self.modify(key.as_str(), |existing| {
             if !ticket.allows_write() {
-                return Change::Keep;
+                return TableUpdate::Keep;
             }
             let count = count.insert(0);
-            let Some(held) = held else { return Change::Keep };
-            for stored in held.variants() {
+            let Some(existing) = existing else { return TableUpdate::Keep };
+            for stored in existing.variants() {
                 if stored.head().status == status && !stored.head().vary.has_credential() {
                     stored.set_withdrawn(false);
                     *count += 1;
                 }
-                stored.set_copied(Copied::No); // the disk gets all variants again
+                stored.set_copy_state(CopyState::Missing); // the disk gets all variants again
             }
-            Change::Put(held.clone())
+            TableUpdate::Put(existing.clone())
         });
         count
     }
 
     /// Frees the withdrawn public variants of a page that the origin has closed to everyone.
     pub(crate) fn drop_withdrawn(&self, key: &CacheKey) {
-        self.update(key, |old| if is_withdrawn_public(old) { Fate::Drop } else { Fate::Keep });
+        self.update(key, |old| if is_withdrawn_public(old) { VariantUpdate::Drop } else { VariantUpdate::Keep });
     }
 }
 
 /// Whether a request without credentials can show that `stored` may be used again.
-pub(crate) fn is_withdrawn_public(stored: &Stored) -> bool {
+pub(crate) fn is_withdrawn_public(stored: &CacheObject) -> bool {
     stored.is_withdrawn() && !stored.head().vary.has_credential()
 }

@@ -20,12 +20,12 @@ pub trait Clock: fmt::Debug + Send + Sync + 'static {
     }
 
     /// Milliseconds on the monotonic clock, from an arbitrary start. They may lag by a few
-    /// milliseconds, but cost a fraction of [`Clock::now`]: connections ask for every read and
-    /// write.
+    /// milliseconds, but cost a fraction of [`Clock::now`]: connections call this for every read
+    /// and write.
     fn millis(&self) -> u64;
 }
 
-/// Time since the system has started: it goes on while a process restarts, and while the machine sleeps.
+/// Time since boot. It keeps running across process restarts, and while the machine sleeps.
 pub(crate) fn since_boot() -> Duration {
     let time = rustix::time::clock_gettime(platform::BOOT_CLOCK);
     let seconds = u64::try_from(time.tv_sec).unwrap_or_default();
@@ -65,7 +65,7 @@ impl Clock for SystemClock {
     }
 }
 
-/// The id of this run of the machine. Where there is none, each process counts as another run.
+/// The ID of the current boot. Where the system has none, each process gets a random one.
 pub(crate) fn boot_id() -> [u8; 16] {
     let text = platform::read_boot_id().unwrap_or_default();
     let digits: String = text.chars().filter(char::is_ascii_hexdigit).collect();

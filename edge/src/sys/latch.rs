@@ -13,32 +13,31 @@ use std::task::Poll;
 
 use tokio::sync::Notify;
 
-/// See the module.
 #[derive(Debug, Default)]
 pub(crate) struct Latch {
-    is_raised: AtomicBool,
+    is_set: AtomicBool,
     notify: Notify,
 }
 
 impl Latch {
     /// Wakes the waiting task, now or when it starts to wait.
-    pub(crate) fn raise(&self) {
-        self.is_raised.store(true, Ordering::Release);
+    pub(crate) fn set(&self) {
+        self.is_set.store(true, Ordering::Release);
         self.notify.notify_one();
     }
 
     /// Waits for the latch. Cancel safe.
-    pub(crate) async fn raised(&self) {
+    pub(crate) async fn wait(&self) {
         let mut notified = pin!(self.notify.notified());
-        let mut waits = false;
-        let look = poll_fn(|context| {
-            if waits && !self.is_raised.load(Ordering::Acquire) {
+        let mut is_registered = false;
+        let check = poll_fn(|context| {
+            if is_registered && !self.is_set.load(Ordering::Acquire) {
                 return Poll::Pending;
             }
-            waits = true;
+            is_registered = true;
             notified.as_mut().poll(context)
         });
-        look.await;
+        check.await;
     }
 }
 
@@ -52,17 +51,17 @@ mod tests {
     fn wakes_the_task_once() {
         let mut context = Context::from_waker(Waker::noop());
         let latch = Latch::default();
-        let mut early = Box::pin(latch.raised());
+        let mut early = Box::pin(latch.wait());
         for _ in 0..3 {
             assert_eq!(early.as_mut().poll(&mut context), Poll::Pending);
         }
-        latch.raise();
+        latch.set();
         assert_eq!(early.as_mut().poll(&mut context), Poll::Ready(()));
-        let mut late = Box::pin(latch.raised());
+        let mut late = Box::pin(latch.wait());
         assert_eq!(late.as_mut().poll(&mut context), Poll::Pending);
-        latch.raise();
+        latch.set();
         drop(late); // woken without a check: the next wait returns at once
-        let mut next = Box::pin(latch.raised());
+        let mut next = Box::pin(latch.wait());
         assert_eq!(next.as_mut().poll(&mut context), Poll::Ready(()));
     }
 }

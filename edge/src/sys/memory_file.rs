@@ -21,9 +21,9 @@ use tracing::debug;
 
 use crate::sys::open_files;
 
-/// Larger bodies are split into pieces of this size, which limits allocations and the time of a
+/// Larger bodies are split into chunks of this size, which limits allocations and the time of a
 /// copy.
-pub(crate) const PIECE: usize = 1 << 20;
+pub(crate) const CHUNK_SIZE: usize = 1 << 20;
 /// Bodies from this size on get a file. Smaller ones gain little, and waste more of their last
 /// page.
 pub(crate) const MIN_FILE_SIZE: usize = 64 << 10;
@@ -36,46 +36,46 @@ const OVERHEAD: u64 = 2048;
 #[derive(Debug)]
 pub(crate) struct MemoryFiles {
     free: Arc<Semaphore>,
-    places: usize,
+    max_files: usize,
 }
 
 /// A body in a memory file.
 #[derive(Debug)]
 pub(crate) struct MemoryFile {
     file: File,
-    /// The complete body in pieces of [`PIECE`], except the last.
-    pieces: Vec<Bytes>,
+    /// The complete body in chunks of [`CHUNK_SIZE`], except the last.
+    chunks: Vec<Bytes>,
     len: u64,
-    _place: OwnedSemaphorePermit,
+    _permit: OwnedSemaphorePermit,
 }
 
 impl MemoryFiles {
     pub(crate) fn new(limit: u32) -> Self {
-        let places = usize::try_from(limit).unwrap_or(usize::MAX);
-        let places = places.min(open_files::for_memory_files()).min(Semaphore::MAX_PERMITS);
-        Self { free: Arc::new(Semaphore::new(places)), places }
+        let max_files = usize::try_from(limit).unwrap_or(usize::MAX);
+        let max_files = max_files.min(open_files::for_memory_files()).min(Semaphore::MAX_PERMITS);
+        Self { free: Arc::new(Semaphore::new(max_files)), max_files }
     }
 
     /// Number of files in use.
     pub(crate) fn used(&self) -> u64 {
-        self.places.saturating_sub(self.free.available_permits()) as u64
+        self.max_files.saturating_sub(self.free.available_permits()) as u64
     }
 
     /// Copies `chunks` to a file, if they are large enough and the limit allows it. Other tasks may
-    /// run after each [`PIECE`].
-    pub(crate) async fn hold(&self, chunks: &[Bytes]) -> Option<MemoryFile> {
+    /// run after each [`CHUNK_SIZE`].
+    pub(crate) async fn try_create(&self, chunks: &[Bytes]) -> Option<MemoryFile> {
         let len: usize = chunks.iter().map(Bytes::len).sum();
         if len < MIN_FILE_SIZE || !platform::HAS_ZERO_COPY {
             return None;
         }
-        let place = Arc::clone(&self.free).try_acquire_owned().ok()?;
-        match sealed(chunks).await {
+        let permit = Arc::clone(&self.free).try_acquire_owned().ok()?;
+        match write_sealed_file(chunks).await {
             Ok((file, mut bytes)) => {
-                let mut pieces = Vec::with_capacity(len.div_ceil(PIECE));
+                let mut mapped = Vec::with_capacity(len.div_ceil(CHUNK_SIZE));
                 while !bytes.is_empty() {
-                    pieces.push(bytes.split_to(bytes.len().min(PIECE)));
+                    mapped.push(bytes.split_to(bytes.len().min(CHUNK_SIZE)));
                 }
-                Some(MemoryFile { file, pieces, len: len as u64, _place: place })
+                Some(MemoryFile { file, chunks: mapped, len: len as u64, _permit: permit })
             }
             Err(error) => {
                 debug!(%error, "could not create a memory file for a large body");
@@ -85,13 +85,13 @@ impl MemoryFiles {
     }
 }
 
-async fn sealed(chunks: &[Bytes]) -> io::Result<(File, Bytes)> {
+async fn write_sealed_file(chunks: &[Bytes]) -> io::Result<(File, Bytes)> {
     let mut file = platform::create_memory_file()?;
     let mut written = 0;
-    for part in chunks.iter().flat_map(|chunk| chunk.chunks(PIECE)) {
+    for part in chunks.iter().flat_map(|chunk| chunk.chunks(CHUNK_SIZE)) {
         file.write_all(part)?;
         written += part.len();
-        if written >= PIECE {
+        if written >= CHUNK_SIZE {
             written = 0;
             yield_now().await;
         }
@@ -101,28 +101,28 @@ async fn sealed(chunks: &[Bytes]) -> io::Result<(File, Bytes)> {
 }
 
 impl MemoryFile {
-    /// Replaces each piece by one with the same bytes.
-    pub(crate) fn map_pieces(self, wrap: impl FnMut(Bytes) -> Bytes) -> Self {
-        Self { pieces: self.pieces.into_iter().map(wrap).collect(), ..self }
+    /// Replaces each chunk by one with the same bytes.
+    pub(crate) fn map_chunks(self, wrap: impl FnMut(Bytes) -> Bytes) -> Self {
+        Self { chunks: self.chunks.into_iter().map(wrap).collect(), ..self }
     }
 
     pub(crate) const fn file(&self) -> &File {
         &self.file
     }
 
-    pub(crate) fn pieces(&self) -> &[Bytes] {
-        &self.pieces
+    pub(crate) fn chunks(&self) -> &[Bytes] {
+        &self.chunks
     }
 
     pub(crate) const fn len(&self) -> u64 {
         self.len
     }
 
-    /// The bytes from `from` to the end of their piece.
-    pub(crate) fn rest_of_piece(&self, from: u64) -> &[u8] {
-        let from = usize::try_from(from).unwrap_or(usize::MAX);
-        let piece = self.pieces.get(from / PIECE);
-        piece.and_then(|piece| piece.get(from % PIECE..)).unwrap_or_default()
+    /// The bytes from `offset` to the end of their chunk.
+    pub(crate) fn rest_of_chunk(&self, offset: u64) -> &[u8] {
+        let offset = usize::try_from(offset).unwrap_or(usize::MAX);
+        let chunk = self.chunks.get(offset / CHUNK_SIZE);
+        chunk.and_then(|chunk| chunk.get(offset % CHUNK_SIZE..)).unwrap_or_default()
     }
 
     /// Memory that it takes in addition to its bytes.
@@ -144,13 +144,13 @@ mod tests {
     #[tokio::test]
     async fn files_hold_the_body_and_are_sealed() {
         let files = MemoryFiles::new(1);
-        for (len, each) in [(MIN_FILE_SIZE, 1_400), (PIECE, PIECE), (2 * PIECE + 1, 3 * PIECE)] {
+        for (len, each) in [(MIN_FILE_SIZE, 1_400), (CHUNK_SIZE, CHUNK_SIZE), (2 * CHUNK_SIZE + 1, 3 * CHUNK_SIZE)] {
             let chunks = chunks(len, each);
-            let mut held = files.hold(&chunks).await.unwrap();
-            assert_eq!((held.len(), held.pieces().concat()), (len as u64, chunks.concat()));
-            assert!(held.pieces().iter().all(|piece| piece.len() <= PIECE));
+            let mut held = files.try_create(&chunks).await.unwrap();
+            assert_eq!((held.len(), held.chunks().concat()), (len as u64, chunks.concat()));
+            assert!(held.chunks().iter().all(|piece| piece.len() <= CHUNK_SIZE));
             let mut read = Vec::new();
-            while let rest @ [_, ..] = held.rest_of_piece(read.len() as u64) {
+            while let rest @ [_, ..] = held.rest_of_chunk(read.len() as u64) {
                 read.extend_from_slice(rest.get(..7_777).unwrap_or(rest));
             }
             assert_eq!(read, chunks.concat());
@@ -161,12 +161,12 @@ mod tests {
     #[tokio::test]
     async fn number_and_size_of_files_are_limited() {
         let (files, large) = (MemoryFiles::new(1), chunks(MIN_FILE_SIZE, MIN_FILE_SIZE));
-        assert!(files.hold(&chunks(MIN_FILE_SIZE - 1, MIN_FILE_SIZE)).await.is_none());
-        let first = files.hold(&large).await;
-        assert!(first.is_some() && files.hold(&large).await.is_none());
+        assert!(files.try_create(&chunks(MIN_FILE_SIZE - 1, MIN_FILE_SIZE)).await.is_none());
+        let first = files.try_create(&large).await;
+        assert!(first.is_some() && files.try_create(&large).await.is_none());
         assert_eq!(files.used(), 1);
         drop(first);
-        assert!(files.hold(&large).await.is_some());
+        assert!(files.try_create(&large).await.is_some());
         assert_eq!(files.used(), 0);
     }
 }

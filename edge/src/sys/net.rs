@@ -19,23 +19,23 @@ use crate::sys::memory_file::MemoryFile;
 
 /// Limit for sending a file in one call, so that other tasks on this core can run.
 #[cfg(not(feature = "simulation"))]
-const MAX_SENT: usize = 1 << 20;
+const MAX_SENDFILE: usize = 1 << 20;
 
 /// Unsent bytes that the kernel buffers for an origin.
-const UNSENT: u32 = 128 << 10;
+const MAX_UNSENT: u32 = 128 << 10;
 
 /// Keeps unsent data for an origin in the edge rather than in the kernel. Otherwise a slow origin that
 /// is still reading would look stalled for many seconds.
 pub(crate) fn limit_unsent(stream: &TcpStream) {
-    if let Err(error) = sys::limit_unsent(stream, UNSENT) {
+    if let Err(error) = sys::limit_unsent(stream, MAX_UNSENT) {
         tracing::debug!(%error, "could not limit the kernel's send buffer");
     }
 }
 
-/// Has the system end `stream` when the other machine has confirmed nothing of what it was sent for `limit`.
-/// Otherwise it would send that again for a quarter of an hour.
+/// Has the kernel close `stream` when sent data stays unacknowledged for `limit`. Otherwise it
+/// would retransmit for a quarter of an hour.
 #[cfg(not(feature = "simulation"))]
-pub(crate) fn end_unconfirmed(stream: &TcpStream, limit: Duration) {
+pub(crate) fn set_ack_timeout(stream: &TcpStream, limit: Duration) {
     if let Err(error) = platform::set_ack_timeout(stream, limit) {
         tracing::debug!(%error, "could not set the timeout for unresponsive peers");
     }
@@ -43,22 +43,22 @@ pub(crate) fn end_unconfirmed(stream: &TcpStream, limit: Duration) {
 
 /// Simulated machines do not vanish.
 #[cfg(feature = "simulation")]
-pub(crate) fn end_unconfirmed(_: &TcpStream, _: Duration) {}
+pub(crate) fn set_ack_timeout(_: &TcpStream, _: Duration) {}
 
 /// A client's socket.
 pub(crate) trait Socket: Transport {
-    /// Sends `heads`, and then `file` without its first `from` bytes. Returns the number of bytes
+    /// Sends `heads`, and then `file` without its first `offset` bytes. Returns the number of bytes
     /// sent in total.
     fn poll_send(
         &mut self,
         context: &mut Context<'_>,
         heads: &[u8],
         file: &MemoryFile,
-        from: u64,
+        offset: u64,
     ) -> Poll<io::Result<usize>>;
 
-    /// Sends `heads`, and then this part of a body on disk, which is in memory now. Only where the kernel
-    /// does that ([`SENDS_FILES`]).
+    /// Sends `heads`, and then this part of a body on disk, which must be in the page cache. Only
+    /// where the kernel sends files ([`HAS_SENDFILE`]).
     fn poll_send_disk(
         &mut self,
         _context: &mut Context<'_>,
@@ -69,20 +69,20 @@ pub(crate) trait Socket: Transport {
         Poll::Ready(Err(io::ErrorKind::Unsupported.into()))
     }
 
-    /// An error of the socket since the last call; `None`: this system does not say.
-    fn news(&self) -> Option<io::Result<()>> {
+    /// Takes the socket's pending error; `None`: this system does not report it.
+    fn take_socket_error(&self) -> Option<io::Result<()>> {
         None
     }
 }
 
-/// Whether connections can wait without a task. In a simulation each keeps its own.
-pub(crate) const WAITS_ALONE: bool = cfg!(not(feature = "simulation"));
+/// Whether idle connections can be parked without a task. In a simulation each keeps its task.
+pub(crate) const CAN_PARK_IDLE: bool = cfg!(not(feature = "simulation"));
 
-/// Whether the kernel sends files over connections in clear text.
-pub(crate) const SENDS_FILES: bool = cfg!(not(feature = "simulation")) && platform::HAS_ZERO_COPY;
+/// Whether `sendfile` is available for cleartext connections.
+pub(crate) const HAS_SENDFILE: bool = cfg!(not(feature = "simulation")) && platform::HAS_ZERO_COPY;
 
 #[cfg(not(feature = "simulation"))]
-fn news(stream: &TcpStream) -> io::Result<()> {
+fn take_socket_error(stream: &TcpStream) -> io::Result<()> {
     stream.take_error()?.map_or(Ok(()), Err)
 }
 
@@ -94,9 +94,9 @@ impl Socket for TcpStream {
         context: &mut Context<'_>,
         heads: &[u8],
         file: &MemoryFile,
-        from: u64,
+        offset: u64,
     ) -> Poll<io::Result<usize>> {
-        poll_send_file(self, context, heads, file.file().as_fd(), (from, MAX_SENT))
+        poll_send_file(self, context, heads, file.file().as_fd(), (offset, MAX_SENDFILE))
     }
 
     fn poll_send_disk(
@@ -107,25 +107,25 @@ impl Socket for TcpStream {
         part: Range<u64>,
     ) -> Poll<io::Result<usize>> {
         let length = usize::try_from(part.end - part.start).unwrap_or(usize::MAX);
-        let place = (file.offset() + part.start, length.min(MAX_SENT));
-        poll_send_file(self, context, heads, file.as_fd(), place)
+        let span = (file.offset() + part.start, length.min(MAX_SENDFILE));
+        poll_send_file(self, context, heads, file.as_fd(), span)
     }
 
-    fn news(&self) -> Option<io::Result<()>> {
-        Some(news(self))
+    fn take_socket_error(&self) -> Option<io::Result<()>> {
+        Some(take_socket_error(self))
     }
 }
 
-/// Sends `heads`, and then the bytes of a file from this position on, up to this many.
+/// Sends `heads`, and then the bytes of a file, given as offset and max length.
 #[cfg(not(feature = "simulation"))]
 fn poll_send_file(
     stream: &TcpStream,
     context: &mut Context<'_>,
     heads: &[u8],
     file: BorrowedFd<'_>,
-    place: (u64, usize),
+    span: (u64, usize),
 ) -> Poll<io::Result<usize>> {
-    let (offset, max) = place;
+    let (offset, max) = span;
     loop {
         std::task::ready!(stream.poll_write_ready(context))?;
         let writable = tokio::io::Interest::WRITABLE;
@@ -144,12 +144,12 @@ impl Socket for TcpStream {
         context: &mut Context<'_>,
         heads: &[u8],
         file: &MemoryFile,
-        from: u64,
+        offset: u64,
     ) -> Poll<io::Result<usize>> {
-        let mut room = [0; 16 << 10];
+        let mut buffer = [0; 16 << 10];
         let bytes = if heads.is_empty() {
-            let read = std::os::unix::fs::FileExt::read_at(file.file(), &mut room, from)?;
-            room.get(..read).unwrap_or_default()
+            let read = std::os::unix::fs::FileExt::read_at(file.file(), &mut buffer, offset)?;
+            buffer.get(..read).unwrap_or_default()
         } else {
             heads
         };
@@ -159,11 +159,11 @@ impl Socket for TcpStream {
 
 /// Runs `work` on a new thread with its own runtime. Tasks that are left end with it.
 #[cfg(not(feature = "simulation"))]
-pub(crate) fn start<F>(name: String, work: F) -> io::Result<oneshot::Receiver<io::Result<()>>>
+pub(crate) fn spawn_runtime<F>(name: String, work: F) -> io::Result<oneshot::Receiver<io::Result<()>>>
 where
     F: Future<Output = io::Result<()>> + Send + 'static,
 {
-    let (tell, ended) = oneshot::channel();
+    let (sender, receiver) = oneshot::channel();
     let run = move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         runtime.block_on(work)?;
@@ -172,19 +172,19 @@ where
     };
     std::thread::Builder::new().name(name).spawn(move || {
         // Fails only if the edge is gone.
-        drop(tell.send(run()));
+        drop(sender.send(run()));
     })?;
-    Ok(ended)
+    Ok(receiver)
 }
 
 /// Runs `work` on the simulator's only thread.
 #[cfg(feature = "simulation")]
 #[expect(clippy::disallowed_methods, reason = "like a thread, it reports its end on the channel")]
-pub(crate) fn start<F>(_name: String, work: F) -> io::Result<oneshot::Receiver<io::Result<()>>>
+pub(crate) fn spawn_runtime<F>(_name: String, work: F) -> io::Result<oneshot::Receiver<io::Result<()>>>
 where
     F: Future<Output = io::Result<()>> + Send + 'static,
 {
-    let (tell, ended) = oneshot::channel();
-    drop(tokio::spawn(async move { drop(tell.send(work.await)) }));
-    Ok(ended)
+    let (sender, receiver) = oneshot::channel();
+    drop(tokio::spawn(async move { drop(sender.send(work.await)) }));
+    Ok(receiver)
 }

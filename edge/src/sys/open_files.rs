@@ -1,4 +1,4 @@
-//! How an edge divides the files that it may open, so that clients cannot use up those for origins
+//! Divides the open file limit, so that clients cannot use up the descriptors needed for origins
 //! and health checks.
 
 use meridian_control_node::open_files::{fit, limit};
@@ -24,12 +24,12 @@ fn for_admin() -> usize {
 }
 
 /// Lowers `admin_connections` to their share, with a warning.
-pub(crate) fn fit_admin(wanted: usize) -> usize {
-    fit("admin_connections", wanted, for_admin())
+pub(crate) fn clamp_admin_connections(configured: usize) -> usize {
+    fit("admin_connections", configured, for_admin())
 }
 
 /// Client connections: the rest.
 pub(crate) fn for_clients(cores: usize) -> usize {
-    let taken = for_memory_files() + for_origins() + for_admin() + BASE + PER_CORE * cores;
-    limit().saturating_sub(taken)
+    let reserved = for_memory_files() + for_origins() + for_admin() + BASE + PER_CORE * cores;
+    limit().saturating_sub(reserved)
 }

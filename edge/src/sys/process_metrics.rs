@@ -31,7 +31,7 @@ impl Runtimes {
     }
 
     /// Number of tasks that have not ended.
-    fn tasks(&self) -> usize {
+    fn task_count(&self) -> usize {
         let runtimes = self.0.lock();
         runtimes.iter().map(|runtime| runtime.metrics().num_alive_tasks()).sum()
     }
@@ -39,9 +39,9 @@ impl Runtimes {
 
 /// Reads the values each time that metrics are requested.
 #[derive(Debug)]
-pub(crate) struct Reader(pub(crate) Arc<Runtimes>);
+pub(crate) struct ProcessCollector(pub(crate) Arc<Runtimes>);
 
-impl Collector for Reader {
+impl Collector for ProcessCollector {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let process = status(&self.0);
         let tasks = (
@@ -76,7 +76,7 @@ impl Collector for Reader {
 /// Current values.
 pub(crate) fn status(runtimes: &Runtimes) -> ProcessStatus {
     ProcessStatus {
-        tasks: u64::try_from(runtimes.tasks()).ok(),
+        tasks: u64::try_from(runtimes.task_count()).ok(),
         open_files: open_files(),
         resident_memory_bytes: read_resident_memory(),
     }
@@ -102,14 +102,14 @@ mod tests {
         for runtime in &all {
             runtimes.add(runtime.handle());
         }
-        assert_eq!(runtimes.tasks(), 0);
+        assert_eq!(runtimes.task_count(), 0);
         let waiting = all[0].spawn(std::future::pending::<()>());
         let done = all[1].spawn(std::future::ready(()));
-        assert_eq!(runtimes.tasks(), 2);
+        assert_eq!(runtimes.task_count(), 2);
         waiting.abort();
         assert!(all[0].block_on(waiting).is_err());
         assert!(all[1].block_on(done).is_ok());
-        assert_eq!(runtimes.tasks(), 0);
+        assert_eq!(runtimes.task_count(), 0);
     }
 
     #[test]

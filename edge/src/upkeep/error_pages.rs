@@ -1,6 +1,7 @@
 //! Keeps the error pages of all sites in the cache.
 //!
-//! A purged page is never used, so it is fetched again at once: a purge is often the last thing before an outage.
+//! A purged page is never used, so it is fetched again immediately: a purge is often the last thing
+//! before an outage.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -15,17 +16,18 @@ use tracing::{info, warn};
 
 use crate::seeding::error_page::PageRequest;
 use crate::site::{Site, Sites};
-use crate::state::seed_queue::Work;
-use crate::state::{Asker, Core, Edge};
+use crate::state::seed_queue::SeedJob;
+use crate::state::{RequestSource, Core, Edge};
 
-/// How often stale pages are fetched, and the max pause after failures.
+/// How often stale pages are fetched, and the max backoff after failures.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(30);
-/// How often missing pages are looked for without a purge, and the first pause after a failure.
+/// Interval of the check for missing pages if no purge arrives, and the first backoff after a
+/// failure.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// More than one, so that a hung origin does not delay the pages of other sites.
 const MAX_FETCHES: usize = 32;
-/// The pause between two checks for each page, which bounds their cost under a flood of purges.
-const PAUSE_PER_PAGE: Duration = Duration::from_micros(20);
+/// The delay between two checks, per page, which bounds their cost under a flood of purges.
+const DELAY_PER_PAGE: Duration = Duration::from_micros(20);
 
 /// The name of a site, and a path.
 type PageName = (String, String);
@@ -55,7 +57,7 @@ impl Page {
     fn record_outcome(&mut self, path: &str, outcome: SeedOutcome, now: Instant) {
         let site = &self.site.name;
         self.is_fetching = false;
-        let SeedOutcome::Failed { why, .. } = outcome else {
+        let SeedOutcome::Failed { why: reason, .. } = outcome else {
             if std::mem::take(&mut self.failures) > 0 {
                 info!(site, path, "error page fetched again");
             }
@@ -63,7 +65,7 @@ impl Page {
             return;
         };
         if self.failures == 0 {
-            warn!(site, path, why, "cannot fetch an error page");
+            warn!(site, path, why = reason, "cannot fetch an error page");
         }
         // The first retry is immediate, because a second purge may have overtaken the fetch.
         let backoff = CHECK_INTERVAL.saturating_mul(2_u32.saturating_pow(self.failures) / 2);
@@ -73,7 +75,7 @@ impl Page {
     }
 }
 
-/// The pages of `sites`. Those of unchanged sites keep their state.
+/// The pages of `sites`. Pages of unchanged sites keep their state.
 fn list_pages(
     core: &Arc<Core>,
     sites: &Sites,
@@ -98,8 +100,8 @@ fn list_pages(
     pages
 }
 
-pub(super) async fn keep_pages(edge: Arc<Edge>) -> Option<Infallible> {
-    let core = Core::new(&edge, 0).asked_by(Asker::Seeding);
+pub(super) async fn refresh_error_pages(edge: Arc<Edge>) -> Option<Infallible> {
+    let core = Core::new(&edge, 0).with_source(RequestSource::Seeding);
     let mut sites = edge.sites.load_full();
     let mut pages = list_pages(&core, &sites, BTreeMap::new());
     let (mut fetches, mut was_loading) = (JoinSet::new(), false);
@@ -108,7 +110,7 @@ pub(super) async fn keep_pages(edge: Arc<Edge>) -> Option<Infallible> {
             sites = edge.sites.load_full();
             pages = list_pages(&core, &sites, pages);
         }
-        // After a start, the disk needs a moment to know which of them it has.
+        // After a start, the disk must load its index before it can serve these pages.
         let is_loading =
             edge.disk.as_ref().is_some_and(|disk| disk.is_waiting() || disk.is_loading());
         let (has_loaded, now) =
@@ -120,18 +122,18 @@ pub(super) async fn keep_pages(edge: Arc<Edge>) -> Option<Infallible> {
             if page.is_due(now) && fetches.len() < MAX_FETCHES {
                 page.is_fetching = true;
                 let (edge, name) = (Arc::clone(&edge), name.clone());
-                let work = Work::ErrorPage(Arc::clone(&page.site), name.1.clone());
-                fetches.spawn(async move { (name, edge.pulls.order(work).await) });
+                let work = SeedJob::ErrorPage(Arc::clone(&page.site), name.1.clone());
+                fetches.spawn(async move { (name, edge.seed_queue.submit(work).await) });
             }
         }
         if !pages.is_empty() {
-            sleep(PAUSE_PER_PAGE.saturating_mul(u32::try_from(pages.len()).unwrap_or(u32::MAX)))
+            sleep(DELAY_PER_PAGE.saturating_mul(u32::try_from(pages.len()).unwrap_or(u32::MAX)))
                 .await;
         }
         let first = select! {
             biased;
             Some(done) = fetches.join_next() => Some(done),
-            () = edge.purges.changed.notified() => None,
+            () = edge.purger.changed.notified() => None,
             () = sleep(CHECK_INTERVAL) => None,
         };
         for (name, outcome) in

@@ -14,39 +14,39 @@ use tracing::warn;
 
 use crate::error::RunError;
 use crate::state::Edge;
-use crate::store::memory::budget::{Budget, Limits, Usage, Wanted};
+use crate::store::memory::budget::{MemoryBudget, EffectiveLimits, MemoryUsage, ConfiguredLimits};
 
 const INTERVAL: Duration = Duration::from_millis(100);
-/// Cgroups and functions are read at every so many intervals, because that opens files.
+/// Cgroups and function workers are read only once per this many intervals, because that opens
+/// files.
 const SLOW_EVERY: u32 = 10;
 /// Connections that are accepted under any pressure: a limit that is too low must not take the edge down.
 const MIN_CONNECTIONS: usize = 256;
 const CONNECTIONS_FULL: &str =
     "new connections wait: raise accept.max_connections, or the open file limit";
 
-/// See the module.
 #[derive(Debug)]
-pub(crate) struct MemoryWatch {
+pub(crate) struct MemoryMonitor {
     /// The lower of `memory.limit` and the machine's memory, and which of them it is.
     fixed_limit: (u64, &'static str),
-    /// The same with the cgroup's limit, which may change.
+    /// Like `fixed_limit`, but including the cgroup's limit, which may change.
     limit: (u64, &'static str),
     in_flight: u64,
     cgroups: Cgroups,
     heap: Option<HeapReader>,
     functions: u64,
     sockets: u64,
-    budget: Budget,
+    budget: MemoryBudget,
     /// Permits for connections that are held back under critical pressure.
     withheld: Option<OwnedSemaphorePermit>,
 }
 
-impl MemoryWatch {
+impl MemoryMonitor {
     pub(crate) fn new(config: &EdgeConfig) -> Self {
         let machine = (read_machine_memory().unwrap_or(u64::MAX), "machine");
         let configured = config.memory.limit.map(|limit| (limit.get(), "memory.limit"));
         let fixed_limit = configured.map_or(machine, |configured| configured.min(machine));
-        let mut watch = Self {
+        let mut monitor = Self {
             fixed_limit,
             limit: fixed_limit,
             in_flight: config.cache.in_flight.get(),
@@ -54,11 +54,11 @@ impl MemoryWatch {
             heap: HeapReader::open(std::process::id()),
             functions: 0,
             sockets: 0,
-            budget: Budget::default(),
+            budget: MemoryBudget::default(),
             withheld: None,
         };
-        watch.read_cgroups();
-        watch
+        monitor.read_cgroups();
+        monitor
     }
 
     pub(crate) const fn limit(&self) -> u64 {
@@ -70,7 +70,7 @@ impl MemoryWatch {
         if cfg!(feature = "simulation") {
             return;
         }
-        let (capacity, (limit, source)) = (self.apply(edge).capacity, self.limit);
+        let (capacity, (limit, source)) = (self.apply_budget(edge).capacity, self.limit);
         if capacity < edge.settings().cache.capacity.get() {
             warn!(capacity, limit, source, "cache.capacity is lowered to fit the memory limit");
         }
@@ -100,7 +100,7 @@ impl MemoryWatch {
                 let heaps = edge.functions.workers.pids().into_iter().filter_map(HeapReader::open);
                 self.functions = heaps.filter_map(|heap| heap.read()).sum();
             }
-            pressure = self.apply(&edge).pressure;
+            pressure = self.apply_budget(&edge).pressure;
             self.limit_connections(&edge, &connections, pressure);
             let is_full = connections.available_permits() == 0 && self.withheld.is_none();
             let message = is_full.then(|| CONNECTIONS_FULL.to_owned());
@@ -108,7 +108,7 @@ impl MemoryWatch {
             // Responses that are passed through for lack of memory must not block their origin.
             let (now, lacks_memory) = (edge.clock.mono(), pressure != MemoryPressure::Normal);
             for upstream in &edge.list_upstreams() {
-                upstream.bulkhead.relieve_queue(now);
+                upstream.bulkhead.offload_slow_if_queued(now);
                 upstream.bulkhead.lacks_memory.store(lacks_memory, Ordering::Relaxed);
             }
         }
@@ -116,29 +116,29 @@ impl MemoryWatch {
     }
 
     fn read_cgroups(&mut self) {
-        let of_cgroup = self.cgroups.limit().map(|limit| (limit, "cgroup"));
-        self.limit = of_cgroup.map_or(self.fixed_limit, |limit| limit.min(self.fixed_limit));
+        let cgroup_limit = self.cgroups.limit().map(|limit| (limit, "cgroup"));
+        self.limit = cgroup_limit.map_or(self.fixed_limit, |limit| limit.min(self.fixed_limit));
         // Without a limit, the cgroup may be that of a whole session.
-        self.sockets = of_cgroup.and_then(|_| self.cgroups.sockets()).unwrap_or(0);
+        self.sockets = cgroup_limit.and_then(|_| self.cgroups.sockets()).unwrap_or(0);
     }
 
-    fn apply(&mut self, edge: &Edge) -> Limits {
-        let (memory, counts) = (&edge.memory, edge.store.counts());
+    fn apply_budget(&mut self, edge: &Edge) -> EffectiveLimits {
+        let (memory, counts) = (&edge.memory, edge.store.stats());
         let evicted = memory.evicted();
         let arriving = memory.in_flight().saturating_sub(evicted);
         let (cache, request_bodies) = (counts.bytes + counts.pinned.1, edge.body_memory.used());
-        let compression = edge.compressor.memory();
+        let compression = edge.compressor.memory_used();
         let counted = cache + arriving + evicted + request_bodies + compression;
         let heap = self.heap.as_ref().and_then(HeapReader::read);
-        let own = heap.map_or(counted, |heap| heap + memory.in_files());
-        let total = own + self.functions + self.sockets;
+        let process = heap.map_or(counted, |heap| heap + memory.file_bytes());
+        let total = process + self.functions + self.sockets;
         let capacity = edge.settings().cache.capacity.get();
-        let wanted = Wanted { limit: self.limit(), capacity, in_flight: self.in_flight };
-        let usage = Usage { total, cache: counts.bytes, arriving, evicted };
-        let limits = self.budget.divide(wanted, usage);
+        let configured = ConfiguredLimits { limit: self.limit(), capacity, in_flight: self.in_flight };
+        let usage = MemoryUsage { total, cache: counts.bytes, arriving, evicted };
+        let limits = self.budget.compute_limits(configured, usage);
         memory.set_limits(limits.in_flight, limits.share, self.limit() / 4);
         edge.store.set_capacity(limits.capacity);
-        edge.compressor.set_room(limits.compression);
+        edge.compressor.set_memory_limit(limits.compression);
         let mut status = memory.status.lock();
         if status.limit_source != self.limit.1 {
             self.limit.1.clone_into(&mut status.limit_source);
@@ -156,7 +156,7 @@ impl MemoryWatch {
             compression_bytes: compression,
             function_bytes: self.functions,
             socket_bytes: self.sockets,
-            other_bytes: own.saturating_sub(counted),
+            other_bytes: process.saturating_sub(counted),
         };
         limits
     }

@@ -1,4 +1,4 @@
-//! Runs the health checks of the origins that the configuration has now, and of no others.
+//! Runs the health checks of the currently configured origins.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -9,9 +9,9 @@ use tokio::task::{AbortHandle, JoinSet};
 
 use crate::state::Edge;
 use crate::upstream::Upstream;
-use crate::upstream::checks::check;
+use crate::upstream::health_check::run_health_checks;
 
-/// The checks that run. They end when it is dropped.
+/// The running health checks. They stop when this is dropped.
 #[derive(Default)]
 pub(super) struct OriginChecks {
     running: Vec<(Arc<Upstream>, AbortHandle)>,
@@ -19,21 +19,21 @@ pub(super) struct OriginChecks {
 }
 
 impl OriginChecks {
-    /// Begins and ends checks, so that they are those of `upstreams`.
-    pub(super) fn follow(&mut self, edge: &Arc<Edge>, upstreams: &[Arc<Upstream>]) {
-        self.running.retain(|(known, task)| {
-            let stays = upstreams.iter().any(|upstream| Arc::ptr_eq(upstream, known));
+    /// Starts and stops health checks to match `upstreams`.
+    pub(super) fn sync_with(&mut self, edge: &Arc<Edge>, upstreams: &[Arc<Upstream>]) {
+        self.running.retain(|(checked, task)| {
+            let stays = upstreams.iter().any(|upstream| Arc::ptr_eq(upstream, checked));
             if !stays {
                 task.abort();
             }
             stays
         });
         while self.tasks.try_join_next().is_some() {}
-        for upstream in upstreams.iter().filter(|upstream| upstream.checks.path.is_some()) {
-            if !self.running.iter().any(|(known, _)| Arc::ptr_eq(known, upstream)) {
+        for upstream in upstreams.iter().filter(|upstream| upstream.health_check.path.is_some()) {
+            if !self.running.iter().any(|(checked, _)| Arc::ptr_eq(checked, upstream)) {
                 let edge = Arc::clone(edge);
                 let host = move |upstream: &Upstream| find_host(&edge, upstream);
-                let task = self.tasks.spawn(check(Arc::clone(upstream), host));
+                let task = self.tasks.spawn(run_health_checks(Arc::clone(upstream), host));
                 self.running.push((Arc::clone(upstream), task));
             }
         }
@@ -52,17 +52,18 @@ fn find_host(edge: &Edge, upstream: &Upstream) -> Option<String> {
     host.map(str::to_owned)
 }
 
-/// A `Host` that cacheable requests of `sites` send to `origin`; `None`: its own authority. If any
-/// site sends that, it wins: the health of an origin should not depend on a single site.
+/// A `Host` that cacheable requests of `sites` send to `origin`; `None`: the origin's own
+/// authority. That wins if any site sends it: the health of an origin should not depend on a single
+/// site.
 fn select_origin_host<'s>(
     sites: impl Iterator<Item = &'s SiteConfig>,
     origin: &str,
 ) -> Option<&'s str> {
     let mut first = None;
     for site in sites {
-        let is_it = |name: &&OriginRef| site.find_url(name).is_none() && name.as_str() == origin;
+        let is_origin = |name: &&OriginRef| site.find_url(name).is_none() && name.as_str() == origin;
         let owner = origin.split_once('/').map(|(owner, _)| owner);
-        if owner != Some(site.name.as_str()) && !site.ordered_origins().iter().any(is_it) {
+        if owner != Some(site.name.as_str()) && !site.ordered_origins().iter().any(is_origin) {
             continue;
         }
         let host = match &site.default_host {
@@ -77,8 +78,8 @@ fn select_origin_host<'s>(
     first
 }
 
-/// The same for a shield, which routes by `Host` and answers 421 to its own address, unless it has
-/// a default site.
+/// The `Host` for checking a shield, which routes by `Host` and responds 421 to its own address,
+/// unless it has a default site.
 fn select_shield_host<'s>(sites: impl Iterator<Item = &'s SiteConfig>) -> Option<&'s str> {
     let mut first = None;
     for site in sites.filter(|site| site.shielded) {

@@ -13,7 +13,6 @@ use tracing::debug;
 use crate::error::RunError;
 use crate::state::Edge;
 
-/// See the module.
 pub(crate) struct Sweeper(pub(crate) Arc<Edge>);
 
 impl Sweeper {
@@ -21,21 +20,22 @@ impl Sweeper {
     /// If a sweep panics.
     pub(crate) async fn run(
         self,
-        pause: Duration,
+        interval: Duration,
         stop: CancellationToken,
     ) -> Result<(), RunError> {
-        let mut swept = (0, None);
-        while stop.run_until_cancelled(sleep(pause)).await.is_some() {
+        let mut last_swept = (0, None);
+        while stop.run_until_cancelled(sleep(interval)).await.is_some() {
             let epochs = &self.0.epochs;
-            let now = (epochs.current(), self.0.store.oldest_behind());
-            // What purges concern on disk goes with its file, however often the store is swept.
-            let waits_for_disk = now.1.is_some();
-            if now == swept && (waits_for_disk || epochs.selectors() == 0) {
+            let state = (epochs.current(), self.0.store.oldest_persisted_stamp());
+            // Purged responses on disk are only removed with their file, so another sweep would not
+            // help.
+            let waits_for_disk = state.1.is_some();
+            if state == last_swept && (waits_for_disk || epochs.selector_count() == 0) {
                 continue;
             }
             let dropped = self.0.sweep(stop.clone()).await?;
-            debug!(dropped, selectors = epochs.selectors(), "swept the cache");
-            swept = now;
+            debug!(dropped, selectors = epochs.selector_count(), "swept the cache");
+            last_swept = state;
         }
         Ok(())
     }

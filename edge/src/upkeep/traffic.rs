@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use meridian_control_node::sys;
 
-use crate::site::traffic::history::{Counts, MAX_MINUTES};
+use crate::site::traffic::history::{TrafficCounts, MAX_MINUTES};
 use crate::state::Edge;
-use crate::tls::since_1970;
+use crate::tls::unix_time;
 
 /// Minutes of history for all sites together, 112 bytes each: a day for 100 sites with traffic.
 const MAX_ROWS: usize = 100 * MAX_MINUTES;
@@ -16,12 +16,12 @@ pub(super) async fn maintain_traffic(edge: &Edge, minute: &mut u64) {
     let (now, traffic) = (edge.clock.now(), Arc::clone(&edge.traffic));
     traffic.refill_samplers();
     traffic.tails.expire(now.mono);
-    let seconds = since_1970(now.wall).as_secs();
+    let seconds = unix_time(now.wall).as_secs();
     if std::mem::replace(minute, seconds / 60) != seconds / 60 {
         close_minute(edge, seconds);
     }
     if traffic.trials.is_active()
-        && let Err(error) = sys::blocking(move || traffic.trials.catch_up(now.mono)).await
+        && let Err(error) = sys::blocking(move || traffic.trials.replay_queued(now.mono)).await
     {
         tracing::error!(%error, "cannot replay a trial");
     }
@@ -29,7 +29,7 @@ pub(super) async fn maintain_traffic(edge: &Edge, minute: &mut u64) {
 
 fn close_minute(edge: &Edge, now: u64) {
     let sites = edge.sites.load();
-    let counts: Vec<Counts> = sites.all().iter().map(|site| Counts::read(&site.counters)).collect();
+    let counts: Vec<TrafficCounts> = sites.all().iter().map(|site| TrafficCounts::read(&site.counters)).collect();
     let active = counts.iter().filter(|counts| counts.requests() > 0).count();
     let max = (MAX_ROWS / active.max(1)).clamp(1, MAX_MINUTES);
     for (site, counts) in sites.all().iter().zip(counts) {

@@ -1,8 +1,8 @@
 //! Response bodies from upstream.
 //!
-//! A body without a length is a stream, unless it is being cached: gRPC, a followed log, HTML that is rendered in parts. A
-//! stream is silent while its origin has nothing to send, so only `event_stream_timeout` applies to it, and no minimum
-//! rate.
+//! A body without a length is a stream, unless it is being cached: gRPC, a tailed log, HTML that is
+//! rendered in parts. A stream is idle while its origin has nothing to send, so only
+//! `event_stream_timeout` applies to it, and no minimum rate.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -26,9 +26,9 @@ use crate::http::digest::{BodyTap, Digest, HeadDigest};
 use crate::http::event_stream::is_event_stream;
 use crate::store::body_copy::BodyCopy;
 use crate::upstream::Upstream;
-use crate::upstream::exchange::Lease;
-use crate::upstream::resilience::body_rate::Drip;
-use crate::upstream::resilience::guard::Call;
+use crate::upstream::exchange::ConnectionLease;
+use crate::upstream::resilience::body_rate::BodyRateCheck;
+use crate::upstream::resilience::guard::UpstreamCall;
 
 /// The body of an upstream response.
 #[derive(Debug)]
@@ -38,22 +38,22 @@ pub(crate) enum UpstreamBody {
     Arriving(Box<Transfer>),
 }
 
-/// A body with its limits for pauses and transfer rate. It holds the connection and the permit, which are returned
-/// after a complete body. After an incomplete one the connection is closed.
+/// A body with its read timeout and minimum rate. It holds the connection and the permit, which are
+/// released after a complete body. After an incomplete one the connection is closed.
 #[derive(Debug)]
 pub(crate) struct Transfer {
     /// `None`: it has ended.
-    lease: Option<Lease>,
-    /// How long it may be silent.
-    between_parts: Duration,
+    lease: Option<ConnectionLease>,
+    /// Max time between two chunks.
+    read_timeout: Duration,
     is_stream: bool,
-    /// It comes from a shield.
+    /// Set if it comes from a shield, which packs its trailers.
     has_packed_trailers: bool,
     /// Set when the client abandons its upload. That ends the response, too, and is not the fault of upstream.
     pub(crate) upload_failed: Option<Arc<AtomicBool>>,
-    drip: Option<Drip>,
-    /// Runs while upstream is silent.
-    silence: Option<Pin<Box<Sleep>>>,
+    rate_check: Option<BodyRateCheck>,
+    /// Runs while upstream sends nothing.
+    idle_timer: Option<Pin<Box<Sleep>>>,
     /// Set if it comes from a shield, which may hang.
     watch: Option<Box<BodyWatch<UpstreamBody>>>,
     /// Set if a traffic report wants its digest.
@@ -65,7 +65,7 @@ pub(crate) struct Transfer {
 impl UpstreamBody {
     /// The body that follows a head with these headers.
     pub(crate) fn new(
-        mut lease: Lease,
+        mut lease: ConnectionLease,
         upstream: &Upstream,
         headers: &mut HeaderMap,
         now: Instant,
@@ -82,30 +82,30 @@ impl UpstreamBody {
         }
         let mut transfer = Box::new(Transfer {
             lease: Some(lease),
-            between_parts: upstream.limits.between_events,
+            read_timeout: upstream.limits.between_events,
             is_stream: true,
             has_packed_trailers,
             upload_failed: None,
-            drip: None,
-            silence: None,
+            rate_check: None,
+            idle_timer: None,
             watch: None,
             tap: None,
             copy: None,
         });
         if has_length {
-            transfer.apply_file_limits(upstream);
+            transfer.apply_non_stream_limits(upstream);
         }
         Self::Arriving(transfer)
     }
 
-    /// Whether it is a stream, which may be silent for long.
+    /// Whether it is a stream, which may be idle for long.
     pub(crate) fn is_stream(&self) -> bool {
         matches!(self, Self::Arriving(transfer) if transfer.is_stream)
     }
 
     /// Passes the digest of the response to `done`, now or once the body is complete. Call it before
     /// any of the body is read.
-    pub(crate) fn hash(
+    pub(crate) fn on_digest(
         &mut self,
         head: HeadDigest,
         done: impl FnOnce(Digest) + Send + Sync + 'static,
@@ -133,7 +133,7 @@ impl UpstreamBody {
                 }
             }
             Self::Arriving(transfer)
-                if transfer.lease.as_ref().is_some_and(Lease::is_end_stream) =>
+                if transfer.lease.as_ref().is_some_and(ConnectionLease::is_end_stream) =>
             {
                 copy.finish()
             }
@@ -149,32 +149,33 @@ impl UpstreamBody {
     }
 
     /// Reports the progress to `call`, now or at the end.
-    pub(crate) fn report_to(&mut self, call: Call, now: Instant) {
+    pub(crate) fn report_to(&mut self, call: UpstreamCall, now: Instant) {
         if let Self::Arriving(transfer) = self
             && let Some(lease) = &mut transfer.lease
         {
             return lease.report_to(call);
         }
-        call.whole(now);
+        call.report_success(now);
     }
 }
 
 impl Transfer {
-    fn apply_file_limits(&mut self, upstream: &Upstream) {
+    fn apply_non_stream_limits(&mut self, upstream: &Upstream) {
         self.is_stream = false;
-        (self.between_parts, self.drip) = (upstream.limits.between_bytes, Drip::of(upstream));
+        (self.read_timeout, self.rate_check) = (upstream.limits.between_bytes, BodyRateCheck::for_upstream(upstream));
     }
 
     /// The response with these headers is being cached, so other clients wait for its end.
     pub(crate) fn expect_end(&mut self, upstream: &Upstream, headers: &HeaderMap) {
         if self.is_stream && !is_event_stream(headers) {
-            self.apply_file_limits(upstream);
+            self.apply_non_stream_limits(upstream);
         }
     }
 
-    /// Ends the body if its shield hangs. `can_move`: the request may be repeated elsewhere.
-    pub(crate) fn watch_shield(&mut self, liveness: &Liveness, can_move: bool) {
-        self.watch = Some(Box::new(BodyWatch::new(liveness.clone(), can_move)));
+    /// Abandons the body if its shield hangs. `can_failover`: the request may be repeated at
+    /// another upstream.
+    pub(crate) fn watch_shield(&mut self, liveness: &Liveness, can_failover: bool) {
+        self.watch = Some(Box::new(BodyWatch::new(liveness.clone(), can_failover)));
     }
 
     pub(crate) fn is_watched(&self) -> bool {
@@ -188,12 +189,13 @@ impl Transfer {
         }
     }
 
-    /// The watch, once the body has left its shield.
-    fn abandoned(&self) -> Option<&BodyWatch<UpstreamBody>> {
+    /// The watch, once the body has abandoned its shield.
+    fn abandoned_watch(&self) -> Option<&BodyWatch<UpstreamBody>> {
         self.watch.as_deref().filter(|watch| watch.is_abandoned())
     }
 
-    /// The rest of a body that has left its shield. Any other body without a lease has ended.
+    /// Polls the rest of a body that has abandoned its shield. Any other body without a lease has
+    /// ended.
     fn poll_remainder(
         &mut self,
         context: &mut Context<'_>,
@@ -205,7 +207,7 @@ impl Transfer {
     }
 
     /// The body is complete: its connection may be reused.
-    fn give_back_if_whole(&mut self) {
+    fn finish(&mut self) {
         if let Some(lease) = self.lease.take_if(|lease| lease.is_end_stream()) {
             let now = lease.now();
             lease.release(now);
@@ -218,12 +220,12 @@ impl Transfer {
         }
     }
 
-    /// The body ended incomplete.
-    fn break_off(&mut self, error: BodyError) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
-        let is_of_client =
+    /// Ends the body with an error.
+    fn abort(&mut self, error: BodyError) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
+        let is_client_fault =
             self.upload_failed.as_ref().is_some_and(|flag| flag.load(Ordering::Relaxed));
-        if let Some(lease) = self.lease.take().filter(|_| !is_of_client) {
-            lease.broke_off(error);
+        if let Some(lease) = self.lease.take().filter(|_| !is_client_fault) {
+            lease.abort(error);
         }
         Poll::Ready(Some(Err(error)))
     }
@@ -255,7 +257,7 @@ impl HttpBody for UpstreamBody {
                 }
                 let bytes = frame.data_ref().map_or(0, Bytes::len);
                 lease.count_bytes(bytes as u64);
-                this.silence = None;
+                this.idle_timer = None;
                 if let Some(data) = frame.data_ref() {
                     this.tap.iter_mut().for_each(|tap| tap.add_data(data));
                     this.copy.take_if(|copy| !copy.add_data(data));
@@ -264,38 +266,38 @@ impl HttpBody for UpstreamBody {
                     watch.record_data(bytes);
                 }
                 if lease.is_end_stream() {
-                    this.give_back_if_whole();
-                } else if let Some(Err(slow)) = this.drip.as_mut().map(|drip| drip.came(bytes)) {
-                    return this.break_off(slow);
+                    this.finish();
+                } else if let Some(Err(error)) = this.rate_check.as_mut().map(|rate_check| rate_check.record_bytes(bytes)) {
+                    return this.abort(error);
                 } else {
-                    lease.rests();
+                    lease.mark_waiting_for_client();
                 }
                 Poll::Ready(Some(Ok(frame)))
             }
-            Poll::Ready(Some(Err(_))) => this.break_off(BodyError::Incomplete),
+            Poll::Ready(Some(Err(_))) => this.abort(BodyError::Incomplete),
             Poll::Ready(None) => {
-                this.give_back_if_whole();
+                this.finish();
                 Poll::Ready(None)
             }
             Poll::Pending => {
                 if this.is_stream {
-                    lease.rests(); // other requests may use its place meanwhile
+                    lease.mark_waiting_for_client(); // other requests may use its permit meanwhile
                 } else {
-                    lease.goes_on();
+                    lease.mark_waiting_for_origin();
                 }
-                if let Some(drip) = &mut this.drip {
-                    drip.wait();
+                if let Some(rate_check) = &mut this.rate_check {
+                    rate_check.start_waiting();
                 }
                 if let Some(watch) = &mut this.watch
                     && let Poll::Ready(limit) = watch.poll_abandoned(context)
                 {
-                    drop(this.break_off(BodyError::Stalled(limit)));
+                    drop(this.abort(BodyError::Stalled(limit)));
                     return this.poll_remainder(context);
                 }
-                let limit = this.between_parts;
-                let silence = this.silence.get_or_insert_with(|| Box::pin(sleep(limit)));
-                ready!(silence.as_mut().poll(context));
-                this.break_off(BodyError::Stalled(limit))
+                let limit = this.read_timeout;
+                let idle_timer = this.idle_timer.get_or_insert_with(|| Box::pin(sleep(limit)));
+                ready!(idle_timer.as_mut().poll(context));
+                this.abort(BodyError::Stalled(limit))
             }
         }
     }
@@ -304,7 +306,7 @@ impl HttpBody for UpstreamBody {
         match self {
             Self::Complete(bytes) => bytes.is_empty(),
             Self::Arriving(this) => {
-                this.abandoned().map_or(this.lease.is_none(), |watch| watch.missing() == Some(0))
+                this.abandoned_watch().map_or(this.lease.is_none(), |watch| watch.missing() == Some(0))
             }
         }
     }
@@ -314,7 +316,7 @@ impl HttpBody for UpstreamBody {
             Self::Complete(bytes) => return SizeHint::with_exact(bytes.len() as u64),
             Self::Arriving(transfer) => transfer,
         };
-        if let Some(watch) = this.abandoned() {
+        if let Some(watch) = this.abandoned_watch() {
             return watch.missing().map(SizeHint::with_exact).unwrap_or_default();
         }
         this.lease.as_ref().map_or(SizeHint::with_exact(0), |lease| lease.size_hint())

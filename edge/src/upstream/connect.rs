@@ -1,4 +1,4 @@
-//! Connections for requests to an origin: an open one of HTTP/2, or a new one.
+//! Gets a connection to an origin: an open HTTP/2 connection, or a new one.
 
 use std::io;
 use std::time::Duration;
@@ -13,146 +13,148 @@ use tokio::net::UnixStream;
 use crate::error::FetchError;
 use crate::sys::net;
 use crate::upstream::Upstream;
-use crate::upstream::http1::Wire;
-use crate::upstream::http2::connection::{Carried, Connection};
-use crate::upstream::http2::connections::Connections;
+use crate::upstream::http1::Http1Connection;
+use crate::upstream::http2::connection::{StreamSlot, Http2Connection};
+use crate::upstream::http2::pool::Http2Pool;
 use crate::upstream::resilience::deadline::Deadline;
 
-/// A shorter silence of the origin's machine may be a lossy network.
-const UNCONFIRMED: Duration = Duration::from_secs(10);
+/// Unacknowledged data for a shorter time may only indicate a lossy network.
+const MIN_TCP_USER_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What the origin may choose from.
+/// The protocols offered to the origin.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Offer {
+pub(crate) enum AlpnOffer {
     /// Only HTTP/1.1.
     Http1,
-    /// HTTP/2 as well, if the configuration says so.
+    /// HTTP/2 as well, if configured.
     Http2,
 }
 
 /// A new connection, in the version that the origin chose.
 #[derive(Debug)]
-pub(crate) enum Connected {
-    Http1(Box<Wire>),
-    Http2(Connection),
+pub(crate) enum NewConnection {
+    Http1(Box<Http1Connection>),
+    Http2(Http2Connection),
 }
 
 /// A connection for a request that may go over HTTP/2.
 #[derive(Debug)]
-pub(crate) enum Found {
+pub(crate) enum AcquiredConnection {
     /// `true`: it has carried requests before.
-    Http2(Carried, bool),
-    /// A new one.
-    Http1(Box<Wire>),
+    Http2(StreamSlot, bool),
+    /// A new HTTP/1.1 connection.
+    Http1(Box<Http1Connection>),
 }
 
-/// Finds an HTTP/2 connection with room, or opens one. Requests that come meanwhile wait for it and share it.
-pub(crate) async fn find(
+/// Finds an HTTP/2 connection with a free stream, or opens one. Concurrent requests wait for the
+/// new connection and share it.
+pub(crate) async fn acquire_connection(
     upstream: &Upstream,
-    all: &Connections,
+    pool: &Http2Pool,
     core: usize,
     may_reuse: bool,
     deadline: Deadline,
-) -> Result<Found, FetchError> {
-    let Some(core) = all.of(core) else { return Err(FetchError::ProxyInternalError) };
-    let open = || all.find(core, may_reuse, upstream.clock.mono());
-    if let Some(carried) = open() {
-        return Ok(Found::Http2(carried, true));
+) -> Result<AcquiredConnection, FetchError> {
+    let Some(core) = pool.for_core(core) else { return Err(FetchError::ProxyInternalError) };
+    let find_open = || pool.find(core, may_reuse, upstream.clock.mono());
+    if let Some(slot) = find_open() {
+        return Ok(AcquiredConnection::Http2(slot, true));
     }
-    let mut turn = None;
-    // Over HTTP/1.1, each needs a connection of its own.
-    while !all.prefers_http1() {
-        let (now, limit, share) = (upstream.clock.mono(), upstream.limits.connect, all.share());
-        let waited = deadline.bound(now, limit, core.opening.acquire_many(share)).await;
-        let taken = waited.map_err(|limit| late(upstream, limit))?;
-        if let Some(carried) = open() {
-            return Ok(Found::Http2(carried, true));
+    let mut permit = None;
+    // Over HTTP/1.1, each request needs its own connection.
+    while !pool.prefers_http1() {
+        let (now, limit, permit_count) = (upstream.clock.mono(), upstream.limits.connect, pool.permits_per_connect());
+        let result = deadline.timeout(now, limit, core.opening.acquire_many(permit_count)).await;
+        let acquired = result.map_err(|limit| connect_timeout_error(upstream, limit))?;
+        if let Some(slot) = find_open() {
+            return Ok(AcquiredConnection::Http2(slot, true));
         }
-        // Otherwise the origin has told more about itself meanwhile.
-        if all.share() == share && !all.prefers_http1() {
-            turn = taken.ok();
+        // Otherwise the origin's protocol or stream limit has changed meanwhile: start over.
+        if pool.permits_per_connect() == permit_count && !pool.prefers_http1() {
+            permit = acquired.ok();
             break;
         }
     }
-    let connected = connect(upstream, Offer::Http2, deadline).await?;
-    all.chose(matches!(connected, Connected::Http1(_)));
-    let found = match connected {
-        Connected::Http2(connection) => Found::Http2(all.add(core, connection), false),
-        Connected::Http1(wire) => Found::Http1(wire),
+    let connected = connect(upstream, AlpnOffer::Http2, deadline).await?;
+    pool.set_prefers_http1(matches!(connected, NewConnection::Http1(_)));
+    let acquired_conn = match connected {
+        NewConnection::Http2(connection) => AcquiredConnection::Http2(pool.insert(core, connection), false),
+        NewConnection::Http1(conn) => AcquiredConnection::Http1(conn),
     };
-    drop(turn); // those that waited find it
-    Ok(found)
+    drop(permit); // waiting requests now find the connection
+    Ok(acquired_conn)
 }
 
-/// Opens a new connection, within its limit and the deadline.
+/// Opens a new connection, within the connect timeout and the deadline.
 pub(crate) async fn connect(
     upstream: &Upstream,
-    offer: Offer,
+    offer: AlpnOffer,
     deadline: Deadline,
-) -> Result<Connected, FetchError> {
+) -> Result<NewConnection, FetchError> {
     let now = upstream.clock.mono();
-    let limit = upstream.limits.connect.min(deadline.left(now));
+    let limit = upstream.limits.connect.min(deadline.remaining(now));
     let opening = async {
-        let stream = open(upstream, offer, limit).await?;
-        let is_h2c = offer == Offer::Http2 && upstream.http2.is_some() && upstream.tls.is_none();
+        let stream = open_stream(upstream, offer, limit).await?;
+        let is_h2c = offer == AlpnOffer::Http2 && upstream.http2.is_some() && upstream.tls.is_none();
         if !is_h2c && !stream.is_http2() {
-            return Ok(Connected::Http1(Wire::new(stream, upstream.limits.head, now)));
+            return Ok(NewConnection::Http1(Http1Connection::new(stream, upstream.limits.head, now)));
         }
-        begin_http2(upstream, stream).await.map(Connected::Http2)
+        handshake_http2(upstream, stream).await.map(NewConnection::Http2)
     };
-    let opened = deadline.bound(now, upstream.limits.connect, opening).await;
-    let connected = opened.unwrap_or_else(|limit| Err(late(upstream, limit)))?;
+    let opened = deadline.timeout(now, upstream.limits.connect, opening).await;
+    let connected = opened.unwrap_or_else(|limit| Err(connect_timeout_error(upstream, limit)))?;
     upstream.count_connection();
     Ok(connected)
 }
 
-/// Begins HTTP/2 on a new connection. The first one to an origin waits until that has told how many requests it
-/// takes at once. It does so without a request (RFC 9113 §3.4, §6.5.3).
-async fn begin_http2(upstream: &Upstream, stream: Stream) -> Result<Connection, FetchError> {
+/// Starts HTTP/2 on a new connection. The first connection to an origin waits for its `SETTINGS`
+/// with the stream limit, which it sends without a request (RFC 9113 §3.4, §6.5.3).
+async fn handshake_http2(upstream: &Upstream, stream: Stream) -> Result<Http2Connection, FetchError> {
     let name = || upstream.name.clone();
-    let ended = |source| FetchError::ConnectionTerminated { upstream: name(), source };
-    // All requests of this core would go on waiting on it if the origin's machine has vanished.
+    let terminated = |source| FetchError::ConnectionTerminated { upstream: name(), source };
+    // Otherwise all requests of this core would keep waiting on this connection if the origin's
+    // machine vanishes.
     if let Some(socket) = stream.tcp() {
-        net::end_unconfirmed(socket, upstream.limits.between_bytes.max(UNCONFIRMED));
+        net::set_ack_timeout(socket, upstream.limits.between_bytes.max(MIN_TCP_USER_TIMEOUT));
     }
-    // What is slightly too large gets an error that says so.
-    let head = upstream.limits.head.bytes.saturating_mul(2);
-    let room = upstream.http2.as_ref().map(Connections::room).unwrap_or_default();
-    let begun =
-        Connection::begin(stream, head, &upstream.clock, room, upstream.bulkhead.is_crowded())
+    // Twice the limit, so that a slightly oversized head gets a specific error.
+    let max_head = upstream.limits.head.bytes.saturating_mul(2);
+    let max_streams = upstream.http2.as_ref().map(Http2Pool::max_streams).unwrap_or_default();
+    let handshake =
+        Http2Connection::handshake(stream, max_head, &upstream.clock, max_streams, upstream.bulkhead.has_many_slow_clients())
             .await;
-    let connection = begun.map_err(|error| ended(io::Error::other(error)))?;
-    if connection.knows_room().await {
+    let connection = handshake.map_err(|error| terminated(io::Error::other(error)))?;
+    if connection.wait_for_settings().await {
         return Ok(connection);
     }
-    Err(match connection.refusal() {
-        Some(source) => FetchError::NoTls { upstream: name(), source: source.clone() },
-        None => ended(io::ErrorKind::UnexpectedEof.into()),
+    Err(match connection.tls_error() {
+        Some(source) => FetchError::TlsHandshake { upstream: name(), source: source.clone() },
+        None => terminated(io::ErrorKind::UnexpectedEof.into()),
     })
 }
 
-/// The same in HTTP/1.1.
+/// Like `connect`, for HTTP/1.1 only.
 pub(crate) async fn connect_http1(
     upstream: &Upstream,
     deadline: Deadline,
-) -> Result<Box<Wire>, FetchError> {
-    match connect(upstream, Offer::Http1, deadline).await? {
-        Connected::Http1(wire) => Ok(wire),
-        Connected::Http2(_) => {
+) -> Result<Box<Http1Connection>, FetchError> {
+    match connect(upstream, AlpnOffer::Http1, deadline).await? {
+        NewConnection::Http1(conn) => Ok(conn),
+        NewConnection::Http2(_) => {
             let (upstream, reason) = (upstream.name.clone(), "it chose HTTP/2 unasked");
             Err(FetchError::HttpProtocolError { upstream, reason })
         }
     }
 }
 
-fn late(upstream: &Upstream, limit: Duration) -> FetchError {
+fn connect_timeout_error(upstream: &Upstream, limit: Duration) -> FetchError {
     FetchError::ConnectionTimeout { upstream: upstream.name.clone(), limit }
 }
 
-/// Connects, with TLS if the origin has it.
-async fn open(upstream: &Upstream, offer: Offer, limit: Duration) -> Result<Stream, FetchError> {
+/// Connects, with TLS if configured.
+async fn open_stream(upstream: &Upstream, offer: AlpnOffer, limit: Duration) -> Result<Stream, FetchError> {
     let name = || upstream.name.clone();
-    let failed = |source| {
+    let connect_error = |source| {
         if DnsError::is_cause_of(&source) {
             FetchError::DnsError { upstream: name(), source }
         } else {
@@ -163,8 +165,8 @@ async fn open(upstream: &Upstream, offer: Offer, limit: Duration) -> Result<Stre
     if upstream.is_unix {
         allowed
             .map_or(Ok(()), |allowed| allowed.check_socket(&upstream.address))
-            .map_err(failed)?;
-        return UnixStream::connect(&upstream.address).await.map(Stream::Unix).map_err(failed);
+            .map_err(connect_error)?;
+        return UnixStream::connect(&upstream.address).await.map(Stream::Unix).map_err(connect_error);
     }
     let dial = || async {
         let check = |address| allowed.map_or(Ok(()), |allowed| allowed.check_address(address));
@@ -177,15 +179,15 @@ async fn open(upstream: &Upstream, offer: Offer, limit: Duration) -> Result<Stre
     };
     if let Some(certificate) = &upstream.certificate {
         let opened = certificate.connect_by(&upstream.address, NodeRole::Edge, dial).await;
-        return opened.map_err(failed);
+        return opened.map_err(connect_error);
     }
-    let stream = dial().await.map_err(failed)?;
+    let stream = dial().await.map_err(connect_error)?;
     let Some(tls) = &upstream.tls else { return Ok(Stream::Clear(stream)) };
     let tls = tls.connector();
-    let secured = match offer {
-        Offer::Http1 => tls.connect_http1(stream).await,
-        Offer::Http2 => tls.connect(stream).await,
+    let tls_stream = match offer {
+        AlpnOffer::Http1 => tls.connect_http1(stream).await,
+        AlpnOffer::Http2 => tls.connect(stream).await,
     };
-    let refused = |source: HandshakeError| FetchError::NoTls { upstream: name(), source };
-    secured.map(Stream::from).map_err(refused)
+    let tls_error = |source: HandshakeError| FetchError::TlsHandshake { upstream: name(), source };
+    tls_stream.map(Stream::from).map_err(tls_error)
 }

@@ -22,71 +22,72 @@ use tokio_util::task::TaskTracker;
 use crate::error::{BodyError, FetchError};
 use crate::http::request_body::RequestBody;
 use crate::upstream::Upstream;
-use crate::upstream::connect::{Found, connect_http1, find};
-use crate::upstream::http1::{ExchangeError, Wire};
-use crate::upstream::http2::answer::{Answer, Unanswered, ask};
-use crate::upstream::http2::connections::Connections;
+use crate::upstream::connect::{AcquiredConnection, connect_http1, acquire_connection};
+use crate::upstream::http1::{ExchangeError, Http1Connection};
+use crate::upstream::http2::stream::{ResponseStream, Http2Error, send_http2_request};
+use crate::upstream::http2::pool::Http2Pool;
 use crate::upstream::pinned::Reuse;
 use crate::upstream::request::OriginRequest;
 use crate::upstream::resilience::deadline::Deadline;
-use crate::upstream::resilience::guard::Call;
-use crate::upstream::resilience::permit::Permit;
+use crate::upstream::resilience::guard::UpstreamCall;
+use crate::upstream::resilience::permit::BulkheadPermit;
 use crate::upstream::resilience::slow_call::CallTimer;
 
-/// How often a request is sent again over HTTP/2 because its connection ended before the origin has looked at it.
-const MAX_REFUSALS: u32 = 3;
-/// The pause after the first refused stream. It doubles with each: a busy origin is not asked all the time.
-const FIRST_PAUSE: Duration = Duration::from_millis(5);
+/// Max replays of a request over HTTP/2 whose connection ended before the origin processed it.
+const MAX_REPLAYS: u32 = 3;
+/// The backoff after the first refused stream. It doubles with each, to spare a busy origin.
+const INITIAL_BACKOFF: Duration = Duration::from_millis(5);
 
-/// What a response comes over.
+/// The connection or stream that carries a response.
 #[derive(Debug)]
-enum Line {
-    Http1(Box<Wire>),
-    Http2(Box<Answer>),
+enum UpstreamConnection {
+    Http1(Box<Http1Connection>),
+    Http2(Box<ResponseStream>),
 }
 
 /// A connection in use, with its permit.
 #[derive(Debug)]
-pub(crate) struct Lease {
+pub(crate) struct ConnectionLease {
     upstream: Arc<Upstream>,
     core: usize,
-    line: Line,
+    connection: UpstreamConnection,
     reuse: Reuse,
-    /// How long the origin keeps the idle connection, if it says so.
-    kept: Option<Duration>,
+    /// The origin's keep-alive timeout, if it announces one.
+    keep_alive: Option<Duration>,
     /// Receives reports about the body.
-    call: Option<Call>,
-    place: Permit,
+    call: Option<UpstreamCall>,
+    permit: BulkheadPermit,
 }
 
-impl Lease {
-    fn of_http2(upstream: &Arc<Upstream>, core: usize, answer: Box<Answer>, place: Permit) -> Self {
-        let (upstream, line) = (Arc::clone(upstream), Line::Http2(answer));
-        Self { upstream, core, line, reuse: Reuse::Pool, kept: None, call: None, place }
+impl ConnectionLease {
+    fn for_http2(upstream: &Arc<Upstream>, core: usize, stream: Box<ResponseStream>, permit: BulkheadPermit) -> Self {
+        let (upstream, connection) = (Arc::clone(upstream), UpstreamConnection::Http2(stream));
+        Self { upstream, core, connection, reuse: Reuse::Pool, keep_alive: None, call: None, permit }
     }
 
     /// Returns the connection for reuse after a complete exchange.
     pub(crate) fn release(mut self, now: Instant) {
-        self.upstream.recovered();
+        self.upstream.record_success();
         if let Some(call) = self.call.take() {
-            call.whole(now);
+            call.report_success(now);
         }
         drop(self.into_permit(now));
     }
 
-    /// Keeps the permit for another request. The connection is reused if the whole response was read.
-    pub(crate) fn into_permit(self, now: Instant) -> Permit {
-        if let Line::Http1(wire) = self.line
-            && let Some(wire) = wire.into_idle()
+    /// Keeps the permit for another request. The connection is reused if the response was read
+    /// completely.
+    pub(crate) fn into_permit(self, now: Instant) -> BulkheadPermit {
+        if let UpstreamConnection::Http1(conn) = self.connection
+            && let Some(conn) = conn.into_idle()
         {
-            let kept = self.kept.unwrap_or(Duration::MAX);
+            let keep_alive = self.keep_alive.unwrap_or(Duration::MAX);
             match self.reuse {
-                Reuse::Pool => self.upstream.pools.put(self.core, wire, kept, now),
-                Reuse::Pin(key) => self.upstream.pinned.put(key, wire, kept, now),
+                Reuse::Pool => self.upstream.pools.put(self.core, conn, keep_alive, now),
+                Reuse::Pin(key) => self.upstream.pinned.put(key, conn, keep_alive, now),
                 Reuse::Close => {}
             }
         }
-        self.place
+        self.permit
     }
 
     pub(crate) fn now(&self) -> Instant {
@@ -98,15 +99,15 @@ impl Lease {
         if self.is_end_stream() {
             return Some(Bytes::new());
         }
-        let Line::Http1(wire) = &mut self.line else { return None };
-        wire.take_complete_body()
+        let UpstreamConnection::Http1(conn) = &mut self.connection else { return None };
+        conn.take_complete_body()
     }
 
-    /// Whether the whole response was read.
+    /// Whether the response was read completely.
     pub(crate) fn is_end_stream(&self) -> bool {
-        match &self.line {
-            Line::Http1(wire) => wire.is_end_stream(),
-            Line::Http2(answer) => answer.is_end_stream(),
+        match &self.connection {
+            UpstreamConnection::Http1(conn) => conn.is_end_stream(),
+            UpstreamConnection::Http2(stream) => stream.is_end_stream(),
         }
     }
 
@@ -115,46 +116,46 @@ impl Lease {
         &mut self,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, ExchangeError>>> {
-        match &mut self.line {
-            Line::Http1(wire) => {
-                if self.upstream.bulkhead.is_crowded() {
-                    wire.shrink_buffers(
+        match &mut self.connection {
+            UpstreamConnection::Http1(conn) => {
+                if self.upstream.bulkhead.has_many_slow_clients() {
+                    conn.shrink_buffers(
                         self.upstream.bulkhead.lacks_memory.load(Ordering::Relaxed),
                     );
                 }
-                wire.poll_frame(context)
+                conn.poll_frame(context)
             }
-            Line::Http2(answer) => answer.poll_frame(context),
+            UpstreamConnection::Http2(stream) => stream.poll_frame(context),
         }
     }
 
     pub(crate) fn size_hint(&self) -> SizeHint {
-        match &self.line {
-            Line::Http1(wire) => wire.size_hint(),
-            Line::Http2(answer) => answer.size_hint(),
+        match &self.connection {
+            UpstreamConnection::Http1(conn) => conn.size_hint(),
+            UpstreamConnection::Http2(stream) => stream.size_hint(),
         }
     }
 
-    /// The connection after a response that ends HTTP on it; `None` for HTTP/2. Releases the permit.
-    pub(crate) fn into_wire(self) -> Option<Box<Wire>> {
-        match self.line {
-            Line::Http1(wire) => Some(wire),
-            Line::Http2(_) => None,
+    /// The connection after a protocol upgrade; `None` for HTTP/2. Releases the permit.
+    pub(crate) fn into_http1(self) -> Option<Box<Http1Connection>> {
+        match self.connection {
+            UpstreamConnection::Http1(conn) => Some(conn),
+            UpstreamConnection::Http2(_) => None,
         }
     }
 
     /// Reports the progress of the body to `call`.
-    pub(crate) fn report_to(&mut self, call: Call) {
+    pub(crate) fn report_to(&mut self, call: UpstreamCall) {
         self.call = Some(call);
     }
 
     /// The body is incomplete, so the connection is unusable.
-    pub(crate) fn broke_off(self, source: BodyError) {
+    pub(crate) fn abort(self, source: BodyError) {
         if let Some(call) = self.call {
-            call.broke_off(self.upstream.clock.mono());
+            call.report_failure(self.upstream.clock.mono());
         }
         let upstream = self.upstream.name.clone();
-        self.upstream.failed(&FetchError::HttpResponseIncomplete { upstream, source });
+        self.upstream.record_failure(&FetchError::HttpResponseIncomplete { upstream, source });
     }
 
     /// Records received body bytes.
@@ -163,29 +164,29 @@ impl Lease {
     }
 
     /// Records that a part of the body waits for the client.
-    pub(crate) fn rests(&mut self) {
+    pub(crate) fn mark_waiting_for_client(&mut self) {
         let now = self.upstream.clock.mono();
         if let Some(call) = &mut self.call {
-            call.goes_on(now);
+            call.report_progress(now);
         }
-        self.upstream.bulkhead.rests(&mut self.place, now);
+        self.upstream.bulkhead.mark_waiting_for_client(&mut self.permit, now);
     }
 
     /// Records that the client waits for more of the body.
-    pub(crate) fn goes_on(&self) {
-        self.place.goes_on(self.upstream.clock.mono());
+    pub(crate) fn mark_waiting_for_origin(&self) {
+        self.permit.mark_waiting_for_origin(self.upstream.clock.mono());
     }
 }
 
 /// Why there is no usable response.
 #[derive(Debug)]
-pub(crate) struct Failed {
+pub(crate) struct ExchangeFailure {
     pub(crate) error: FetchError,
     /// The request body, if none of it was sent.
     pub(crate) unsent: Option<RequestBody>,
 }
 
-impl From<FetchError> for Failed {
+impl From<FetchError> for ExchangeFailure {
     fn from(error: FetchError) -> Self {
         Self { error, unsent: None }
     }
@@ -193,76 +194,77 @@ impl From<FetchError> for Failed {
 
 /// Sends one request to `upstream`, and waits for the response head.
 ///
-/// A pooled connection may have been closed unnoticed. Then the request is sent again over a new one. This is
-/// not a retry: the origin did not fail, it closed an idle connection (RFC 9112 §9.3.1). A request that is not
-/// repeatable gets a new connection at once, unless `always_reuse` is set; it is never sent twice. Every step has its own
-/// limit and the common deadline.
-pub(crate) async fn exchange(
+/// A pooled connection may have been closed unnoticed. Then the request is sent again over a new
+/// one. This is not a retry: the origin did not fail, it closed an idle connection (RFC 9112
+/// §9.3.1). A request that is not repeatable always gets a new connection, unless `always_reuse` is
+/// set; it is never sent twice. Every step has its own timeout and the common deadline.
+pub(crate) async fn send_request(
     upstream: &Arc<Upstream>,
     core: usize,
-    place: Permit,
+    permit: BulkheadPermit,
     mut request: OriginRequest<'_>,
     interims: OnInterim<'_>,
     timer: &mut CallTimer<'_>,
     tasks: &TaskTracker,
-) -> Result<(Response<()>, Lease), Failed> {
-    let CallTimer { began: mut now, deadline, .. } = *timer;
+) -> Result<(Response<()>, ConnectionLease), ExchangeFailure> {
+    let CallTimer { started_at: mut now, deadline, .. } = *timer;
     let may_repeat = request.may_repeat();
     let (reuse, pinned) = choose_reuse(upstream, &mut request, now);
     let is_pooled = matches!(reuse, Reuse::Pool);
-    let mut kept = pinned.map(|wire| (wire, may_repeat));
-    if let Some(all) = upstream.http2.as_ref().filter(|_| is_pooled && !request.is_upgrade()) {
-        let asked = over_http2(upstream, all, core, may_repeat, &mut request, deadline);
-        // Boxed, like a new connection: they would be most of the future of each fetch.
-        match timer.watch(Box::pin(asked).as_mut()).await? {
-            Asked::Answered(response, mut answer) => {
-                if let Some(sending) = answer.sending(upstream.limits.between_bytes) {
-                    drop(tasks.spawn(sending));
+    let mut reusable = pinned.map(|conn| (conn, may_repeat));
+    if let Some(pool) = upstream.http2.as_ref().filter(|_| is_pooled && !request.is_upgrade()) {
+        let attempt = send_over_http2(upstream, pool, core, may_repeat, &mut request, deadline);
+        // Boxed, like the connect below: otherwise they would dominate the size of each fetch's
+        // future.
+        match timer.watch(Box::pin(attempt).as_mut()).await? {
+            Http2Attempt::Response(response, mut stream) => {
+                if let Some(upload) = stream.take_upload(upstream.limits.between_bytes) {
+                    drop(tasks.spawn(upload));
                 }
-                return Ok((response, Lease::of_http2(upstream, core, answer, place)));
+                return Ok((response, ConnectionLease::for_http2(upstream, core, stream, permit)));
             }
-            Asked::NeedsHttp1(wire) => kept = wire.map(|wire| (wire, false)),
+            Http2Attempt::NeedsHttp1(conn) => reusable = conn.map(|conn| (conn, false)),
         }
         now = upstream.clock.mono();
     }
     join_batch().await; // before the pool checks that a connection is still open
-    if is_pooled && (may_repeat || upstream.always_reuse) && kept.is_none() {
-        kept = upstream.pools.take(core, now).map(|wire| (wire, may_repeat));
+    if is_pooled && (may_repeat || upstream.always_reuse) && reusable.is_none() {
+        reusable = upstream.pools.take(core, now).map(|conn| (conn, may_repeat));
     }
     loop {
-        let (mut wire, may_resend) = match kept.take() {
-            Some(kept) => kept,
+        let (mut conn, may_resend) = match reusable.take() {
+            Some(reusable) => reusable,
             None => match timer.watch(Box::pin(connect_http1(upstream, deadline)).as_mut()).await {
-                Ok(wire) => {
+                Ok(conn) => {
                     now = upstream.clock.mono();
-                    (wire, false)
+                    (conn, false)
                 }
-                Err(error) => return Err(Failed { error, unsent: Some(request.body) }),
+                Err(error) => return Err(ExchangeFailure { error, unsent: Some(request.body) }),
             },
         };
-        let spare = if may_resend { request.body.again() } else { None };
+        let spare_body = if may_resend { request.body.try_clone() } else { None };
         add_deadline(upstream, &mut request, now, deadline);
-        match send_over_http1(upstream, &mut wire, &mut request, interims, now, timer).await {
+        match send_over_http1(upstream, &mut conn, &mut request, interims, now, timer).await {
             Ok(response) => {
                 let upstream = Arc::clone(upstream);
-                let kept = parse_keep_alive(response.headers());
+                let reusable = parse_keep_alive(response.headers());
                 // The origin may need the rest of the request, even after its response (RFC 9112
                 // §9.5).
-                let line = Line::Http1(wire.spawn_upload(tasks, upstream.limits.between_bytes));
-                let lease = Lease { upstream, core, line, reuse, kept, call: None, place };
+                let connection = UpstreamConnection::Http1(conn.spawn_upload(tasks, upstream.limits.between_bytes));
+                let lease = ConnectionLease { upstream, core, connection, reuse, keep_alive: reusable, call: None, permit };
                 return Ok((response, lease));
             }
             Err(ExchangeError::Closed(source)) => {
-                let Some(body) = spare else {
-                    return Err(failure(upstream, ExchangeError::Closed(source)).into());
+                let Some(body) = spare_body else {
+                    return Err(map_exchange_error(upstream, ExchangeError::Closed(source)).into());
                 };
-                if !wire.is_untouched() {
+                if !conn.is_untouched() {
                     upstream.guard.counters.replayed.fetch_add(1, Ordering::Relaxed);
                     upstream.counters.requests.fetch_add(1, Ordering::Relaxed);
                 }
                 request.body = body;
             }
-            Err(broken) => return Err(failure(upstream, broken).into()),
+            Err(exchange_error) => return Err(map_exchange_error(upstream, exchange_error).into()),
         }
     }
 }
@@ -272,7 +274,7 @@ fn choose_reuse(
     upstream: &Upstream,
     request: &mut OriginRequest<'_>,
     now: Instant,
-) -> (Reuse, Option<Box<Wire>>) {
+) -> (Reuse, Option<Box<Http1Connection>>) {
     let pinned = request.pin.as_ref().and_then(|key| upstream.pinned.take(key, now));
     if pinned.is_none() && !request.has_connection_auth() {
         return (Reuse::Pool, None);
@@ -280,74 +282,74 @@ fn choose_reuse(
     (request.pin.take().map_or(Reuse::Close, Reuse::Pin), pinned)
 }
 
-/// What came of a request that may go over HTTP/2.
-enum Asked {
-    Answered(Response<()>, Box<Answer>),
-    /// It has to go over HTTP/1.1: over this new connection, if there is one.
-    NeedsHttp1(Option<Box<Wire>>),
+/// Result of an HTTP/2 attempt.
+enum Http2Attempt {
+    Response(Response<()>, Box<ResponseStream>),
+    /// The request must use HTTP/1.1, over this new connection if there is one.
+    NeedsHttp1(Option<Box<Http1Connection>>),
 }
 
-/// Sends `request` over HTTP/2, if the origin chooses that. Sends it again if the origin has not looked at it, or,
-/// like over HTTP/1.1, if a connection was closed unnoticed.
-async fn over_http2(
+/// Sends `request` over HTTP/2, if the origin negotiates it. Replays it if the origin has not
+/// processed it, or, as over HTTP/1.1, if a connection was closed unnoticed.
+async fn send_over_http2(
     upstream: &Upstream,
-    all: &Connections,
+    pool: &Http2Pool,
     core: usize,
     may_repeat: bool,
     request: &mut OriginRequest<'_>,
     deadline: Deadline,
-) -> Result<Asked, Failed> {
-    let (mut refusals, mut pause) = (0, FIRST_PAUSE);
+) -> Result<Http2Attempt, ExchangeFailure> {
+    let (mut replays, mut backoff) = (0, INITIAL_BACKOFF);
     let may_reuse = may_repeat || upstream.always_reuse;
     loop {
-        if all.prefers_http1() && may_reuse && upstream.pools.has_idle(core) {
-            return Ok(Asked::NeedsHttp1(None));
+        if pool.prefers_http1() && may_reuse && upstream.pools.has_idle(core) {
+            return Ok(Http2Attempt::NeedsHttp1(None));
         }
-        let (carried, is_reused) = match find(upstream, all, core, may_reuse, deadline).await {
-            Ok(Found::Http2(carried, is_reused)) => (carried, is_reused),
-            Ok(Found::Http1(wire)) => return Ok(Asked::NeedsHttp1(Some(wire))),
+        let (slot, is_reused) = match acquire_connection(upstream, pool, core, may_reuse, deadline).await {
+            Ok(AcquiredConnection::Http2(slot, is_reused)) => (slot, is_reused),
+            Ok(AcquiredConnection::Http1(conn)) => return Ok(Http2Attempt::NeedsHttp1(Some(conn))),
             Err(error) => {
                 let body = std::mem::replace(&mut request.body, RequestBody::Empty);
-                return Err(Failed { error, unsent: Some(body) });
+                return Err(ExchangeFailure { error, unsent: Some(body) });
             }
         };
         let now = upstream.clock.mono();
         add_deadline(upstream, request, now, deadline);
-        let (spare, connection) = (request.body.again(), carried.connection().clone());
-        let why = match ask(upstream, carried, request, now, deadline).await {
-            Ok((response, answer)) => return Ok(Asked::Answered(response, Box::new(answer))),
-            Err(why) => why,
+        let (spare_body, connection) = (request.body.try_clone(), slot.connection().clone());
+        let cause = match send_http2_request(upstream, slot, request, now, deadline).await {
+            Ok((response, stream)) => return Ok(Http2Attempt::Response(response, Box::new(stream))),
+            Err(cause) => cause,
         };
-        let was_sent = !matches!(why, Unanswered::Unprocessed(Some(_)));
-        let (body, is_again) = match why {
-            Unanswered::NeedsHttp1(unsent) => {
-                let Some(body) = unsent.or(spare) else { return Err(refused(upstream).into()) };
+        let was_sent = !matches!(cause, Http2Error::Unprocessed(Some(_)));
+        let (body, should_replay) = match cause {
+            Http2Error::NeedsHttp1(unsent) => {
+                let Some(body) = unsent.or(spare_body) else { return Err(refused_stream_error(upstream).into()) };
                 request.body = body;
-                return Ok(Asked::NeedsHttp1(None));
+                return Ok(Http2Attempt::NeedsHttp1(None));
             }
-            Unanswered::Unprocessed(unsent) => {
-                refusals += 1;
-                (unsent.or(spare), refusals <= MAX_REFUSALS)
+            Http2Error::Unprocessed(unsent) => {
+                replays += 1;
+                (unsent.or(spare_body), replays <= MAX_REPLAYS)
             }
-            Unanswered::Refused => {
-                let is_again = spare.is_some() && rest(upstream, deadline, &mut pause).await;
-                (spare, is_again)
+            Http2Error::Refused => {
+                let should_replay = spare_body.is_some() && back_off(upstream, deadline, &mut backoff).await;
+                (spare_body, should_replay)
             }
-            Unanswered::Broken(ExchangeError::Closed(source)) if is_reused && may_repeat => {
-                connection.retire();
-                if refusals == MAX_REFUSALS {
-                    return Err(failure(upstream, ExchangeError::Closed(source)).into());
+            Http2Error::Exchange(ExchangeError::Closed(source)) if is_reused && may_repeat => {
+                connection.drain();
+                if replays == MAX_REPLAYS {
+                    return Err(map_exchange_error(upstream, ExchangeError::Closed(source)).into());
                 }
-                refusals += 1;
-                (spare, true)
+                replays += 1;
+                (spare_body, true)
             }
-            // Whether to ask again is up to the retries, which have a budget.
-            Unanswered::GivenUp(source) => {
-                return Err(failure(upstream, ExchangeError::Closed(source)).into());
+            // Left to the retry logic, which has a budget.
+            Http2Error::Reset(source) => {
+                return Err(map_exchange_error(upstream, ExchangeError::Closed(source)).into());
             }
-            Unanswered::Broken(broken) => return Err(failure(upstream, broken).into()),
+            Http2Error::Exchange(exchange_error) => return Err(map_exchange_error(upstream, exchange_error).into()),
         };
-        let Some(body) = body.filter(|_| is_again) else { return Err(refused(upstream).into()) };
+        let Some(body) = body.filter(|_| should_replay) else { return Err(refused_stream_error(upstream).into()) };
         if was_sent {
             upstream.guard.counters.replayed.fetch_add(1, Ordering::Relaxed);
             upstream.counters.requests.fetch_add(1, Ordering::Relaxed);
@@ -356,34 +358,34 @@ async fn over_http2(
     }
 }
 
-/// Waits for `pause`, which is longer the next time. `false`: the deadline comes first.
-async fn rest(upstream: &Upstream, deadline: Deadline, pause: &mut Duration) -> bool {
-    if deadline.left(upstream.clock.mono()) <= *pause {
+/// Sleeps for `backoff`, and doubles it. `false`: the deadline comes first.
+async fn back_off(upstream: &Upstream, deadline: Deadline, backoff: &mut Duration) -> bool {
+    if deadline.remaining(upstream.clock.mono()) <= *backoff {
         return false;
     }
-    sleep(*pause).await;
-    *pause *= 2;
+    sleep(*backoff).await;
+    *backoff *= 2;
     true
 }
 
-/// The error for a request that the origin does not look at.
-fn refused(upstream: &Upstream) -> FetchError {
+/// The error for a request that the origin refuses to process.
+fn refused_stream_error(upstream: &Upstream) -> FetchError {
     let source = io::Error::new(io::ErrorKind::ConnectionRefused, "it refuses new streams");
     FetchError::ConnectionTerminated { upstream: upstream.name.clone(), source }
 }
 
 /// The error for a request without a response over HTTP/2.
-pub(crate) fn unanswered(upstream: &Upstream, why: Unanswered) -> FetchError {
-    match why {
-        Unanswered::GivenUp(source) => failure(upstream, ExchangeError::Closed(source)),
-        Unanswered::Broken(broken) => failure(upstream, broken),
-        Unanswered::Unprocessed(_) | Unanswered::Refused | Unanswered::NeedsHttp1(_) => {
-            refused(upstream)
+pub(crate) fn map_http2_error(upstream: &Upstream, cause: Http2Error) -> FetchError {
+    match cause {
+        Http2Error::Reset(source) => map_exchange_error(upstream, ExchangeError::Closed(source)),
+        Http2Error::Exchange(exchange_error) => map_exchange_error(upstream, exchange_error),
+        Http2Error::Unprocessed(_) | Http2Error::Refused | Http2Error::NeedsHttp1(_) => {
+            refused_stream_error(upstream)
         }
     }
 }
 
-/// Adds the remaining time for `upstream`, if a field for it is configured.
+/// Adds the remaining time for `upstream`, if a deadline header is configured.
 fn add_deadline(
     upstream: &Upstream,
     request: &mut OriginRequest<'_>,
@@ -391,9 +393,9 @@ fn add_deadline(
     deadline: Deadline,
 ) {
     if let Some(name) = &upstream.deadline_header {
-        let left = upstream.guard.first_byte(now).min(deadline.left(now));
-        let left = u64::try_from(left.as_millis()).unwrap_or(u64::MAX);
-        request.fields.set(name, &HeaderValue::from(left));
+        let remaining = upstream.guard.first_byte_timeout(now).min(deadline.remaining(now));
+        let remaining = u64::try_from(remaining.as_millis()).unwrap_or(u64::MAX);
+        request.headers.set(name, &HeaderValue::from(remaining));
     }
 }
 
@@ -401,38 +403,38 @@ fn add_deadline(
 /// request: the origin is not responsible for a slow upload, and `[accept]` limits that.
 async fn send_over_http1(
     upstream: &Upstream,
-    wire: &mut Wire,
+    conn: &mut Http1Connection,
     request: &mut OriginRequest<'_>,
     interims: OnInterim<'_>,
     mut now: Instant,
     timer: &mut CallTimer<'_>,
 ) -> Result<Response<()>, ExchangeError> {
     let mut deadline = timer.deadline;
-    let is_of_client = request.body.is_of_client();
-    let is_call = upstream.is_shield && request.begin_grpc_call();
-    request.begin(wire);
-    if is_of_client {
-        if let Some(answer) = wire.send_request(interims, upstream.limits.between_bytes).await? {
-            return Ok(answer);
+    let is_streaming = request.body.is_streaming();
+    let is_grpc = upstream.is_shield && request.begin_grpc_call();
+    request.start_sending(conn);
+    if is_streaming {
+        if let Some(response) = conn.send_request(interims, upstream.limits.between_bytes).await? {
+            return Ok(response);
         }
         now = upstream.clock.mono();
         deadline = Deadline::after(now, upstream.limits.total);
     }
-    let (deadline, limit) = upstream.limit_response(deadline, is_call, now);
-    let answer = timer.bound(deadline, now, limit, pin!(wire.read_head(interims))).await;
-    answer.unwrap_or_else(|limit| Err(ExchangeError::ResponseTimeout(limit)))
+    let (deadline, limit) = upstream.response_timeouts(deadline, is_grpc, now);
+    let response = timer.timeout(deadline, now, limit, pin!(conn.read_head(interims))).await;
+    response.unwrap_or_else(|limit| Err(ExchangeError::ResponseTimeout(limit)))
 }
 
 /// The error for a request that was partly sent.
-pub(crate) fn failure(upstream: &Upstream, broken: ExchangeError) -> FetchError {
-    let HeadLimits { fields, bytes } = upstream.limits.head;
+pub(crate) fn map_exchange_error(upstream: &Upstream, exchange_error: ExchangeError) -> FetchError {
+    let HeadLimits { fields: max_headers, bytes } = upstream.limits.head;
     let upstream = upstream.name.clone();
-    match broken {
+    match exchange_error {
         ExchangeError::Closed(source) => match HandshakeError::after(&source) {
-            Some(source) => FetchError::NoTls { upstream, source },
+            Some(source) => FetchError::TlsHandshake { upstream, source },
             None => FetchError::ConnectionTerminated { upstream, source },
         },
-        ExchangeError::Tls(source) => FetchError::NoTls { upstream, source },
+        ExchangeError::Tls(source) => FetchError::TlsHandshake { upstream, source },
         ExchangeError::WriteTimeout(limit) => {
             FetchError::ConnectionWriteTimeout { upstream, limit }
         }
@@ -444,7 +446,7 @@ pub(crate) fn failure(upstream: &Upstream, broken: ExchangeError) -> FetchError 
             FetchError::HttpRequestError { reason: "its body was incomplete" }
         }
         ExchangeError::Invalid(ParseError::TooLarge) => {
-            FetchError::HttpResponseHeaderSectionSize { upstream, fields, bytes }
+            FetchError::HttpResponseHeaderSectionSize { upstream, fields: max_headers, bytes }
         }
         ExchangeError::Invalid(ParseError::Malformed(reason)) => {
             FetchError::HttpProtocolError { upstream, reason }

@@ -6,7 +6,7 @@ use crate::error::BodyError;
 use crate::http::request_body::RequestBody;
 
 /// A connection to an origin or a shield.
-pub(crate) type Wire = ClientConnection<RequestBody>;
+pub(crate) type Http1Connection = ClientConnection<RequestBody>;
 
 /// Why a response is missing or incomplete, in any HTTP version.
 pub(crate) type ExchangeError = ClientError<BodyError>;

@@ -1,12 +1,12 @@
-//! HTTP/2 to origins, over TLS or in clear text: one connection carries many requests (RFC 9113).
+//! HTTP/2 to origins, over TLS or in plaintext: one connection carries many requests (RFC 9113).
 //!
-//! [`connection`] one of them · [`connections`] those that are open, per core · [`upload`] request bodies ·
-//! [`answer`] a request, up to the end of its response
+//! [`connection`] one connection · [`pool`] the per-core pool · [`upload`] request bodies ·
+//! [`stream`] one request and its response
 //!
-//! Absent on purpose: upgrades, which go over HTTP/1.1; interim responses, which the
-//! client of hyper does not pass on.
+//! Absent on purpose: upgrades, which go over HTTP/1.1; interim responses, which hyper's client
+//! does not expose.
 
-pub(crate) mod answer;
+pub(crate) mod stream;
 pub(crate) mod connection;
-pub(crate) mod connections;
+pub(crate) mod pool;
 mod upload;

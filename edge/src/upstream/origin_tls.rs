@@ -1,8 +1,8 @@
-//! TLS to an origin: what makes connections secure, and the files behind that.
+//! TLS to an origin: the connector, and reloading of its files.
 //!
 //! # Invariants
-//! - Changed files count when they are complete and valid. Until then, new connections are made with the last
-//!   ones. Open connections go on; those of HTTP/2 take no new requests.
+//! - Changed files take effect once they are complete and valid. Until then, new connections use
+//!   the previous ones. Open connections stay; HTTP/2 connections are drained.
 //! - The same problem is reported once.
 
 use std::path::PathBuf;
@@ -22,7 +22,6 @@ use tracing::{error, info};
 
 use crate::error::RunError;
 
-/// See the module.
 #[derive(Debug)]
 pub(crate) struct OriginTls {
     /// The name of the origin.
@@ -32,16 +31,16 @@ pub(crate) struct OriginTls {
     host: String,
     files: Vec<PathBuf>,
     connector: ArcSwap<Connector>,
-    seen: Mutex<Seen>,
-    /// Why the files are not in use. Not in `seen`, which is locked while they are read.
+    loaded: Mutex<LoadedFiles>,
+    /// Why the files are not in use. Not in `loaded`, which is locked while they are read.
     error: Mutex<Option<String>>,
 }
 
-/// What was found at the last look.
+/// The files as of the last successful load.
 #[derive(Debug)]
-struct Seen {
-    /// Tells the content of the files.
-    content: Option<Vec<u8>>,
+struct LoadedFiles {
+    /// Fingerprint of their content.
+    digest: Option<Vec<u8>>,
     identity: Option<Certificate>,
 }
 
@@ -51,15 +50,15 @@ impl OriginTls {
     pub(crate) fn open(origin: &str, config: &Config, host: &str) -> Result<Self, RunError> {
         let mut files: Vec<PathBuf> = config.roots_file().into_iter().map(Into::into).collect();
         files.extend(config.identity.as_deref().into_iter().flat_map(client_files));
-        let content = fingerprint(&files).ok(); // before they are read: a later change is seen
-        let (connector, identity) = connector(origin, config, host, None)?;
+        let digest = fingerprint(&files).ok(); // taken before reading, so a later change is detected
+        let (connector, identity) = build_connector(origin, config, host, None)?;
         Ok(Self {
             origin: origin.to_owned(),
             config: config.clone(),
             host: host.to_owned(),
             files,
             connector: ArcSwap::from_pointee(connector),
-            seen: Mutex::new(Seen { content, identity }),
+            loaded: Mutex::new(LoadedFiles { digest, identity }),
             error: Mutex::default(),
         })
     }
@@ -74,10 +73,11 @@ impl OriginTls {
         self.error.lock().clone()
     }
 
-    /// Takes over changed files, and returns whether there were any. `now` counts since 1970. Reads files.
-    pub(crate) fn renew(&self, now: Duration) -> bool {
-        let mut seen = self.seen.lock();
-        let problem = match self.look(&mut seen, now) {
+    /// Reloads changed files, and returns whether there were any. `now` is since the Unix epoch.
+    /// Reads files.
+    pub(crate) fn reload(&self, now: Duration) -> bool {
+        let mut loaded = self.loaded.lock();
+        let problem = match self.try_reload(&mut loaded, now) {
             Ok(is_new) => {
                 *self.error.lock() = None;
                 if is_new {
@@ -93,49 +93,49 @@ impl OriginTls {
         false
     }
 
-    /// Whether there were new files, which count now.
-    fn look(&self, seen: &mut Seen, now: Duration) -> Result<bool, RunError> {
-        let content = fingerprint(&self.files).ok();
-        if content.is_some() && content == seen.content {
-            let valid = seen.identity.as_ref().map_or(Ok(()), |identity| identity.valid_at(now));
+    /// Returns whether changed files were loaded.
+    fn try_reload(&self, loaded: &mut LoadedFiles, now: Duration) -> Result<bool, RunError> {
+        let digest = fingerprint(&self.files).ok();
+        if digest.is_some() && digest == loaded.digest {
+            let valid = loaded.identity.as_ref().map_or(Ok(()), |identity| identity.valid_at(now));
             return match valid {
                 Ok(()) => Ok(false),
-                Err(source) => Err(refused(&self.origin, &self.config, "identity", source)),
+                Err(source) => Err(config_error(&self.origin, &self.config, "identity", source)),
             };
         }
-        let (connector, identity) = connector(&self.origin, &self.config, &self.host, Some(now))?;
+        let (connector, identity) = build_connector(&self.origin, &self.config, &self.host, Some(now))?;
         self.connector.store(Arc::new(connector));
-        (seen.content, seen.identity) = (content, identity);
+        (loaded.digest, loaded.identity) = (digest, identity);
         Ok(true)
     }
 }
 
 /// Reads the files, and checks at `now` whether the certificate of this edge is valid.
-fn connector(
+fn build_connector(
     origin: &str,
     config: &Config,
     host: &str,
     now: Option<Duration>,
 ) -> Result<(Connector, Option<Certificate>), RunError> {
-    let refused = |key| move |source| refused(origin, config, key, source);
+    let to_error = |key| move |source| config_error(origin, config, key, source);
     let roots = match &config.roots_pem {
         Some(pem) => roots::only(pem.as_bytes()),
         None => config.roots_file().map_or_else(roots::system, roots::file),
     };
-    let roots = roots.map_err(refused("roots"))?;
-    let own = config.identity.as_ref().map(|base| {
-        let own = Certificate::of_client(base)?;
-        now.map_or(Ok(()), |now| own.valid_at(now))?;
-        Ok(own)
+    let roots = roots.map_err(to_error("roots"))?;
+    let certificate = config.identity.as_ref().map(|base| {
+        let certificate = Certificate::of_client(base)?;
+        now.map_or(Ok(()), |now| certificate.valid_at(now))?;
+        Ok(certificate)
     });
-    let own = own.transpose().map_err(refused("identity"))?;
+    let certificate = certificate.transpose().map_err(to_error("identity"))?;
     let name = config.name.as_ref().map_or(host, |name| name.as_str());
-    let made = for_origins(roots, own.as_ref(), config.http2);
-    let connector = made.and_then(|made| Connector::new(made, name));
-    Ok((connector.map_err(refused("name"))?, own))
+    let client_config = for_origins(roots, certificate.as_ref(), config.http2);
+    let connector = client_config.and_then(|client_config| Connector::new(client_config, name));
+    Ok((connector.map_err(to_error("name"))?, certificate))
 }
 
-fn refused(origin: &str, config: &Config, key: &'static str, source: TlsError) -> RunError {
+fn config_error(origin: &str, config: &Config, key: &'static str, source: TlsError) -> RunError {
     let value = match key {
         "roots" => config.roots.display().to_string(),
         "identity" => {
@@ -176,7 +176,7 @@ mod tests {
         let tls = OriginTls::open("shop", &config, "shop.example").unwrap();
         let look = |now| {
             let before = tls.connector();
-            let is_new = tls.renew(now);
+            let is_new = tls.reload(now);
             assert_eq!(is_new, !Arc::ptr_eq(&before, &tls.connector()));
             let problem = tls.last_error().unwrap_or_default();
             (is_new, problem)

@@ -4,18 +4,18 @@ use std::sync::{Arc, Weak};
 
 /// The identity of a client connection. Its pinned connections are closed after it is dropped.
 #[derive(Debug, Default)]
-pub(crate) struct Owner;
+pub(crate) struct PinOwner;
 
 /// Who may use a pinned connection: one client connection, for one site.
 #[derive(Debug, Clone)]
 pub(crate) struct PinKey {
     /// A weak reference keeps the allocation, so no later owner gets the same address.
-    owner: Weak<Owner>,
+    owner: Weak<PinOwner>,
     site: String,
 }
 
 impl PinKey {
-    pub(crate) fn new(owner: &Arc<Owner>, site: &str) -> Self {
+    pub(crate) fn new(owner: &Arc<PinOwner>, site: &str) -> Self {
         Self { owner: Arc::downgrade(owner), site: site.to_owned() }
     }
 

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use tracing::debug;
 
-use crate::upstream::http1::Wire;
+use crate::upstream::http1::Http1Connection;
 use crate::upstream::pin_key::PinKey;
 
 /// Where a connection goes after its response.
@@ -25,21 +25,21 @@ pub(crate) enum Reuse {
 /// The idle pinned connections of one origin, oldest first.
 #[derive(Debug)]
 pub(crate) struct PinnedConnections {
-    idle: Mutex<VecDeque<Idle>>,
+    idle: Mutex<VecDeque<IdleConnection>>,
     max: usize,
     idle_timeout: Duration,
 }
 
 #[derive(Debug)]
-struct Idle {
+struct IdleConnection {
     key: PinKey,
-    wire: Box<Wire>,
-    until: Instant,
+    conn: Box<Http1Connection>,
+    expires_at: Instant,
 }
 
-impl Idle {
+impl IdleConnection {
     fn is_usable(&mut self, now: Instant) -> bool {
-        now < self.until && self.key.is_alive() && self.wire.is_open()
+        now < self.expires_at && self.key.is_alive() && self.conn.is_open()
     }
 }
 
@@ -52,26 +52,26 @@ impl PinnedConnections {
         self.idle.lock().iter().any(|idle| idle.key.matches(key))
     }
 
-    pub(crate) fn take(&self, key: &PinKey, now: Instant) -> Option<Box<Wire>> {
+    pub(crate) fn take(&self, key: &PinKey, now: Instant) -> Option<Box<Http1Connection>> {
         let mut all = self.idle.lock();
-        let at = all.iter().position(|idle| idle.key.matches(key))?;
-        let mut idle = all.remove(at)?;
-        idle.is_usable(now).then_some(idle.wire)
+        let index = all.iter().position(|idle| idle.key.matches(key))?;
+        let mut idle = all.remove(index)?;
+        idle.is_usable(now).then_some(idle.conn)
     }
 
-    /// Pins `wire` for at most `kept`.
-    pub(crate) fn put(&self, key: PinKey, wire: Box<Wire>, kept: Duration, now: Instant) {
+    /// Pins `conn` for at most `keep_alive`.
+    pub(crate) fn put(&self, key: PinKey, conn: Box<Http1Connection>, keep_alive: Duration, now: Instant) {
         let mut all = self.idle.lock();
         all.retain(|idle| !idle.key.matches(&key) && idle.key.is_alive());
         if all.len() >= self.max {
             debug!(max = self.max, "origin.max_requests pinned connections; closing the oldest");
             all.pop_front();
         }
-        all.push_back(Idle { key, wire, until: now + kept.min(self.idle_timeout) });
+        all.push_back(IdleConnection { key, conn, expires_at: now + keep_alive.min(self.idle_timeout) });
     }
 
     /// Closes connections that were idle for too long, or whose client has left.
-    pub(crate) fn reap(&self, now: Instant) {
+    pub(crate) fn close_idle(&self, now: Instant) {
         self.idle.lock().retain_mut(|idle| idle.is_usable(now));
     }
 }

@@ -8,33 +8,32 @@ use meridian_control_node::trailers::is_grpc;
 
 use crate::http::header_kinds::HeaderKinds;
 use crate::http::request_body::RequestBody;
-use crate::upstream::field_lines::FieldLines;
-use crate::upstream::http1::Wire;
+use crate::upstream::request_headers::RequestHeaderLines;
+use crate::upstream::http1::Http1Connection;
 use crate::upstream::pin_key::PinKey;
-use crate::upstream::repeat::is_repeatable;
+use crate::upstream::idempotency::is_repeatable;
 
-/// See the module.
 #[derive(Debug)]
 pub(crate) struct OriginRequest<'a> {
     pub(crate) method: Method,
     /// Path and query.
     pub(crate) target: Cow<'a, str>,
-    pub(crate) fields: FieldLines,
+    pub(crate) headers: RequestHeaderLines,
     pub(crate) body: RequestBody,
-    /// Set if it may use and leave a pinned connection.
+    /// Set if it may use a pinned connection, and pin its own afterwards.
     pub(crate) pin: Option<PinKey>,
 }
 
 impl<'a> OriginRequest<'a> {
     /// A GET for `target`.
-    pub(crate) fn get(target: &'a str, fields: FieldLines) -> Self {
+    pub(crate) fn get(target: &'a str, headers: RequestHeaderLines) -> Self {
         let (method, body) = (Method::GET, RequestBody::Empty);
-        Self { method, target: target.into(), fields, body, pin: None }
+        Self { method, target: target.into(), headers, body, pin: None }
     }
 
     /// Its `Authorization` values.
     pub(crate) fn credentials(&self) -> impl Iterator<Item = &[u8]> {
-        self.fields.get_all("authorization")
+        self.headers.get_all("authorization")
     }
 
     /// Whether its credentials authenticate the connection that carries it.
@@ -42,32 +41,33 @@ impl<'a> OriginRequest<'a> {
         self.credentials().any(authenticates_connection)
     }
 
-    /// Whether it asks for another protocol than HTTP.
+    /// Whether it requests a protocol upgrade.
     pub(crate) fn is_upgrade(&self) -> bool {
-        self.fields.get("upgrade").is_some()
+        self.headers.get("upgrade").is_some()
     }
 
-    /// Whether it may be sent again, and its body can be.
+    /// Whether it is idempotent and its body can be replayed.
     pub(crate) fn may_repeat(&self) -> bool {
-        let names = self.fields.filter_by_kind(HeaderKinds::REPEAT).map(|(name, _)| name);
-        is_repeatable(&self.method, names) && self.body.again().is_some()
+        let names = self.headers.filter_by_kind(HeaderKinds::REPEAT).map(|(name, _)| name);
+        is_repeatable(&self.method, names) && self.body.try_clone().is_some()
     }
 
-    /// Begins a gRPC call, if it is one, and returns `true`. Both sides may be silent even before the response headers.
-    /// Only for an upstream that can serve it: clients could otherwise evade `accept.min_rate` with any origin.
+    /// If this is a gRPC call, marks its upload as a stream and returns `true`. Both sides may then
+    /// be idle even before the response headers. Only call it for an upstream that can serve gRPC:
+    /// otherwise clients could evade `accept.min_rate` with any origin.
     pub(crate) fn begin_grpc_call(&self) -> bool {
         self.body
-            .open_ended()
-            .filter(|_| self.fields.get_all("content-type").any(is_grpc))
-            .inspect(|upload| upload.make_stream())
+            .open_ended_rate()
+            .filter(|_| self.headers.get_all("content-type").any(is_grpc))
+            .inspect(|upload| upload.mark_as_stream())
             .is_some()
     }
 
-    /// Starts to send it over `wire`. It keeps its head, and gives its body away.
-    pub(crate) fn begin(&mut self, wire: &mut Wire) {
+    /// Starts to send it over `conn`. Consumes the body, and keeps the head.
+    pub(crate) fn start_sending(&mut self, conn: &mut Http1Connection) {
         let body = std::mem::replace(&mut self.body, RequestBody::Empty);
-        let lines = self.fields.as_bytes();
+        let lines = self.headers.as_bytes();
         let write = |head: &mut Vec<u8>| head.extend_from_slice(lines);
-        wire.begin_with(&self.method, &self.target, lines.len(), write, body);
+        conn.begin_with(&self.method, &self.target, lines.len(), write, body);
     }
 }

@@ -1,26 +1,27 @@
 //! Protects an edge from a failing origin, and the origin from the edge.
 //!
 //! - [`guard`] combines all of this for one origin
-//! - [`breakers`], each a [`breaker`] for all requests or for those to [`blame`]
-//! - [`bulkhead`] with its [`permit`]s, [`gradient`] how many requests at once
-//! - [`retry`], [`budget`], [`backoff`] retries · [`choice`] the order of origins
-//! - [`deadline`], [`slow_call`], [`latency`], [`silence`], [`body_rate`] time limits of responses
+//! - [`breaker_set`]: a [`breaker`] for all requests, and one for each failing scope that
+//!   [`failure_scope`] finds
+//! - [`bulkhead`] with its [`permit`]s, and [`gradient`]: concurrency limits
+//! - [`retry`], [`budget`], [`backoff`] retries · [`load_balancing`] the order of origins
+//! - [`deadline`], [`slow_call`], [`latency`], [`silence`], [`body_rate`] response timeouts
 //! - [`health`], [`window`] evaluate recent calls and checks
 
 mod backoff;
-pub(crate) mod blame;
+pub(crate) mod failure_scope;
 pub(crate) mod body_rate;
 pub(crate) mod breaker;
 #[cfg(test)]
 mod breaker_flaps;
 #[cfg(test)]
 mod breaker_laws;
-mod breakers;
+mod breaker_set;
 #[cfg(test)]
 mod breakers_laws;
 mod budget;
 pub(crate) mod bulkhead;
-pub(crate) mod choice;
+pub(crate) mod load_balancing;
 pub(crate) mod deadline;
 mod gradient;
 pub(crate) mod guard;

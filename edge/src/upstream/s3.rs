@@ -26,13 +26,13 @@ use tracing::{error, info};
 
 use crate::error::{FetchError, RunError};
 use crate::http::request_body::RequestBody;
-use crate::upstream::field_lines::FieldLines;
+use crate::upstream::request_headers::RequestHeaderLines;
 use crate::upstream::request::OriginRequest;
 use crate::upstream::s3::object_path::{decode_path, encode_name};
 use crate::upstream::s3::signature::Signer;
 
 /// The request headers that a bucket gets, apart from those of `request_set`.
-static FORWARDED: [HeaderName; 7] = [
+static FORWARDED_HEADERS: [HeaderName; 7] = [
     header::RANGE,
     header::IF_RANGE,
     header::IF_MATCH,
@@ -42,7 +42,6 @@ static FORWARDED: [HeaderName; 7] = [
     CDN_LOOP,
 ];
 
-/// See the module.
 pub(crate) struct Bucket {
     config: S3,
     /// The path of the bucket at its server, with a slash at the end.
@@ -54,11 +53,11 @@ pub(crate) struct Bucket {
 }
 
 impl Bucket {
-    /// `base_path` is that of the endpoint. Reads the key file.
+    /// `base_path` is the path of the endpoint URL. Reads the key file.
     pub(super) fn open(origin: &str, config: &S3, base_path: &str) -> Result<Self, RunError> {
         let key = config
             .read_key()
-            .map_err(|why| RunError::BucketKey { origin: origin.to_owned(), why })?;
+            .map_err(|reason| RunError::BucketKey { origin: origin.to_owned(), why: reason })?;
         let root = match config.style {
             BucketStyle::Path => {
                 format!("{base_path}/{}/", config.bucket.as_deref().unwrap_or_default())
@@ -110,13 +109,13 @@ impl Bucket {
         Ok(format!("{}{}", self.root, encode_name(&name)))
     }
 
-    /// What a path that ends with a slash is completed with.
+    /// The encoded name of the index object, which is appended to paths that end with a slash.
     pub(crate) fn encode_index(&self) -> Option<String> {
         Some(encode_name(self.config.index.as_deref()?).to_string())
     }
 
     /// The edge's own response, if the request reads no object.
-    pub(crate) fn refuse_request(&self, method: &Method, target: &str) -> Option<Response<()>> {
+    pub(crate) fn reject_request(&self, method: &Method, target: &str) -> Option<Response<()>> {
         let status = self.find_object(method, target).err()?;
         let mut response = Response::new(());
         *response.status_mut() = status;
@@ -134,18 +133,18 @@ impl Bucket {
         now: SystemTime,
         request: &OriginRequest<'_>,
     ) -> Result<OriginRequest<'static>, FetchError> {
-        let refused =
+        let invalid =
             || FetchError::HttpRequestError { reason: "it names no object of the bucket" };
         let target =
-            self.find_object(&request.method, &request.target).map_err(|_status| refused())?;
-        let (method, mut fields) = (request.method.clone(), request.fields.clone());
-        fields.set(&header::HOST, host);
-        let signed = self.signer.load().sign(&method, &target, &mut fields, now);
+            self.find_object(&request.method, &request.target).map_err(|_status| invalid())?;
+        let (method, mut headers) = (request.method.clone(), request.headers.clone());
+        headers.set(&header::HOST, host);
+        let signed = self.signer.load().sign(&method, &target, &mut headers, now);
         signed.ok_or(FetchError::HttpRequestError { reason: "its x-amz headers are not ASCII" })?;
         Ok(OriginRequest {
             method,
             target: target.into(),
-            fields,
+            headers,
             body: RequestBody::Empty,
             pin: None,
         })
@@ -153,6 +152,6 @@ impl Bucket {
 }
 
 /// Removes the headers that a client must not send to a bucket.
-pub(crate) fn filter_request_headers(headers: &mut FieldLines) {
-    headers.retain(|name| FORWARDED.iter().any(|forwarded| forwarded.as_str() == name));
+pub(crate) fn filter_request_headers(headers: &mut RequestHeaderLines) {
+    headers.retain(|name| FORWARDED_HEADERS.iter().any(|forwarded| forwarded.as_str() == name));
 }

@@ -1,7 +1,7 @@
 //! The purge state and the lifetime of a response that came through a shield.
 //!
-//! A shield normally knows all purges that this edge requires, and confirms it by returning the
-//! same cursor. It returns an older one if a soft purge has made its response stale. Then the
+//! A shield has normally applied all purges that this edge requires, and confirms it by returning
+//! the same cursor. It returns an older one if a soft purge has made its response stale. Then the
 //! response gets an older stamp here, and is stale here, too. A response with an unknown cursor
 //! goes to the client that requested it, and is not stored.
 //!
@@ -17,11 +17,11 @@ use meridian_control_wire::cursor::Cursor;
 use meridian_edge_rules::stored::StoredHead;
 
 use crate::purge::cursors::Cursors;
-use crate::upstream::peer_edges::{Counters, FILL, LAST_RESORT, LIFETIME};
+use crate::upstream::shield_protocol::{ShieldCounters, FILL_CURSOR, LAST_RESORT, LIFETIME};
 
-/// See the module. A response from an origin has none.
+/// A shield's metadata for a response. A response from an origin has none.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Fill {
+pub(crate) struct ShieldFill {
     /// The upper limit of the stamp; `None`: unknown.
     stamp: Option<u64>,
     /// The remaining lifetime at the shield.
@@ -30,38 +30,38 @@ pub(crate) struct Fill {
     pub(crate) is_last_resort: bool,
 }
 
-impl Fill {
-    /// Reads the fields of a response to a request with this requirement.
-    pub(crate) fn of_answer(
-        answer: &HeaderMap,
-        need: Option<&Cursor>,
+impl ShieldFill {
+    /// Reads the headers of a response to a request that required the cursor `required`.
+    pub(crate) fn from_headers(
+        headers: &HeaderMap,
+        required: Option<&Cursor>,
         cursors: &Cursors,
-        counters: &Counters,
+        counters: &ShieldCounters,
     ) -> Self {
-        if answer.contains_key(LAST_RESORT) {
+        if headers.contains_key(LAST_RESORT) {
             return Self { stamp: None, lifetime: None, is_last_resort: true };
         }
-        let cursor = answer.get(FILL).and_then(|value| value.to_str().ok());
-        let (stamp, counter) = match (cursor, need) {
-            // An edge without a requirement knows no purge yet, and drops everything at its first
-            // one.
+        let cursor = headers.get(FILL_CURSOR).and_then(|value| value.to_str().ok());
+        let (stamp, counter) = match (cursor, required) {
+            // An edge that requires no cursor has not caught up yet, and drops everything when it
+            // does.
             (None, None) => (Some(u64::MAX), &counters.filled),
-            (Some(cursor), Some(need)) if cursor == need.as_str() => {
+            (Some(cursor), Some(required)) if cursor == required.as_str() => {
                 (Some(u64::MAX), &counters.filled)
             }
             (None, Some(_)) => (None, &counters.unknown),
             (Some(cursor), _) => {
-                let stamp = cursor.parse().ok().and_then(|place| cursors.stamp_of(&place));
+                let stamp = cursor.parse().ok().and_then(|position| cursors.stamp_for_cursor(&position));
                 (stamp, if stamp.is_some() { &counters.older } else { &counters.unknown })
             }
         };
         counter.fetch_add(1, Ordering::Relaxed);
-        let seconds = answer.get(LIFETIME).and_then(|value| value.to_str().ok()?.parse().ok());
+        let seconds = headers.get(LIFETIME).and_then(|value| value.to_str().ok()?.parse().ok());
         Self { stamp, lifetime: seconds.map(Duration::from_secs), is_last_resort: false }
     }
 
     /// The information from a shield, if the response came through one.
-    pub(crate) fn of<B>(response: &Response<B>) -> Option<Self> {
+    pub(crate) fn from_response<B>(response: &Response<B>) -> Option<Self> {
         response.extensions().get().copied()
     }
 
@@ -76,7 +76,7 @@ impl Fill {
     }
 
     /// Limits the lifetime to that at the shield.
-    pub(crate) fn limit<F>(self, head: &mut StoredHead<F>) {
+    pub(crate) fn limit_lifetime<F>(self, head: &mut StoredHead<F>) {
         if let Some(lifetime) = self.lifetime {
             head.lifetime = head.lifetime.min(lifetime.into());
         }
@@ -93,7 +93,7 @@ mod tests {
         let place = |n: usize| format!("c{n}").parse::<Cursor>().unwrap();
         for n in 1..=3 {
             cursors.announce(&place(n), n as u64 - 1);
-            cursors.passed(&place(n), n as u64);
+            cursors.mark_applied(&place(n), n as u64);
         }
         let rows = [
             (Some("c3"), Some(3), Some(u64::MAX)),
@@ -110,10 +110,10 @@ mod tests {
         for (cursor, need, want) in rows {
             let mut answer = HeaderMap::new();
             if let Some(cursor) = cursor {
-                answer.insert(FILL, cursor.parse().unwrap());
+                answer.insert(FILL_CURSOR, cursor.parse().unwrap());
             }
             let need = need.map(place);
-            let fill = Fill::of_answer(&answer, need.as_ref(), &cursors, &Counters::default());
+            let fill = ShieldFill::from_headers(&answer, need.as_ref(), &cursors, &ShieldCounters::default());
             assert_eq!(fill.stamp, want, "{cursor:?} {need:?}");
             assert_eq!(fill.may_be_stored(), want.is_some());
         }

@@ -21,7 +21,7 @@ pub(crate) struct Shields(Vec<Arc<Upstream>>);
 
 impl Shields {
     /// The shields among `upstreams`.
-    pub(crate) fn of(upstreams: &[Arc<Upstream>]) -> Self {
+    pub(crate) fn from_upstreams(upstreams: &[Arc<Upstream>]) -> Self {
         Self(upstreams.iter().filter(|upstream| upstream.is_shield).cloned().collect())
     }
 
@@ -32,54 +32,55 @@ impl Shields {
     /// Probes the shields that a request from a front door names as hung.
     pub(crate) fn probe_reported(&self, headers: &HeaderMap) {
         for name in headers.get_all(HUNG_EDGE) {
-            let named = self.0.iter().find(|shield| *name == shield.name);
-            if let Some(liveness) = named.and_then(|shield| shield.guard.liveness.as_ref()) {
+            let reported = self.0.iter().find(|shield| *name == shield.name);
+            if let Some(liveness) = reported.and_then(|shield| shield.guard.liveness.as_ref()) {
                 liveness.record_report();
             }
         }
     }
 
     /// The healthy shields, in the order for this path and site.
-    pub(crate) fn in_order(&self, site: &str, target: &str, now: Instant) -> Vec<&Arc<Upstream>> {
-        let mut alive: Vec<_> = self.0.iter().filter(|shield| shield.guard.is_up(now)).collect();
-        if alive.len() > 1 {
-            alive
-                .sort_by_cached_key(|shield| std::cmp::Reverse(weight(&shield.name, site, target)));
+    pub(crate) fn rank_for(&self, site: &str, target: &str, now: Instant) -> Vec<&Arc<Upstream>> {
+        let mut healthy: Vec<_> = self.0.iter().filter(|shield| shield.guard.is_up(now)).collect();
+        if healthy.len() > 1 {
+            healthy
+                .sort_by_cached_key(|shield| std::cmp::Reverse(rendezvous_weight(&shield.name, site, target)));
         }
-        alive
+        healthy
     }
 }
 
-/// Returns when `upstream` is a shield that hangs. `can_move`: the request may be repeated elsewhere.
+/// Returns when `upstream` is a shield that hangs. `can_failover`: the request may be repeated at
+/// another upstream.
 ///
 /// Cancel-safe.
-pub(crate) async fn wait_until_abandoned(upstream: &Upstream, can_move: bool) -> FetchError {
+pub(crate) async fn wait_until_abandoned(upstream: &Upstream, can_failover: bool) -> FetchError {
     let Some(liveness) = &upstream.guard.liveness else { return pending().await };
     // Boxed, so that fetches from origins do not pay for it.
-    let limit = Box::pin(liveness.wait_until_abandoned(|| can_move)).await;
+    let limit = Box::pin(liveness.wait_until_abandoned(|| can_failover)).await;
     FetchError::HttpResponseTimeout { upstream: upstream.name.clone(), limit }
 }
 
 /// The weight of `shield` for a URL; the largest wins.
 ///
 /// This must never change: edges of different versions and architectures must agree.
-fn weight(shield: &str, site: &str, target: &str) -> u64 {
+fn rendezvous_weight(shield: &str, site: &str, target: &str) -> u64 {
     [shield, site, target].iter().fold(0, |seed, part| xxh3_64_with_seed(part.as_bytes(), seed))
 }
 
 #[cfg(test)]
 mod tests {
-    use super::weight;
+    use super::rendezvous_weight;
 
     const NAMES: [&str; 4] = ["iad-1", "iad-2", "iad-3", "iad-4"];
 
     fn owner<'n>(names: &[&'n str], target: &str) -> &'n str {
-        names.iter().max_by_key(|name| weight(name, "shop", target)).unwrap()
+        names.iter().max_by_key(|name| rendezvous_weight(name, "shop", target)).unwrap()
     }
 
     #[test]
     fn weights_are_the_same_in_every_build() {
-        let weights = NAMES.map(|name| weight(name, "shop", "/a?b=c"));
+        let weights = NAMES.map(|name| rendezvous_weight(name, "shop", "/a?b=c"));
         assert_eq!(
             weights,
             [

@@ -13,15 +13,14 @@ use tokio_util::task::TaskTracker;
 
 use crate::upstream::Upstream;
 use crate::upstream::body::UpstreamBody;
-use crate::upstream::exchange::exchange;
+use crate::upstream::exchange::send_request;
 use crate::upstream::request::OriginRequest;
-use crate::upstream::resilience::bulkhead::Rank;
+use crate::upstream::resilience::bulkhead::RequestKind;
 use crate::upstream::resilience::deadline::Deadline;
-use crate::upstream::resilience::guard::Call;
+use crate::upstream::resilience::guard::UpstreamCall;
 use crate::upstream::resilience::slow_call::CallTimer;
 
-/// The largest response body.
-const MAX_BODY: usize = 64 << 10;
+const MAX_BODY_SIZE: usize = 64 << 10;
 
 /// Sends `request` once, over the connections of `core`. `call` is from the breaker of `upstream`.
 ///
@@ -29,37 +28,37 @@ const MAX_BODY: usize = 64 << 10;
 /// Why there is no complete response within `limit`.
 pub(crate) async fn send_subrequest(
     upstream: &Arc<Upstream>,
-    mut call: Call,
+    mut call: UpstreamCall,
     request: OriginRequest<'_>,
     limit: Duration,
     core: usize,
     tasks: &TaskTracker,
 ) -> Result<Response<Bytes>, String> {
-    let (clock, late) = (&*upstream.clock, |_| format!("no complete response within {limit:?}"));
+    let (clock, timed_out) = (&*upstream.clock, |_| format!("no complete response within {limit:?}"));
     let deadline = Deadline::after(clock.mono(), limit);
-    let permit = timeout(limit, upstream.bulkhead.enter(Rank::Client)).await.map_err(late)?;
+    let permit = timeout(limit, upstream.bulkhead.acquire(RequestKind::Client)).await.map_err(timed_out)?;
     let permit = permit.map_err(|full| format!("the limit {} is reached", full.limit))?;
     upstream.counters.requests.fetch_add(1, Ordering::Relaxed);
-    let began = clock.mono();
-    let mut timer = CallTimer { began, deadline, slow_at: None, call: &mut call, clock };
+    let started_at = clock.mono();
+    let mut timer = CallTimer { started_at, deadline, slow_at: None, call: &mut call, clock };
     let (response, lease) =
-        match exchange(upstream, core, permit, request, &|_, _| {}, &mut timer, tasks).await {
-            Ok(answered) => answered,
-            Err(failed) => {
-                upstream.failed(&failed.error);
-                call.failed(&failed.error, clock.mono());
-                return Err(failed.error.to_string());
+        match send_request(upstream, core, permit, request, &|_, _| {}, &mut timer, tasks).await {
+            Ok(exchanged) => exchanged,
+            Err(failure) => {
+                upstream.record_failure(&failure.error);
+                call.report_error(&failure.error, clock.mono());
+                return Err(failure.error.to_string());
             }
         };
     let ((mut head, ()), now) = (response.into_parts(), clock.mono());
     remove_hop_by_hop(&mut head.headers);
     let mut body = UpstreamBody::new(lease, upstream, &mut head.headers, now);
-    if let Some(call) = call.answered(head.status, Some(now.saturating_duration_since(began)), now)
+    if let Some(call) = call.report_response(head.status, Some(now.saturating_duration_since(started_at)), now)
     {
         body.report_to(call, now);
     }
     let body =
-        timeout(deadline.left(now), Limited::new(body, MAX_BODY).collect()).await.map_err(late)?;
+        timeout(deadline.remaining(now), Limited::new(body, MAX_BODY_SIZE).collect()).await.map_err(timed_out)?;
     let body = body.map_err(|error| format!("its body, which may have 64KiB: {error}"))?;
     Ok(Response::from_parts(head, body.to_bytes()))
 }

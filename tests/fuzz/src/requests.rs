@@ -92,7 +92,7 @@ fn check_escaping(passed: &[u8], raw: &Message) -> Checked {
 }
 
 fn check_fast_path(bytes: &[u8], parsed: Option<&Parsed>) -> Checked {
-    let Some(request) = fast_path::read(bytes, &LIMITS) else { return Ok(()) };
+    let Some(request) = fast_path::parse_request(bytes, &LIMITS) else { return Ok(()) };
     let mut ours = Message { end: End::Complete, ..Message::from_request(&request) };
     if let fast_path::ClientBody::Whole(body) = request.body() {
         ours.body = body.to_vec();
@@ -143,7 +143,7 @@ fn scan_parts(bytes: &[u8], follows: Follows, size: usize) -> Scanned {
         };
         length += part.len() - ahead.len();
         bare_lf |= has_bare_lf;
-        let is_body_over = follows != Follows::Nothing && framing.is_between();
+        let is_body_over = follows != Follows::Nothing && framing.is_between_messages();
         if is_body_over || matches!(framing, Framing::HeadDone) {
             return Scanned { end: End::Complete, length, bare_lf, passed: into.filled().to_vec() };
         }

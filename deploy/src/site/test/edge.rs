@@ -11,7 +11,7 @@ use meridian_config::tls::{CertificateSource, ClearText};
 use meridian_config::units::HumanDuration;
 use meridian_control_wire::explain::Explanation;
 use meridian_edge::error::RunError;
-use meridian_edge::{TestBench, Totals};
+use meridian_edge::{TestBench, EdgeTotals};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -148,7 +148,7 @@ impl TestEdge {
             client.exchange(request.method.clone(), target, &headers, request.body.clone().into());
         let (status, headers, body) = sent.await.map_err(|error| chain(&error))?;
         self.wait_idle().await?;
-        let Totals { mut outcomes, stale_for_errors, origin_requests } = self.bench.read_totals();
+        let EdgeTotals { mut outcomes, stale_for_errors, origin_requests } = self.bench.read_totals();
         outcomes.retain(|name, count| before.outcomes.get(name) != Some(count));
         let is_hit = ["hit", "hit-stale"].iter().any(|name| outcomes.contains_key(name));
         if outcomes.contains_key("hit-stale") && origin_requests == before.origin_requests {

@@ -1,8 +1,9 @@
-//! Bodies that a function passes on or reads. Those that it passes on stream as if there were no function.
+//! Bodies that a function passes on or reads. A body that is passed on streams as if there were no
+//! function.
 //!
 //! # Invariants
-//! - A body is passed on as it came, with its `Content-Encoding`, and read without its codings.
-//! - A worker counts as hostile: it gets no body but those of its own request.
+//! - A body is passed on unchanged, with its `Content-Encoding`, and is decoded for reading.
+//! - A worker is untrusted: it can access only the bodies of its own request.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -17,60 +18,59 @@ use meridian_edge_function::call::CallBody;
 use meridian_edge_function::stream::BodyStream;
 use parking_lot::Mutex;
 
-use crate::access_rules::function::decoded::decode_stream;
+use crate::access_rules::function::decode::decode_stream;
 use crate::access_rules::function::tee::Tee;
 use crate::downstream::body::Body;
 
-/// The number of the client's body, if there is one.
-pub(super) const OF_CLIENT: u32 = 0;
+/// The ID of the client's body, if there is one.
+pub(super) const CLIENT_BODY_ID: u32 = 0;
 
-const USED: &str = "this body was already used, or a clone was read beyond functions.body";
+const ALREADY_USED: &str = "this body was already used, or a clone was read beyond functions.body";
 
-/// See the module.
-pub(super) struct Bodies {
-    /// By number.
+pub(super) struct BodyTable {
+    /// Indexed by ID.
     entries: Mutex<Vec<Entry>>,
     /// `functions.body`
     pub(super) max_buffered: usize,
 }
 
 struct Entry {
-    kept: Kept,
+    slot: Slot,
     codings: Vec<HeaderValue>,
 }
 
-enum Kept {
-    Single(Option<Taken>),
+enum Slot {
+    Single(Option<TakenBody>),
     Shared(Tee),
 }
 
 /// A body for another request, or for the client.
-pub(super) enum Taken {
-    OfClient(ClientBody),
-    OfResponse(Body),
+pub(super) enum TakenBody {
+    Client(ClientBody),
+    Response(Body),
     Stream(BodyStream),
 }
 
-impl Taken {
+impl TakenBody {
     pub(super) fn into_stream(self) -> BodyStream {
         match self {
-            Self::OfClient(body) => wrap_body(body),
-            Self::OfResponse(body) => wrap_body(body),
+            Self::Client(body) => wrap_body(body),
+            Self::Response(body) => wrap_body(body),
             Self::Stream(stream) => stream,
         }
     }
 
     pub(super) fn into_request_body(self) -> ClientBody {
         match self {
-            Self::OfClient(body) => body,
+            Self::Client(body) => body,
             other => ClientBody::Streamed(RequestBody(other.into_stream()).boxed()),
         }
     }
 }
 
-impl Bodies {
-    /// With the body of the client's request, which has these headers.
-    pub(super) fn of_client(
+impl BodyTable {
+    /// Creates the table with the body of the client's request, which has these headers.
+    pub(super) fn with_client_body(
         body: ClientBody,
         headers: &HeaderMap,
         max_buffered: usize,
@@ -78,39 +78,39 @@ impl Bodies {
         let bodies = Self { entries: Mutex::default(), max_buffered };
         let body = match body.is_end_stream() {
             true => CallBody::Empty,
-            false => bodies.add(Taken::OfClient(body), headers),
+            false => bodies.add(TakenBody::Client(body), headers),
         };
         (bodies, body)
     }
 
-    /// Keeps the body of a response with these headers.
-    pub(super) fn keep(&self, body: Body, headers: &HeaderMap) -> CallBody {
+    /// Adds the body of a response with these headers.
+    pub(super) fn add_response(&self, body: Body, headers: &HeaderMap) -> CallBody {
         if body.is_end_stream() {
             return CallBody::Empty;
         }
-        self.add(Taken::OfResponse(body), headers)
+        self.add(TakenBody::Response(body), headers)
     }
 
-    fn add(&self, body: Taken, headers: &HeaderMap) -> CallBody {
+    fn add(&self, body: TakenBody, headers: &HeaderMap) -> CallBody {
         let codings = headers.get_all(CONTENT_ENCODING).iter().cloned().collect();
         let mut entries = self.entries.lock();
-        let number = u32::try_from(entries.len()).unwrap_or(u32::MAX);
+        let id = u32::try_from(entries.len()).unwrap_or(u32::MAX);
         entries.reserve_exact(1); // most requests have one
-        entries.push(Entry { kept: Kept::Single(Some(body)), codings });
-        CallBody::Passed(number)
+        entries.push(Entry { slot: Slot::Single(Some(body)), codings });
+        CallBody::Passed(id)
     }
 
     /// Lets a body be used several times.
-    pub(super) fn share(&self, number: u32) {
-        if let Some(entry) = self.entries.lock().get_mut(number as usize) {
+    pub(super) fn share(&self, id: u32) {
+        if let Some(entry) = self.entries.lock().get_mut(id as usize) {
             entry.share(self.max_buffered);
         }
     }
 
     /// Takes a body for the message with these headers.
-    pub(super) fn take(&self, number: u32, headers: &mut HeaderMap) -> Result<Taken, &'static str> {
+    pub(super) fn take(&self, id: u32, headers: &mut HeaderMap) -> Result<TakenBody, &'static str> {
         let mut entries = self.entries.lock();
-        let entry = entries.get_mut(number as usize).ok_or(USED)?;
+        let entry = entries.get_mut(id as usize).ok_or(ALREADY_USED)?;
         if !entry.codings.is_empty() {
             headers.remove(CONTENT_ENCODING);
             headers.extend(entry.codings.iter().map(|coding| (CONTENT_ENCODING, coding.clone())));
@@ -118,7 +118,7 @@ impl Bodies {
         entry.take()
     }
 
-    /// The same for a body that the function sends in a request.
+    /// Takes a body that the function sends in a request.
     pub(super) fn take_for_request(
         &self,
         body: CallBody,
@@ -126,18 +126,18 @@ impl Bodies {
     ) -> Result<ClientBody, &'static str> {
         let taken = match body {
             CallBody::Empty => return Ok(ClientBody::None),
-            CallBody::Bytes(bytes) => Taken::Stream(bytes.into()),
-            CallBody::Stream(stream) => Taken::Stream(stream),
-            CallBody::Passed(number) => self.take(number, headers)?,
+            CallBody::Bytes(bytes) => TakenBody::Stream(bytes.into()),
+            CallBody::Stream(stream) => TakenBody::Stream(stream),
+            CallBody::Passed(id) => self.take(id, headers)?,
         };
         Ok(taken.into_request_body())
     }
 
     /// Opens a body for the function to read.
-    pub(super) fn open(&self, number: u32) -> Result<BodyStream, String> {
+    pub(super) fn open(&self, id: u32) -> Result<BodyStream, String> {
         let mut entries = self.entries.lock();
-        let entry = entries.get_mut(number as usize).ok_or(USED)?;
-        if matches!(entry.kept, Kept::Single(Some(Taken::OfClient(_)))) {
+        let entry = entries.get_mut(id as usize).ok_or(ALREADY_USED)?;
+        if matches!(entry.slot, Slot::Single(Some(TakenBody::Client(_)))) {
             entry.share(self.max_buffered); // it may go to the origin if the function fails
         }
         decode_stream(entry.take()?.into_stream(), &entry.codings)
@@ -146,22 +146,22 @@ impl Bodies {
 
 impl Entry {
     fn share(&mut self, max_bytes: usize) {
-        if let Kept::Single(body) = &mut self.kept
+        if let Slot::Single(body) = &mut self.slot
             && let Some(body) = body.take()
         {
-            self.kept = Kept::Shared(Tee::new(body.into_stream(), max_bytes));
+            self.slot = Slot::Shared(Tee::new(body.into_stream(), max_bytes));
         }
     }
 
-    fn take(&mut self) -> Result<Taken, &'static str> {
-        match &mut self.kept {
-            Kept::Single(body) => body.take().ok_or(USED),
-            Kept::Shared(tee) => tee.open_reader().map(Taken::Stream).ok_or(USED),
+    fn take(&mut self) -> Result<TakenBody, &'static str> {
+        match &mut self.slot {
+            Slot::Single(body) => body.take().ok_or(ALREADY_USED),
+            Slot::Shared(tee) => tee.open_reader().map(TakenBody::Stream).ok_or(ALREADY_USED),
         }
     }
 }
 
-/// Without its trailers.
+/// Converts a body into a stream, and drops its trailers.
 fn wrap_body<B>(mut body: B) -> BodyStream
 where
     B: HttpBody<Data = Bytes, Error: std::fmt::Display> + Send + Unpin + 'static,
@@ -207,13 +207,13 @@ mod tests {
     #[tokio::test]
     async fn only_clones_and_the_body_of_the_client_can_be_used_after_reading() {
         let headers = &mut HeaderMap::new();
-        let sent = Taken::Stream(Bytes::from("hello").into()).into_request_body();
-        let (bodies, _) = Bodies::of_client(sent, headers, 5);
+        let sent = TakenBody::Stream(Bytes::from("hello").into()).into_request_body();
+        let (bodies, _) = BodyTable::with_client_body(sent, headers, 5);
         for _ in 0..2 {
-            bodies.keep(Body::whole("hello".into()), headers);
+            bodies.add_response(Body::full("hello".into()), headers);
         }
         bodies.share(1);
-        for (number, is_kept) in [(OF_CLIENT, true), (1, true), (2, false)] {
+        for (number, is_kept) in [(CLIENT_BODY_ID, true), (1, true), (2, false)] {
             assert_eq!(bodies.open(number).unwrap().read_all(5).await.unwrap(), "hello");
             assert_eq!(bodies.take(number, headers).is_ok(), is_kept, "{number}");
         }

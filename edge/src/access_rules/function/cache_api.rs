@@ -16,19 +16,19 @@ use meridian_edge_rules::decide::Lookup;
 use meridian_edge_rules::exchange::{Exchange, RequestView, ResponseView};
 use meridian_edge_rules::verdict::Source;
 
-use crate::access_rules::function::decoded::decoded;
-use crate::access_rules::function::fields::hash_parts;
+use crate::access_rules::function::decode::decode_bytes;
+use crate::access_rules::function::headers::hash_parts;
 use crate::downstream::body::Body;
-use crate::fetch::storing::{prepare, whole};
-use crate::functions::cache_entry::{explain_refusal, filter_entry_headers, remove_encodings};
+use crate::fetch::storing::{prepare_head, build_entry};
+use crate::functions::cache_entry::{explain_rejection, filter_entry_headers, remove_encodings};
 use crate::functions::cache_sources::CacheSources;
 use crate::http::destination::Destination;
-use crate::purge::seen_as::SeenAs;
-use crate::purge::tags::labels;
+use crate::purge::client_targets::ClientTargets;
+use crate::purge::tags::hash_labels;
 use crate::respond;
 use crate::site::cache_key::{KeyInput, build_key};
 use crate::site::identity::identify;
-use crate::site::rules::Matched;
+use crate::site::rules::RuleSet;
 use crate::site::verdict::SiteRequest;
 use crate::site::visitor::Visitor;
 use crate::site::{Site, evaluate};
@@ -44,7 +44,7 @@ pub(super) struct CacheSlot<'a> {
     /// `None`: `caches.default`.
     pub(super) name: Option<&'a str>,
     pub(super) url: &'a Uri,
-    /// The host by which purges know it.
+    /// The host that purges match.
     pub(super) host: &'a str,
     pub(super) client: CacheClient<'a>,
 }
@@ -54,27 +54,27 @@ pub(super) struct CacheClient<'a> {
     pub(super) headers: &'a HeaderMap,
     pub(super) visitor: &'a Visitor,
     /// The access rules that it has passed.
-    pub(super) guards: Matched,
+    pub(super) guards: RuleSet,
     /// The URL that it has passed them for, if they decide by that.
     pub(super) admitted_to: Option<String>,
     /// Its URL before a rewrite to this one.
-    pub(super) seen_as: Option<&'a SeenAs>,
+    pub(super) client_targets: Option<&'a ClientTargets>,
 }
 
 impl CacheSlot<'_> {
     /// The key for `client`, and the rules that match.
-    fn build_key(&self, client: &CacheClient<'_>) -> (CacheKey, Matched) {
+    fn build_key(&self, client: &CacheClient<'_>) -> (CacheKey, RuleSet) {
         let Self { site, url, .. } = *self;
         let (destination, scheme) = (Destination::resolve(url), url.scheme_str().unwrap_or("http"));
         let matched =
-            evaluate::matched(site, &Method::GET, &destination, client.headers, client.visitor);
+            evaluate::match_rules(site, &Method::GET, &destination, client.headers, client.visitor);
         // The whole URL, as the site may leave the host or parameters out of its keys.
         let entry = format!("{:?} {:?} {url}", self.name, client.admitted_to);
         let guards = site.rules.names(client.guards).map(|(name, _)| name);
         let part = format!("cache-{}", hash_parts([entry.as_str()].into_iter().chain(guards)));
         let input = KeyInput {
             host: Some(self.host),
-            seen_as: client.seen_as,
+            client_targets: client.client_targets,
             function_part: Some(&part),
             ..KeyInput::new(site, scheme, &destination, client.headers, matched)
         };
@@ -86,7 +86,7 @@ impl CacheSlot<'_> {
         let Self { core, site, .. } = *self;
         let ((key, matched), now) = (self.build_key(&self.client), core.now());
         let may_miss_purges =
-            site.lost(matched, now.mono).is_some_and(|loss| loss != ControlLoss::ServeStale);
+            site.control_loss(matched, now.mono).is_some_and(|loss| loss != ControlLoss::ServeStale);
         let mut request = remove_encodings(request);
         let Lookup::Found(stored) = core.edge.store.lookup(key.as_str(), &request, now) else {
             return None;
@@ -131,7 +131,7 @@ impl CacheSlot<'_> {
         let ticket = core.issue_ticket(&key);
         let bytes = if let CallBody::Bytes(bytes) = &reply.body { bytes } else { &Bytes::new() };
         // The next client may not accept the encoding that the function chose.
-        let bytes = decoded(bytes, &reply.headers, edge.functions.max_body)
+        let bytes = decode_bytes(bytes, &reply.headers, edge.functions.max_body)
             .map_err(|_why| "its body cannot be decoded within functions.body")?;
         reply.headers.remove(CONTENT_ENCODING);
         site.rules.remove_variable_headers(&mut reply.headers);
@@ -140,19 +140,19 @@ impl CacheSlot<'_> {
         let times = Exchange { sent: now, received: now, is_age_sure: false };
         // `Vary` compares the headers of the key, but the body was made for the client.
         let identity = &identify(site, matched, self.client.headers, &[]);
-        let judged = SiteRequest { site, matched, headers: &request, identity, options: None };
-        let verdict = judged.judge(Source::CacheApi, &response, &times);
+        let site_request = SiteRequest { site, matched, headers: &request, identity, options: None };
+        let verdict = site_request.judge(Source::CacheApi, &response, &times);
         let mut head =
-            verdict.new.map_err(|why| explain_refusal(why, &site.policy))?.finish(|| headers);
+            verdict.new.map_err(|reason| explain_rejection(reason, &site.policy))?.finish(|| headers);
         if bytes.len() as u64 > edge.settings().cache.max_body.get() {
             return Err("its body exceeds cache.max_body");
         }
-        let surrogate = prepare(site, &mut head, &times);
-        let own = labels(&edge.epochs, || key.resource(), &surrogate, &head.headers);
+        let surrogate = prepare_head(site, &mut head, &times);
+        let own_tags = hash_labels(&edge.epochs, || key.resource(), &surrogate, &head.headers);
         let mark =
-            self.sources.build_mark(&edge.epochs, &edge.store, &key, &own, self.client.headers)?;
-        let body = StoredBody::kept(&[bytes], &edge.memory_files, &edge.memory).await;
-        edge.store.commit(&ticket, whole(site, &key, head, &surrogate, body, mark), &request);
+            self.sources.build_mark(&edge.epochs, &edge.store, &key, &own_tags, self.client.headers)?;
+        let body = StoredBody::from_chunks(&[bytes], &edge.memory_files, &edge.memory).await;
+        edge.store.commit(&ticket, build_entry(site, &key, head, &surrogate, body, mark), &request);
         Ok(())
     }
 
@@ -162,15 +162,15 @@ impl CacheSlot<'_> {
         let public = CacheClient {
             headers: &HeaderMap::new(),
             visitor: &Visitor::UNKNOWN,
-            guards: Matched::NONE,
+            guards: RuleSet::NONE,
             admitted_to: None,
-            seen_as: None,
+            client_targets: None,
         };
         let mut existed = false;
         for (key, _) in [&self.client, &public].map(|client| self.build_key(client)) {
             let key = key.as_str();
             existed |=
-                store.variants(key).iter().any(|stored| store.usable(key, stored, now).is_some());
+                store.variants(key).iter().any(|stored| store.usable_view(key, stored, now).is_some());
             if !self.core.is_rehearsal() {
                 store.invalidate(key);
             }

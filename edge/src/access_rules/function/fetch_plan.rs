@@ -8,23 +8,22 @@ use meridian_edge_function::call::Call;
 use meridian_edge_rules::identity::is_credential_header;
 use url::Url;
 
-use crate::access_rules::function::fields::{Fields, hash_parts};
+use crate::access_rules::function::headers::{ClientHeaders, hash_parts};
 use crate::functions::cache_options::CacheOptions;
 use crate::functions::external::{is_at_origin, remove_client_headers};
-use crate::http::host::{folded, without_port};
+use crate::http::host::{normalize_authority, without_port};
 use crate::http::signed::is_signed;
 use crate::site::Site;
 use crate::state::Edge;
 use crate::store::key::REPLACES_QUERY;
-use crate::upstream::peer_edges::BYPASSES_SHIELD;
+use crate::upstream::shield_protocol::BYPASSES_SHIELD;
 
-/// See the module.
 pub(super) struct FetchPlan {
     pub(super) site: Arc<Site>,
-    /// Whether that is one of [`Site::external`].
+    /// Whether `site` is one of [`Site::external`].
     pub(super) is_external: bool,
     pub(super) headers: HeaderMap,
-    pub(super) said: Option<Arc<str>>,
+    pub(super) function_key: Option<Arc<str>>,
     /// The credentials among `headers` that are not the client's.
     pub(super) credentials: Vec<HeaderName>,
     pub(super) options: Option<Arc<CacheOptions>>,
@@ -35,7 +34,7 @@ pub(super) struct Caller<'a> {
     pub(super) edge: &'a Edge,
     pub(super) site: &'a Arc<Site>,
     pub(super) authority: &'a str,
-    pub(super) fields: &'a Fields,
+    pub(super) headers: &'a ClientHeaders,
     pub(super) warn: &'a dyn Fn(&str),
 }
 
@@ -57,13 +56,13 @@ impl Caller<'_> {
     /// The site that has this host: the function's own, or another one of this CDN.
     fn find_site(&self, scheme: &str, authority: &str) -> Result<Arc<Site>, String> {
         if authority == self.authority
-            || folded(authority) == folded(self.authority)
-            || self.edge.knows(self.site, authority)
+            || normalize_authority(authority) == normalize_authority(self.authority)
+            || self.edge.is_configured_host(self.site, authority)
         {
             return Ok(Arc::clone(self.site));
         }
         let host = without_port(authority).unwrap_or_default();
-        self.edge.sites.load().claimed(host).cloned().ok_or_else(|| {
+        self.edge.sites.load().by_host(host).cloned().ok_or_else(|| {
             format!(
                 "no site of this CDN has the host {host}: to fetch from it, add \
                  \"{scheme}://{authority}\" to function.fetch_origins"
@@ -74,7 +73,7 @@ impl Caller<'_> {
     /// # Errors
     /// If the host is not allowed, or an option is invalid.
     pub(super) fn plan_fetch(&self, call: &mut Call, url: &Uri) -> Result<FetchPlan, String> {
-        let Self { fields, warn, .. } = *self;
+        let Self { headers: client_headers, warn, .. } = *self;
         let authority = url.authority().map_or("", |authority| authority.as_str());
         let (site, is_external) = match self.find_external(url)? {
             Some(site) => (Arc::clone(site), true),
@@ -85,19 +84,19 @@ impl Caller<'_> {
             warn("fetch(): cache options are ignored for another site of this CDN");
         }
         if is_external {
-            remove_client_headers(call, &fields.shown, warn);
+            remove_client_headers(call, &client_headers.visible, warn);
         }
         // Whether the edge applies conditions and ranges to the function's response.
-        let answers = !is_external
+        let handles_ranges = !is_external
             && matches!(call.method, Method::GET | Method::HEAD)
             && self.site.function.as_ref().is_some_and(|function| !function.config.sees_ranges);
-        fields.report_dropped(call, answers, warn);
-        let (mut headers, mut said) =
-            fields.for_fetch(&call.headers, &call.options.assigned_headers, answers);
+        client_headers.report_dropped(call, handles_ranges, warn);
+        let (mut headers, mut function_key) =
+            client_headers.for_fetch(&call.headers, &call.options.assigned_headers, handles_ranges);
         if is_external {
-            fields.remove_fixed(&mut headers);
+            client_headers.remove_fixed(&mut headers);
         }
-        let credentials = list_own_credentials(&headers, &fields.shown);
+        let credentials = list_own_credentials(&headers, &client_headers.visible);
         if let Some(options) = options.as_mut().filter(|options| options.wants_caching()) {
             options.has_own_credentials = credentials.contains(&AUTHORIZATION);
             if options.has_own_credentials && options.key.is_none() && is_signed(&headers) {
@@ -105,26 +104,26 @@ impl Caller<'_> {
             }
         }
         if is_external || options.is_some() {
-            said = Some(format_key_part(url, said.as_deref(), options.as_ref(), is_external));
+            function_key = Some(format_key_part(url, function_key.as_deref(), options.as_ref(), is_external));
         }
         Ok(FetchPlan {
             site,
             is_external,
             headers,
-            said,
+            function_key,
             credentials,
             options: options.map(Arc::new),
         })
     }
 }
 
-fn list_own_credentials(sent: &HeaderMap, of_client: &HeaderMap) -> Vec<HeaderName> {
-    let is_of_client = |name: &HeaderName| {
+fn list_own_credentials(sent: &HeaderMap, client_headers: &HeaderMap) -> Vec<HeaderName> {
+    let is_from_client = |name: &HeaderName| {
         // Scripts join several lines into one.
-        let values = sent.get(name).zip(of_client.get(name));
+        let values = sent.get(name).zip(client_headers.get(name));
         values.is_some_and(|(sent, received)| sent.as_bytes().starts_with(received.as_bytes()))
     };
-    sent.keys().filter(|name| is_credential_header(name) && !is_of_client(name)).cloned().collect()
+    sent.keys().filter(|name| is_credential_header(name) && !is_from_client(name)).cloned().collect()
 }
 
 /// `headers` is the hash of those that the function has set.

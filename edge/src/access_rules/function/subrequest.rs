@@ -1,4 +1,5 @@
-//! How the requests of a function come back to the steps of [`crate::request`], which are above this module.
+//! The callback through which subrequests re-enter [`crate::request`], which depends on this
+//! module.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -6,16 +7,15 @@ use std::sync::Arc;
 use http::{Request, Response};
 use meridian_control_node::client_body::ClientBody;
 
-use crate::access_rules::progress::Clearance;
+use crate::access_rules::progress::AccessContext;
 use crate::downstream::body::Body;
 use crate::downstream::request_state::RequestState;
 use crate::site::Site;
 use crate::state::Core;
 
-/// A response on its way.
-pub(crate) type Answering = Pin<Box<dyn Future<Output = Response<Body>> + Send>>;
+pub(crate) type SubrequestFuture = Pin<Box<dyn Future<Output = Response<Body>> + Send>>;
 
-/// Takes a subrequest through the steps of a request. On the function's own site these are the access rules and the
-/// cache, on another site all of them.
+/// Runs the request phases for a subrequest: access rules and cache on the function's own site, all
+/// phases on another site.
 pub(crate) type SubrequestHandler =
-    fn(&Arc<Core>, &Arc<Site>, Request<ClientBody>, RequestState<'static>, Clearance) -> Answering;
+    fn(&Arc<Core>, &Arc<Site>, Request<ClientBody>, RequestState<'static>, AccessContext) -> SubrequestFuture;

@@ -10,7 +10,6 @@ use bytes::Bytes;
 use meridian_edge_function::stream::{BodyStream, Chunk};
 use parking_lot::Mutex;
 
-/// See the module.
 pub(super) struct Tee {
     window: Arc<Mutex<Window>>,
     length: Option<u64>,
@@ -19,7 +18,7 @@ pub(super) struct Tee {
 struct Window {
     source: Result<BodyStream, String>,
     chunks: VecDeque<Bytes>,
-    /// The number of chunks before them.
+    /// The number of chunks that were dropped before `chunks`.
     dropped: usize,
     bytes: usize,
     max_bytes: usize,
@@ -67,7 +66,7 @@ impl Window {
     }
 
     fn poll_source(&mut self, context: &Context<'_>) -> Poll<Chunk> {
-        let source = self.source.as_mut().map_err(|why| why.clone())?;
+        let source = self.source.as_mut().map_err(|error| error.clone())?;
         let mut wakers = self.readers.0.lock();
         if !wakers.iter().any(|waker| waker.will_wake(context.waker())) {
             wakers.push(context.waker().clone());
@@ -78,7 +77,7 @@ impl Window {
         waker.wake();
         match &chunk {
             Ok(None) => {}
-            Err(why) => self.source = Err(why.clone()),
+            Err(error) => self.source = Err(error.clone()),
             Ok(Some(data)) => {
                 // Before the new chunk is added: a read that fails at the limit has then dropped nothing.
                 while let Some(oldest) = self.chunks.pop_front_if(|_| self.bytes > self.max_bytes) {

@@ -1,4 +1,4 @@
-//! Metrics of the control plane: whether it answers, how old the purge state is, and the effect on
+//! Metrics of the control plane: reachability, staleness of the purge state, and the effect on
 //! requests.
 
 use std::fmt;
@@ -8,14 +8,14 @@ use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Unit;
 
-use crate::admin::metrics::{Reader, counter, gauge, load};
+use crate::admin::metrics::{EdgeCollector, write_counter, write_gauge, load};
 use crate::admin::series_limit::{Labels, SeriesLimit};
-use crate::site::counters::Lagging;
+use crate::site::counters::LagAction;
 
-impl Reader {
+impl EdgeCollector {
     /// The age of the purge state; infinite before the first purges are known. An edge without a
     /// control plane does not have this metric.
-    fn staleness(
+    fn encode_staleness(
         &self,
         limit: &mut SeriesLimit,
         encoder: &mut DescriptorEncoder<'_>,
@@ -30,16 +30,16 @@ impl Reader {
             Some(&Unit::Seconds),
             MetricType::Gauge,
         )?;
-        let known = self.0.control_staleness();
-        ConstGauge::new(known.map_or(f64::INFINITY, |known| known.as_secs_f64())).encode(metric)?;
-        if let Some(left) = self.0.lag.lease_left(self.0.clock.mono()) {
+        let staleness = self.0.control_staleness();
+        ConstGauge::new(staleness.map_or(f64::INFINITY, |staleness| staleness.as_secs_f64())).encode(metric)?;
+        if let Some(remaining) = self.0.lag.lease_left(self.0.clock.mono()) {
             let metric = encoder.encode_descriptor(
                 "edge_control_lease",
                 "Remaining time of the lease. At 0, fail_closed routes use no cached response",
                 Some(&Unit::Seconds),
                 MetricType::Gauge,
             )?;
-            ConstGauge::new(left.as_secs_f64()).encode(metric)?;
+            ConstGauge::new(remaining.as_secs_f64()).encode(metric)?;
         }
         let metric = encoder.encode_descriptor(
             "edge_control_lag_requests",
@@ -50,43 +50,43 @@ impl Reader {
         )?;
         let sites = self.0.sites.load();
         let rows = sites.all().iter().flat_map(|site| {
-            Lagging::ALL.map(|done| {
-                let value = site.counters.iter().map(|core| core.lagging(done).map_or(0, load));
-                (Labels::new(&site.name).with_kind("done", done.token()), value.sum::<u64>())
+            LagAction::ALL.map(|action| {
+                let value = site.counters.iter().map(|core| core.lag_counter(action).map_or(0, load));
+                (Labels::new(&site.name).with_kind("done", action.as_str()), value.sum::<u64>())
             })
         });
         limit.encode_counters("edge_control_lag_requests", metric, rows)
     }
 
-    pub(super) fn control(
+    pub(super) fn encode_control_plane(
         &self,
         limit: &mut SeriesLimit,
         encoder: &mut DescriptorEncoder<'_>,
     ) -> fmt::Result {
-        self.staleness(limit, encoder)?;
-        gauge(
+        self.encode_staleness(limit, encoder)?;
+        write_gauge(
             encoder,
             "edge_control_reachable",
             "1 while a control replica answers, else 0: the edge serves with its current state",
             None,
             load(&self.0.counters.control_reachable),
         )?;
-        gauge(
+        write_gauge(
             encoder,
             "edge_control_refused",
             "1 while the control plane refuses this edge, which then gets no purges: check \
              control.token_file",
             None,
-            u64::from(self.0.counters.control_refusal.lock().is_some()),
+            u64::from(self.0.counters.control_rejection.lock().is_some()),
         )?;
-        counter(
+        write_counter(
             encoder,
             "edge_registrations",
             "Registrations with the control plane. More than one: it has forgotten this edge, or \
              another edge uses its name",
             load(&self.0.counters.registrations),
         )?;
-        counter(
+        write_counter(
             encoder,
             "edge_control_rotations",
             "Changes to another control replica, because one failed, was silent or behind, or \

@@ -7,55 +7,55 @@ use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::gauge::ConstGauge;
 
-use crate::admin::metrics::Reader;
+use crate::admin::metrics::EdgeCollector;
 use crate::site::outcome::Outcome;
 use crate::state::Edge;
 
 /// The hit ratio since the start and its estimates; empty while there is too little data.
 #[derive(Default)]
-pub(crate) struct Estimates {
+pub(crate) struct HitRatioEstimates {
     pub(crate) by_memory: Vec<HitRatioEstimate>,
     /// Also empty without a disk.
     pub(crate) by_disk: Vec<DiskHitRatioEstimate>,
 }
 
-impl Estimates {
-    pub(crate) fn of(edge: &Edge) -> Self {
-        let Some(misses) = edge.ghosts.misses() else { return Self::default() };
+impl HitRatioEstimates {
+    pub(crate) fn for_edge(edge: &Edge) -> Self {
+        let Some(misses) = edge.hit_estimator.miss_ratios() else { return Self::default() };
         let sites = edge.sites.load();
         let (mut requests, mut hits) = (0, 0);
         for counters in sites.all().iter().flat_map(|site| site.counters.iter()) {
             requests += counters.requests();
-            let of = Outcome::ALL.into_iter().filter(|outcome| outcome.is_hit());
-            hits += of.map(|outcome| counters.outcome(outcome)).sum::<u64>();
+            let hit_outcomes = Outcome::ALL.into_iter().filter(|outcome| outcome.is_hit());
+            hits += hit_outcomes.map(|outcome| counters.read_outcome(outcome)).sum::<u64>();
         }
         if requests == 0 {
             return Self::default();
         }
-        let missed = 1.0 - hits as f64 / requests as f64;
-        let hit_ratio = |times: f64| (1.0 - missed * times).clamp(0.0, 1.0);
+        let miss_ratio = 1.0 - hits as f64 / requests as f64;
+        let hit_ratio = |factor: f64| (1.0 - miss_ratio * factor).clamp(0.0, 1.0);
         let by_memory = misses.by_memory.iter();
         let by_disk = misses.by_disk.iter();
         Self {
             by_memory: by_memory
-                .map(|(memory, times)| HitRatioEstimate {
+                .map(|(memory, factor)| HitRatioEstimate {
                     memory: *memory,
-                    hit_ratio: hit_ratio(*times),
+                    hit_ratio: hit_ratio(*factor),
                 })
                 .collect(),
             by_disk: by_disk
-                .map(|(disk, times)| DiskHitRatioEstimate {
+                .map(|(disk, factor)| DiskHitRatioEstimate {
                     disk: *disk,
-                    hit_ratio: hit_ratio(*times),
+                    hit_ratio: hit_ratio(*factor),
                 })
                 .collect(),
         }
     }
 }
 
-impl Reader {
-    pub(crate) fn estimate(&self, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
-        let Estimates { by_memory, by_disk } = Estimates::of(&self.0);
+impl EdgeCollector {
+    pub(crate) fn encode_estimates(&self, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
+        let HitRatioEstimates { by_memory, by_disk } = HitRatioEstimates::for_edge(&self.0);
         if !by_memory.is_empty() {
             let mut metric = encoder.encode_descriptor(
                 "edge_estimated_hit_ratio",

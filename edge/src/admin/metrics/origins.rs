@@ -1,4 +1,5 @@
-//! Metrics of origins and shields. For those beyond `metrics.max_label_values`, a state is the worst of all.
+//! Metrics of origins and shields. Those beyond `metrics.max_label_values` share a series, which
+//! reports their worst state.
 
 use std::fmt;
 
@@ -6,14 +7,14 @@ use prometheus_client::encoding::{DescriptorEncoder, MetricEncoder};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Unit;
 
-use crate::admin::metrics::{Reader, load};
+use crate::admin::metrics::{EdgeCollector, load};
 use crate::admin::series_limit::{Labels, SeriesLimit};
 use crate::error::FetchError;
 use crate::upstream::Upstream;
-use crate::upstream::resilience::breaker::{Phase, Reason};
-use crate::upstream::resilience::guard::Guard;
+use crate::upstream::resilience::breaker::{BreakerPhase, TransitionReason};
+use crate::upstream::resilience::guard::UpstreamGuard;
 
-impl Reader {
+impl EdgeCollector {
     pub(super) fn encode_origins(
         &self,
         limit: &mut SeriesLimit,
@@ -23,12 +24,12 @@ impl Reader {
         // Shields come first: they are few, and serve all sites.
         let shields = upstreams.iter().filter(|upstream| upstream.is_shield);
         limit.update_owners(shields.chain(&upstreams).map(|upstream| upstream.name.as_str()));
-        self.upstreams(limit, encoder)?;
-        self.guards(limit, encoder)?;
-        self.breakers(limit, encoder)
+        self.encode_upstreams(limit, encoder)?;
+        self.encode_resilience(limit, encoder)?;
+        self.encode_breakers(limit, encoder)
     }
 
-    fn upstreams(
+    fn encode_upstreams(
         &self,
         limit: &mut SeriesLimit,
         encoder: &mut DescriptorEncoder<'_>,
@@ -67,14 +68,14 @@ impl Reader {
                 |upstream| u64::from(upstream.bulkhead.waiting()),
             ),
             ("edge_upstream_idle_connections", "Idle connections to an origin", |upstream| {
-                upstream.idle() as u64
+                upstream.idle_count() as u64
             }),
         ];
         for (name, help, read) in gauges {
             let metric = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
             limit.encode_gauges(
                 metric,
-                all().map(|upstream| (label(upstream), read(upstream))),
+                all().map(|upstream| (upstream_labels(upstream), read(upstream))),
                 |_, a, b| a + b,
             )?;
         }
@@ -87,20 +88,20 @@ impl Reader {
         )?;
         let rows = all().flat_map(|upstream| {
             let errors = FetchError::TOKENS.iter().zip(&upstream.counters.errors);
-            errors.map(|(token, count)| (label(upstream).with_kind("error", token), load(count)))
+            errors.map(|(token, count)| (upstream_labels(upstream).with_kind("error", token), load(count)))
         });
         limit.encode_counters("edge_fetch_errors", metric, rows)
     }
 
     /// Metrics of retries, health checks, deadlines and breakers.
-    fn guards(&self, limit: &mut SeriesLimit, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
-        type Read = fn(&Guard) -> u64;
+    fn encode_resilience(&self, limit: &mut SeriesLimit, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
+        type Read = fn(&UpstreamGuard) -> u64;
         let counters: [(&str, &str, Read); 6] = [
             (
                 "edge_upstream_asked",
                 "Requests to an origin, without retries and replays. The ratio of attempts to \
                  these is the amplification",
-                |guard| load(&guard.counters.asked),
+                |guard| load(&guard.counters.requests),
             ),
             (
                 "edge_upstream_retries",
@@ -110,7 +111,7 @@ impl Reader {
             (
                 "edge_upstream_retries_denied",
                 "Retries that the budget refused. A rise: the origin fails all the time",
-                |guard| load(&guard.counters.unbudgeted),
+                |guard| load(&guard.counters.retries_denied),
             ),
             (
                 "edge_upstream_replays",
@@ -122,7 +123,7 @@ impl Reader {
                 "edge_breaker_refusals",
                 "Requests that an open breaker rejected. Clients got a stale response or a 503. \
                  Check the origin",
-                |guard| load(&guard.counters.refused),
+                |guard| load(&guard.counters.rejected),
             ),
             (
                 "edge_upstream_failed_checks",
@@ -142,7 +143,7 @@ impl Reader {
             None,
             MetricType::Gauge,
         )?;
-        let rows = all().map(|upstream| (label(upstream), u64::from(upstream.guard.is_up(now))));
+        let rows = all().map(|upstream| (upstream_labels(upstream), u64::from(upstream.guard.is_up(now))));
         limit.encode_gauges(metric, rows, |_, a, b| a.min(b))?;
         let metric = encoder.encode_descriptor(
             "edge_upstream_first_byte_timeout",
@@ -151,11 +152,11 @@ impl Reader {
             MetricType::Gauge,
         )?;
         let rows =
-            all().map(|upstream| (label(upstream), upstream.guard.first_byte(now).as_secs_f64()));
+            all().map(|upstream| (upstream_labels(upstream), upstream.guard.first_byte_timeout(now).as_secs_f64()));
         limit.encode_gauges(metric, rows, |_, a, b| a.max(b))
     }
 
-    fn breakers(
+    fn encode_breakers(
         &self,
         limit: &mut SeriesLimit,
         encoder: &mut DescriptorEncoder<'_>,
@@ -171,13 +172,13 @@ impl Reader {
         let all = || upstreams.iter();
         let rows = all().flat_map(|upstream| {
             let phase = upstream.guard.breaker(now).phase;
-            Phase::ALL.map(|state| {
-                (label(upstream).with_kind("state", state.token()), u64::from(state == phase))
+            BreakerPhase::ALL.map(|state| {
+                (upstream_labels(upstream).with_kind("state", state.as_str()), u64::from(state == phase))
             })
         });
         // `_other` is closed only if all its breakers are, which the alert relies on.
         let merge = |labels: Labels<'_>, a: u64, b: u64| {
-            if labels.has_kind(Phase::Closed.token()) { a.min(b) } else { a.max(b) }
+            if labels.has_kind(BreakerPhase::Closed.as_str()) { a.min(b) } else { a.max(b) }
         };
         limit.encode_gauges(metric, rows, merge)?;
         let metric = encoder.encode_descriptor(
@@ -187,11 +188,11 @@ impl Reader {
             MetricType::Gauge,
         )?;
         let rows = all().flat_map(|upstream| {
-            let why = upstream.guard.breaker(now).why;
-            Reason::ALL.map(|reason| {
+            let last_reason = upstream.guard.breaker(now).last_reason;
+            TransitionReason::ALL.map(|reason| {
                 (
-                    label(upstream).with_kind("reason", reason.token()),
-                    u64::from(Some(reason) == why),
+                    upstream_labels(upstream).with_kind("reason", reason.as_str()),
+                    u64::from(Some(reason) == last_reason),
                 )
             })
         });
@@ -203,9 +204,9 @@ impl Reader {
             MetricType::Counter,
         )?;
         let rows = all().flat_map(|upstream| {
-            let changes = Reason::ALL.iter().zip(&upstream.guard.counters.changes);
+            let changes = TransitionReason::ALL.iter().zip(&upstream.guard.counters.changes);
             changes.map(|(reason, count)| {
-                (label(upstream).with_kind("reason", reason.token()), load(count))
+                (upstream_labels(upstream).with_kind("reason", reason.as_str()), load(count))
             })
         });
         limit.encode_counters("edge_breaker_changes", metric, rows)?;
@@ -228,11 +229,11 @@ impl Reader {
         read: impl Fn(&Upstream) -> u64,
     ) -> fmt::Result {
         let upstreams = self.0.list_upstreams();
-        let rows = upstreams.iter().map(|upstream| (label(upstream), read(upstream)));
+        let rows = upstreams.iter().map(|upstream| (upstream_labels(upstream), read(upstream)));
         limit.encode_counters(name, metric, rows)
     }
 }
 
-fn label(upstream: &Upstream) -> Labels<'_> {
+fn upstream_labels(upstream: &Upstream) -> Labels<'_> {
     Labels::new(&upstream.name)
 }

@@ -7,50 +7,50 @@ use http::Uri;
 use meridian_control_node::sys;
 use url::{Position, Url};
 
-use crate::access_rules::function::decoded::decoded;
+use crate::access_rules::function::decode::decode_bytes;
 use crate::site::Site;
 use crate::state::Edge;
-use crate::store::header_lines::Fields as _;
+use crate::store::header_lines::HeaderFormat as _;
 use crate::store::key::resource;
-use crate::store::{MAX_COPY, Stored};
+use crate::store::{MAX_LAST_RESORT_SIZE, CacheObject};
 
 const MAX_ASSETS: usize = 200;
 const MAX_URL_LENGTH: usize = 2_048;
 
-/// URLs if `target` is one, or else paths.
+/// Returns absolute URLs if `target` is absolute, and paths otherwise.
 pub(super) async fn list_assets(
     edge: &Edge,
     site: &Site,
     target: &Uri,
-    page: Stored,
+    page: CacheObject,
 ) -> Vec<String> {
-    // With its port, which `target` may lack.
+    // The host in the cache key includes the port, which `target` may lack.
     let cached_for = Some(resource(page.key()).host).filter(|host| !host.is_empty());
     let authority = cached_for.or(target.authority().map(|authority| authority.as_str()));
     let origin =
         format!("{}://{}", target.scheme_str().unwrap_or("http"), authority.unwrap_or("localhost"));
     let Ok(base) = Url::parse(&format!("{origin}{}", target.path())) else { return Vec::new() };
-    let own_host = base.host_str().map(str::to_owned);
+    let page_host = base.host_str().map(str::to_owned);
     let parse = move || {
-        let pieces = (page.body().len() <= MAX_COPY).then(|| page.body().load())??;
-        let max = usize::try_from(MAX_COPY).ok()?;
-        let html = decoded(&pieces.concat().into(), &page.head().headers.to_map(), max).ok()?;
+        let chunks = (page.body().len() <= MAX_LAST_RESORT_SIZE).then(|| page.body().load())??;
+        let max = usize::try_from(MAX_LAST_RESORT_SIZE).ok()?;
+        let html = decode_bytes(&chunks.concat().into(), &page.head().headers.to_map(), max).ok()?;
         Some(parse_assets(&html, base))
     };
     let urls = sys::blocking(parse).await.ok().flatten().unwrap_or_default();
     let format = |url: &Url| {
         let path = &url[Position::BeforePath..Position::AfterQuery];
         let authority = &url[Position::BeforeHost..Position::AfterPort];
-        if url.host_str() == own_host.as_deref() {
+        if url.host_str() == page_host.as_deref() {
             return Some(if target.host().is_some() {
                 format!("{origin}{path}")
             } else {
                 path.to_owned()
             });
         }
-        let is_of_site =
-            edge.knows(site, authority) || edge.site_host.as_deref() == Some(authority);
-        is_of_site.then(|| format!("{}://{authority}{path}", url.scheme()))
+        let is_same_site =
+            edge.is_configured_host(site, authority) || edge.site_host.as_deref() == Some(authority);
+        is_same_site.then(|| format!("{}://{authority}{path}", url.scheme()))
     };
     urls.iter().filter_map(format).collect()
 }
@@ -64,12 +64,12 @@ fn parse_assets(html: &[u8], mut base: Url) -> BTreeSet<Url> {
         let read = |name: &str| str::from_utf8(tag.attributes.get(name.as_bytes())?).ok();
         let resolve = |name| base.join(read(name).filter(|url| !url.is_empty())?).ok();
         let is_loaded = |rel: &str| {
-            ["stylesheet", "modulepreload"].iter().any(|known| rel.eq_ignore_ascii_case(known))
+            ["stylesheet", "modulepreload"].iter().any(|expected| rel.eq_ignore_ascii_case(expected))
         };
         let url = match tag.name.as_slice() {
             // No current browser loads a `nomodule` script, so it is never cached.
             b"script" if read("nomodule").is_none() => resolve("src"),
-            b"link" if read("rel").is_some_and(|all| all.split_whitespace().any(is_loaded)) => {
+            b"link" if read("rel").is_some_and(|rels| rels.split_whitespace().any(is_loaded)) => {
                 resolve("href")
             }
             b"base" => {

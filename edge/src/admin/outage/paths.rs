@@ -6,23 +6,23 @@ use std::sync::Arc;
 use http::Uri;
 use meridian_control_node::sys;
 
-use crate::admin::handlers::target;
+use crate::admin::handlers::parse_target;
 use crate::http::destination::Destination;
 use crate::http::host::without_port;
 use crate::purge::epochs::PurgeState;
 use crate::state::Edge;
 use crate::state::miss_count::strip_query;
-use crate::store::Stored;
-use crate::store::key::{is_within, resource};
+use crate::store::CacheObject;
+use crate::store::key::{is_subkey, resource};
 
 /// By path, then by site and host: the newest response in memory, preferably without a query.
 #[derive(Default)]
-pub(super) struct CachedPaths(HashMap<String, HashMap<(String, String), Stored>>);
+pub(super) struct CachedPaths(HashMap<String, HashMap<(String, String), CacheObject>>);
 
 impl CachedPaths {
     /// Reads the whole cache once, on a thread that serves no clients.
     pub(super) async fn find(edge: &Arc<Edge>, urls: &[String]) -> Self {
-        let targets = urls.iter().filter_map(|url| target(url).ok());
+        let targets = urls.iter().filter_map(|url| parse_target(url).ok());
         let wanted =
             targets.map(|target| (Destination::resolve(&target).path().to_owned(), HashMap::new()));
         let (mut paths, edge) = (Self(wanted.collect()), Arc::clone(edge));
@@ -33,16 +33,16 @@ impl CachedPaths {
         sys::blocking(scan).await.unwrap_or_default()
     }
 
-    fn add_response(&mut self, edge: &Edge, stored: &Stored) {
+    fn add_response(&mut self, edge: &Edge, stored: &CacheObject) {
         let key = stored.key();
-        let Some(seen) = resource(key).places().last() else { return };
-        let Some(found) = self.0.get_mut(strip_query(seen.target)) else { return };
-        if is_within(key) || edge.store.purge_state(key, stored) == PurgeState::Purged {
+        let Some(client_url) = resource(key).split_targets().last() else { return };
+        let Some(found) = self.0.get_mut(strip_query(client_url.target)) else { return };
+        if is_subkey(key) || edge.store.purge_state(key, stored) == PurgeState::Purged {
             return;
         }
-        let host = without_port(seen.host).unwrap_or_default().to_owned();
-        let best = found.entry((seen.site.to_owned(), host)).or_insert_with(|| stored.clone());
-        let rank = |one: &Stored| (!resource(one.key()).target.contains('?'), one.head().arrived);
+        let host = without_port(client_url.host).unwrap_or_default().to_owned();
+        let best = found.entry((client_url.site.to_owned(), host)).or_insert_with(|| stored.clone());
+        let rank = |candidate: &CacheObject| (!resource(candidate.key()).target.contains('?'), candidate.head().arrived);
         if rank(stored) > rank(best) {
             *best = stored.clone();
         }
@@ -52,6 +52,6 @@ impl CachedPaths {
         let found =
             self.0.get(Destination::resolve(target).path()).filter(|_| target.query().is_none())?;
         let find = |host: &str| found.get(&(site.to_owned(), host.to_ascii_lowercase()));
-        target.host().and_then(find).or_else(|| find("")).map(Stored::key)
+        target.host().and_then(find).or_else(|| find("")).map(CacheObject::key)
     }
 }

@@ -11,42 +11,42 @@ use meridian_edge_rules::fallback::Failure;
 use meridian_edge_rules::last_resort::is_kept_status;
 use meridian_edge_rules::time::Now;
 
-use crate::admin::resolve::{Question, Resolved};
+use crate::admin::resolve::{ProbeRequest, ResolvedUrl};
 use crate::http::destination::Destination;
 use crate::range::slices::has_all_slices;
 use crate::site::evaluate;
 use crate::site::fallback::{Fallback, find_last_resort_time};
 use crate::state::Edge;
-use crate::store::Stored;
-use crate::store::header_lines::Fields as _;
+use crate::store::CacheObject;
+use crate::store::header_lines::HeaderFormat as _;
 use crate::store::key::CacheKey;
-use crate::store::key_history::Loss;
+use crate::store::key_history::RemovalCause;
 
-pub(super) fn fail(reason: &str, fix: Option<Fix>) -> Verdict {
+pub(super) fn failure_verdict(reason: &str, fix: Option<Fix>) -> Verdict {
     Verdict { seconds_left: Some(0), reason: reason.to_owned(), fix, ..Verdict::default() }
 }
 
 /// The verdict, and the response if it is a page that survives. `any_variant`: ignore `Vary`.
 pub(super) fn judge_url(
     edge: &Edge,
-    resolved: &Resolved<'_>,
-    question: &Question,
+    resolved: &ResolvedUrl<'_>,
+    probe: &ProbeRequest,
     any_variant: bool,
-) -> (Verdict, Option<Stored>) {
-    let (Resolved { key, variants, .. }, now) = (resolved, edge.clock.now());
-    if let Some(verdict) = judge_rules(resolved, question, now) {
+) -> (Verdict, Option<CacheObject>) {
+    let (ResolvedUrl { key, variants, .. }, now) = (resolved, edge.clock.now());
+    if let Some(verdict) = judge_rules(resolved, probe, now) {
         return (verdict, None);
     }
-    let candidates: Vec<Stored> = if any_variant {
-        variants.iter().filter_map(|stored| edge.store.usable(key, stored, now)).collect()
+    let candidates: Vec<CacheObject> = if any_variant {
+        variants.iter().filter_map(|stored| edge.store.usable_view(key, stored, now)).collect()
     } else {
-        match edge.store.select(key, variants, &question.headers, now) {
+        match edge.store.select(key, variants, &probe.headers, now) {
             Lookup::Found(stored) => vec![stored],
-            Lookup::VaryMiss => return (fail("variant", None), None),
+            Lookup::VaryMiss => return (failure_verdict("variant", None), None),
             Lookup::UriMiss => Vec::new(),
         }
     };
-    let request = RequestView { method: &Method::GET, headers: &question.headers };
+    let request = RequestView { method: &Method::GET, headers: &probe.headers };
     let judged = candidates
         .into_iter()
         .map(|stored| (judge_response(edge, resolved, &request, &stored, now), stored));
@@ -58,67 +58,67 @@ pub(super) fn judge_url(
 }
 
 /// The verdict for a request that does not use the cache.
-fn judge_rules(resolved: &Resolved<'_>, question: &Question, now: Now) -> Option<Verdict> {
-    let Resolved { site, matched, function, .. } = resolved;
+fn judge_rules(resolved: &ResolvedUrl<'_>, probe: &ProbeRequest, now: Now) -> Option<Verdict> {
+    let ResolvedUrl { site, matched, function, .. } = resolved;
     let fetches = function.as_ref().map(|function| function.fetched.as_ref().map(Vec::len));
     if resolved.find_rule_decision().is_some() || fetches == Some(Some(0)) {
         Some(Verdict { survives: true, reason: "rule".to_owned(), ..Verdict::default() })
     } else if fetches.is_some_and(|count| count != Some(1)) {
-        Some(fail("function", None))
-    } else if site.rules.bypasses(*matched) || Destination::resolve(&question.target).is_ambiguous()
+        Some(failure_verdict("function", None))
+    } else if site.rules.bypasses(*matched) || Destination::resolve(&probe.target).is_ambiguous()
     {
-        Some(fail("bypass", None))
+        Some(failure_verdict("bypass", None))
     } else {
-        (site.lost(*matched, now.mono) == Some(ControlLoss::FailClosed))
-            .then(|| fail("control-loss", None))
+        (site.control_loss(*matched, now.mono) == Some(ControlLoss::FailClosed))
+            .then(|| failure_verdict("control-loss", None))
     }
 }
 
 fn judge_response(
     edge: &Edge,
-    resolved: &Resolved<'_>,
+    resolved: &ResolvedUrl<'_>,
     request: &RequestView<'_>,
-    stored: &Stored,
+    stored: &CacheObject,
     now: Now,
 ) -> Verdict {
-    let (Resolved { site, matched, .. }, head) = (resolved, stored.head());
+    let (ResolvedUrl { site, matched, .. }, head) = (resolved, stored.head());
     if head.status.is_server_error() {
-        return fail("error-status", None);
+        return failure_verdict("error-status", None);
     }
     if stored.is_withdrawn() {
-        return fail("withdrawn", None);
+        return failure_verdict("withdrawn", None);
     }
-    if !stored.body().is_whole() && !has_all_slices(edge, stored) {
-        return fail("partial", Some(Fix::Seed));
+    if !stored.body().is_complete() && !has_all_slices(edge, stored) {
+        return failure_verdict("partial", Some(Fix::Seed));
     }
-    let as_copy = find_last_resort_time(site, *matched, stored, now);
-    let check = |stale: &Stored| {
+    let last_resort_time = find_last_resort_time(site, *matched, stored, now);
+    let check = |stale: &CacheObject| {
         Fallback::check(site, *matched, &edge.store, stale, Failure::Disconnected, now)
     };
-    let grant =
+    let stale_window =
         head.stale_while_revalidate.max(head.stale_if_error).max(head.stale_if_disconnected);
-    let as_stale = head.time_left(grant.get().min(site.policy.stale_max), now);
-    let (reason, left) =
-        match evaluate::decision(site, *matched, request, Lookup::Found(stored.clone()), now) {
+    let stale_time = head.time_left(stale_window.get().min(site.policy.stale_max), now);
+    let (reason, remaining) =
+        match evaluate::decide_cache(site, *matched, request, Lookup::Found(stored.clone()), now) {
             Decision::Serve { ttl, .. } => {
-                (if ttl > 0 { "fresh" } else { "stale" }, as_stale.max(as_copy))
+                (if ttl > 0 { "fresh" } else { "stale" }, stale_time.max(last_resort_time))
             }
             Decision::Forward(forward) => match forward.stale.as_ref().and_then(check) {
-                Some(fallback) if fallback.is_last_resort() => ("last-resort", as_copy),
-                Some(_) => ("stale", as_stale.max(as_copy)),
+                Some(fallback) if fallback.is_last_resort() => ("last-resort", last_resort_time),
+                Some(_) => ("stale", stale_time.max(last_resort_time)),
                 None => ("", Duration::ZERO),
             },
             Decision::Unsatisfiable => ("", Duration::ZERO),
         };
     let fix = suggest_fix(resolved, stored);
-    if left.is_zero() {
-        return fail(explain_expiry(stored), fix);
+    if remaining.is_zero() {
+        return failure_verdict(explain_expiry(stored), fix);
     }
-    let seconds_left = Some(left.as_secs() + u64::from(left.subsec_nanos() > 0));
+    let seconds_left = Some(remaining.as_secs() + u64::from(remaining.subsec_nanos() > 0));
     Verdict { survives: true, seconds_left, reason: reason.to_owned(), fix, ..Verdict::default() }
 }
 
-fn explain_expiry(stored: &Stored) -> &'static str {
+fn explain_expiry(stored: &CacheObject) -> &'static str {
     match stored.head() {
         head if head.status.is_client_error() => "error-status",
         head if head.has_last_resort() => "expired",
@@ -128,42 +128,43 @@ fn explain_expiry(stored: &Stored) -> &'static str {
     }
 }
 
-fn suggest_fix(resolved: &Resolved<'_>, stored: &Stored) -> Option<Fix> {
+fn suggest_fix(resolved: &ResolvedUrl<'_>, stored: &CacheObject) -> Option<Fix> {
     let head = stored.head();
-    let can_be_copy = is_kept_status(head.status) && stored.body().is_whole();
+    let can_be_copy = is_kept_status(head.status) && stored.body().is_complete();
     can_be_copy
-        .then(|| if head.has_last_resort() { Fix::LastResort } else { suggest_copy(resolved) })
+        .then(|| if head.has_last_resort() { Fix::LastResort } else { suggest_last_resort(resolved) })
 }
 
-/// Where the rule exists, only a request without cookies is missing.
-fn suggest_copy(resolved: &Resolved<'_>) -> Fix {
+/// If the `last_resort` rule already exists, only a request without cookies is missing, which a
+/// seed provides.
+fn suggest_last_resort(resolved: &ResolvedUrl<'_>) -> Fix {
     if resolved.site.rules.has_last_resort(resolved.matched) { Fix::Seed } else { Fix::LastResort }
 }
 
-fn explain_absence(edge: &Edge, resolved: &Resolved<'_>) -> Verdict {
-    let loss = edge.store.find_loss(&resolved.key).map(|loss| match loss {
-        Loss::Evicted => "evicted",
-        Loss::Purged => "purged",
+fn explain_absence(edge: &Edge, resolved: &ResolvedUrl<'_>) -> Verdict {
+    let removal = edge.store.removal_cause(&resolved.key).map(|removal| match removal {
+        RemovalCause::Evicted => "evicted",
+        RemovalCause::Purged => "purged",
     });
-    let refusal = edge.not_stored.last(&CacheKey::from(resolved.key.as_str()));
-    let can_be_copy = refusal.and_then(|refusal| refusal.status).is_some_and(is_kept_status);
-    match refusal.map(|refusal| refusal.why.0) {
-        Some("no-lifetime" | "no-validator") if !can_be_copy => fail("status", None),
+    let not_stored = edge.not_stored.last(&CacheKey::from(resolved.key.as_str()));
+    let can_be_copy = not_stored.and_then(|not_stored| not_stored.status).is_some_and(is_kept_status);
+    match not_stored.map(|not_stored| not_stored.reason.0) {
+        Some("no-lifetime" | "no-validator") if !can_be_copy => failure_verdict("status", None),
         Some(reason @ ("no-lifetime" | "no-validator")) => {
-            fail(loss.unwrap_or(reason), Some(suggest_copy(resolved)))
+            failure_verdict(removal.unwrap_or(reason), Some(suggest_last_resort(resolved)))
         }
-        Some(reason @ "set-cookie") => fail(reason, Some(Fix::StripCookie)),
+        Some(reason @ "set-cookie") => failure_verdict(reason, Some(Fix::StripCookie)),
         Some(reason @ ("cookie" | "identity-header" | "no-room" | "incomplete")) => {
-            fail(reason, Some(Fix::Seed))
+            failure_verdict(reason, Some(Fix::Seed))
         }
         None | Some("last-resort" | "server-error" | "unknown-fill") => {
-            fail(loss.unwrap_or("not-cached"), Some(Fix::Seed))
+            failure_verdict(removal.unwrap_or("not-cached"), Some(Fix::Seed))
         }
-        Some(reason) => fail(reason, None),
+        Some(reason) => failure_verdict(reason, None),
     }
 }
 
-fn is_html(stored: &Stored) -> bool {
+fn is_html(stored: &CacheObject) -> bool {
     let headers = stored.head().headers.to_map();
     let start = headers.get(header::CONTENT_TYPE).and_then(|value| value.as_bytes().get(..9));
     stored.head().status == StatusCode::OK

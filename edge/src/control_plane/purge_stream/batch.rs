@@ -14,13 +14,13 @@ use crate::state::Edge;
 pub(super) struct Batch {
     pub(super) frames: Vec<Frame>,
     pub(super) size: usize,
-    pub(super) opened: Option<Instant>,
+    pub(super) opened_at: Option<Instant>,
     /// When the previous batch was applied.
-    pub(super) applied: Option<Instant>,
+    pub(super) last_applied_at: Option<Instant>,
     pub(super) ready_delay: Option<ReadyDelay>,
 }
 
-/// Keeps a starting edge unready. `control.ready_after` begins again when it is dropped.
+/// Keeps a starting edge unready. The `control.ready_after` timer restarts when this is dropped.
 pub(super) struct ReadyDelay(Arc<Edge>);
 
 impl ReadyDelay {
@@ -36,7 +36,7 @@ impl ReadyDelay {
 
 impl Drop for ReadyDelay {
     fn drop(&mut self) {
-        let waited = self.0.clock.mono().saturating_duration_since(self.0.began);
-        self.0.counters.ready_delay_ms.store(sys::millis(waited), Ordering::Relaxed);
+        let elapsed = self.0.clock.mono().saturating_duration_since(self.0.started_at);
+        self.0.counters.ready_delay_ms.store(sys::millis(elapsed), Ordering::Relaxed);
     }
 }

@@ -1,12 +1,13 @@
-//! Collects site changes, and the frames that follow them, so that they cost one swap of the sites.
+//! Batches site changes, and the frames that follow them, so that they cost one swap of the sites.
 //!
-//! A purge overtakes the changes before it: it is applied on arrival, and again in its turn. Only
-//! the second time counts. The changes may give it another site or key, or send requests to another
-//! origin, so it is neither acknowledged nor promised to other edges earlier.
+//! A purge overtakes the changes before it: it is applied on arrival, and again in stream order.
+//! Only the second application is final. The changes may map the purge to another site or key, or
+//! send requests to another origin, so it is neither acknowledged nor announced to other edges
+//! before that.
 //!
 //! # Invariants
 //! - The cursor does not move past a frame in a batch, so a dropped batch is sent again.
-//! - A batch has at most [`MAX_SIZE`] bytes and one piece of the stream.
+//! - A batch has at most [`MAX_SIZE`] bytes plus one chunk of the stream.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -21,10 +22,10 @@ use meridian_control_wire::selector::Selector;
 use meridian_control_wire::site_purge::find_host;
 use tracing::error;
 
-use crate::control_plane::function_updates::prepare;
-use crate::control_plane::purge_stream::Stream;
+use crate::control_plane::function_updates::preload_code;
+use crate::control_plane::purge_stream::ChangeStream;
 use crate::control_plane::purge_stream::batch::{Batch, ReadyDelay};
-use crate::control_plane::replica_connection::CallError;
+use crate::control_plane::replica_connection::ReplicaError;
 
 /// A quarter of what the journal queues for the disk.
 const MAX_SIZE: usize = 2 << 20;
@@ -32,31 +33,31 @@ const MAX_SIZE: usize = 2 << 20;
 const MIN_WAIT: Duration = Duration::from_millis(1);
 /// The max delay of a change, once the edge has caught up.
 const MAX_WAIT: Duration = Duration::from_millis(100);
-/// The pause between two batches, per site. Each swap copies the table of sites, which this keeps
+/// The delay between two batches, per site. Each swap copies the site table; this limits that work
 /// to a small share of a core.
-const PAUSE_PER_SITE: Duration = Duration::from_micros(5);
+const DELAY_PER_SITE: Duration = Duration::from_micros(5);
 
 fn changes_sites(frame: &Frame) -> bool {
     let Frame::Config { key, .. } = frame else { return false };
     ["site/", ROLLOUT_PREFIX, CODE].iter().any(|prefix| key.starts_with(prefix))
 }
 
-impl Stream {
+impl ChangeStream {
     /// Applies `frames`, which had `size` bytes, or adds them to `batch`. `Some`: the stream ends.
     pub(super) async fn receive(
         &self,
         batch: &mut Batch,
         frames: Vec<Frame>,
         size: usize,
-    ) -> Result<Option<Bye>, CallError> {
+    ) -> Result<Option<Bye>, ReplicaError> {
         let mut bye = None;
         for frame in frames {
             if batch.frames.is_empty() {
                 if !changes_sites(&frame) {
-                    bye = bye.or(self.apply(frame));
+                    bye = bye.or(self.apply_frame(frame));
                     continue;
                 }
-                batch.opened = Some(self.edge.clock.mono());
+                batch.opened_at = Some(self.edge.clock.mono());
                 batch.ready_delay = ReadyDelay::begin(&self.edge);
             }
             if let Frame::Op { operation, .. } = &frame {
@@ -64,7 +65,7 @@ impl Stream {
             }
             let is_last = match &frame {
                 Frame::Config { .. } | Frame::Op { .. } => false,
-                // The first one removes the sites that the stream has not sent.
+                // The first bookmark removes the sites that the stream has not sent.
                 Frame::Bookmark { .. } => self.progress().cursor.is_none(),
                 _ => true,
             };
@@ -77,10 +78,10 @@ impl Stream {
             return Ok(bye);
         }
         let now = self.edge.clock.mono();
-        self.progress().moved = Some(now);
+        self.progress().last_progress = Some(now);
         batch.size += size;
-        let is_old = batch.opened.is_some_and(|opened| now >= opened + MAX_WAIT);
-        if batch.size >= MAX_SIZE || is_old && self.progress().cursor.is_some() {
+        let is_due = batch.opened_at.is_some_and(|opened_at| now >= opened_at + MAX_WAIT);
+        if batch.size >= MAX_SIZE || is_due && self.progress().cursor.is_some() {
             bye = bye.or(self.apply_batch(batch).await?);
         }
         Ok(bye)
@@ -93,7 +94,7 @@ impl Stream {
             return None;
         }
         let sites = u32::try_from(self.edge.sites.load().all().len()).unwrap_or(u32::MAX);
-        let due = batch.applied.map(|applied| applied + (PAUSE_PER_SITE * sites).min(MAX_WAIT));
+        let due = batch.last_applied_at.map(|applied| applied + (DELAY_PER_SITE * sites).min(MAX_WAIT));
         let wait = due.map(|due| due.saturating_duration_since(self.edge.clock.mono()));
         Some(wait.unwrap_or_default().max(MIN_WAIT))
     }
@@ -102,13 +103,13 @@ impl Stream {
     pub(super) async fn load_queued_code(&self) -> Infallible {
         let functions = &self.edge.functions;
         loop {
-            let (code, site) = functions.shelf.wait_for_queued().await;
-            functions.shelf.judge(&site, &code, &*functions.loading).await;
-            let turn = Arc::clone(&self.applying).lock_owned().await;
-            let (edge, book) = (Arc::clone(&self.edge), Arc::clone(&self.book));
+            let (code, site) = functions.code_store.wait_for_queued().await;
+            functions.code_store.load_and_check(&site, &code, &*functions.loader).await;
+            let guard = Arc::clone(&self.applying).lock_owned().await;
+            let (edge, registry) = (Arc::clone(&self.edge), Arc::clone(&self.registry));
             let applied = sys::blocking(move || {
-                book.apply_loaded(&edge, &code);
-                drop(turn);
+                registry.apply_loaded(&edge, &code);
+                drop(guard);
             });
             if let Err(error) = applied.await {
                 error!(%error, site, "cannot apply a site after loading its function");
@@ -120,40 +121,41 @@ impl Stream {
     fn purge_early(&self, operation: &Operation) {
         let sites = self.edge.sites.load();
         // A host without a site may be about to get one: purging the default site would be wrong.
-        let is_known = |selector: &&Selector| {
+        let has_site = |selector: &&Selector| {
             matches!(selector, Selector::Url(_))
-                || find_host(selector).is_none_or(|host| sites.claimed(&host).is_some())
+                || find_host(selector).is_none_or(|host| sites.by_host(&host).is_some())
         };
-        let known: Vec<Selector> = operation.selectors.iter().filter(is_known).cloned().collect();
-        if !known.is_empty() {
-            self.edge.purges.purge(&sites, &known, operation.soft);
+        let selectors: Vec<Selector> = operation.selectors.iter().filter(has_site).cloned().collect();
+        if !selectors.is_empty() {
+            self.edge.purger.purge(&sites, &selectors, operation.soft);
         }
     }
 
     /// Applies the site changes of `batch` on another thread, since heartbeats share this one, and
     /// then its frames in order.
-    pub(super) async fn apply_batch(&self, batch: &mut Batch) -> Result<Option<Bye>, CallError> {
+    pub(super) async fn apply_batch(&self, batch: &mut Batch) -> Result<Option<Bye>, ReplicaError> {
         let (mut frames, mut bye) = (std::mem::take(&mut batch.frames), None);
         while !frames.is_empty() {
-            // If this future is dropped, the work goes on, and must end before the next stream.
-            let turn = Arc::clone(&self.applying).lock_owned().await;
-            prepare(&self.edge, &frames, true).await;
-            prepare(&self.edge, &self.book.list_staged_sites(&frames), false).await;
-            let (edge, book) = (Arc::clone(&self.edge), Arc::clone(&self.book));
+            // If this future is dropped, the blocking task continues, and must finish before the
+            // next stream.
+            let guard = Arc::clone(&self.applying).lock_owned().await;
+            preload_code(&self.edge, &frames, true).await;
+            preload_code(&self.edge, &self.registry.list_staged_sites(&frames), false).await;
+            let (edge, registry) = (Arc::clone(&self.edge), Arc::clone(&self.registry));
             let applied = sys::blocking(move || {
-                let count = book.apply_frames(&edge, &frames);
-                drop(turn);
+                let count = registry.apply_frames(&edge, &frames);
+                drop(guard);
                 (frames, count)
             });
             let (all, count) = applied.await.map_err(|error| {
-                CallError::Unreadable(format!("cannot apply site changes: {error}"))
+                ReplicaError::InvalidResponse(format!("cannot apply site changes: {error}"))
             })?;
             frames = all;
             for frame in frames.drain(..count) {
-                bye = bye.or(self.apply(frame));
+                bye = bye.or(self.apply_frame(frame));
             }
         }
-        *batch = Batch { applied: Some(self.edge.clock.mono()), ..Batch::default() };
+        *batch = Batch { last_applied_at: Some(self.edge.clock.mono()), ..Batch::default() };
         Ok(bye)
     }
 }

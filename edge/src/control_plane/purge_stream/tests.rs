@@ -12,9 +12,9 @@ use serde_json::json;
 use super::*;
 use crate::control_plane::resume::resume;
 use crate::purge::control_lag::ControlLag;
-use crate::purge::disk_validity::Old;
+use crate::purge::disk_validity::DiskUsability;
 use crate::purge::selector::{Resource, Selector};
-use crate::run::build;
+use crate::run::build_edge;
 use crate::sys::clock::{SharedClock, SystemClock};
 
 const HEAD: &str = "name = 'e'\nregion = 'fra'\nlisten = '127.0.0.1:1'\nadmin = '127.0.0.1:2'\n\
@@ -22,7 +22,7 @@ const HEAD: &str = "name = 'e'\nregion = 'fra'\nlisten = '127.0.0.1:1'\nadmin = 
                     [control]\nreplicas = ['c']\ntoken_file = 't'\n";
 
 /// The stream of a new process with the disk at `folder`, and one site in its file.
-fn start(folder: &Path, site: &str) -> Stream {
+fn start(folder: &Path, site: &str) -> ChangeStream {
     let sites =
         format!("[[site]]\nname = 'filed'\nhosts = ['filed.example']\norigins = ['o']\n{site}\n");
     let disk = format!("folder = {folder:?}\ncapacity = '1GiB'\npurge_sync_timeout = '1m'\n");
@@ -30,17 +30,17 @@ fn start(folder: &Path, site: &str) -> Stream {
     let config: EdgeConfig = toml::from_str(&text).unwrap();
     let clock: SharedClock = Arc::new(SystemClock);
     let lag = Arc::new(ControlLag::new(clock.mono()));
-    let book = SiteBook::open(&config, 1, &lag);
-    let edge = build(&config, &book, 1, clock, lag).unwrap();
+    let book = SiteRegistry::open(&config, 1, &lag);
+    let edge = build_edge(&config, &book, 1, clock, lag).unwrap();
     resume(&edge, &book);
-    Stream::new(edge, book, Duration::ZERO, Duration::from_secs(1))
+    ChangeStream::new(edge, book, Duration::ZERO, Duration::from_secs(1))
 }
 
 fn cursor(n: usize) -> Cursor {
     format!("c{n}").parse().unwrap()
 }
 
-impl Stream {
+impl ChangeStream {
     fn hear(&self, frames: impl IntoIterator<Item = Frame>) {
         let hello = Hello {
             server: "c".parse().unwrap(),
@@ -60,15 +60,15 @@ impl Stream {
     /// The answer to a ping, from a replica at this position.
     fn pong(&self, n: usize) {
         let pong = Pong { cursor: cursor(n), lease: None, stale_ms: 0, seeds: false };
-        self.answered(pong, self.edge.clock.mono(), Declared::default());
+        self.handle_pong(pong, self.edge.clock.mono(), RouteDeclaration::default());
     }
 
-    fn old(&self) -> Old {
-        self.edge.disk_validity.now(self.edge.clock.mono())
+    fn old(&self) -> DiskUsability {
+        self.edge.disk_validity.usability(self.edge.clock.mono())
     }
 
     fn dropped_all(&self) -> u64 {
-        self.edge.purges.counters.dropped_all.load(Ordering::Relaxed)
+        self.edge.purger.counters.dropped_all.load(Ordering::Relaxed)
     }
 }
 
@@ -91,18 +91,18 @@ fn goes_on_after_a_restart_with_all_that_was_told() {
     begun(folder.path());
     let stream = start(folder.path(), "");
     let edge = &stream.edge;
-    assert_eq!((stream.cursor(), edge.cursors.need()), (Some(cursor(2)), Some(cursor(2))));
-    assert!(edge.sites.load().named("shop").is_some());
+    assert_eq!((stream.cursor(), edge.cursors.required_cursor()), (Some(cursor(2)), Some(cursor(2))));
+    assert!(edge.sites.load().by_name("shop").is_some());
     let url = Resource { site: "shop", host: "", target: "/a" };
-    assert!(edge.epochs.of(Selector::Url(url)).hard > 0);
-    assert_eq!(edge.epochs.of(Selector::Site("filed")).either(), 0);
+    assert!(edge.epochs.newest_for_selector(Selector::Url(url)).hard > 0);
+    assert_eq!(edge.epochs.newest_for_selector(Selector::Site("filed")).latest(), 0);
 
-    let is_attached = || edge.counters.attached.load(Ordering::Relaxed) == 1;
-    assert!(matches!(stream.old(), Old::Soon(_)) && !is_attached());
+    let is_attached = || edge.counters.caught_up.load(Ordering::Relaxed) == 1;
+    assert!(matches!(stream.old(), DiskUsability::WaitUntil(_)) && !is_attached());
     stream.pong(3); // there was a purge meanwhile
-    assert!(matches!(stream.old(), Old::Soon(_)) && !is_attached());
+    assert!(matches!(stream.old(), DiskUsability::WaitUntil(_)) && !is_attached());
     stream.hear([Frame::Bookmark { cursor: cursor(3) }]);
-    assert!(stream.old() == Old::Yes && is_attached());
+    assert!(stream.old() == DiskUsability::Usable && is_attached());
     assert_eq!(stream.dropped_all(), 0);
 }
 
@@ -116,11 +116,11 @@ fn drops_everything_for_another_history() {
         Frame::SnapEnd { cursor: cursor(9) },
     ]);
     assert_eq!((stream.dropped_all(), stream.cursor()), (1, Some(cursor(9))));
-    assert!(stream.edge.sites.load().named("shop").is_none(), "it has no such site");
+    assert!(stream.edge.sites.load().by_name("shop").is_none(), "it has no such site");
     drop(stream);
     let stream = start(folder.path(), "");
     assert_eq!(stream.cursor(), Some(cursor(9)));
-    assert!(stream.edge.sites.load().named("shop").is_none());
+    assert!(stream.edge.sites.load().by_name("shop").is_none());
 }
 
 #[test]
@@ -129,8 +129,8 @@ fn purges_sites_whose_keys_have_changed_while_it_was_away() {
     begun(folder.path());
     for (site, is_purged) in [("", false), ("preserve_host = true", true), ("", true)] {
         let stream = start(folder.path(), site);
-        let before = stream.edge.epochs.of(Selector::Site("filed")).hard;
+        let before = stream.edge.epochs.newest_for_selector(Selector::Site("filed")).hard;
         assert_eq!(before > 0, is_purged, "{site}");
-        assert_eq!(stream.edge.epochs.of(Selector::Site("shop")).hard, 0);
+        assert_eq!(stream.edge.epochs.newest_for_selector(Selector::Site("shop")).hard, 0);
     }
 }

@@ -1,15 +1,15 @@
-//! Finds the sites whose paths name other objects after a change of a bucket or its prefix.
+//! Finds the sites whose paths map to other objects after a change of a bucket or its prefix.
 
 use std::collections::BTreeMap;
 
 use meridian_config::edge::{Edge as EdgeConfig, Site as SiteConfig};
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Starts the journal entry of an `[[origin]]`. Those of sites start with the site's name.
-const BUCKET: &str = " bucket ";
+/// Prefix of the journal entry of an `[[origin]]`. Entries of sites start with the site's name.
+const BUCKET_PREFIX: &str = " bucket ";
 
-/// The buckets that `site` brings; empty if there is none.
-pub(super) fn describe_own_buckets(site: &SiteConfig) -> String {
+/// Describes the buckets that `site` defines; empty if there is none.
+pub(super) fn describe_site_buckets(site: &SiteConfig) -> String {
     if site.s3.is_none() && site.upstream.iter().all(|upstream| upstream.s3.is_none()) {
         return String::new();
     }
@@ -21,20 +21,20 @@ pub(super) fn describe_own_buckets(site: &SiteConfig) -> String {
 pub(super) fn hash_buckets(config: &EdgeConfig) -> BTreeMap<String, u64> {
     let entries = config.origin.iter().filter_map(|origin| {
         let hash = xxh3_64(origin.describe_bucket()?.as_bytes());
-        Some((format!("{BUCKET}{}", origin.name), hash))
+        Some((format!("{BUCKET_PREFIX}{}", origin.name), hash))
     });
     entries.collect()
 }
 
-/// The sites with an `[[origin]]` that had another fingerprint `before`.
+/// The sites with an `[[origin]]` whose fingerprint differs from that in `before`.
 pub(super) fn list_moved_sites<'c>(
     before: &BTreeMap<String, u64>,
     config: &'c EdgeConfig,
 ) -> Vec<&'c str> {
-    let now = hash_buckets(config);
+    let current = hash_buckets(config);
     let has_moved = |site: &&SiteConfig| {
-        let mut entries = site.ordered_origins().into_iter().map(|name| format!("{BUCKET}{name}"));
-        entries.any(|entry| before.get(&entry) != now.get(&entry))
+        let mut entries = site.ordered_origins().into_iter().map(|name| format!("{BUCKET_PREFIX}{name}"));
+        entries.any(|entry| before.get(&entry) != current.get(&entry))
     };
     config.site.iter().filter(has_moved).map(|site| site.name.as_str()).collect()
 }

@@ -26,30 +26,30 @@ use meridian_control_wire::site_purge::find_host;
 use serde_json::Value;
 use tracing::info;
 
-use crate::control_plane::function_updates::{self, Unready};
-use crate::control_plane::site_building::{Builder, Stages};
+use crate::control_plane::function_updates::{self, FunctionNotReady};
+use crate::control_plane::site_builder::{SiteBuilder, Stages};
 use crate::control_plane::site_updates::{
-    KEY, REJECTED, Refusal, SiteBook, count_origins, fail_closed, outdated, report_refusal,
-    rewritten, rules_of_keys,
+    SITE_PREFIX, REJECTED, SiteUpdateError, SiteRegistry, count_origins, classify_fail_closed, list_outdated_sites, report_rejection,
+    list_rekeyed_sites, key_fingerprints,
 };
 use crate::site::Sites;
 use crate::state::Edge;
 
-/// Counts as a host of the default site. No host is empty.
-const DEFAULT: &str = "";
+/// Pseudo host of the default site. No real host is empty.
+const DEFAULT_HOST: &str = "";
 
 /// Accepted changes that requests do not see yet.
 pub(super) struct Draft<'d> {
-    book: &'d SiteBook,
+    registry: &'d SiteRegistry,
     edge: &'d Edge,
     file: &'d EdgeConfig,
     file_sites: HashMap<&'d str, &'d SiteConfig>,
     origins: HashMap<&'d str, &'d Upstream>,
     live: &'d Sites,
     /// The sites of the control plane, with the accepted changes.
-    named: &'d mut BTreeMap<String, SiteConfig>,
+    managed: &'d mut BTreeMap<String, SiteConfig>,
     stages: Stages,
-    /// What `named` had before, for each changed site.
+    /// The previous entry in `managed` of each changed site.
     replaced: BTreeMap<String, Option<SiteConfig>>,
     /// The changed site that last claimed a host.
     claims: HashMap<String, String>,
@@ -60,11 +60,11 @@ pub(super) struct Draft<'d> {
     /// Running sites may use this code until the swap.
     removed_code: BTreeSet<CodeName>,
     accepted: u64,
-    /// The origins that the sites in `named` bring, once a change has needed that number.
+    /// Number of origins that the sites in `managed` define; computed lazily.
     origin_count: Option<usize>,
 }
 
-impl SiteBook {
+impl SiteRegistry {
     /// Applies the site and code changes in `frames`, up to the first one that affects an earlier
     /// purge among them. Returns the number of frames before that one, which is at least one. The
     /// caller applies their purges next. Blocks.
@@ -87,21 +87,21 @@ impl SiteBook {
 
     /// Applies the sites that have waited while `code` was loaded. Blocks.
     pub(crate) fn apply_loaded(&self, edge: &Edge, code: &CodeName) {
-        self.shelf.dequeue(code);
+        self.code_store.dequeue(code);
         let _never_breaks_without_purges = self.edit(edge, |draft| draft.add_waiting_sites(code));
     }
 
     fn edit<T>(&self, edge: &Edge, edit: impl FnOnce(&mut Draft<'_>) -> T) -> T {
-        let mut named = self.named.lock();
+        let mut managed = self.managed.lock();
         let (file, live) = (self.file.load_full(), edge.sites.load_full());
         let mut draft = Draft {
-            book: self,
+            registry: self,
             edge,
             file: &file,
             file_sites: file.site.iter().map(|site| (site.name.as_str(), site)).collect(),
             origins: file.origin.iter().map(|origin| (origin.name.as_str(), origin)).collect(),
             live: &live,
-            named: &mut named,
+            managed: &mut managed,
             stages: Stages::clone(&self.stages.load()),
             replaced: BTreeMap::new(),
             claims: HashMap::new(),
@@ -118,12 +118,12 @@ impl SiteBook {
 }
 
 fn list_hosts(site: &SiteConfig) -> impl Iterator<Item = &str> {
-    site.hosts.iter().map(|host| host.as_str()).chain(site.default.then_some(DEFAULT))
+    site.hosts.iter().map(|host| host.as_str()).chain(site.default.then_some(DEFAULT_HOST))
 }
 
 impl Draft<'_> {
     fn find_site(&self, name: &str) -> Option<&SiteConfig> {
-        self.named.get(name).or_else(|| self.file_sites.get(name).copied())
+        self.managed.get(name).or_else(|| self.file_sites.get(name).copied())
     }
 
     fn add_frame(&mut self, frame: &Frame) -> ControlFlow<()> {
@@ -132,7 +132,7 @@ impl Draft<'_> {
         }
         if let Frame::Op { operation, .. } = frame {
             for host in operation.selectors.iter().filter_map(find_host) {
-                self.purged_hosts.extend([host, DEFAULT.to_owned()]);
+                self.purged_hosts.extend([host, DEFAULT_HOST.to_owned()]);
             }
         }
         ControlFlow::Continue(())
@@ -140,7 +140,7 @@ impl Draft<'_> {
 
     /// Breaks, without changing a site, if the change has to wait for an earlier purge.
     fn add_change(&mut self, key: &str, value: Option<&Value>) -> ControlFlow<()> {
-        if let Some(name) = key.strip_prefix(KEY) {
+        if let Some(name) = key.strip_prefix(SITE_PREFIX) {
             return self.add_site(key, name, value);
         }
         if let Some(name) = key.strip_prefix(ROLLOUT_PREFIX) {
@@ -157,21 +157,21 @@ impl Draft<'_> {
             return ControlFlow::Continue(());
         };
         self.removed_code.remove(&code);
-        if let Some(stored) = &self.book.code {
-            stored.keep(&code, Some(source));
+        if let Some(stored) = &self.registry.code {
+            stored.save(&code, Some(source));
         }
         self.add_waiting_sites(&code)
     }
 
     fn add_waiting_sites(&mut self, code: &CodeName) -> ControlFlow<()> {
-        for (name, site) in self.book.shelf.waiting_for(code) {
-            self.add_site(&format!("{KEY}{name}"), &name, Some(&site))?;
+        for (name, site) in self.registry.code_store.sites_waiting_for(code) {
+            self.add_site(&format!("{SITE_PREFIX}{name}"), &name, Some(&site))?;
         }
         ControlFlow::Continue(())
     }
 
     fn add_site(&mut self, key: &str, name: &str, value: Option<&Value>) -> ControlFlow<()> {
-        let site = value.map(|value| self.book.told(self.edge, name, value)).transpose();
+        let site = value.map(|value| self.registry.decode_site(self.edge, name, value)).transpose();
         if let Ok(site) = &site {
             let after = site.as_ref().or_else(|| self.file_sites.get(name).copied());
             let mut hosts = self.find_site(name).into_iter().chain(after).flat_map(list_hosts);
@@ -184,40 +184,40 @@ impl Draft<'_> {
             }
         }
         if value.is_none() {
-            self.book.sealed.forget(key);
+            self.registry.decryptor.remove(key);
         }
         let result = site.and_then(|site| self.set_base(key, name, site));
-        let refusal = result
+        let error = result
             .as_ref()
             .err()
-            .filter(|why| !matches!(why, Refusal::Function(Unready::Loading(_))));
-        if let Some(refusal) = refusal {
-            report_refusal(self.edge, key, refusal);
+            .filter(|reason| !matches!(reason, SiteUpdateError::Function(FunctionNotReady::Loading(_))));
+        if let Some(error) = error {
+            report_rejection(self.edge, key, error);
         }
-        let message = refusal.map(Refusal::to_string);
+        let message = error.map(SiteUpdateError::to_string);
         self.edge.counters.problems.set(REJECTED, name, message);
-        let refused = match result {
-            Err(Refusal::Function(why)) => value.and_then(|value| why.refused(value)),
+        let rejected = match result {
+            Err(SiteUpdateError::Function(reason)) => value.and_then(|value| reason.to_rejected_update(value)),
             Ok(()) | Err(_) => None,
         };
-        self.book.shelf.refuse(name, refused);
+        self.registry.code_store.set_rejected_update(name, rejected);
         ControlFlow::Continue(())
     }
 
-    fn set_site(&mut self, key: &str, name: &str, site: Option<SiteConfig>) -> Result<(), Refusal> {
-        if self.named.get(name) == site.as_ref() {
+    fn set_site(&mut self, key: &str, name: &str, site: Option<SiteConfig>) -> Result<(), SiteUpdateError> {
+        if self.managed.get(name) == site.as_ref() {
             return Ok(());
         }
-        let (removed, added) = (count_origins(self.named.get(name)), count_origins(&site));
+        let (removed, added) = (count_origins(self.managed.get(name)), count_origins(&site));
         if added > removed {
-            let all = *self.origin_count.get_or_insert_with(|| count_origins(self.named.values()));
-            self.book.check_origin_count(all + added - removed)?;
+            let all = *self.origin_count.get_or_insert_with(|| count_origins(self.managed.values()));
+            self.registry.check_origin_count(all + added - removed)?;
         }
         let before = self.find_site(name);
         let after = site.as_ref().or_else(|| self.file_sites.get(name).copied());
         if let Some(after) = after {
             self.validate(key, after)?;
-            function_updates::check_site(&self.book.shelf, before, after)?;
+            function_updates::check_site(&self.registry.code_store, before, after)?;
         }
         if before.is_some_and(|before| self.is_outdated(before, after)) {
             self.outdated.insert(name.to_owned());
@@ -226,8 +226,8 @@ impl Draft<'_> {
             self.claims.insert(host.to_owned(), name.to_owned());
         }
         let old = match site {
-            Some(site) => self.named.insert(name.to_owned(), site),
-            None => self.named.remove(name),
+            Some(site) => self.managed.insert(name.to_owned(), site),
+            None => self.managed.remove(name),
         };
         self.replaced.entry(name.to_owned()).or_insert(old);
         self.origin_count = self.origin_count.map(|all| all + added - removed);
@@ -235,23 +235,23 @@ impl Draft<'_> {
         Ok(())
     }
 
-    /// Checks the configuration with `site`, its origins, and the sites that may have its hosts.
-    fn validate(&self, key: &str, site: &SiteConfig) -> Result<(), Refusal> {
-        let mut rivals = BTreeSet::new();
+    /// Validates `site` together with its origins and the sites that may claim the same hosts.
+    fn validate(&self, key: &str, site: &SiteConfig) -> Result<(), SiteUpdateError> {
+        let mut competitors = BTreeSet::new();
         for host in list_hosts(site) {
             let live =
-                if host == DEFAULT { self.live.route(|| None) } else { self.live.claimed(host) };
-            rivals.extend(live.map(|live| live.name.as_str()));
-            rivals.extend(self.claims.get(host).map(String::as_str));
+                if host == DEFAULT_HOST { self.live.route(|| None) } else { self.live.by_host(host) };
+            competitors.extend(live.map(|live| live.name.as_str()));
+            competitors.extend(self.claims.get(host).map(String::as_str));
         }
-        rivals.remove(site.name.as_str());
-        let rivals = rivals.into_iter().filter_map(|name| self.find_site(name));
-        let sites: Vec<SiteConfig> = rivals.chain([site]).cloned().collect();
+        competitors.remove(site.name.as_str());
+        let competitors = competitors.into_iter().filter_map(|name| self.find_site(name));
+        let sites: Vec<SiteConfig> = competitors.chain([site]).cloned().collect();
         let origins = sites.iter().flat_map(SiteConfig::ordered_origins).map(|name| name.as_str());
         let shields = self.file.shield.iter().flat_map(|shield| &shield.nodes);
         let names: BTreeSet<&str> = origins.chain(shields.map(|name| name.as_str())).collect();
         let origins = names.into_iter().filter_map(|name| self.origins.get(name).copied());
-        let mut config = self.book.stripped.lock();
+        let mut config = self.registry.stripped.lock();
         config.origin = origins.cloned().collect();
         config.site = sites;
         Ok(load::check_with_stored_sites(&config, key)?)
@@ -259,88 +259,88 @@ impl Draft<'_> {
 
     /// Whether the cached responses of a site must not be used after this change.
     fn is_outdated(&self, before: &SiteConfig, after: Option<&SiteConfig>) -> bool {
-        if !self.edge.journal.has_facts() {
-            return !rewritten([before], after).is_empty();
+        if !self.edge.journal.tracks_meta() {
+            return !list_rekeyed_sites([before], after).is_empty();
         }
         // While resuming, `end_resuming` compares with the journal instead.
-        !self.book.is_resuming.load(Ordering::Relaxed)
-            && !outdated(&rules_of_keys([before]), &rules_of_keys(after)).is_empty()
+        !self.registry.is_resuming.load(Ordering::Relaxed)
+            && !list_outdated_sites(&key_fingerprints([before]), &key_fingerprints(after)).is_empty()
     }
 
     fn commit(mut self) {
         if self.accepted > 0 {
-            if let Err(refusal) = self.swap_sites() {
-                report_refusal(self.edge, "site/*", &refusal);
+            if let Err(error) = self.swap_sites() {
+                report_rejection(self.edge, "site/*", &error);
                 for name in self.replaced.keys() {
-                    self.edge.counters.problems.set(REJECTED, name, Some(refusal.to_string()));
-                    self.book.reports.lock().reject(name, &refusal.to_string());
+                    self.edge.counters.problems.set(REJECTED, name, Some(error.to_string()));
+                    self.registry.reports.lock().reject(name, &error.to_string());
                 }
                 return self.roll_back();
             }
-            self.book.stages.store(Arc::new(std::mem::take(&mut self.stages)));
+            self.registry.stages.store(Arc::new(std::mem::take(&mut self.stages)));
             self.record_changes();
         }
         for code in &self.removed_code {
-            self.book.shelf.tell(&code.register(), None);
-            self.book.code.iter().for_each(|stored| stored.keep(code, None));
+            self.registry.code_store.apply_register(&code.register(), None);
+            self.registry.code.iter().for_each(|stored| stored.save(code, None));
         }
     }
 
-    fn swap_sites(&self) -> Result<(), Refusal> {
-        let (book, edge) = (self.book, self.edge);
-        let of_file = self.file.site.iter();
-        let of_file = of_file.filter(|site| !self.named.contains_key(site.name.as_str()));
-        let all = of_file.chain(self.named.values());
+    fn swap_sites(&self) -> Result<(), SiteUpdateError> {
+        let (registry, edge) = (self.registry, self.edge);
+        let file_sites = self.file.site.iter();
+        let file_sites = file_sites.filter(|site| !self.managed.contains_key(site.name.as_str()));
+        let all = file_sites.chain(self.managed.values());
         let settings = edge.settings.load_full();
-        let was_held = book.to_declare().held;
-        book.swap(edge, fail_closed(all.clone()), |held| {
-            let is_same = |name: &str| held == was_held && !self.replaced.contains_key(name);
+        let was_forced = registry.next_declaration().force_fail_closed;
+        registry.swap_sites(edge, classify_fail_closed(all.clone()), |force_fail_closed| {
+            let is_same = |name: &str| force_fail_closed == was_forced && !self.replaced.contains_key(name);
             let all = all.map(|site| (site, is_same(site.name.as_str())));
-            let (upstreams, control) = (&settings.upstreams, book.control(held));
-            let (file, before, shelf) = (self.file, Some(self.live), &book.shelf);
-            Builder {
+            let (upstreams, control) = (&settings.upstreams, registry.control_state(force_fail_closed));
+            let (file, previous, code_store) = (self.file, Some(self.live), &registry.code_store);
+            SiteBuilder {
                 file,
                 upstreams,
-                cores: book.cores,
+                cores: registry.cores,
                 clock: &edge.clock,
                 control,
-                before,
-                shelf,
+                previous,
+                code_store,
                 stages: &self.stages,
             }
             .build_sites(all)
         })?;
-        self.outdated.iter().for_each(|name| edge.purges.purge_site(name));
+        self.outdated.iter().for_each(|name| edge.purger.purge_site(name));
         Ok(())
     }
 
     fn roll_back(&mut self) {
         for (name, old) in std::mem::take(&mut self.replaced) {
             match old {
-                Some(old) => self.named.insert(name, old),
-                None => self.named.remove(&name),
+                Some(old) => self.managed.insert(name, old),
+                None => self.managed.remove(&name),
             };
         }
     }
 
     /// Updates the certificates, the journal, the stored sites and the log after the swap.
     fn record_changes(&self) {
-        let (book, edge) = (self.book, self.edge);
+        let (registry, edge) = (self.registry, self.edge);
         let before = self.replaced.iter().filter_map(|(name, old)| {
             old.as_ref().or_else(|| self.file_sites.get(name.as_str()).copied())
         });
         let after = self.replaced.keys().filter_map(|name| self.find_site(name));
         let mut both = before.clone().chain(after.clone());
         if both.any(|site| site.certificate != CertificateSource::Files) {
-            edge.look_at_certificates();
+            edge.refresh_certificates();
         }
-        if edge.journal.has_facts() && !book.is_resuming.load(Ordering::Relaxed) {
-            edge.journal.update_keys(&rules_of_keys(before), &rules_of_keys(after));
+        if edge.journal.tracks_meta() && !registry.is_resuming.load(Ordering::Relaxed) {
+            edge.journal.update_key_rules(&key_fingerprints(before), &key_fingerprints(after));
         }
         let names: Vec<&str> = self.replaced.keys().map(String::as_str).collect();
         edge.counters.site_changes.fetch_add(self.accepted, Ordering::Relaxed);
-        let key = format!("{KEY}{}", if let [name] = names.as_slice() { name } else { "*" });
+        let key = format!("{SITE_PREFIX}{}", if let [name] = names.as_slice() { name } else { "*" });
         info!(target: "event", key, sites = names.len(), "sites changed");
-        book.keep(self.named, Some(&names), edge.secrets.seals());
+        registry.persist(self.managed, Some(&names), edge.secrets.seals());
     }
 }

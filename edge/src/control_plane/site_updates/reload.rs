@@ -1,7 +1,7 @@
-//! A changed configuration file: its sites, with the origins, limits and tokens that count next to them.
+//! Applies a changed configuration file: its sites, origins, limits and tokens.
 //!
-//! Sites that the control plane has set stay, and count more than those of the file. A file that does not fit them is
-//! refused.
+//! Sites set by the control plane stay, and take precedence over those of the file. A file that
+//! conflicts with them is rejected.
 
 use std::sync::Arc;
 
@@ -9,57 +9,58 @@ use meridian_config::edge::Edge as EdgeConfig;
 use meridian_control_tls::client_tls::ClientTls;
 
 use crate::control_plane::site_updates::strip_sites;
-use crate::control_plane::site_updates::{Refusal, SiteBook, function_files};
+use crate::control_plane::site_updates::{SiteUpdateError, SiteRegistry, function_files};
 use crate::error::RunError;
 use crate::state::Edge;
 
-/// What violations name if the file is valid without the sites of the control plane.
-const TOGETHER: &str = "the file with the sites that were set at run time";
+/// The source named in violations if the file is only invalid together with the sites of the
+/// control plane.
+const MERGED_SOURCE: &str = "the file with the sites that were set at run time";
 
-impl SiteBook {
+impl SiteRegistry {
     /// Makes `file` the configuration of the edge, as far as that is possible without a restart. Blocks.
     ///
     /// # Errors
     /// Why nothing has changed.
     pub(crate) fn reload(&self, edge: &Edge, file: &EdgeConfig) -> Result<(), String> {
-        self.reloaded(edge, file).map_err(|refusal| refusal.to_string())
+        self.try_reload(edge, file).map_err(|error| error.to_string())
     }
 
-    fn reloaded(&self, edge: &Edge, file: &EdgeConfig) -> Result<(), Refusal> {
+    fn try_reload(&self, edge: &Edge, file: &EdgeConfig) -> Result<(), SiteUpdateError> {
         // Files may be slow: the control plane must not wait for them.
-        let (last, settings) = (self.file.load_full(), edge.settings.load_full());
-        let next = settings.changed(&last, file, &edge.certificate, self.cores, &edge.clock)?;
+        let (previous, settings) = (self.file.load_full(), edge.settings.load_full());
+        let next = settings.reload(&previous, file, &edge.certificate, self.cores, &edge.clock)?;
         let certificates = match &edge.tls {
-            Some(tls) if last.certificate != file.certificate => {
+            Some(tls) if previous.certificate != file.certificate => {
                 let files = ClientTls::open(&file.certificate).map_err(RunError::from)?;
                 Some((tls, files))
             }
             Some(_) | None => None,
         };
-        edge.access.apply(&file.log, file.access_log.as_ref())?;
-        let named = self.named.lock();
-        let before = self.with(&named);
-        self.shelf.name_files(function_files(file));
+        edge.access_log.apply(&file.log, file.access_log.as_ref())?;
+        let managed = self.managed.lock();
+        let before = self.merged_config(&managed);
+        self.code_store.set_files(function_files(file));
         self.file.store(Arc::new(file.clone()));
-        let after = self.with(&named);
-        if let Err(refusal) = self.replace(edge, &before, &after, &next.upstreams, TOGETHER) {
-            self.shelf.name_files(function_files(&last));
-            self.file.store(Arc::clone(&last)); // before what may fail
-            edge.access.apply(&last.log, last.access_log.as_ref())?;
-            return Err(refusal);
+        let after = self.merged_config(&managed);
+        if let Err(error) = self.replace_sites(edge, &before, &after, &next.upstreams, MERGED_SOURCE) {
+            self.code_store.set_files(function_files(&previous));
+            self.file.store(Arc::clone(&previous)); // first, because the next step may fail
+            edge.access_log.apply(&previous.log, previous.access_log.as_ref())?;
+            return Err(error);
         }
         *self.stripped.lock() = strip_sites(file);
-        let (capacity, pinned) = (next.cache.capacity.get(), next.pinned);
+        let (capacity, pinned) = (next.cache.capacity.get(), next.pin_capacity);
         edge.settings.store(Arc::new(next));
-        edge.cover_origins(&edge.sites.load());
-        drop(named);
+        edge.extend_timeouts(&edge.sites.load());
+        drop(managed);
         if let Some((tls, files)) = certificates {
-            tls.shown.show(files);
+            tls.client_tls.show(files);
         }
         edge.store.resize(capacity, pinned);
-        let of_disk = file.disk.as_ref().map_or(0, |disk| disk.capacity.get());
-        edge.disk.iter().for_each(|disk| disk.resize(of_disk));
-        edge.ghosts.resize(capacity, of_disk);
+        let disk_capacity = file.disk.as_ref().map_or(0, |disk| disk.capacity.get());
+        edge.disk.iter().for_each(|disk| disk.resize(disk_capacity));
+        edge.hit_estimator.resize(capacity, disk_capacity);
         Ok(())
     }
 }

@@ -9,15 +9,15 @@ use meridian_control_wire::rollout::{ROLLOUT_PREFIX, StoredRollout};
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::control_plane::site_updates::{KEY, SiteBook};
+use crate::control_plane::site_updates::{SITE_PREFIX, SiteRegistry};
 use crate::state::Edge;
 
-impl SiteBook {
+impl SiteRegistry {
     /// The rollouts among `frames` that reach this edge, as plain changes of their sites.
     pub(crate) fn list_staged_sites(&self, frames: &[Frame]) -> Vec<Frame> {
         let staged = frames.iter().filter_map(|frame| {
             let Frame::Config { cursor, key, value } = frame else { return None };
-            let key = format!("{KEY}{}", key.strip_prefix(ROLLOUT_PREFIX)?);
+            let key = format!("{SITE_PREFIX}{}", key.strip_prefix(ROLLOUT_PREFIX)?);
             let StoredRollout { rollout, value, .. } =
                 StoredRollout::deserialize(value.as_ref()?).ok()?;
             rollout.has_reached(&self.file.load().region).then(|| Frame::Config {
@@ -38,10 +38,10 @@ impl SiteBook {
     /// Ends the rollouts that are not in `keys`, or whose sites were removed.
     pub(super) fn end_other_rollouts(&self, edge: &Edge, keys: &BTreeSet<String>) {
         let sites = self.reports.lock().list_sites();
-        let own = sites
+        let staged_keys = sites
             .iter()
-            .flat_map(|name| [format!("{ROLLOUT_PREFIX}{name}"), format!("{KEY}{name}")]);
-        for key in own.filter(|key| !keys.contains(key)) {
+            .flat_map(|name| [format!("{ROLLOUT_PREFIX}{name}"), format!("{SITE_PREFIX}{name}")]);
+        for key in staged_keys.filter(|key| !keys.contains(key)) {
             self.apply_changes(edge, [(key.as_str(), None)]);
         }
     }

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use super::*;
-use crate::run::build;
+use crate::run::build_edge;
 use crate::sys::clock::{SharedClock, SystemClock};
 
 const HEAD: &str = "name = \"e\"\nregion = \"fra\"\nlisten = \"127.0.0.1:1\"\n\
@@ -47,7 +47,7 @@ fn declares_all_routes_closed_only_if_all_are() {
         (vec![one("a", closed, closed), one("b", closed, "")], FailClosed::All),
     ];
     for (sites, want) in rows {
-        assert_eq!(fail_closed(&sites), want, "{sites:?}");
+        assert_eq!(classify_fail_closed(&sites), want, "{sites:?}");
     }
 }
 
@@ -55,14 +55,14 @@ fn declares_all_routes_closed_only_if_all_are() {
 fn hosts(kept: Option<&BTreeMap<String, SiteConfig>>) -> Vec<String> {
     let state = tempfile::tempdir().unwrap();
     if let Some(kept) = kept {
-        stored_sites::write(&state.path().join(FILE), kept, None).unwrap();
+        stored_sites::write_sites(&state.path().join(SITES_FILE), kept, None).unwrap();
     }
     let config = config(state.path());
     let lag = Arc::new(ControlLag::new(start()));
-    let book = SiteBook::open(&config, 1, &lag);
-    let named = book.named.lock();
+    let book = SiteRegistry::open(&config, 1, &lag);
+    let named = book.managed.lock();
     let mut hosts: Vec<String> =
-        book.with(&named).site.iter().flat_map(|s| &s.hosts).map(ToString::to_string).collect();
+        book.merged_config(&named).site.iter().flat_map(|s| &s.hosts).map(ToString::to_string).collect();
     hosts.sort();
     hosts
 }
@@ -96,7 +96,7 @@ fn finds_sites_with_changed_keys() {
         one("b", "preserve_host = true"),
         one("c", "default_ttl = \"1m\""),
     ]);
-    assert_eq!(rewritten(&before, &after), ["a", "b", "d"]);
+    assert_eq!(list_rekeyed_sites(&before, &after), ["a", "b", "d"]);
     assert_eq!(after_restart(&before, &after), ["a", "b", "d"]);
     let rule = |does: &str| format!("rule = [{{ name = \"r\", {does} }}]");
     let before = sites(&[one("a", ""), one("b", ""), one("c", "")]);
@@ -105,14 +105,14 @@ fn finds_sites_with_changed_keys() {
         one("b", &rule("request_set = [\"a: b\"]")),
         one("c", &rule("ttl = \"1m\"")), // does not affect stored responses
     ]);
-    assert_eq!(rewritten(&before, &after), ["a", "b"]);
+    assert_eq!(list_rekeyed_sites(&before, &after), ["a", "b"]);
     assert_eq!(after_restart(&before, &after), ["a", "b"]);
 }
 
 /// The sites that a disk drops.
 fn after_restart(before: &[SiteConfig], after: &[SiteConfig]) -> Vec<String> {
-    let (before, after) = (rules_of_keys(before), rules_of_keys(after));
-    outdated(&before, &after).into_iter().map(ToOwned::to_owned).collect()
+    let (before, after) = (key_fingerprints(before), key_fingerprints(after));
+    list_outdated_sites(&before, &after).into_iter().map(ToOwned::to_owned).collect()
 }
 
 #[test]
@@ -132,7 +132,7 @@ fn only_a_disk_drops_sites_with_other_hosts_or_origins() {
     for (after, is_dropped) in rows {
         let after = one(after);
         assert_eq!(after_restart(&before, &after).len(), usize::from(is_dropped), "{after:?}");
-        assert_eq!(rewritten(&before, &after), [""; 0]);
+        assert_eq!(list_rekeyed_sites(&before, &after), [""; 0]);
     }
     let with =
         |host: &str| one(&format!("hosts = [\"h\"]\norigins = [\"o\"]\ndefault_host = \"{host}\""));
@@ -154,8 +154,8 @@ fn sites_of_the_control_plane_outlive_a_changed_file() {
     };
     let of_file = |host: &str| FILED.replace("a.example", host);
     let first = file(&of_file("one.example"), "");
-    let book = SiteBook::open(&first, 1, &lag);
-    let edge = build(&first, &book, 1, clock, lag).unwrap();
+    let book = SiteRegistry::open(&first, 1, &lag);
+    let edge = build_edge(&first, &book, 1, clock, lag).unwrap();
     let hosts = || -> Vec<String> {
         edge.sites
             .load()
@@ -198,9 +198,9 @@ fn drops_once_what_an_earlier_release_may_have_cached_wrongly() {
     ];
     let sites =
         settings.map(|(name, more)| site(&format!("name = \"{name}\"\norigins = [\"o\"]\n{more}")));
-    let mut journal = rules_of_keys(&sites);
-    assert_eq!(untrusted(&journal, &sites), [""; 0]);
+    let mut journal = key_fingerprints(&sites);
+    assert_eq!(list_untrusted_sites(&journal, &sites), [""; 0]);
     journal.remove(EFFECTIVE_KEYS);
-    assert_eq!(untrusted(&journal, &sites), ["lifetime", "function", "origin"]);
-    assert!(outdated(&journal, &rules_of_keys(&sites)).is_empty());
+    assert_eq!(list_untrusted_sites(&journal, &sites), ["lifetime", "function", "origin"]);
+    assert!(list_outdated_sites(&journal, &key_fingerprints(&sites)).is_empty());
 }

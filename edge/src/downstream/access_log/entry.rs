@@ -1,4 +1,4 @@
-//! What a line says of its request, before it is written.
+//! The data of one access log line, before it is formatted.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::{Duration, SystemTime};
@@ -7,9 +7,9 @@ use http::Version;
 use meridian_control_node::trace_context::TraceId;
 use meridian_control_wire::traffic::Cause;
 
-/// What has no fixed size. It is kept one after the other, in this order.
+/// The variable-length fields of an entry. They are stored back to back, in this order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Text {
+pub(super) enum TextField {
     Method,
     Path,
     Query,
@@ -19,14 +19,14 @@ pub(super) enum Text {
     Site,
 }
 
-impl Text {
+impl TextField {
     pub(super) const COUNT: usize = 7;
 }
 
-/// An entry without its texts.
+/// The fixed-size fields of an entry.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Entry {
-    pub(super) came: SystemTime,
+pub(super) struct LogEntry {
+    pub(super) received_at: SystemTime,
     pub(super) client: IpAddr,
     pub(super) protocol: Version,
     pub(super) tls: Option<&'static str>,
@@ -35,18 +35,18 @@ pub(super) struct Entry {
     pub(super) status: u16,
     pub(super) outcome: &'static str,
     pub(super) cause: Option<Cause>,
-    pub(super) sent: u64,
-    pub(super) took: Duration,
+    pub(super) bytes_sent: u64,
+    pub(super) duration: Duration,
     pub(super) first_byte: Option<Duration>,
-    pub(super) waited: Option<Duration>,
-    /// Where each text ends.
-    pub(super) ends: [usize; Text::COUNT],
+    pub(super) upstream_time: Option<Duration>,
+    /// The end offset of each text field.
+    pub(super) ends: [usize; TextField::COUNT],
 }
 
-impl Default for Entry {
+impl Default for LogEntry {
     fn default() -> Self {
         Self {
-            came: SystemTime::UNIX_EPOCH,
+            received_at: SystemTime::UNIX_EPOCH,
             client: Ipv4Addr::UNSPECIFIED.into(),
             protocol: Version::HTTP_11,
             tls: None,
@@ -55,50 +55,50 @@ impl Default for Entry {
             status: 0,
             outcome: "",
             cause: None,
-            sent: 0,
-            took: Duration::ZERO,
+            bytes_sent: 0,
+            duration: Duration::ZERO,
             first_byte: None,
-            waited: None,
-            ends: [0; Text::COUNT],
+            upstream_time: None,
+            ends: [0; TextField::COUNT],
         }
     }
 }
 
 /// An entry with its texts.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Whole<'b> {
-    pub(super) entry: &'b Entry,
+pub(super) struct EntryView<'b> {
+    pub(super) entry: &'b LogEntry,
     pub(super) texts: &'b [u8],
 }
 
-impl<'b> Whole<'b> {
+impl<'b> EntryView<'b> {
     /// Empty if the request has none.
-    pub(super) fn text(&self, text: Text) -> &'b [u8] {
-        let at = text as usize;
-        let end = |at: usize| self.entry.ends.get(at).copied().unwrap_or_default();
-        let start = at.checked_sub(1).map_or(0, end);
-        self.texts.get(start..end(at)).unwrap_or_default()
+    pub(super) fn text(&self, text: TextField) -> &'b [u8] {
+        let index = text as usize;
+        let end = |index: usize| self.entry.ends.get(index).copied().unwrap_or_default();
+        let start = index.checked_sub(1).map_or(0, end);
+        self.texts.get(start..end(index)).unwrap_or_default()
     }
 }
 
 /// Entries that wait to be written.
 #[derive(Debug, Default)]
-pub(super) struct Batch {
-    entries: Vec<Entry>,
+pub(super) struct EntryBatch {
+    entries: Vec<LogEntry>,
     texts: Vec<u8>,
 }
 
-impl Batch {
+impl EntryBatch {
     /// Its size in memory.
     pub(super) fn size(&self) -> usize {
-        self.entries.len() * size_of::<Entry>() + self.texts.len()
+        self.entries.len() * size_of::<LogEntry>() + self.texts.len()
     }
 
     pub(super) fn is_empty(&self) -> bool {
         self.entries.is_empty()
     }
 
-    pub(super) fn push(&mut self, entry: Entry, texts: &[u8]) {
+    pub(super) fn push(&mut self, entry: LogEntry, texts: &[u8]) {
         self.entries.push(entry);
         self.texts.extend_from_slice(texts);
     }
@@ -108,13 +108,13 @@ impl Batch {
         self.texts.clear();
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = Whole<'_>> {
+    pub(super) fn iter(&self) -> impl Iterator<Item = EntryView<'_>> {
         let mut rest = &*self.texts;
         self.entries.iter().map(move |entry| {
             let length = entry.ends.last().copied().unwrap_or_default();
             let (texts, after) = rest.split_at_checked(length).unwrap_or((rest, &[]));
             rest = after;
-            Whole { entry, texts }
+            EntryView { entry, texts }
         })
     }
 }

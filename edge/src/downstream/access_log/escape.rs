@@ -1,18 +1,18 @@
-//! Text of clients in lines: it stays text, whatever is in it.
+//! Escapes client-supplied text for log lines.
 //!
 //! # Invariants
-//! - What is written here has no control character, no quote that ends a value, and is UTF-8.
+//! - The output is UTF-8, and has no control character and no quote that ends a value.
 
-/// Writes `bytes`, and the special ones by `write`.
-fn replaced(out: &mut Vec<u8>, bytes: &[u8], least: u8, write: impl Fn(&mut Vec<u8>, u8)) {
-    if is_plain(bytes, least) {
+/// Writes `bytes`, using `write` for the special ones.
+fn write_escaped(out: &mut Vec<u8>, bytes: &[u8], min_plain: u8, write: impl Fn(&mut Vec<u8>, u8)) {
+    if is_plain(bytes, min_plain) {
         return out.extend_from_slice(bytes);
     }
     let mut rest = bytes;
-    while let Some(at) = rest.iter().position(|byte| is_special(*byte, least)) {
-        let (plain, from) = rest.split_at(at);
+    while let Some(index) = rest.iter().position(|byte| is_special(*byte, min_plain)) {
+        let (plain, tail) = rest.split_at(index);
         out.extend_from_slice(plain);
-        let Some((special, after)) = from.split_first() else { break };
+        let Some((special, after)) = tail.split_first() else { break };
         write(out, *special);
         rest = after;
     }
@@ -24,51 +24,53 @@ fn push_hex(out: &mut Vec<u8>, byte: u8) {
     out.extend([byte >> 4, byte & 15].iter().filter_map(|digit| DIGITS.get(usize::from(*digit))));
 }
 
-/// Whether it is no visible ASCII, or would end a value. `least`: a space, or the character after it.
-const fn is_special(byte: u8, least: u8) -> bool {
-    (byte < least) | (byte > b'~') | (byte == b'"') | (byte == b'\\') // without branches: see below
+/// Whether `byte` is not visible ASCII, or would end a value. `min_plain`: a space, or the
+/// character after it.
+const fn is_special(byte: u8, min_plain: u8) -> bool {
+    (byte < min_plain) | (byte > b'~') | (byte == b'"') | (byte == b'\\') // branchless, so that `is_plain` vectorizes
 }
 
-/// Whether all of it is written as it is. So are nearly all values: the compiler checks many bytes at once.
-fn is_plain(bytes: &[u8], least: u8) -> bool {
+/// Whether `bytes` needs no escaping. Nearly all values need none, so this is written for the
+/// compiler to vectorize.
+fn is_plain(bytes: &[u8], min_plain: u8) -> bool {
     let has_none =
-        |chunk: &[u8]| !chunk.iter().fold(false, |found, byte| found | is_special(*byte, least));
+        |chunk: &[u8]| !chunk.iter().fold(false, |found, byte| found | is_special(*byte, min_plain));
     bytes.chunks(32).all(has_none)
 }
 
-/// A value in a line of text: other bytes than visible ASCII become `\x1B`, as nginx writes them. Outside of quotes,
-/// spaces do, too: they separate values.
-pub(super) fn text(out: &mut Vec<u8>, bytes: &[u8], quoted: bool) {
-    let least = if quoted { b' ' } else { b'!' };
-    replaced(out, bytes, least, |out, byte| {
+/// Writes a value of a text line: bytes other than visible ASCII become `\x1B`, as in nginx.
+/// Outside of quotes, spaces do too, because they separate values.
+pub(super) fn write_text(out: &mut Vec<u8>, bytes: &[u8], quoted: bool) {
+    let min_plain = if quoted { b' ' } else { b'!' };
+    write_escaped(out, bytes, min_plain, |out, byte| {
         out.extend_from_slice(b"\\x");
         push_hex(out, byte);
     });
 }
 
-/// A part of a URL, in which such bytes are written as `%1B`.
-pub(super) fn url(out: &mut Vec<u8>, bytes: &[u8]) {
-    replaced(out, bytes, b'!', |out, byte| {
+/// Writes a part of a URL, with special bytes escaped as `%1B`.
+pub(super) fn write_url(out: &mut Vec<u8>, bytes: &[u8]) {
+    write_escaped(out, bytes, b'!', |out, byte| {
         out.push(b'%');
         push_hex(out, byte);
     });
 }
 
-/// The inside of a string in JSON. Bytes that are no UTF-8 become U+FFFD.
-pub(super) fn json(out: &mut Vec<u8>, bytes: &[u8]) {
+/// Writes the contents of a JSON string. Invalid UTF-8 becomes U+FFFD.
+pub(super) fn write_json(out: &mut Vec<u8>, bytes: &[u8]) {
     if is_plain(bytes, b' ') {
         return out.extend_from_slice(bytes);
     }
     for chunk in bytes.utf8_chunks() {
         let mut rest = chunk.valid();
-        while let Some(at) = rest.find(is_escaped) {
-            let (plain, from) = rest.split_at(at);
+        while let Some(index) = rest.find(needs_escape) {
+            let (plain, tail) = rest.split_at(index);
             out.extend_from_slice(plain.as_bytes());
-            let mut letters = from.chars();
-            if let Some(special) = letters.next() {
+            let mut chars = tail.chars();
+            if let Some(special) = chars.next() {
                 push_escaped(out, special);
             }
-            rest = letters.as_str();
+            rest = chars.as_str();
         }
         out.extend_from_slice(rest.as_bytes());
         if !chunk.invalid().is_empty() {
@@ -77,27 +79,27 @@ pub(super) fn json(out: &mut Vec<u8>, bytes: &[u8]) {
     }
 }
 
-/// Quotes, control characters, and what changes the direction of the text after it.
-fn is_escaped(letter: char) -> bool {
-    matches!(letter, '"' | '\\' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
-        || letter.is_control()
+/// Quotes, control characters, and Unicode separators and bidirectional controls.
+fn needs_escape(ch: char) -> bool {
+    matches!(ch, '"' | '\\' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+        || ch.is_control()
 }
 
-fn push_escaped(out: &mut Vec<u8>, letter: char) {
-    if letter.is_ascii() && !letter.is_control() {
+fn push_escaped(out: &mut Vec<u8>, ch: char) {
+    if ch.is_ascii() && !ch.is_control() {
         out.push(b'\\');
-        out.extend_from_slice(letter.encode_utf8(&mut [0; 4]).as_bytes());
+        out.extend_from_slice(ch.encode_utf8(&mut [0; 4]).as_bytes());
         return;
     }
     out.extend_from_slice(b"\\u");
-    for unit in letter.encode_utf16(&mut [0; 2]) {
+    for unit in ch.encode_utf16(&mut [0; 2]) {
         unit.to_be_bytes().into_iter().for_each(|byte| push_hex(out, byte));
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{json, text, url};
+    use super::{write_json, write_text, write_url};
 
     fn written(write: impl FnOnce(&mut Vec<u8>)) -> String {
         let mut out = Vec::new();
@@ -117,9 +119,9 @@ mod tests {
             (b"", "", "", ""),
         ];
         for (bytes, quoted, bare, in_url) in rows {
-            assert_eq!(written(|out| text(out, bytes, true)), quoted);
-            assert_eq!(written(|out| text(out, bytes, false)), bare);
-            assert_eq!(written(|out| url(out, bytes)), in_url);
+            assert_eq!(written(|out| write_text(out, bytes, true)), quoted);
+            assert_eq!(written(|out| write_text(out, bytes, false)), bare);
+            assert_eq!(written(|out| write_url(out, bytes)), in_url);
         }
     }
 
@@ -134,7 +136,7 @@ mod tests {
             (b"\xc3", "\u{fffd}"),
         ];
         for (bytes, want) in rows {
-            let inside = written(|out| json(out, bytes));
+            let inside = written(|out| write_json(out, bytes));
             assert!(!inside.contains(|letter: char| letter.is_control() || letter == '\u{202e}'));
             assert_eq!(serde_json::from_str::<String>(&format!("\"{inside}\"")).unwrap(), want);
         }

@@ -1,4 +1,4 @@
-//! Makes lines from entries, in the format of the configuration.
+//! Formats entries as lines, in the configured format.
 
 use std::borrow::Cow;
 use std::io::Write as _;
@@ -10,38 +10,36 @@ use http::Version;
 use meridian_config::edge::access_log::{Field, Layout, Part};
 use meridian_config::signed_path::strip_token_from_url;
 
-use crate::downstream::access_log::entry::{Text, Whole};
+use crate::downstream::access_log::entry::{TextField, EntryView};
 use crate::downstream::access_log::{escape, mask};
 
 const MONTHS: [&str; 12] =
     ["Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec"];
 
-/// What lines are made by.
 #[derive(Debug)]
 pub(super) struct Formatter {
     layout: Layout,
     /// Whether queries are written.
     queries: bool,
-    /// The parameters with the signatures of all sites.
+    /// The query parameters that carry the signatures of any site.
     pub(super) signatures: Arc<Vec<String>>,
-    second: Second,
+    time_cache: TimestampCache,
 }
 
-/// The last second that was written: there are thousands of lines with the same one.
+/// The last formatted second, which thousands of lines may share.
 #[derive(Debug, Default)]
-struct Second {
-    /// Since 1970.
-    number: u64,
+struct TimestampCache {
+    unix_secs: u64,
     /// `2026-01-31T12:00:00`
     iso: String,
     /// `31/Jan/2026:12:00:00 +0000`
     combined: String,
 }
 
-impl Second {
-    fn of(&mut self, number: u64) -> &Self {
-        if self.iso.is_empty() || self.number != number {
-            let time = SystemTime::UNIX_EPOCH + Duration::from_secs(number);
+impl TimestampCache {
+    fn update(&mut self, unix_secs: u64) -> &Self {
+        if self.iso.is_empty() || self.unix_secs != unix_secs {
+            let time = SystemTime::UNIX_EPOCH + Duration::from_secs(unix_secs);
             let iso = humantime::format_rfc3339_seconds(time).to_string();
             let part = |from: usize, to: usize| iso.get(from..to).unwrap_or_default();
             let month = part(5, 7).parse::<usize>().ok().and_then(|month| month.checked_sub(1));
@@ -49,7 +47,7 @@ impl Second {
             let (year, day, clock) = (part(0, 4), part(8, 10), part(11, 19));
             self.combined = format!("{day}/{month}/{year}:{clock} +0000");
             self.iso = part(0, 19).to_owned();
-            self.number = number;
+            self.unix_secs = unix_secs;
         }
         self
     }
@@ -57,22 +55,22 @@ impl Second {
 
 impl Formatter {
     pub(super) fn new(layout: Layout, queries: bool) -> Self {
-        Self { layout, queries, signatures: Arc::default(), second: Second::default() }
+        Self { layout, queries, signatures: Arc::default(), time_cache: TimestampCache::default() }
     }
 
-    /// Writes the line of `whole`, with its end.
-    pub(super) fn write(&mut self, out: &mut Vec<u8>, whole: &Whole<'_>) {
-        let since = whole.entry.came.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-        self.second.of(since.as_secs());
+    /// Writes the line of `view`, including the newline.
+    pub(super) fn write(&mut self, out: &mut Vec<u8>, view: &EntryView<'_>) {
+        let unix_time = view.entry.received_at.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+        self.time_cache.update(unix_time.as_secs());
         match &self.layout {
-            Layout::Json => self.object(out, whole, since.subsec_micros()),
+            Layout::Json => self.write_json_object(out, view, unix_time.subsec_micros()),
             Layout::Text(parts) => {
                 for part in parts {
                     match part {
                         Part::Text(text) => out.extend_from_slice(text.as_bytes()),
                         Part::Field { field, quoted } => {
                             let start = out.len();
-                            self.field(out, whole, *field, *quoted);
+                            self.write_field(out, view, *field, *quoted);
                             if out.len() == start {
                                 out.push(b'-');
                             }
@@ -85,113 +83,113 @@ impl Formatter {
     }
 
     /// Writes the value of a field; nothing if the request has none.
-    fn field(&self, out: &mut Vec<u8>, whole: &Whole<'_>, field: Field, quoted: bool) {
-        let entry = whole.entry;
-        let mut text = |text: &[u8]| escape::text(out, text, quoted);
+    fn write_field(&self, out: &mut Vec<u8>, view: &EntryView<'_>, field: Field, quoted: bool) {
+        let entry = view.entry;
+        let mut text = |text: &[u8]| escape::write_text(out, text, quoted);
         match field {
-            Field::Time => out.extend_from_slice(self.second.combined.as_bytes()),
-            Field::Site => text(whole.text(Text::Site)),
-            Field::Host => text(whole.text(Text::Host)),
-            Field::Method => text(whole.text(Text::Method)),
-            Field::UserAgent => text(whole.text(Text::UserAgent)),
-            Field::Referer => text(&self.referer(whole)),
-            Field::Protocol => text(protocol(entry.protocol).0.as_bytes()),
+            Field::Time => out.extend_from_slice(self.time_cache.combined.as_bytes()),
+            Field::Site => text(view.text(TextField::Site)),
+            Field::Host => text(view.text(TextField::Host)),
+            Field::Method => text(view.text(TextField::Method)),
+            Field::UserAgent => text(view.text(TextField::UserAgent)),
+            Field::Referer => text(&self.masked_referer(view)),
+            Field::Protocol => text(protocol_names(entry.protocol).0.as_bytes()),
             Field::Scheme => text(entry.scheme.as_bytes()),
             Field::Tls => text(entry.tls.unwrap_or_default().as_bytes()),
             Field::Outcome => text(entry.outcome.as_bytes()),
             Field::Timestamp => {
-                let since = entry.came.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-                self.timestamp(out, since.subsec_micros());
+                let unix_time = entry.received_at.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+                self.write_timestamp(out, unix_time.subsec_micros());
             }
-            Field::Client => address(out, entry.client),
+            Field::Client => write_address(out, entry.client),
             Field::Path => {
-                escape::url(out, whole.text(Text::Path));
-                let query = whole.text(Text::Query);
+                escape::write_url(out, view.text(TextField::Path));
+                let query = view.text(TextField::Query);
                 if self.queries && !query.is_empty() {
                     out.push(b'?');
-                    mask::query(out, query, &self.signatures);
+                    mask::write_masked_query(out, query, &self.signatures);
                 }
             }
-            Field::Status => number(out, entry.status.into()),
-            Field::Bytes => number(out, entry.sent),
-            Field::Duration => seconds(out, entry.took),
-            Field::FirstByte => entry.first_byte.into_iter().for_each(|time| seconds(out, time)),
-            Field::Upstream => entry.waited.into_iter().for_each(|time| seconds(out, time)),
-            Field::TraceId => entry.trace.into_iter().for_each(|trace| shown(out, trace)),
+            Field::Status => write_number(out, entry.status.into()),
+            Field::Bytes => write_number(out, entry.bytes_sent),
+            Field::Duration => write_seconds(out, entry.duration),
+            Field::FirstByte => entry.first_byte.into_iter().for_each(|time| write_seconds(out, time)),
+            Field::Upstream => entry.upstream_time.into_iter().for_each(|time| write_seconds(out, time)),
+            Field::TraceId => entry.trace.into_iter().for_each(|trace| write_display(out, trace)),
         }
     }
 
-    fn referer<'w>(&self, whole: &Whole<'w>) -> Cow<'w, [u8]> {
+    fn masked_referer<'w>(&self, view: &EntryView<'w>) -> Cow<'w, [u8]> {
         let signatures = self.queries.then_some(self.signatures.as_slice());
-        let url = mask::url(whole.text(Text::Referer), signatures);
+        let url = mask::mask_url(view.text(TextField::Referer), signatures);
         if self.signatures.is_empty() {
             return url; // no site has signed links
         }
         strip_token_from_url(&url).map_or(url, Cow::Owned)
     }
 
-    fn timestamp(&self, out: &mut Vec<u8>, micros: u32) {
-        out.extend_from_slice(self.second.iso.as_bytes());
+    fn write_timestamp(&self, out: &mut Vec<u8>, micros: u32) {
+        out.extend_from_slice(self.time_cache.iso.as_bytes());
         out.push(b'.');
-        six_digits(out, micros);
+        write_six_digits(out, micros);
         out.push(b'Z');
     }
 
-    /// Writes an object with the names of OpenTelemetry's conventions for HTTP, and without values that the
-    /// request does not have.
-    fn object(&self, out: &mut Vec<u8>, whole: &Whole<'_>, micros: u32) {
-        let entry = whole.entry;
+    /// Writes a JSON object with the names of OpenTelemetry's HTTP conventions. Omits missing
+    /// values.
+    fn write_json_object(&self, out: &mut Vec<u8>, view: &EntryView<'_>, micros: u32) {
+        let entry = view.entry;
         out.extend_from_slice(b"{\"timestamp\":\"");
-        self.timestamp(out, micros);
+        self.write_timestamp(out, micros);
         out.extend_from_slice(b"\",\"client.address\":\"");
-        address(out, entry.client);
+        write_address(out, entry.client);
         out.push(b'"');
-        string(out, "http.request.method", whole.text(Text::Method));
-        string(out, "url.scheme", entry.scheme.as_bytes());
-        key(out, "url.path");
+        write_string(out, "http.request.method", view.text(TextField::Method));
+        write_string(out, "url.scheme", entry.scheme.as_bytes());
+        write_key(out, "url.path");
         out.push(b'"');
-        escape::url(out, whole.text(Text::Path));
+        escape::write_url(out, view.text(TextField::Path));
         out.push(b'"');
-        let query = whole.text(Text::Query);
+        let query = view.text(TextField::Query);
         if self.queries && !query.is_empty() {
-            key(out, "url.query");
+            write_key(out, "url.query");
             out.push(b'"');
-            mask::query(out, query, &self.signatures);
+            mask::write_masked_query(out, query, &self.signatures);
             out.push(b'"');
         }
-        string(out, "server.address", whole.text(Text::Host));
-        string(out, "network.protocol.name", b"http");
-        string(out, "network.protocol.version", protocol(entry.protocol).1.as_bytes());
-        string(out, "tls.protocol.version", entry.tls.unwrap_or_default().as_bytes());
-        key(out, "http.response.status_code");
-        number(out, entry.status.into());
-        key(out, "http.response.body.size");
-        number(out, entry.sent);
-        string(out, "user_agent.original", whole.text(Text::UserAgent));
-        let referer = self.referer(whole);
+        write_string(out, "server.address", view.text(TextField::Host));
+        write_string(out, "network.protocol.name", b"http");
+        write_string(out, "network.protocol.version", protocol_names(entry.protocol).1.as_bytes());
+        write_string(out, "tls.protocol.version", entry.tls.unwrap_or_default().as_bytes());
+        write_key(out, "http.response.status_code");
+        write_number(out, entry.status.into());
+        write_key(out, "http.response.body.size");
+        write_number(out, entry.bytes_sent);
+        write_string(out, "user_agent.original", view.text(TextField::UserAgent));
+        let referer = self.masked_referer(view);
         if !referer.is_empty() {
-            key(out, "http.request.header.referer");
+            write_key(out, "http.request.header.referer");
             out.extend_from_slice(b"[\"");
-            escape::json(out, &referer);
+            escape::write_json(out, &referer);
             out.extend_from_slice(b"\"]");
         }
         if let Some(trace) = entry.trace {
-            key(out, "trace_id");
+            write_key(out, "trace_id");
             out.push(b'"');
-            shown(out, trace);
+            write_display(out, trace);
             out.push(b'"');
         }
-        string(out, "meridian.site", whole.text(Text::Site));
-        string(out, "meridian.outcome", entry.outcome.as_bytes());
+        write_string(out, "meridian.site", view.text(TextField::Site));
+        write_string(out, "meridian.outcome", entry.outcome.as_bytes());
         let times = [
-            ("meridian.duration", Some(entry.took)),
+            ("meridian.duration", Some(entry.duration)),
             ("meridian.first_byte", entry.first_byte),
-            ("meridian.upstream", entry.waited),
+            ("meridian.upstream", entry.upstream_time),
         ];
         for (name, time) in times {
             if let Some(time) = time {
-                key(out, name);
-                seconds(out, time);
+                write_key(out, name);
+                write_seconds(out, time);
             }
         }
         out.push(b'}');
@@ -199,7 +197,7 @@ impl Formatter {
 }
 
 /// The version of HTTP as in request lines, and as a number.
-const fn protocol(version: Version) -> (&'static str, &'static str) {
+const fn protocol_names(version: Version) -> (&'static str, &'static str) {
     match version {
         Version::HTTP_09 => ("HTTP/0.9", "0.9"),
         Version::HTTP_10 => ("HTTP/1.0", "1.0"),
@@ -209,48 +207,48 @@ const fn protocol(version: Version) -> (&'static str, &'static str) {
     }
 }
 
-fn key(out: &mut Vec<u8>, name: &str) {
+fn write_key(out: &mut Vec<u8>, name: &str) {
     out.extend_from_slice(b",\"");
     out.extend_from_slice(name.as_bytes());
     out.extend_from_slice(b"\":");
 }
 
-/// A text, unless it is empty.
-fn string(out: &mut Vec<u8>, name: &str, value: &[u8]) {
+/// Writes a string member, unless it is empty.
+fn write_string(out: &mut Vec<u8>, name: &str, value: &[u8]) {
     if !value.is_empty() {
-        key(out, name);
+        write_key(out, name);
         out.push(b'"');
-        escape::json(out, value);
+        escape::write_json(out, value);
         out.push(b'"');
     }
 }
 
-fn shown(out: &mut Vec<u8>, value: impl std::fmt::Display) {
+fn write_display(out: &mut Vec<u8>, value: impl std::fmt::Display) {
     write!(out, "{value}").expect("memory takes every byte");
 }
 
-fn address(out: &mut Vec<u8>, address: IpAddr) {
-    let IpAddr::V4(address) = address else { return shown(out, address) };
-    for (at, part) in address.octets().into_iter().enumerate() {
-        if at > 0 {
+fn write_address(out: &mut Vec<u8>, address: IpAddr) {
+    let IpAddr::V4(address) = address else { return write_display(out, address) };
+    for (index, part) in address.octets().into_iter().enumerate() {
+        if index > 0 {
             out.push(b'.');
         }
-        number(out, part.into());
+        write_number(out, part.into());
     }
 }
 
 /// `0.001234`
-fn seconds(out: &mut Vec<u8>, time: Duration) {
-    number(out, time.as_secs());
+fn write_seconds(out: &mut Vec<u8>, time: Duration) {
+    write_number(out, time.as_secs());
     out.push(b'.');
-    six_digits(out, time.subsec_micros());
+    write_six_digits(out, time.subsec_micros());
 }
 
-/// Digits without `write!`: there are several numbers in each line.
-fn number(out: &mut Vec<u8>, mut number: u64) {
+/// Avoids `write!`, which is slow: each line has several numbers.
+fn write_number(out: &mut Vec<u8>, mut number: u64) {
     let start = out.len();
     loop {
-        out.push(digit(number % 10));
+        out.push(ascii_digit(number % 10));
         number /= 10;
         if number == 0 {
             break;
@@ -259,12 +257,12 @@ fn number(out: &mut Vec<u8>, mut number: u64) {
     out.get_mut(start..).unwrap_or_default().reverse();
 }
 
-fn six_digits(out: &mut Vec<u8>, number: u32) {
-    let places = [100_000, 10_000, 1_000, 100, 10, 1];
-    out.extend(places.map(|place| digit(u64::from(number / place % 10))));
+fn write_six_digits(out: &mut Vec<u8>, number: u32) {
+    let divisors = [100_000, 10_000, 1_000, 100, 10, 1];
+    out.extend(divisors.map(|divisor| ascii_digit(u64::from(number / divisor % 10))));
 }
 
-fn digit(number: u64) -> u8 {
+fn ascii_digit(number: u64) -> u8 {
     u8::try_from(number).map_or(b'?', |number| b'0' + number)
 }
 

@@ -1,4 +1,4 @@
-//! The line of a request, from its arrival to the queue.
+//! Collects the access log line of a request, from its arrival to the queue.
 
 use std::cell::Cell;
 use std::net::IpAddr;
@@ -11,45 +11,45 @@ use meridian_control_node::trace_context::trace_id;
 use meridian_control_wire::traffic::Cause;
 use tracing::info;
 
-use crate::downstream::access_log::entry::{Entry, Text, Whole};
-use crate::downstream::access_log::queue::Lane;
-use crate::downstream::access_log::watched::report_request;
+use crate::downstream::access_log::entry::{LogEntry, TextField, EntryView};
+use crate::downstream::access_log::queue::CoreQueue;
+use crate::downstream::access_log::traffic_report::report_request;
 use crate::http::host;
 use crate::site::outcome::Outcome;
-use crate::site::traffic::Watch;
+use crate::site::traffic::TrafficSample;
 
-/// The status of a request whose client left before there was a response. nginx has introduced it, and tools
-/// know it.
-const CLIENT_GONE: u16 = 499;
+/// The status of a request whose client left before there was a response. It comes from nginx, and
+/// log tools know it.
+const CLIENT_CLOSED_REQUEST: u16 = 499;
 
-/// Longer values of fields are cut: no browser sends them.
-const LONGEST: usize = 4 << 10;
+/// Longer header values are truncated: no browser sends them.
+const MAX_HEADER_LEN: usize = 4 << 10;
 
-/// A larger buffer is not kept for the next request.
-const MAX_KEPT: usize = 64 << 10;
+/// A larger buffer is not reused for the next request.
+const MAX_SPARE_CAPACITY: usize = 64 << 10;
 
 thread_local! {
-    /// The memory of the last line, for the next one.
-    static SPARE: Cell<Option<Box<Line>>> = const { Cell::new(None) };
+    /// The allocation of the last line, reused for the next one.
+    static SPARE: Cell<Option<Box<PendingLine>>> = const { Cell::new(None) };
 }
 
-/// The logs that want a line of a request.
+/// The logs that record a request.
 #[derive(Debug, Default)]
-pub(crate) struct Wanted {
+pub(crate) struct LogTargets {
     /// `log.access`.
     pub(super) is_traced: bool,
     /// `[access_log]`.
-    pub(super) lane: Option<Arc<Lane>>,
+    pub(super) queue: Option<Arc<CoreQueue>>,
     /// The top lists and tails.
-    pub(crate) watch: Option<Watch>,
+    pub(crate) sample: Option<TrafficSample>,
 }
 
 /// Who sent a request, and how.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Sender {
+pub(crate) struct ClientInfo {
     /// The other end of the connection.
     pub(crate) peer: IpAddr,
-    /// The client, if a trusted proxy names it, or else the same.
+    /// The client that a trusted proxy reports, or else `peer`.
     pub(crate) client: IpAddr,
     pub(crate) scheme: &'static str,
     pub(crate) tls: Option<&'static str>,
@@ -57,125 +57,125 @@ pub(crate) struct Sender {
 
 /// How a request ended.
 #[derive(Debug)]
-pub(crate) struct Ended<'e> {
+pub(crate) struct RequestSummary<'e> {
     /// Empty if no site answered.
     pub(crate) site: &'e str,
     pub(crate) outcome: Option<Outcome>,
     pub(crate) cause: Option<Cause>,
     /// 0: the client left before there was a response.
     pub(crate) status: u16,
-    pub(crate) sent: u64,
-    pub(crate) took: Duration,
-    pub(crate) waited: Option<Duration>,
+    pub(crate) bytes_sent: u64,
+    pub(crate) duration: Duration,
+    pub(crate) upstream_time: Option<Duration>,
 }
 
-/// See the module.
+/// The log line of a request in progress.
 #[derive(Debug)]
-pub(crate) struct Line {
-    wanted: Wanted,
+pub(crate) struct PendingLine {
+    targets: LogTargets,
     peer: IpAddr,
-    entry: Entry,
+    entry: LogEntry,
     texts: Vec<u8>,
 }
 
-impl Line {
+impl PendingLine {
     pub(crate) fn begin<B>(
-        wanted: Wanted,
+        targets: LogTargets,
         request: &Request<B>,
-        sender: &Sender,
-        came: SystemTime,
+        client: &ClientInfo,
+        received_at: SystemTime,
     ) -> Box<Self> {
-        let (target, fields) = (request.uri(), request.headers());
-        let entry = Entry {
-            came,
-            client: sender.client,
+        let (target, headers) = (request.uri(), request.headers());
+        let entry = LogEntry {
+            received_at,
+            client: client.client,
             protocol: request.version(),
-            tls: sender.tls,
-            scheme: sender.scheme,
-            trace: trace_id(fields),
-            ..Entry::default()
+            tls: client.tls,
+            scheme: client.scheme,
+            trace: trace_id(headers),
+            ..LogEntry::default()
         };
-        let peer = sender.peer;
+        let peer = client.peer;
         let mut line = match SPARE.try_with(Cell::take).ok().flatten() {
             Some(mut line) => {
-                (line.wanted, line.peer, line.entry) = (wanted, peer, entry);
+                (line.targets, line.peer, line.entry) = (targets, peer, entry);
                 line.texts.clear();
                 line
             }
-            None => Box::new(Self { wanted, peer, entry, texts: Vec::new() }),
+            None => Box::new(Self { targets, peer, entry, texts: Vec::new() }),
         };
-        let field = |name: HeaderName| {
-            let value = fields.get(name).map_or(&[][..], |value| value.as_bytes());
-            value.get(..LONGEST).unwrap_or(value)
+        let header_bytes = |name: HeaderName| {
+            let value = headers.get(name).map_or(&[][..], |value| value.as_bytes());
+            value.get(..MAX_HEADER_LEN).unwrap_or(value)
         };
-        line.add(Text::Method, request.method().as_str().as_bytes());
-        line.add(Text::Path, strip_token(target.path()).as_bytes());
-        line.add(Text::Query, target.query().unwrap_or_default().as_bytes());
-        line.add(Text::Host, host::host(target, fields).unwrap_or_default().as_bytes());
-        line.add(Text::Referer, field(header::REFERER));
-        line.add(Text::UserAgent, field(header::USER_AGENT));
+        line.push_text(TextField::Method, request.method().as_str().as_bytes());
+        line.push_text(TextField::Path, strip_token(target.path()).as_bytes());
+        line.push_text(TextField::Query, target.query().unwrap_or_default().as_bytes());
+        line.push_text(TextField::Host, host::host(target, headers).unwrap_or_default().as_bytes());
+        line.push_text(TextField::Referer, header_bytes(header::REFERER));
+        line.push_text(TextField::UserAgent, header_bytes(header::USER_AGENT));
         line
     }
 
-    /// Adds a text, after those before it.
-    fn add(&mut self, text: Text, value: &[u8]) {
+    /// Appends a text field. Fields must be added in order.
+    fn push_text(&mut self, text: TextField, value: &[u8]) {
         self.texts.extend_from_slice(value);
         if let Some(end) = self.entry.ends.get_mut(text as usize) {
             *end = self.texts.len();
         }
     }
 
-    /// The first byte is sent. `after`: how long that took; it is asked once.
-    pub(crate) fn sends(&mut self, after: impl FnOnce() -> Duration) {
-        self.entry.first_byte.get_or_insert_with(after);
+    /// Records the time to first byte. `elapsed` is only called the first time.
+    pub(crate) fn record_first_byte(&mut self, elapsed: impl FnOnce() -> Duration) {
+        self.entry.first_byte.get_or_insert_with(elapsed);
     }
 
     /// Hands the line over to the logs.
-    pub(crate) fn end(mut self: Box<Self>, ended: &Ended<'_>) {
-        if self.wanted.is_traced {
-            self.trace(ended);
+    pub(crate) fn finish(mut self: Box<Self>, summary: &RequestSummary<'_>) {
+        if self.targets.is_traced {
+            self.write_trace_event(summary);
         }
-        self.add(Text::Site, ended.site.as_bytes());
-        let is_gone = ended.status == 0;
-        let entry = Entry {
-            status: if is_gone { CLIENT_GONE } else { ended.status },
-            outcome: ended.outcome.map_or("", Outcome::token),
-            cause: ended.cause,
-            sent: ended.sent,
-            took: ended.took,
-            first_byte: self.entry.first_byte.or((!is_gone).then_some(ended.took)),
-            waited: ended.waited,
+        self.push_text(TextField::Site, summary.site.as_bytes());
+        let is_aborted = summary.status == 0;
+        let entry = LogEntry {
+            status: if is_aborted { CLIENT_CLOSED_REQUEST } else { summary.status },
+            outcome: summary.outcome.map_or("", Outcome::as_str),
+            cause: summary.cause,
+            bytes_sent: summary.bytes_sent,
+            duration: summary.duration,
+            first_byte: self.entry.first_byte.or((!is_aborted).then_some(summary.duration)),
+            upstream_time: summary.upstream_time,
             ..self.entry
         };
-        if let Some(watch) = self.wanted.watch.take() {
-            report_request(&watch, &Whole { entry: &entry, texts: &self.texts });
+        if let Some(sample) = self.targets.sample.take() {
+            report_request(&sample, &EntryView { entry: &entry, texts: &self.texts });
         }
-        if let Some(lane) = self.wanted.lane.take() {
-            lane.push(entry, &self.texts);
+        if let Some(queue) = self.targets.queue.take() {
+            queue.push(entry, &self.texts);
         }
-        if self.texts.capacity() <= MAX_KEPT {
-            // At the end of a thread there is no next one.
-            let _kept = SPARE.try_with(|spare| spare.set(Some(self)));
+        if self.texts.capacity() <= MAX_SPARE_CAPACITY {
+            // Fails only while the thread exits.
+            let _stored = SPARE.try_with(|spare| spare.set(Some(self)));
         }
     }
 
     /// Writes the line of `log.access`.
-    fn trace(&self, ended: &Ended<'_>) {
-        let whole = Whole { entry: &self.entry, texts: &self.texts };
-        let text = |text| str::from_utf8(whole.text(text)).unwrap_or_default();
-        let cache = match (ended.status, ended.outcome) {
+    fn write_trace_event(&self, summary: &RequestSummary<'_>) {
+        let view = EntryView { entry: &self.entry, texts: &self.texts };
+        let text = |text| str::from_utf8(view.text(text)).unwrap_or_default();
+        let cache = match (summary.status, summary.outcome) {
             (0, _) => "-",
-            (_, outcome) => outcome.map_or("refused", Outcome::token),
+            (_, outcome) => outcome.map_or("refused", Outcome::as_str),
         };
         info!(
             target: "access",
             peer = %self.peer,
-            method = %text(Text::Method),
-            path = text(Text::Path),
-            status = ended.status,
+            method = %text(TextField::Method),
+            path = text(TextField::Path),
+            status = summary.status,
             cache,
-            bytes = ended.sent,
-            milliseconds = u64::try_from(ended.took.as_millis()).unwrap_or(u64::MAX),
+            bytes = summary.bytes_sent,
+            milliseconds = u64::try_from(summary.duration.as_millis()).unwrap_or(u64::MAX),
             "request",
         );
     }

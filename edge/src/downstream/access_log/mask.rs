@@ -1,7 +1,7 @@
-//! Queries without the secrets that are in them.
+//! Masks secrets in logged queries.
 //!
 //! # Invariants
-//! - Signatures of Meridian are masked under any name: changed rules name them otherwise.
+//! - Meridian's signatures are masked under any parameter name, since rules may have changed.
 
 use std::borrow::Cow;
 
@@ -10,78 +10,80 @@ use percent_encoding::percent_decode;
 
 use crate::downstream::access_log::escape;
 
-/// In place of a secret, as the conventions of OpenTelemetry have it.
+/// Replaces a secret, following OpenTelemetry's conventions.
 const MASK: &[u8] = b"REDACTED";
 
-/// Names of parameters that have a secret, in lower case and without punctuation, and parts of such names.
-const NAMES: [&str; 6] = ["sig", "auth", "key", "code", "jwt", "hmac"];
-const PARTS: [&str; 8] =
+/// Names of secret parameters, in lower case and without punctuation, and substrings of such names.
+const SECRET_NAMES: [&str; 6] = ["sig", "auth", "key", "code", "jwt", "hmac"];
+const SECRET_SUBSTRINGS: [&str; 8] =
     ["signature", "token", "secret", "password", "passwd", "credential", "session", "apikey"];
 
-/// What a signature of this CDN has before its end ([`meridian_edge_access::signature`]).
-const MAC: &[u8] = b"~mac=";
+/// Precedes the last part of a Meridian signature ([`meridian_edge_access::signature`]).
+const MAC_MARKER: &[u8] = b"~mac=";
 
-/// Writes a query. `own`: the parameters with the signatures of all sites, sorted.
-pub(super) fn query(out: &mut Vec<u8>, query: &[u8], own: &[String]) {
-    for (at, pair) in query.split(|byte| *byte == b'&').enumerate() {
-        if at > 0 {
+/// Writes a query with its secrets masked. `signature_names`: the signature parameters of all
+/// sites, sorted.
+pub(super) fn write_masked_query(out: &mut Vec<u8>, query: &[u8], signature_names: &[String]) {
+    for (index, pair) in query.split(|byte| *byte == b'&').enumerate() {
+        if index > 0 {
             out.push(b'&');
         }
         let equals = pair.iter().position(|byte| *byte == b'=');
         let (name, value) = pair.split_at(equals.unwrap_or(pair.len()));
-        escape::url(out, name);
+        escape::write_url(out, name);
         let Some(value) = value.strip_prefix(b"=") else { continue };
         out.push(b'=');
-        if is_secret(name, own) || is_signature(value) {
+        if is_secret(name, signature_names) || is_signature(value) {
             out.extend_from_slice(MASK);
         } else {
-            escape::url(out, value);
+            escape::write_url(out, value);
         }
     }
 }
 
-/// A URL from a client, without credentials of its authority. `own`: `None` omits the query.
-pub(super) fn url<'u>(url: &'u [u8], own: Option<&[String]>) -> Cow<'u, [u8]> {
+/// Removes the userinfo of a client-supplied URL, and masks its query. `signature_names`: `None`
+/// omits the query.
+pub(super) fn mask_url<'u>(url: &'u [u8], signature_names: Option<&[String]>) -> Cow<'u, [u8]> {
     let end = memchr2(b'?', b'#', url).unwrap_or(url.len());
     let (before, after) = url.split_at(end);
-    let authority = before.windows(3).position(|part| part == b"://").map(|at| at + 3);
+    let authority = before.windows(3).position(|part| part == b"://").map(|index| index + 3);
     let credentials = authority.and_then(|start| {
-        let from = before.get(start..)?;
-        let length = from.iter().position(|byte| *byte == b'/').unwrap_or(from.len());
-        let end = from.get(..length)?.iter().rposition(|byte| *byte == b'@')?;
-        Some((before.get(..start)?, from.get(end + 1..)?))
+        let tail = before.get(start..)?;
+        let length = tail.iter().position(|byte| *byte == b'/').unwrap_or(tail.len());
+        let end = tail.get(..length)?.iter().rposition(|byte| *byte == b'@')?;
+        Some((before.get(..start)?, tail.get(end + 1..)?))
     });
-    let asked = after.strip_prefix(b"?").zip(own);
-    if credentials.is_none() && asked.is_none() {
+    let query = after.strip_prefix(b"?").zip(signature_names);
+    if credentials.is_none() && query.is_none() {
         return before.into();
     }
     let (start, rest) = credentials.unwrap_or((before, &[]));
-    let mut shown = [start, rest].concat();
-    if let Some((asked, own)) = asked {
-        shown.push(b'?');
-        query(&mut shown, asked, own);
+    let mut masked = [start, rest].concat();
+    if let Some((query, signature_names)) = query {
+        masked.push(b'?');
+        write_masked_query(&mut masked, query, signature_names);
     }
-    shown.into()
+    masked.into()
 }
 
-fn is_secret(name: &[u8], own: &[String]) -> bool {
+fn is_secret(name: &[u8], signature_names: &[String]) -> bool {
     let name: Cow<'_, [u8]> = percent_decode(name).into();
-    if own.binary_search_by(|own| own.as_bytes().cmp(&name)).is_ok() {
+    if signature_names.binary_search_by(|signature_names| signature_names.as_bytes().cmp(&name)).is_ok() {
         return true;
     }
     let letters = name.iter().filter(|byte| byte.is_ascii_alphanumeric());
     let plain: String = letters.map(|byte| char::from(byte.to_ascii_lowercase())).collect();
-    NAMES.contains(&plain.as_str()) || PARTS.iter().any(|part| plain.contains(part))
+    SECRET_NAMES.contains(&plain.as_str()) || SECRET_SUBSTRINGS.iter().any(|part| plain.contains(part))
 }
 
 fn is_signature(value: &[u8]) -> bool {
     let value: Cow<'_, [u8]> = percent_decode(value).into();
-    value.windows(MAC.len()).any(|part| part == MAC)
+    value.windows(MAC_MARKER.len()).any(|part| part == MAC_MARKER)
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{query, url};
+    use super::{write_masked_query, mask_url};
 
     #[test]
     fn secrets_are_masked() {
@@ -107,7 +109,7 @@ mod tests {
         ];
         for (text, want) in rows {
             let mut out = Vec::new();
-            query(&mut out, text.as_bytes(), &own);
+            write_masked_query(&mut out, text.as_bytes(), &own);
             assert_eq!(String::from_utf8(out).unwrap(), want);
         }
     }
@@ -127,7 +129,7 @@ mod tests {
             ("", "", ""),
         ];
         for (text, without, with) in rows {
-            let shown = |own| String::from_utf8(url(text.as_bytes(), own).into_owned()).unwrap();
+            let shown = |own| String::from_utf8(mask_url(text.as_bytes(), own).into_owned()).unwrap();
             assert_eq!(shown(None), without);
             assert_eq!(shown(Some(&["ticket".to_owned()])), with);
         }

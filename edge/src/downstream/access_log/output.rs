@@ -1,8 +1,8 @@
-//! Where lines go: standard output, a file, or the socket of the system's log.
+//! The destinations of the access log: standard output, a file, or the syslog socket.
 //!
 //! # Invariants
-//! - A file that was renamed or removed is made anew before the next lines are written.
-//! - After an error that cut a line, the next one begins on a line of its own.
+//! - A file that was renamed or removed is recreated before the next lines are written.
+//! - After an error that truncated a line, the next one starts on a new line.
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};
@@ -16,28 +16,27 @@ use memchr::memchr_iter;
 use meridian_config::edge::access_log::Destination;
 use rustix::fs::{Mode, OFlags};
 
-/// Facility `local7` and severity `info`, as web servers have it.
+/// Facility `local7` and severity `info`, as usual for web servers.
 const PRIORITY: &str = "<190>";
 
 #[derive(Debug)]
 pub(super) enum Output {
-    /// The log is off.
-    Nowhere,
-    Stream(Stream),
+    Off,
+    LineWriter(LineWriter),
     File(LogFile),
     Syslog(Syslog),
 }
 
-/// Lines that were not written.
+/// A failed write, and the number of lines that it dropped.
 #[derive(Debug)]
-pub(super) struct Lost {
+pub(super) struct WriteError {
     pub(super) lines: u64,
-    pub(super) why: io::Error,
+    pub(super) cause: io::Error,
 }
 
-impl Lost {
-    fn all(lines: &[u8], why: io::Error) -> Self {
-        Self { lines: memchr_iter(b'\n', lines).count() as u64, why }
+impl WriteError {
+    fn for_lines(lines: &[u8], cause: io::Error) -> Self {
+        Self { lines: memchr_iter(b'\n', lines).count() as u64, cause }
     }
 }
 
@@ -47,27 +46,27 @@ impl Output {
         Ok(match to {
             Destination::Stdout => {
                 let stdout = io::stdout().as_fd().try_clone_to_owned()?;
-                Self::Stream(Stream { file: stdout.into(), is_torn: false })
+                Self::LineWriter(LineWriter { file: stdout.into(), has_partial_line: false })
             }
             Destination::File(path) => Self::File(LogFile::open(path)?),
             Destination::Syslog(path) => {
-                let (path, socket) = (path.clone(), connected(path)?);
+                let (path, socket) = (path.clone(), connect_syslog(path)?);
                 Self::Syslog(Syslog { path, socket })
             }
         })
     }
 
-    /// Writes whole lines. Blocks.
+    /// Writes complete lines. Blocks.
     ///
     /// # Errors
-    /// If some of them are lost.
-    pub(super) fn write(&mut self, lines: &[u8]) -> Result<(), Lost> {
+    /// If some of them are dropped.
+    pub(super) fn write(&mut self, lines: &[u8]) -> Result<(), WriteError> {
         match self {
-            Self::Nowhere => Ok(()),
-            Self::Stream(stream) => stream.write(lines),
-            Self::File(file) => match file.look() {
+            Self::Off => Ok(()),
+            Self::LineWriter(stream) => stream.write(lines),
+            Self::File(file) => match file.reopen_if_rotated() {
                 Ok(()) => file.stream.write(lines),
-                Err(why) => Err(Lost::all(lines, why)),
+                Err(cause) => Err(WriteError::for_lines(lines, cause)),
             },
             Self::Syslog(syslog) => syslog.write(lines),
         }
@@ -75,17 +74,17 @@ impl Output {
 }
 
 #[derive(Debug)]
-pub(super) struct Stream {
+pub(super) struct LineWriter {
     file: File,
-    /// Its last line has no end.
-    is_torn: bool,
+    /// The last line lacks its newline.
+    has_partial_line: bool,
 }
 
-impl Stream {
-    fn write(&mut self, lines: &[u8]) -> Result<(), Lost> {
-        if self.is_torn {
-            self.file.write_all(b"\n").map_err(|why| Lost::all(lines, why))?;
-            self.is_torn = false;
+impl LineWriter {
+    fn write(&mut self, lines: &[u8]) -> Result<(), WriteError> {
+        if self.has_partial_line {
+            self.file.write_all(b"\n").map_err(|cause| WriteError::for_lines(lines, cause))?;
+            self.has_partial_line = false;
         }
         let mut rest = lines;
         while !rest.is_empty() {
@@ -99,8 +98,8 @@ impl Stream {
                 Err(error) => error,
             };
             let written = lines.strip_suffix(rest).unwrap_or_default();
-            self.is_torn = written.last().is_some_and(|byte| *byte != b'\n');
-            return Err(Lost::all(rest, error));
+            self.has_partial_line = written.last().is_some_and(|byte| *byte != b'\n');
+            return Err(WriteError::for_lines(rest, error));
         }
         Ok(())
     }
@@ -109,33 +108,34 @@ impl Stream {
 #[derive(Debug)]
 pub(super) struct LogFile {
     path: PathBuf,
-    stream: Stream,
-    /// Device and number of the open file.
+    stream: LineWriter,
+    /// Device and inode of the open file.
     id: (u64, u64),
 }
 
 impl LogFile {
     fn open(path: &Path) -> io::Result<Self> {
-        // Opening a pipe waits for its reader, unless it may not.
+        // Without `NONBLOCK`, opening a FIFO would wait for its reader.
         let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::APPEND | OFlags::CLOEXEC;
         let mode = Mode::RUSR | Mode::WUSR | Mode::RGRP;
         let file = rustix::fs::open(path, flags | OFlags::NONBLOCK, mode)?;
         rustix::fs::fcntl_setfl(&file, OFlags::APPEND)?;
         let file = File::from(file);
-        let found = file.metadata()?;
-        let (path, id) = (path.to_owned(), (found.dev(), found.ino()));
-        Ok(Self { path, stream: Stream { file, is_torn: false }, id })
+        let metadata = file.metadata()?;
+        let (path, id) = (path.to_owned(), (metadata.dev(), metadata.ino()));
+        Ok(Self { path, stream: LineWriter { file, has_partial_line: false }, id })
     }
 
-    /// Makes the file anew if it is not at its path any more.
-    fn look(&mut self) -> io::Result<()> {
-        if fs::metadata(&self.path).is_ok_and(|found| (found.dev(), found.ino()) == self.id) {
+    /// Recreates the file if it was renamed or removed.
+    fn reopen_if_rotated(&mut self) -> io::Result<()> {
+        if fs::metadata(&self.path).is_ok_and(|metadata| (metadata.dev(), metadata.ino()) == self.id) {
             return Ok(());
         }
         match Self::open(&self.path) {
             Ok(file) => *self = file,
-            // It was renamed, and the edge may not make another one: its lines still have a place.
-            Err(_) if self.stream.file.metadata().is_ok_and(|found| found.nlink() > 0) => {}
+            // The file was renamed, and the edge cannot create a new one: keep writing to the old
+            // one.
+            Err(_) if self.stream.file.metadata().is_ok_and(|metadata| metadata.nlink() > 0) => {}
             Err(error) => return Err(error),
         }
         Ok(())
@@ -148,7 +148,7 @@ pub(super) struct Syslog {
     socket: UnixDatagram,
 }
 
-fn connected(path: &Path) -> io::Result<UnixDatagram> {
+fn connect_syslog(path: &Path) -> io::Result<UnixDatagram> {
     let socket = UnixDatagram::unbound()?;
     socket.connect(path)?;
     Ok(socket)
@@ -156,23 +156,23 @@ fn connected(path: &Path) -> io::Result<UnixDatagram> {
 
 impl Syslog {
     /// One message for each line, in the form that local programs use: the receiver adds time and host.
-    fn write(&mut self, lines: &[u8]) -> Result<(), Lost> {
-        let start = format!("{PRIORITY}meridian[{}]: ", process::id());
-        let mut lost: Option<Lost> = None;
+    fn write(&mut self, lines: &[u8]) -> Result<(), WriteError> {
+        let prefix = format!("{PRIORITY}meridian[{}]: ", process::id());
+        let mut failure: Option<WriteError> = None;
         for line in lines.split(|byte| *byte == b'\n').filter(|line| !line.is_empty()) {
-            if let Err(why) = self.send(&[start.as_bytes(), line].concat()) {
-                let lines = lost.map_or(0, |lost| lost.lines) + 1;
-                lost = Some(Lost { lines, why });
+            if let Err(cause) = self.send(&[prefix.as_bytes(), line].concat()) {
+                let lines = failure.map_or(0, |failure| failure.lines) + 1;
+                failure = Some(WriteError { lines, cause });
             }
         }
-        lost.map_or(Ok(()), Err)
+        failure.map_or(Ok(()), Err)
     }
 
     fn send(&mut self, message: &[u8]) -> io::Result<()> {
         if self.socket.send(message).is_ok() {
             return Ok(());
         }
-        self.socket = connected(&self.path)?; // the receiver was started anew
+        self.socket = connect_syslog(&self.path)?; // the syslog daemon may have restarted
         self.socket.send(message).map(drop)
     }
 }
@@ -182,7 +182,7 @@ mod tests {
     use std::fs::{self, File};
     use std::os::unix::net::UnixDatagram;
 
-    use super::{Output, Stream};
+    use super::{Output, LineWriter};
 
     #[test]
     fn files_are_made_anew_after_they_were_renamed_or_removed() {
@@ -222,7 +222,7 @@ mod tests {
         let path = folder.path().join("f");
         fs::write(&path, "half a li").unwrap();
         let file = File::options().append(true).open(&path).unwrap();
-        Stream { file, is_torn: true }.write(b"a\n").unwrap();
+        LineWriter { file, has_partial_line: true }.write(b"a\n").unwrap();
         assert_eq!(fs::read_to_string(&path).unwrap(), "half a li\na\n");
     }
 

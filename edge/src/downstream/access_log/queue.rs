@@ -1,8 +1,8 @@
-//! Entries on their way from the serving threads to the thread that writes them.
+//! Per-core queues between the serving threads and the writer thread.
 //!
 //! # Invariants
-//! - A serving thread waits for nothing but the moment in which the writer takes the entries of its core.
-//! - What does not fit is counted.
+//! - A serving thread only ever waits for the writer to swap the batch of its core.
+//! - Entries that do not fit are dropped and counted.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -11,27 +11,27 @@ use std::thread::{self, Thread};
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
-use crate::downstream::access_log::entry::{Batch, Entry};
+use crate::downstream::access_log::entry::{EntryBatch, LogEntry};
 
-/// What all lanes share with the writer.
+/// State that all queues share with the writer.
 #[derive(Debug, Default)]
-pub(super) struct Shared {
+pub(super) struct QueueShared {
     /// Lines that were not written.
-    pub(super) lost: AtomicU64,
-    /// Memory for the entries of one lane.
-    pub(super) room: AtomicUsize,
-    /// Nothing more will come.
-    pub(super) is_ending: AtomicBool,
+    pub(super) dropped: AtomicU64,
+    /// Max bytes of entries in one queue.
+    pub(super) capacity: AtomicUsize,
+    /// No more entries will arrive.
+    pub(super) is_stopping: AtomicBool,
     /// Cancelled when the writer has written everything.
-    pub(super) ended: CancellationToken,
+    pub(super) finished: CancellationToken,
     /// The writer has found nothing to do, and sleeps until it is woken.
     is_asleep: AtomicBool,
     writer: OnceLock<Thread>,
 }
 
-impl Shared {
-    /// This thread is the writer.
-    pub(super) fn is_written_here(&self) {
+impl QueueShared {
+    /// Registers the current thread as the writer.
+    pub(super) fn register_writer(&self) {
         let _set_once = self.writer.set(thread::current());
     }
 
@@ -42,30 +42,31 @@ impl Shared {
     }
 
     /// Sleeps until there is something to do.
-    pub(super) fn sleep(&self, lanes: &[Arc<Lane>]) {
-        // A thread that adds an entry after this look sees that the writer sleeps: both take the lock of the lane.
+    pub(super) fn sleep(&self, queues: &[Arc<CoreQueue>]) {
+        // A thread that adds an entry after the check below sees this flag, because both take the
+        // queue's lock.
         self.is_asleep.store(true, Ordering::SeqCst);
-        if lanes.iter().all(|lane| lane.is_empty()) && !self.is_ending.load(Ordering::SeqCst) {
+        if queues.iter().all(|queue| queue.is_empty()) && !self.is_stopping.load(Ordering::SeqCst) {
             thread::park();
         }
         self.is_asleep.store(false, Ordering::SeqCst);
     }
 
-    pub(super) fn lose(&self, lines: u64) {
-        self.lost.fetch_add(lines, Ordering::Relaxed);
+    pub(super) fn count_dropped(&self, lines: u64) {
+        self.dropped.fetch_add(lines, Ordering::Relaxed);
     }
 }
 
 /// The entries of one core. Has its own cache lines.
 #[derive(Debug)]
 #[repr(align(128))]
-pub(crate) struct Lane {
-    batch: Mutex<Batch>,
-    shared: Arc<Shared>,
+pub(crate) struct CoreQueue {
+    batch: Mutex<EntryBatch>,
+    shared: Arc<QueueShared>,
 }
 
-impl Lane {
-    pub(super) fn new(shared: &Arc<Shared>) -> Arc<Self> {
+impl CoreQueue {
+    pub(super) fn new(shared: &Arc<QueueShared>) -> Arc<Self> {
         Arc::new(Self { batch: Mutex::default(), shared: Arc::clone(shared) })
     }
 
@@ -73,28 +74,28 @@ impl Lane {
         self.batch.lock().is_empty()
     }
 
-    /// Adds an entry, if there is room.
-    pub(super) fn push(&self, entry: Entry, texts: &[u8]) {
-        let room = self.shared.room.load(Ordering::Relaxed);
+    /// Adds an entry, or drops it if the queue is full.
+    pub(super) fn push(&self, entry: LogEntry, texts: &[u8]) {
+        let capacity = self.shared.capacity.load(Ordering::Relaxed);
         let filled = {
             let mut batch = self.batch.lock();
-            let filled = batch.size() + size_of::<Entry>() + texts.len();
-            if filled <= room {
+            let filled = batch.size() + size_of::<LogEntry>() + texts.len();
+            if filled <= capacity {
                 batch.push(entry, texts);
             }
             filled
         };
-        if filled > room {
-            self.shared.lose(1);
+        if filled > capacity {
+            self.shared.count_dropped(1);
         }
         let is_asleep = self.shared.is_asleep.load(Ordering::Relaxed);
-        if is_asleep && self.shared.is_asleep.swap(false, Ordering::SeqCst) || filled > room / 2 {
+        if is_asleep && self.shared.is_asleep.swap(false, Ordering::SeqCst) || filled > capacity / 2 {
             self.shared.wake();
         }
     }
 
     /// Exchanges its entries for an empty batch.
-    pub(super) fn take(&self, empty: &mut Batch) {
+    pub(super) fn swap_batch(&self, empty: &mut EntryBatch) {
         let mut batch = self.batch.lock();
         std::mem::swap(&mut *batch, empty);
     }

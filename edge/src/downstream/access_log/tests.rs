@@ -12,7 +12,7 @@ use meridian_config::shared::Log;
 use meridian_config::units::{ByteSize, Ratio};
 
 use super::AccessLog;
-use super::line::{Ended, Line, Sender};
+use super::line::{RequestSummary, PendingLine, ClientInfo};
 use crate::sys::clock::{SharedClock, SystemClock};
 
 /// Longer than any machine takes.
@@ -30,13 +30,13 @@ fn opened(config: &Config) -> AccessLog {
 
 /// Writes a line at one of two cores, if the log wants one.
 fn request(log: &AccessLog, number: usize, target: &str) -> bool {
-    let Some(wanted) = log.wanted(number % 2) else { return false };
+    let Some(wanted) = log.select_targets(number % 2) else { return false };
     let request = Request::builder().uri(target).body(()).unwrap();
     let client = "192.0.2.7".parse().unwrap();
-    let sender = Sender { peer: client, client, scheme: "http", tls: None };
-    let line = Line::begin(wanted, &request, &sender, SystemTime::UNIX_EPOCH);
-    let (outcome, took, waited) = (None, Duration::ZERO, None);
-    line.end(&Ended { site: "s", outcome, cause: None, status: 200, sent: 1, took, waited });
+    let sender = ClientInfo { peer: client, client, scheme: "http", tls: None };
+    let line = PendingLine::begin(wanted, &request, &sender, SystemTime::UNIX_EPOCH);
+    let (outcome, duration, upstream_time) = (None, Duration::ZERO, None);
+    line.finish(&RequestSummary { site: "s", outcome, cause: None, status: 200, bytes_sent: 1, duration, upstream_time });
     true
 }
 
@@ -48,12 +48,12 @@ async fn everything_queued_is_written_at_the_end() {
     for number in 0..5_000 {
         assert!(request(&log, number, &format!("/{number}")));
     }
-    log.end(PATIENCE).await;
+    log.flush(PATIENCE).await;
     let text = fs::read_to_string(&path).unwrap();
     let mut lines: Vec<usize> = text.lines().map(|line| line[1..].parse().unwrap()).collect();
     lines.sort_unstable();
     assert!(lines.into_iter().eq(0..5_000));
-    assert_eq!(log.lost(), 0);
+    assert_eq!(log.dropped_lines(), 0);
 }
 
 /// The reader takes some messages and no more: then the writer waits, and requests do not.
@@ -69,7 +69,7 @@ async fn a_slow_reader_costs_lines_and_not_requests() {
     for number in 0..REQUESTS {
         request(&log, number, &target);
     }
-    assert!(log.lost() > 0, "4 MB do not fit into 1 MiB");
+    assert!(log.dropped_lines() > 0, "4 MB do not fit into 1 MiB");
     let reading = thread::spawn(move || {
         let (mut room, mut lines) = ([0; 4_096], 0);
         while reader.recv(&mut room).unwrap() > 1 {
@@ -77,11 +77,11 @@ async fn a_slow_reader_costs_lines_and_not_requests() {
         }
         lines
     });
-    log.end(PATIENCE).await;
+    log.flush(PATIENCE).await;
     let last = UnixDatagram::unbound().unwrap();
     last.send_to(b"!", &path).unwrap();
     let written = reading.join().unwrap();
-    assert_eq!(written + usize::try_from(log.lost()).unwrap(), REQUESTS);
+    assert_eq!(written + usize::try_from(log.dropped_lines()).unwrap(), REQUESTS);
 }
 
 #[tokio::test]
@@ -106,7 +106,7 @@ async fn another_configuration_counts_at_once() {
     assert!(!request(&log, 0, "/"));
     log.apply(&Log::default(), Some(&to(&path("c")))).unwrap();
     write_until(&log, "c");
-    log.end(PATIENCE).await;
+    log.flush(PATIENCE).await;
 }
 
 #[test]

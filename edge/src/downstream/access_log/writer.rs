@@ -12,27 +12,27 @@ use meridian_config::edge::access_log::AccessLog as Config;
 use parking_lot::Mutex;
 use tracing::{info, warn};
 
-use crate::downstream::access_log::entry::Batch;
+use crate::downstream::access_log::entry::EntryBatch;
 use crate::downstream::access_log::format::Formatter;
-use crate::downstream::access_log::output::{Lost, Output};
-use crate::downstream::access_log::queue::{Lane, Shared};
+use crate::downstream::access_log::output::{WriteError, Output};
+use crate::downstream::access_log::queue::{CoreQueue, QueueShared};
 use crate::sys::clock::SharedClock;
 
-/// How long it collects lines: each batch costs some calls of the system.
-const PAUSE: Duration = Duration::from_millis(20);
-/// So many bytes are written at once.
-const CHUNK: usize = 64 << 10;
-/// After so many milliseconds without a loss, the log counts as complete again.
-const QUIET: u64 = 60_000;
+/// How long it collects lines: each batch costs a few system calls.
+const BATCH_INTERVAL: Duration = Duration::from_millis(20);
+/// Buffered bytes that trigger a write.
+const FLUSH_SIZE: usize = 64 << 10;
+/// After this many milliseconds without a drop, the log is reported as healthy again.
+const RECOVERY_MS: u64 = 60_000;
 
-/// What is written, and where.
+/// The format and the destination of the log.
 #[derive(Debug)]
-pub(super) struct Plan {
+pub(super) struct LogSink {
     formatter: Formatter,
     output: Output,
 }
 
-impl Plan {
+impl LogSink {
     /// Blocks.
     pub(super) fn open(config: &Config) -> io::Result<Self> {
         let formatter = Formatter::new(config.format.layout().clone(), config.queries);
@@ -42,73 +42,72 @@ impl Plan {
     /// The log is off.
     pub(super) fn off(config: &Config) -> Self {
         let formatter = Formatter::new(config.format.layout().clone(), false);
-        Self { formatter, output: Output::Nowhere }
+        Self { formatter, output: Output::Off }
     }
 }
 
-/// What the writer gets from others.
+/// State shared between the access log and its writer thread.
 #[derive(Debug)]
-pub(super) struct Desk {
-    pub(super) shared: Arc<Shared>,
-    pub(super) lanes: Box<[Arc<Lane>]>,
-    /// What to follow from now on.
-    pub(super) next: Mutex<Option<Plan>>,
-    /// The parameters with the signatures of all sites.
+pub(super) struct WriterContext {
+    pub(super) shared: Arc<QueueShared>,
+    pub(super) queues: Box<[Arc<CoreQueue>]>,
+    /// A new sink for the writer to switch to.
+    pub(super) next_sink: Mutex<Option<LogSink>>,
+    /// The query parameters that carry the signatures of any site.
     pub(super) signatures: ArcSwap<Vec<String>>,
     pub(super) clock: SharedClock,
 }
 
-/// See the module.
 pub(super) struct Writer {
-    desk: Arc<Desk>,
-    plan: Plan,
-    batch: Batch,
+    context: Arc<WriterContext>,
+    sink: LogSink,
+    batch: EntryBatch,
     lines: Vec<u8>,
-    /// Losses that the log of the edge knows of, and when the last one was.
-    known: u64,
-    last_loss: Option<u64>,
+    /// Dropped lines that were already reported, and the time of the last drop.
+    reported_drops: u64,
+    last_drop: Option<u64>,
 }
 
 impl Writer {
-    pub(super) fn new(desk: Arc<Desk>, plan: Plan) -> Self {
-        let (batch, lines) = (Batch::default(), Vec::new());
-        Self { desk, plan, batch, lines, known: 0, last_loss: None }
+    pub(super) fn new(context: Arc<WriterContext>, sink: LogSink) -> Self {
+        let (batch, lines) = (EntryBatch::default(), Vec::new());
+        Self { context, sink, batch, lines, reported_drops: 0, last_drop: None }
     }
 
-    /// Writes until nothing more will come.
+    /// Writes until the log is stopped and its queues are empty.
     pub(super) fn run(mut self) {
-        let desk = Arc::clone(&self.desk);
-        let shared = &desk.shared;
-        shared.is_written_here();
-        let _ended = shared.ended.clone().drop_guard();
+        let context = Arc::clone(&self.context);
+        let shared = &context.shared;
+        shared.register_writer();
+        let _ended = shared.finished.clone().drop_guard();
         loop {
-            let is_ending = shared.is_ending.load(Ordering::SeqCst); // before the last look
-            let next = desk.next.lock().take();
+            let is_stopping = shared.is_stopping.load(Ordering::SeqCst); // read before the last pass over the queues
+            let next_sink = context.next_sink.lock().take();
             let has_written = self.write_all();
-            if let Some(next) = next {
-                self.plan = next; // what came before it was written as before
+            if let Some(next_sink) = next_sink {
+                self.sink = next_sink; // earlier entries have gone to the previous sink
             }
             match has_written {
-                true if is_ending => {}
-                true => thread::park_timeout(PAUSE),
-                false if is_ending => break,
-                false => shared.sleep(&desk.lanes),
+                true if is_stopping => {}
+                true => thread::park_timeout(BATCH_INTERVAL),
+                false if is_stopping => break,
+                false => shared.sleep(&context.queues),
             }
         }
     }
 
     /// Writes what is queued; `false` if that was nothing.
     fn write_all(&mut self) -> bool {
-        let desk = Arc::clone(&self.desk);
-        self.plan.formatter.signatures = desk.signatures.load_full();
+        let context = Arc::clone(&self.context);
+        self.sink.formatter.signatures = context.signatures.load_full();
         let (mut has_any, mut error) = (false, None);
-        for lane in &desk.lanes {
-            lane.take(&mut self.batch);
+        for queue in &context.queues {
+            queue.swap_batch(&mut self.batch);
             has_any |= !self.batch.is_empty();
             let batch = mem::take(&mut self.batch);
-            for whole in batch.iter() {
-                self.plan.formatter.write(&mut self.lines, &whole);
-                if self.lines.len() >= CHUNK {
+            for view in batch.iter() {
+                self.sink.formatter.write(&mut self.lines, &view);
+                if self.lines.len() >= FLUSH_SIZE {
                     error = self.flush().or(error);
                 }
             }
@@ -116,7 +115,7 @@ impl Writer {
             self.batch.clear();
         }
         error = self.flush().or(error);
-        self.tell(error);
+        self.report_drops(error);
         has_any
     }
 
@@ -124,28 +123,28 @@ impl Writer {
         if self.lines.is_empty() {
             return None;
         }
-        let written = self.plan.output.write(&self.lines);
+        let written = self.sink.output.write(&self.lines);
         self.lines.clear();
-        let Lost { lines, why } = written.err()?;
-        self.desk.shared.lose(lines);
-        Some(why)
+        let WriteError { lines, cause: error } = written.err()?;
+        self.context.shared.count_dropped(lines);
+        Some(error)
     }
 
-    /// Says once that lines are lost, and once that none are any more.
-    fn tell(&mut self, error: Option<io::Error>) {
-        let (lost, now) = (self.desk.shared.lost.load(Ordering::Relaxed), self.desk.clock.millis());
-        if lost > self.known {
-            if self.last_loss.is_none() {
+    /// Logs once when lines start being dropped, and once when that stops.
+    fn report_drops(&mut self, error: Option<io::Error>) {
+        let (dropped, now) = (self.context.shared.dropped.load(Ordering::Relaxed), self.context.clock.millis());
+        if dropped > self.reported_drops {
+            if self.last_drop.is_none() {
                 let error = error.map_or_else(
                     || "lines arrive faster than they can be written".to_owned(),
                     |error| error.to_string(),
                 );
                 warn!(error, "access log lines are being dropped; requests are not affected");
             }
-            (self.known, self.last_loss) = (lost, Some(now));
-        } else if self.last_loss.is_some_and(|last| now.saturating_sub(last) > QUIET) {
-            info!(lost, "access log lines are no longer dropped");
-            self.last_loss = None;
+            (self.reported_drops, self.last_drop) = (dropped, Some(now));
+        } else if self.last_drop.is_some_and(|last| now.saturating_sub(last) > RECOVERY_MS) {
+            info!(lost = dropped, "access log lines are no longer dropped");
+            self.last_drop = None;
         }
     }
 }

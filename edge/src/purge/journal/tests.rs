@@ -18,23 +18,23 @@ use tempfile::TempDir;
 use tokio::runtime::Runtime;
 
 use super::*;
-use crate::purge::disk_validity::Old;
-use crate::purge::epochs::{Mark, PurgeState, Tags};
-use crate::purge::selector::{Resource, Selector, Strength};
+use crate::purge::disk_validity::DiskUsability;
+use crate::purge::epochs::{PurgeMark, PurgeState, Tags};
+use crate::purge::selector::{Resource, Selector, PurgeStrength};
 
-const LIMITS: Limits = Limits { selectors: 1_000, shards: 2 };
+const LIMITS: EpochLimits = EpochLimits { selectors: 1_000, shards: 2 };
 const SITE: &str = "shop";
 
 #[expect(clippy::disallowed_methods, reason = "any moment will do")]
-fn moment() -> Moment {
+fn moment() -> Timestamp {
     let now = Now { wall: SystemTime::now(), mono: Instant::now() };
-    Moment { now, since_boot: Duration::from_secs(1_000) }
+    Timestamp { now, since_boot: Duration::from_secs(1_000) }
 }
 
-fn later(moment: Moment, seconds: u64) -> Moment {
+fn later(moment: Timestamp, seconds: u64) -> Timestamp {
     let time = Duration::from_secs(seconds);
     let now = Now { wall: moment.now.wall + time, mono: moment.now.mono + time };
-    Moment { now, since_boot: moment.since_boot + time }
+    Timestamp { now, since_boot: moment.since_boot + time }
 }
 
 /// Knows how much of each file is on disk, by inode. Hangs while the second lock is held, and syncs nothing while the
@@ -158,7 +158,7 @@ impl World {
             disk,
             reused: 0,
         };
-        world.journal.passed(&cursor(0));
+        world.journal.record_cursor(&cursor(0));
         world
     }
 
@@ -175,9 +175,9 @@ impl World {
             Event::Follow(count) => self.follow(count),
             Event::Change(url) => {
                 self.versions[url] += 1;
-                self.journal.epochs.apply([Selector::Url(target(url))], Strength::Hard);
+                self.journal.epochs.apply([Selector::Url(target(url))], PurgeStrength::Hard);
                 if self.keeps != Keeps::OwnUnsynced {
-                    self.runtime.block_on(self.journal.keep_own());
+                    self.runtime.block_on(self.journal.sync_local_purge());
                 }
             }
             Event::Store(url) => {
@@ -207,10 +207,10 @@ impl World {
             let selector =
                 self.stream[position].map_or(Selector::All, |url| Selector::Url(target(url)));
             if self.keeps == Keeps::PositionFirst {
-                self.journal.passed(&cursor(position + 1));
+                self.journal.record_cursor(&cursor(position + 1));
             }
-            self.journal.epochs.apply([selector], Strength::Hard);
-            self.journal.passed(&cursor(position + 1));
+            self.journal.epochs.apply([selector], PurgeStrength::Hard);
+            self.journal.record_cursor(&cursor(position + 1));
         }
         self.applied = upto;
     }
@@ -249,14 +249,14 @@ impl World {
         let opened = open(after.path(), boot, &self.files);
         self.journal = PurgeJournal::open(&opened, LIMITS, Some(Duration::ZERO), &moment());
         self.folder = after;
-        if let Some(resumed) = self.journal.resumed() {
+        if let Some(resumed) = self.journal.resume_state() {
             self.applied = resumed.cursor.as_str()[1..].parse().unwrap();
         } else {
             // The stream begins at the present then.
-            assert!(self.journal.has_old());
-            self.journal.epochs.apply([Selector::All], Strength::Hard);
+            assert!(self.journal.has_history());
+            self.journal.epochs.apply([Selector::All], PurgeStrength::Hard);
             self.applied = self.stream.len();
-            self.journal.passed(&cursor(self.applied));
+            self.journal.record_cursor(&cursor(self.applied));
         }
     }
 
@@ -265,7 +265,7 @@ impl World {
         self.follow(usize::MAX - self.applied);
         let epochs = &self.journal.epochs;
         for Stored { url, version, stamp, life } in &self.disk {
-            let mark = Mark::new(epochs.kept_stamp(*stamp), Tags::default());
+            let mark = PurgeMark::new(epochs.map_disk_stamp(*stamp), Tags::default());
             let state = epochs.purge_state(&mark, || target(*url));
             if state == PurgeState::Purged {
                 continue;
@@ -345,7 +345,7 @@ fn detects_knowledge_that_is_kept_wrongly() {
 }
 
 /// A journal in `folder`, by a process that starts at `now`.
-fn start(folder: &TempDir, boot: u8, now: &Moment) -> PurgeJournal {
+fn start(folder: &TempDir, boot: u8, now: &Timestamp) -> PurgeJournal {
     let opened = open(folder.path(), boot, &Arc::default());
     PurgeJournal::open(&opened, LIMITS, Some(Duration::from_secs(1)), now)
 }
@@ -354,49 +354,49 @@ fn start(folder: &TempDir, boot: u8, now: &Moment) -> PurgeJournal {
 fn the_next_process_knows_what_the_control_plane_has_told() {
     let (folder, zero) = (tempfile::tempdir().unwrap(), moment());
     let journal = start(&folder, 0, &zero);
-    assert!(journal.resumed().is_none() && !journal.has_old());
+    assert!(journal.resume_state().is_none() && !journal.has_history());
     let site = json!({"hosts": ["a.example"]});
     for key in ["site/a", "site/b", "tls/cert/a", TICKETS] {
-        journal.told(key, Some(&site));
+        journal.record_register(key, Some(&site));
     }
-    journal.told("site/b", None);
-    journal.keep_only(&BTreeSet::from(["site/a".to_owned()])); // says nothing about secrets
-    journal.complete(zero.now.mono, || later(zero, 2));
-    journal.passed(&cursor(7));
+    journal.record_register("site/b", None);
+    journal.retain_registers(&BTreeSet::from(["site/a".to_owned()])); // says nothing about secrets
+    journal.record_sync(zero.now.mono, || later(zero, 2));
+    journal.record_cursor(&cursor(7));
     drop(journal);
     for (boot, seconds) in [(0, 10), (1, 20)] {
         let now = later(zero, seconds);
         let journal = start(&folder, boot, &now);
-        let Resumed { cursor: at, told, complete } = journal.resumed().unwrap();
-        assert_eq!((at, told.len(), &told["site/a"]), (&cursor(7), 3, &site));
-        let age = now.now.mono - complete.unwrap();
+        let ResumeState { cursor: at, registers, synced_at } = journal.resume_state().unwrap();
+        assert_eq!((at, registers.len(), &registers["site/a"]), (&cursor(7), 3, &site));
+        let age = now.now.mono - synced_at.unwrap();
         assert_eq!(age.as_millis() / 10, u128::from(seconds) * 100, "{age:?}");
-        assert!(journal.has_old() && matches!(journal.validity.now(now.now.mono), Old::Soon(_)));
+        assert!(journal.has_history() && matches!(journal.validity.usability(now.now.mono), DiskUsability::WaitUntil(_)));
     }
     // The clock was set back while the system was off.
-    let journal = start(&folder, 2, &Moment { now: Now { wall: UNIX_EPOCH, ..zero.now }, ..zero });
-    assert_eq!(journal.resumed().unwrap().complete, None);
+    let journal = start(&folder, 2, &Timestamp { now: Now { wall: UNIX_EPOCH, ..zero.now }, ..zero });
+    assert_eq!(journal.resume_state().unwrap().synced_at, None);
 }
 
 #[test]
 fn a_disk_that_becomes_free_later_gets_all_that_is_known() {
     let (folder, zero) = (tempfile::tempdir().unwrap(), moment());
-    runtime().block_on(start(&folder, 0, &zero).keep_own());
+    runtime().block_on(start(&folder, 0, &zero).sync_local_purge());
     for (journal, knows) in [
-        (PurgeJournal::waiting(None, LIMITS, None, &zero), true),
-        (PurgeJournal::none(LIMITS, zero.now.mono), false),
+        (PurgeJournal::for_handover(None, LIMITS, None, &zero), true),
+        (PurgeJournal::without_disk(LIMITS, zero.now.mono), false),
     ] {
-        journal.told("site/a", Some(&json!({})));
-        journal.epochs.apply([Selector::Url(target(0))], Strength::Hard);
+        journal.record_register("site/a", Some(&json!({})));
+        journal.epochs.apply([Selector::Url(target(0))], PurgeStrength::Hard);
         assert!(
-            journal.adopt(&open(folder.path(), 0, &Arc::default()), None, |may_stay| !may_stay)
+            journal.take_over(&open(folder.path(), 0, &Arc::default()), None, |may_stay| !may_stay)
         );
-        journal.passed(&cursor(1));
-        journal.epochs.apply([Selector::Url(target(1))], Strength::Hard);
+        journal.record_cursor(&cursor(1));
+        journal.epochs.apply([Selector::Url(target(1))], PurgeStrength::Hard);
         assert_eq!(journal.history().unwrap().own_purges, 1, "counts go on");
         drop(journal);
         let next = start(&folder, 0, &zero);
-        assert_eq!(next.resumed().map(|resumed| resumed.told.len()), knows.then_some(1));
+        assert_eq!(next.resume_state().map(|resumed| resumed.registers.len()), knows.then_some(1));
         let newest = [0, 1].map(|url| next.epochs.newest(&target(url), &Tags::default()).hard);
         assert_eq!(newest, [1, 2]);
     }
@@ -420,17 +420,17 @@ fn a_process_without_the_disk_may_have_purged_what_is_there() {
         drop(wait_for(&folder, owner));
         drop(journal);
         for has_old in has_old {
-            assert_eq!(start(&folder, 0, &zero).has_old(), has_old, "{owner}");
+            assert_eq!(start(&folder, 0, &zero).has_history(), has_old, "{owner}");
         }
     }
     let (journal, still) = (start(&folder, 0, &zero), wait_for(&folder, "e"));
     drop(journal);
     for has_old in [false, false] {
-        assert_eq!(start(&folder, 0, &zero).has_old(), has_old, "it goes on without the disk");
+        assert_eq!(start(&folder, 0, &zero).has_history(), has_old, "it goes on without the disk");
     }
     drop(still);
     for has_old in [false, true] {
-        assert_eq!(start(&folder, 0, &zero).has_old(), has_old, "it has ended");
+        assert_eq!(start(&folder, 0, &zero).has_history(), has_old, "it has ended");
     }
 }
 
@@ -453,22 +453,22 @@ fn a_disk_is_handed_over_with_the_purges_of_both_processes() {
     {
         let (folder, zero) = (tempfile::tempdir().unwrap(), moment());
         let old = start(&folder, 0, &zero);
-        old.passed(&cursor(1));
+        old.record_cursor(&cursor(1));
         let stamp = old.epochs.stamp().epoch();
         let (sync, told) = channel();
         old.log.get().unwrap().journal.synced(move |synced| sync.send(synced.is_ok()).unwrap());
         assert!(told.recv().unwrap());
 
         let before = wait_for(&folder, "e");
-        let new = PurgeJournal::waiting(before.as_ref(), LIMITS, Some(Duration::ZERO), &zero);
-        assert_eq!(new.resumed().unwrap().cursor, cursor(1), "it hears what is purged from now on");
+        let new = PurgeJournal::for_handover(before.as_ref(), LIMITS, Some(Duration::ZERO), &zero);
+        assert_eq!(new.resume_state().unwrap().cursor, cursor(1), "it hears what is purged from now on");
         let purge =
-            |by: &PurgeJournal, url| by.epochs.apply([Selector::Url(target(url))], Strength::Hard);
+            |by: &PurgeJournal, url| by.epochs.apply([Selector::Url(target(url))], PurgeStrength::Hard);
         purge(&old, 0);
         purge(&new, 1);
         let later = old.epochs.stamp().epoch();
         if meanwhile == Meanwhile::OtherKeys {
-            old.writes_keys(&BTreeMap::from([("a".to_owned(), 1)]));
+            old.set_key_rules(&BTreeMap::from([("a".to_owned(), 1)]));
         }
         let others = (meanwhile == Meanwhile::Others).then(|| wait_for(&folder, "e"));
         drop(old);
@@ -477,7 +477,7 @@ fn a_disk_is_handed_over_with_the_purges_of_both_processes() {
         }
         let folder = open(folder.path(), 0, &Arc::default());
         let mut stays = false;
-        assert!(new.adopt(&folder, before.as_ref(), |may_stay| {
+        assert!(new.take_over(&folder, before.as_ref(), |may_stay| {
             stays = may_stay;
             true
         }));
@@ -485,13 +485,13 @@ fn a_disk_is_handed_over_with_the_purges_of_both_processes() {
         assert_eq!(stays, meanwhile == Meanwhile::Nothing, "{meanwhile:?}");
         if stays {
             let state = |stamp, url| {
-                let mark = Mark::new(new.epochs.kept_stamp(stamp), Tags::default());
+                let mark = PurgeMark::new(new.epochs.map_disk_stamp(stamp), Tags::default());
                 new.epochs.purge_state(&mark, || target(url))
             };
             let all = [0, 1, 2].map(|url| state(stamp, url));
             assert_eq!(all, [PurgeState::Purged, PurgeState::Purged, PurgeState::Current]);
             assert_eq!(state(later, 2), PurgeState::Current);
-            assert!(new.epochs.is_old(later), "it waits until all purges are known");
+            assert!(new.epochs.is_before_restart(later), "it waits until all purges are known");
         }
     }
 }
@@ -504,14 +504,14 @@ fn the_next_process_knows_how_sites_wrote_their_keys() {
     };
     let before = rules(&[("a", 1), ("b", 1), ("c", 1)]);
     let journal = start(&folder, 0, &zero);
-    assert_eq!(journal.keys(), BTreeMap::new());
-    journal.writes_keys(&before);
+    assert_eq!(journal.key_rules(), BTreeMap::new());
+    journal.set_key_rules(&before);
     drop(journal);
     let (after, journal) = (rules(&[("a", 1), ("b", 2), ("d", 1)]), start(&folder, 0, &zero));
-    assert_eq!(journal.keys(), before);
-    journal.writes_keys(&after);
+    assert_eq!(journal.key_rules(), before);
+    journal.set_key_rules(&after);
     drop(journal);
-    assert_eq!(start(&folder, 0, &zero).keys(), after);
+    assert_eq!(start(&folder, 0, &zero).key_rules(), after);
 }
 
 #[test]
@@ -519,14 +519,14 @@ fn an_older_copy_of_the_disk_is_noticed_until_it_has_dropped_everything() {
     let (folder, zero) = (tempfile::tempdir().unwrap(), moment());
     let known = DiskHistory { starts: 3, own_purges: 2, run: 1 };
     let journal = start(&folder, 0, &zero);
-    runtime().block_on(journal.keep_own());
+    runtime().block_on(journal.sync_local_purge());
     let own = journal.history().unwrap();
     assert_eq!((own.starts, own.own_purges), (1, 1));
     assert!(journal.is_older_than(&known));
     drop(journal);
     let journal = start(&folder, 0, &zero);
     assert!(journal.is_older_than(&known), "the purge of everything may have been lost");
-    journal.go_on_after(&known);
+    journal.resume_counts_after(&known);
     let own = journal.history().unwrap();
     assert_eq!((own.starts, own.own_purges), (4, 2));
     drop(journal);
@@ -539,10 +539,10 @@ fn only_the_first_answers_wait_for_a_disk_that_hangs() {
     let opened = open(folder.path(), 0, &files);
     let journal = PurgeJournal::open(&opened, LIMITS, None, &moment());
     let (runtime, log) = (runtime(), Arc::clone(journal.log.get().unwrap()));
-    let hangs = || log.hangs.load(Ordering::Relaxed);
+    let hangs = || log.is_stalled.load(Ordering::Relaxed);
     let hanging = files.1.lock();
     for purges in 1..=3 {
-        runtime.block_on(journal.keep_own());
+        runtime.block_on(journal.sync_local_purge());
         assert!(hangs());
         // A disk that is put back without them is noticed.
         assert_eq!(journal.history().unwrap().own_purges, purges);
@@ -551,7 +551,7 @@ fn only_the_first_answers_wait_for_a_disk_that_hangs() {
     while hangs() {
         std::thread::yield_now();
     }
-    runtime.block_on(journal.keep_own());
+    runtime.block_on(journal.sync_local_purge());
     assert!(!hangs());
 }
 
@@ -560,7 +560,7 @@ fn only_the_first_answers_wait_for_a_disk_that_hangs() {
 fn an_edge_alone_uses_nothing_after_damage() {
     for (patience, has_old) in [(None, false), (Some(Duration::ZERO), true)] {
         let (folder, zero) = (tempfile::tempdir().unwrap(), moment());
-        runtime().block_on(start(&folder, 0, &zero).keep_own());
+        runtime().block_on(start(&folder, 0, &zero).sync_local_purge());
         let file = folder.path().join("1.journal");
         let mut bytes = fs::read(&file).unwrap();
         *bytes.last_mut().unwrap() ^= 1;
@@ -568,7 +568,7 @@ fn an_edge_alone_uses_nothing_after_damage() {
         drop(open(folder.path(), 1, &Arc::default())); // killed before it had read the journal
         let opened = open(folder.path(), 1, &Arc::default());
         let journal = PurgeJournal::open(&opened, LIMITS, patience, &zero);
-        assert_eq!(journal.has_old(), has_old, "{patience:?}");
+        assert_eq!(journal.has_history(), has_old, "{patience:?}");
     }
 }
 
@@ -576,18 +576,18 @@ fn an_edge_alone_uses_nothing_after_damage() {
 fn without_its_journal_a_disk_has_nothing_of_use() {
     let (folder, zero) = (tempfile::tempdir().unwrap(), moment());
     let journal = start(&folder, 0, &zero);
-    journal.epochs.apply([Selector::Site("other")], Strength::Hard);
+    journal.epochs.apply([Selector::Site("other")], PurgeStrength::Hard);
     let stamp = journal.epochs.stamp().epoch();
     drop(journal);
     let is_usable = |journal: &PurgeJournal| {
-        let mark = Mark::new(journal.epochs.kept_stamp(stamp), Tags::default());
+        let mark = PurgeMark::new(journal.epochs.map_disk_stamp(stamp), Tags::default());
         journal.epochs.purge_state(&mark, || target(0)) == PurgeState::Current
     };
     assert!(is_usable(&start(&folder, 0, &zero)));
     fs::remove_file(folder.path().join("2.journal")).unwrap();
     let journal = start(&folder, 0, &zero);
-    assert!(!journal.has_old() && !is_usable(&journal));
+    assert!(!journal.has_history() && !is_usable(&journal));
     let new = journal.epochs.stamp().epoch();
-    let mark = Mark::new(journal.epochs.kept_stamp(new), Tags::default());
+    let mark = PurgeMark::new(journal.epochs.map_disk_stamp(new), Tags::default());
     assert_eq!(journal.epochs.purge_state(&mark, || target(0)), PurgeState::Current);
 }

@@ -19,19 +19,19 @@ use tracing::field::{Field, Visit};
 use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Metadata, Subscriber};
 
-use crate::access_rules::passage::LOOKS;
-use crate::control_plane::site_updates::SiteBook;
+use crate::access_rules::decision::LAYER_CHECKS;
+use crate::control_plane::site_updates::SiteRegistry;
 use crate::downstream::body::Body;
 use crate::downstream::connection::Connection;
-use crate::downstream::conversation::Handler as _;
-use crate::downstream::socket::Reply;
-use crate::purge::control_lag::{ControlLag, Fresh};
+use crate::downstream::serve::Handler as _;
+use crate::downstream::http1_socket::FastPathResult;
+use crate::purge::control_lag::{ControlLag, SyncPoint};
 use crate::request::fast_path;
-use crate::request::handler::Clients;
-use crate::run::build;
-use crate::site::counters::Lagging;
+use crate::request::handler::ClientHandler;
+use crate::run::build_edge;
+use crate::site::counters::LagAction;
 use crate::site::outcome::Outcome;
-use crate::site::response_counters::{Durations, STATUSES};
+use crate::site::response_counters::{DurationHistogram, STATUS_CLASSES};
 use crate::state::{Core, Edge};
 use crate::sys::clock::{Clock, SystemClock};
 
@@ -303,7 +303,7 @@ impl Seen {
 
 /// An edge that gets requests without a socket.
 struct TestEdge {
-    clients: Clients,
+    clients: ClientHandler,
     log: Log,
 }
 
@@ -311,11 +311,11 @@ impl TestEdge {
     fn new(text: &str, clock: &Arc<TestClock>, log: &Log) -> Self {
         let config: EdgeConfig = parse(text, Path::new("/edge.toml")).unwrap();
         let lag = Arc::new(ControlLag::new(clock.now().mono));
-        lag.set(Fresh { at: clock.now().mono, lease: None });
-        let book = SiteBook::open(&config, 1, &lag);
-        let edge = build(&config, &book, 1, Arc::clone(clock) as _, lag).unwrap();
+        lag.record_sync(SyncPoint { at: clock.now().mono, lease: None });
+        let book = SiteRegistry::open(&config, 1, &lag);
+        let edge = build_edge(&config, &book, 1, Arc::clone(clock) as _, lag).unwrap();
         let core = Core::new(&edge, 0);
-        Self { clients: Clients(Arc::new(core)), log: log.clone() }
+        Self { clients: ClientHandler(Arc::new(core)), log: log.clone() }
     }
 
     /// Answers a request by the fast path, or like one that came through hyper.
@@ -324,14 +324,14 @@ impl TestEdge {
         let connection = Connection::new(Arc::clone(&edge.clock), Arc::default(), u32::MAX);
         let address = ([192, 0, 2, 1], 1).into();
         let answer = if is_fast {
-            match self.clients.at_once(head.as_bytes(), &connection, address) {
-                Reply::Written(written) => Ok(written.send_all()),
-                Reply::Later(answer) => Err(answer),
-                Reply::Library => panic!("this request is not plain: {head}"),
+            match self.clients.try_fast_path(head.as_bytes(), &connection, address) {
+                FastPathResult::Ready(written) => Ok(written.send_all()),
+                FastPathResult::Pending(answer) => Err(answer),
+                FastPathResult::UseHyper => panic!("this request is not plain: {head}"),
             }
         } else {
-            let request = fast_path::read(head.as_bytes(), &edge.settings().accept).unwrap();
-            Err(self.clients.answer(request, &connection, address, None).into_pending())
+            let request = fast_path::parse_request(head.as_bytes(), &edge.settings().accept).unwrap();
+            Err(self.clients.call(request, &connection, address, None).into_pending())
         };
         let (status, mut fields, body) = match answer {
             Ok(sent) => parsed(&sent),
@@ -375,21 +375,21 @@ async fn received(response: Response<Body>) -> (u16, Vec<String>, Vec<u8>) {
 fn counts(edge: &Edge) -> Vec<String> {
     let sites = edge.sites.load();
     let counters = &sites.all()[0].counters[0];
-    let outcomes = Outcome::ALL.map(|one| (one.token(), counters.outcome(one)));
-    let load = |one| counters.lagging(one).unwrap().load(Ordering::Relaxed);
-    let lagging = Lagging::ALL.map(|one| (one.token(), load(one)));
-    let nodes = &edge.nodes.as_ref().unwrap().counters;
+    let outcomes = Outcome::ALL.map(|one| (one.as_str(), counters.read_outcome(one)));
+    let load = |one| counters.lag_counter(one).unwrap().load(Ordering::Relaxed);
+    let lagging = LagAction::ALL.map(|one| (one.as_str(), load(one)));
+    let nodes = &edge.shield_protocol.as_ref().unwrap().counters;
     let others = [
         ("server errors", counters.server_errors.load(Ordering::Relaxed)),
         ("misdirected", edge.counters.misdirected.load(Ordering::Relaxed)),
         ("of other edges", nodes.met.load(Ordering::Relaxed)),
     ];
     let responses = &counters.responses;
-    let statuses = STATUSES.iter().zip(&responses.statuses);
+    let statuses = STATUS_CLASSES.iter().zip(&responses.statuses);
     let statuses = statuses.map(|(class, count)| (*class, count.load(Ordering::Relaxed)));
-    let timed = |durations: &Durations| durations.read().1.iter().sum::<u64>();
+    let timed = |durations: &DurationHistogram| durations.read().1.iter().sum::<u64>();
     let sent = [
-        ("body bytes", responses.sent.load(Ordering::Relaxed)),
+        ("body bytes", responses.bytes_sent.load(Ordering::Relaxed)),
         ("hits with a duration", timed(&responses.hits)),
         ("misses with a duration", timed(&responses.misses)),
     ];
@@ -442,12 +442,12 @@ async fn sites_without_layers_do_not_look_for_any() {
     let folder = tempfile::tempdir().unwrap();
     let config = config(folder.path());
     compare(&config, &config).await;
-    assert_eq!(LOOKS.get(), 0);
+    assert_eq!(LAYER_CHECKS.get(), 0);
     let rule = "name = \"bypassed\"";
     let decides =
         config.replace(rule, &format!("{rule}\nnetworks = {{ deny = [\"10.0.0.0/8\"] }}"));
     compare(&decides, &decides).await;
-    assert!(LOOKS.get() > 0, "a rule for one path makes its whole site look");
+    assert!(LAYER_CHECKS.get() > 0, "a rule for one path makes its whole site look");
 }
 
 /// The second configuration lacks what a step needs, as if its path had skipped the step.

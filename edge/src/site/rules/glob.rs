@@ -4,7 +4,6 @@ use meridian_edge_access::readings::plain;
 
 use crate::site::rules::index::Anchor;
 
-/// See the module.
 #[derive(Debug, Clone)]
 pub(super) struct Glob {
     first: Box<[u8]>,
@@ -24,7 +23,7 @@ struct Rest {
 
 impl Glob {
     pub(super) fn new(pattern: &str, ignore_case: bool) -> Self {
-        Self::of(pattern.split('*').map(|piece| piece.as_bytes().into()).collect(), ignore_case)
+        Self::from_parts(pattern.split('*').map(|part| part.as_bytes().into()).collect(), ignore_case)
     }
 
     /// Matches only `text`, even if that has a star.
@@ -32,14 +31,14 @@ impl Glob {
         Self { first: text.as_bytes().into(), rest: None, ignore_case }
     }
 
-    /// For readings of a path.
-    pub(super) fn plain(pattern: &str) -> Self {
-        Self::of(pattern.split('*').map(|piece| plain(piece).into()).collect(), false)
+    /// A pattern for the decoded interpretations of a path.
+    pub(super) fn decoded(pattern: &str) -> Self {
+        Self::from_parts(pattern.split('*').map(|part| plain(part).into()).collect(), false)
     }
 
-    fn of(mut pieces: Vec<Box<[u8]>>, ignore_case: bool) -> Self {
-        let first = pieces.remove(0); // a split returns at least one piece
-        let rest = pieces.pop().map(|last| Rest { middle: pieces.into(), last });
+    fn from_parts(mut parts: Vec<Box<[u8]>>, ignore_case: bool) -> Self {
+        let first = parts.remove(0); // a split returns at least one part
+        let rest = parts.pop().map(|last| Rest { middle: parts.into(), last });
         Self { first, rest, ignore_case }
     }
 
@@ -47,7 +46,7 @@ impl Glob {
         self.rest.is_some()
     }
 
-    /// Its fixed start or end, if one says more than `/`.
+    /// Its fixed prefix or suffix, if one is more specific than `/`.
     pub(super) fn find_anchor(&self) -> Option<Anchor<'_>> {
         match &self.rest {
             Some(Rest { last, .. }) if self.first.len() <= 1 => {
@@ -57,24 +56,25 @@ impl Glob {
         }
     }
 
-    /// Whether the whole `text` matches. Takes time proportional to its length times the pieces.
+    /// Whether all of `text` matches. Takes time proportional to its length times the number of
+    /// parts.
     pub(super) fn matches(&self, text: &[u8]) -> bool {
-        let is_same = |one: &[u8], other: &[u8]| {
-            if self.ignore_case { one.eq_ignore_ascii_case(other) } else { one == other }
+        let is_same = |a: &[u8], b: &[u8]| {
+            if self.ignore_case { a.eq_ignore_ascii_case(b) } else { a == b }
         };
         let start = text.split_at_checked(self.first.len());
-        let Some((_, mut left)) = start.filter(|(start, _)| is_same(start, &self.first)) else {
+        let Some((_, mut remaining)) = start.filter(|(start, _)| is_same(start, &self.first)) else {
             return false;
         };
-        let Some(Rest { middle, last }) = &self.rest else { return left.is_empty() };
-        for piece in middle.iter().filter(|piece| !piece.is_empty()) {
-            let Some(at) = left.windows(piece.len()).position(|window| is_same(window, piece))
+        let Some(Rest { middle, last }) = &self.rest else { return remaining.is_empty() };
+        for part in middle.iter().filter(|part| !part.is_empty()) {
+            let Some(offset) = remaining.windows(part.len()).position(|window| is_same(window, part))
             else {
                 return false;
             };
-            left = left.get(at + piece.len()..).unwrap_or_default();
+            remaining = remaining.get(offset + part.len()..).unwrap_or_default();
         }
-        let end = left.len().checked_sub(last.len()).and_then(|at| left.get(at..));
+        let end = remaining.len().checked_sub(last.len()).and_then(|offset| remaining.get(offset..));
         end.is_some_and(|end| is_same(end, last))
     }
 }

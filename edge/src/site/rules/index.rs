@@ -1,14 +1,14 @@
-//! Finds the rules that may match a request without looking at the others.
+//! Finds the rules that may match a request without checking the others.
 //!
-//! Each rule is filed under the fixed start or end of its path patterns, or else under its hosts. Letter case is
-//! ignored. The result is a superset: the caller still matches each candidate.
+//! Each rule is indexed by the fixed prefix or suffix of its path patterns, or else by its hosts.
+//! Letter case is ignored. The result is a superset: the caller still matches each candidate.
 
-use crate::site::rules::matched::Matched;
+use crate::site::rules::rule_set::RuleSet;
 
 /// Up to this many rules, matching all of them is cheaper than a lookup.
 const FEW_RULES: usize = 4;
 
-/// A text that all requests for one pattern have.
+/// A literal that every request that matches a pattern contains.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Anchor<'a> {
     PathStart(&'a [u8]),
@@ -16,30 +16,30 @@ pub(super) enum Anchor<'a> {
     HostEnd(&'a [u8]),
 }
 
-/// See the module.
 #[derive(Debug, Default)]
 pub(super) struct RuleIndex {
-    /// Those that are candidates for every request.
-    always: Matched,
+    /// The rules that are candidates for every request.
+    always: RuleSet,
     path_starts: Trie,
     path_ends: Trie,
     host_ends: Trie,
 }
 
 impl RuleIndex {
-    /// From the index of each rule and its anchors. A matching request has one of them, if there are any.
+    /// Takes the index and the anchors of each rule. A matching request contains one of a rule's
+    /// anchors, if it has any.
     pub(super) fn new(rules: Vec<(usize, Vec<Anchor<'_>>)>) -> Self {
         let (mut index, is_small) = (Self::default(), rules.len() <= FEW_RULES);
-        for (place, anchors) in rules {
+        for (rule, anchors) in rules {
             if is_small || anchors.is_empty() {
-                index.always.insert(place);
+                index.always.insert(rule);
                 continue;
             }
             for anchor in anchors {
                 match anchor {
-                    Anchor::PathStart(text) => index.path_starts.insert(text.iter(), place),
-                    Anchor::PathEnd(text) => index.path_ends.insert(text.iter().rev(), place),
-                    Anchor::HostEnd(text) => index.host_ends.insert(text.iter().rev(), place),
+                    Anchor::PathStart(text) => index.path_starts.insert(text.iter(), rule),
+                    Anchor::PathEnd(text) => index.path_ends.insert(text.iter().rev(), rule),
+                    Anchor::HostEnd(text) => index.host_ends.insert(text.iter().rev(), rule),
                 }
             }
         }
@@ -47,11 +47,11 @@ impl RuleIndex {
     }
 
     /// The candidates for a request with this path and host.
-    pub(super) fn find_candidates(&self, path: &[u8], host: &[u8]) -> Matched {
+    pub(super) fn find_candidates(&self, path: &[u8], host: &[u8]) -> RuleSet {
         let mut found = self.always;
-        self.path_starts.visit(path.iter(), |place| found.insert(place));
-        self.path_ends.visit(path.iter().rev(), |place| found.insert(place));
-        self.host_ends.visit(host.iter().rev(), |place| found.insert(place));
+        self.path_starts.visit(path.iter(), |rule| found.insert(rule));
+        self.path_ends.visit(path.iter().rev(), |rule| found.insert(rule));
+        self.host_ends.visit(host.iter().rev(), |rule| found.insert(rule));
         found
     }
 
@@ -62,9 +62,9 @@ impl RuleIndex {
 
     /// Whether there is a candidate for `path`, if the index [has only starts](Self::has_only_path_starts).
     pub(super) fn has_candidate(&self, path: &[u8]) -> bool {
-        let mut has_one = !self.always.is_empty();
-        self.path_starts.visit(path.iter(), |_| has_one = true);
-        has_one
+        let mut found = !self.always.is_empty();
+        self.path_starts.visit(path.iter(), |_| found = true);
+        found
     }
 
     /// Whether every request has the same candidates.
@@ -85,23 +85,23 @@ struct Node {
 }
 
 impl Trie {
-    fn insert<'t>(&mut self, text: impl Iterator<Item = &'t u8>, place: usize) {
-        let mut at = 0;
+    fn insert<'t>(&mut self, text: impl Iterator<Item = &'t u8>, rule: usize) {
+        let mut node_index = 0;
         for byte in text.map(u8::to_ascii_lowercase) {
-            let new = self.0.len().max(1);
-            let children = &mut self.node_mut(at).children;
-            let known = children.iter().find(|(known, _)| *known == byte).map(|(_, child)| *child);
-            children.extend(known.is_none().then_some((byte, new)));
-            at = known.unwrap_or(new);
-            self.node_mut(at);
+            let new_index = self.0.len().max(1);
+            let children = &mut self.node_mut(node_index).children;
+            let existing = children.iter().find(|(existing, _)| *existing == byte).map(|(_, child)| *child);
+            children.extend(existing.is_none().then_some((byte, new_index)));
+            node_index = existing.unwrap_or(new_index);
+            self.node_mut(node_index);
         }
-        self.node_mut(at).rules.push(place);
+        self.node_mut(node_index).rules.push(rule);
     }
 
     /// Creates the node if it is new.
-    fn node_mut(&mut self, at: usize) -> &mut Node {
-        self.0.resize_with(self.0.len().max(at + 1), Node::default);
-        self.0.get_mut(at).expect("the vector was just extended")
+    fn node_mut(&mut self, node_index: usize) -> &mut Node {
+        self.0.resize_with(self.0.len().max(node_index + 1), Node::default);
+        self.0.get_mut(node_index).expect("the vector was just extended")
     }
 
     /// Visits the rules of every prefix of `text`.
@@ -110,8 +110,8 @@ impl Trie {
         while let Some(node) = next {
             node.rules.iter().copied().for_each(&mut visit);
             let Some(byte) = text.next().map(u8::to_ascii_lowercase) else { return };
-            let child = node.children.iter().find(|(known, _)| *known == byte);
-            next = child.and_then(|(_, at)| self.0.get(*at));
+            let child = node.children.iter().find(|(existing, _)| *existing == byte);
+            next = child.and_then(|(_, node_index)| self.0.get(*node_index));
         }
     }
 }

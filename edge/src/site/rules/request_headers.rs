@@ -6,46 +6,47 @@ use meridian_config::pattern::stars_match;
 
 use crate::http::cookies::list_cookies;
 use crate::http::signed::is_signed;
-use crate::http::withheld::Withheld;
-use crate::site::rules::variables::{KEYED_VALUES, Values};
-use crate::site::rules::{Matched, SiteRules};
-use crate::upstream::field_lines::FieldLines;
+use crate::http::withheld_headers::WithheldHeaders;
+use crate::site::rules::variables::{KEYED_VALUES, VariableValues};
+use crate::site::rules::{RuleSet, SiteRules};
+use crate::upstream::request_headers::RequestHeaderLines;
 
 impl SiteRules {
-    /// Makes `headers` those of the effective request, and returns what it took out.
+    /// Turns `headers` into those of the effective request, and returns the ones that it removed.
     ///
-    /// Fixed values of rules are the same for all requests with one key, so [`Self::amend_request`] adds them last. An
-    /// `Authorization` for the origin then does not count as a client's. Values with variables differ, so `Vary` and
-    /// `key_headers` have to see them. `values` may be `None` unless the rules [use them](Self::uses_visitor).
+    /// Fixed values of rules are the same for all requests with one key, so
+    /// [`Self::edit_upstream_headers`] adds them last. An `Authorization` for the origin then does
+    /// not count as a client's. Values with variables differ, so `Vary` and `key_headers` have to
+    /// see them. `values` may be `None` unless the rules [use them](Self::uses_visitor).
     pub(crate) fn withhold_headers(
         &self,
-        matched: Matched,
+        matched: RuleSet,
         headers: &mut HeaderMap,
-        values: Option<&Values<'_>>,
-    ) -> Withheld {
-        let mut withheld = Withheld::default();
+        values: Option<&VariableValues<'_>>,
+    ) -> WithheldHeaders {
+        let mut withheld = WithheldHeaders::default();
         if matched.is_empty() {
             return withheld;
         }
         if self.has_image_types {
             self.reduce_accept(matched, headers, &mut withheld);
         }
-        for rule in self.of_request(matched) {
+        for rule in self.request_rules(matched) {
             let templates = rule.request_templates.iter().map(|(name, _)| name);
             for name in rule.request.iter().map(|(name, _)| name).chain(templates) {
-                withheld.take(headers, name);
-                withheld.take_twins(headers, name);
+                withheld.withhold(headers, name);
+                withheld.withhold_aliases(headers, name);
             }
-            rule.key_headers.iter().for_each(|name| withheld.take_twins(headers, name));
+            rule.key_headers.iter().for_each(|name| withheld.withhold_aliases(headers, name));
             for (name, template) in &rule.request_templates {
-                withheld.replace(headers, name, values.and_then(|values| template.fill(values)));
+                withheld.replace(headers, name, values.and_then(|values| template.render(values)));
             }
         }
         if self.filters_cookies && headers.contains_key(COOKIE) {
             self.filter_cookies(matched, headers, &mut withheld);
         }
         if let Some(values) = values {
-            let variables = self.of(matched).flat_map(|rule| &rule.keyed_variables);
+            let variables = self.select(matched).flat_map(|rule| &rule.keyed_variables);
             let keyed: Vec<_> = variables.map(|variable| values.read(*variable)).collect();
             if !keyed.is_empty() {
                 withheld.replace(
@@ -59,8 +60,8 @@ impl SiteRules {
     }
 
     /// A request that may be signed stays unchanged.
-    fn reduce_accept(&self, matched: Matched, headers: &mut HeaderMap, withheld: &mut Withheld) {
-        let types = self.of_request(matched).rev().find_map(|rule| rule.image_types.as_ref());
+    fn reduce_accept(&self, matched: RuleSet, headers: &mut HeaderMap, withheld: &mut WithheldHeaders) {
+        let types = self.request_rules(matched).rev().find_map(|rule| rule.image_types.as_ref());
         if let Some(value) = types.and_then(|types| types.reduce_accept(headers))
             && !is_signed(headers)
         {
@@ -68,41 +69,41 @@ impl SiteRules {
         }
     }
 
-    fn filter_cookies(&self, matched: Matched, headers: &mut HeaderMap, withheld: &mut Withheld) {
-        let lists = || self.of_request(matched).filter_map(|rule| rule.cookies.as_ref());
-        let is_kept = |name: &[u8]| {
+    fn filter_cookies(&self, matched: RuleSet, headers: &mut HeaderMap, withheld: &mut WithheldHeaders) {
+        let lists = || self.request_rules(matched).filter_map(|rule| rule.cookies.as_ref());
+        let is_allowed = |name: &[u8]| {
             let name = String::from_utf8_lossy(name);
             let matches = |pattern: &String| stars_match(pattern, &name);
             let mut keep = lists().flat_map(|cookies| &cookies.keep).peekable();
             (keep.peek().is_none() || keep.any(matches))
                 && !lists().flat_map(|cookies| &cookies.remove).any(matches)
         };
-        if list_cookies(headers).all(|cookie| is_kept(cookie.name)) {
+        if list_cookies(headers).all(|cookie| is_allowed(cookie.name)) {
             return;
         }
-        let kept = list_cookies(headers).filter(|cookie| is_kept(cookie.name));
-        let line = kept.map(|cookie| cookie.text).collect::<Vec<_>>().join(&b"; "[..]);
+        let allowed = list_cookies(headers).filter(|cookie| is_allowed(cookie.name));
+        let line = allowed.map(|cookie| cookie.text).collect::<Vec<_>>().join(&b"; "[..]);
         let line = HeaderValue::from_bytes(&line).ok().filter(|line| !line.is_empty());
         withheld.replace(headers, &COOKIE, line);
     }
 
     /// Changes the headers of a request to an origin.
-    pub(crate) fn amend_request(
+    pub(crate) fn edit_upstream_headers(
         &self,
-        matched: Matched,
-        fields: &mut FieldLines,
-        values: &Values<'_>,
+        matched: RuleSet,
+        headers: &mut RequestHeaderLines,
+        values: &VariableValues<'_>,
     ) {
         if matched.is_empty() {
             return;
         }
-        for rule in self.of_request(matched) {
+        for rule in self.request_rules(matched) {
             let fixed = rule.request.iter().map(|(name, value)| (name, value.clone()));
-            let filled = rule.request_templates.iter().map(|(name, one)| (name, one.fill(values)));
+            let filled = rule.request_templates.iter().map(|(name, template)| (name, template.render(values)));
             for (name, value) in fixed.chain(filled) {
                 match value {
-                    Some(value) => fields.set(name, &value),
-                    None => fields.remove(name),
+                    Some(value) => headers.set(name, &value),
+                    None => headers.remove(name),
                 }
             }
         }

@@ -17,13 +17,13 @@ use meridian_edge_access::target::Template as PathTemplate;
 use meridian_edge_rules::accept::ImageTypes;
 use meridian_edge_rules::policy::Ruled;
 
-use crate::purge::control_lag::Limit;
-use crate::site::rules::of_response::OfResponse;
-use crate::site::rules::variables::{KEYED_VALUES, Template};
-use crate::site::rules::when::{Seen, When};
+use crate::purge::control_lag::LagLimit;
+use crate::site::rules::response_effects::ResponseEffects;
+use crate::site::rules::variables::{KEYED_VALUES, HeaderTemplate};
+use crate::site::rules::when::{RuleInput, When};
 
 #[derive(Debug)]
-pub(super) struct Rule {
+pub(super) struct CompiledRule {
     pub(super) name: Arc<str>,
     pub(super) when: When,
     pub(super) unless: Option<When>,
@@ -40,21 +40,22 @@ pub(super) struct Rule {
     pub(super) affects_key: bool,
     /// Whether the key contains its name.
     pub(super) in_key: bool,
-    /// All that it does comes before the cache ([`crate::access_rules`]): what is stored does not depend on it.
-    pub(super) is_before_cache: bool,
-    pub(super) ruled: Ruled,
+    /// It only acts before the cache lookup ([`crate::access_rules`]), so cached responses do not
+    /// depend on it.
+    pub(super) is_access_only: bool,
+    pub(super) overrides: Ruled,
     pub(super) browser_lifetime: Option<Duration>,
     pub(super) control_loss: Option<ControlLoss>,
-    pub(super) max_control_lag: Option<Limit>,
+    pub(super) max_control_lag: Option<LagLimit>,
     /// Whether responses may be written to disk.
     pub(super) disk: Option<bool>,
     pub(super) set_cookie: Option<SetCookie>,
-    pub(super) request: Changes,
-    pub(super) response: Changes,
+    pub(super) request: HeaderChanges,
+    pub(super) response: HeaderChanges,
     /// The lines of `request_set` and `response_set` that have variables.
     pub(super) request_templates: Templates,
     pub(super) response_templates: Templates,
-    /// Those of the request's variables that select content.
+    /// The variables in its request headers that select content, and so are part of the cache key.
     pub(super) keyed_variables: Box<[Variable]>,
     pub(super) cookies: Option<Cookies>,
     pub(super) image_types: Option<ImageTypes>,
@@ -63,16 +64,16 @@ pub(super) struct Rule {
     pub(super) body_size: Option<u64>,
 }
 
-/// Header fields to set, or to remove if there is no value.
-type Changes = Box<[(HeaderName, Option<HeaderValue>)]>;
+/// Headers to set, or to remove if there is no value.
+type HeaderChanges = Box<[(HeaderName, Option<HeaderValue>)]>;
 
-type Templates = Box<[(HeaderName, Template)]>;
+type Templates = Box<[(HeaderName, HeaderTemplate)]>;
 
 /// Splits lines into those with a fixed value and those with variables.
 fn split_lines<'l>(lines: &'l [String], rule: &SiteRule) -> (Vec<&'l String>, Templates) {
     let read = |line: &String| {
         let (name, value) = field_line(line);
-        let template = Template::new(value).filter(|_| rule.variables == Some(true))?;
+        let template = HeaderTemplate::new(value).filter(|_| rule.variables == Some(true))?;
         Some((HeaderName::from_bytes(name.as_bytes()).ok()?, template))
     };
     (
@@ -81,18 +82,18 @@ fn split_lines<'l>(lines: &'l [String], rule: &SiteRule) -> (Vec<&'l String>, Te
     )
 }
 
-fn changes(remove: &[String], set: Vec<&String>) -> Changes {
+fn compile_changes(remove: &[String], set: Vec<&String>) -> HeaderChanges {
     let line = |line: &String| {
         let (name, value) = field_line(line);
         let name = HeaderName::from_bytes(name.as_bytes()).ok()?;
         Some((name, Some(HeaderValue::from_str(value).ok()?)))
     };
-    let removed = names(remove).into_iter().map(|name| (name, None));
+    let removed = parse_header_names(remove).into_iter().map(|name| (name, None));
     removed.chain(set.into_iter().filter_map(line)).collect()
 }
 
 /// Keeps the values out of debug output: they may be credentials.
-fn hidden(mut changes: Changes) -> Changes {
+fn mark_sensitive(mut changes: HeaderChanges) -> HeaderChanges {
     changes
         .iter_mut()
         .filter_map(|(_, value)| value.as_mut())
@@ -100,7 +101,7 @@ fn hidden(mut changes: Changes) -> Changes {
     changes
 }
 
-fn names(names: &[String]) -> Box<[HeaderName]> {
+fn parse_header_names(names: &[String]) -> Box<[HeaderName]> {
     names.iter().filter_map(|name| HeaderName::from_bytes(name.as_bytes()).ok()).collect()
 }
 
@@ -108,18 +109,18 @@ fn compile_image_types(names: &[String]) -> ImageTypes {
     ImageTypes::new(names.get(..MAX_IMAGE_TYPES).unwrap_or(names))
 }
 
-impl Rule {
+impl CompiledRule {
     pub(super) fn new(
         config: &SiteRule,
         origins: &[&OriginRef],
-        spelled: impl Fn(&str) -> String,
+        normalize: impl Fn(&str) -> String,
     ) -> Self {
         let needs_response = config.conditions().any(Condition::needs_response);
         let (request_set, request_templates) = split_lines(&config.request_set, config);
         let (response_set, response_templates) = split_lines(&config.response_set, config);
         let variables = request_templates.iter().flat_map(|(_, template)| template.variables());
         let keyed_variables: Box<[_]> =
-            variables.filter(|one| matches!(one, Variable::Host | Variable::Country)).collect();
+            variables.filter(|variable| matches!(variable, Variable::Host | Variable::Country)).collect();
         let keyed = (!keyed_variables.is_empty()).then_some(KEYED_VALUES);
         let origin = config.origin.as_ref();
         let mut rule = Self {
@@ -131,31 +132,31 @@ impl Rule {
                 || config.forward_auth.is_some()
                 || config.respond.is_some(),
             bypass: config.bypass,
-            origin: origin.and_then(|name| origins.iter().position(|known| *known == name)),
+            origin: origin.and_then(|name| origins.iter().position(|candidate| *candidate == name)),
             query: config.query.clone(),
-            key_headers: names(&config.key_headers).into_iter().chain(keyed).collect(),
+            key_headers: parse_header_names(&config.key_headers).into_iter().chain(keyed).collect(),
             key_cookies: config.key_cookies.iter().map(|name| Box::from(name.as_str())).collect(),
             affects_key: config.affects_key(),
             in_key: false,
-            is_before_cache: false,
-            ruled: Ruled {
+            is_access_only: false,
+            overrides: Ruled {
                 bypass: config.bypass == Some(true) && needs_response,
                 lifetime: config.ttl.map(|lifetime| lifetime.get()),
                 lift_restrictions: config.override_no_store,
                 stale_while_revalidate: config.stale_while_revalidate.map(|limit| limit.get()),
                 stale_if_error: config.stale_if_error.map(|limit| limit.get()),
                 last_resort: config.last_resort.map(|limit| limit.get()),
-                memory_only: false, // does not shape what clients get
+                memory_only: false, // does not affect what clients get
             },
             browser_lifetime: config.browser_ttl.map(|lifetime| lifetime.get()),
             control_loss: config.control_loss,
-            max_control_lag: config.max_control_lag.map(|lag| Limit::of(lag.get())),
+            max_control_lag: config.max_control_lag.map(|lag| LagLimit::new(lag.get())),
             disk: config.disk,
             set_cookie: config.set_cookie,
-            request: hidden(changes(&config.request_remove, request_set)),
-            response: changes(&config.response_remove, response_set),
-            when: When::new(&config.when, &spelled),
-            unless: config.unless.as_ref().map(|unless| When::new(unless, &spelled)),
+            request: mark_sensitive(compile_changes(&config.request_remove, request_set)),
+            response: compile_changes(&config.response_remove, response_set),
+            when: When::new(&config.when, &normalize),
+            unless: config.unless.as_ref().map(|unless| When::new(unless, &normalize)),
             needs_response,
             request_templates,
             response_templates,
@@ -168,14 +169,14 @@ impl Rule {
                 .map(|text| (!text.is_empty()).then(|| PathTemplate::new(text, &config.when))),
             body_size: config.body_size.map(|size| size.get()),
         };
-        rule.in_key = rule.affects_key && rule.shapes_what_is_stored();
-        rule.is_before_cache = rule.words().is_empty();
+        rule.in_key = rule.affects_key && rule.affects_cached_response();
+        rule.is_access_only = rule.describe_effects().is_empty();
         rule
     }
 
-    pub(super) fn matches_request(&self, seen: &Seen<'_>) -> bool {
-        let is_exempt = |unless: &When| !unless.needs_response() && unless.matches_request(seen);
-        self.when.matches_request(seen) && !self.unless.as_ref().is_some_and(is_exempt)
+    pub(super) fn matches_request(&self, input: &RuleInput<'_>) -> bool {
+        let is_exempt = |unless: &When| !unless.needs_response() && unless.matches_request(input);
+        self.when.matches_request(input) && !self.unless.as_ref().is_some_and(is_exempt)
     }
 
     pub(super) fn matches_response(&self, status: StatusCode, headers: &HeaderMap) -> bool {
@@ -185,9 +186,9 @@ impl Rule {
     }
 
     /// Whether it decides on the origin of a request, its headers, or which requests share its response.
-    pub(super) fn shapes_request(&self) -> bool {
+    pub(super) fn affects_request(&self) -> bool {
         self.origin.is_some()
-            || self.ruled.lift_restrictions
+            || self.overrides.lift_restrictions
             || self.set_cookie.is_some()
             || self.cookies.is_some()
             || !self.request_templates.is_empty()
@@ -199,9 +200,9 @@ impl Rule {
     }
 
     /// Whether it does anything else than bypass the store.
-    fn shapes_what_is_stored(&self) -> bool {
+    fn affects_cached_response(&self) -> bool {
         self.origin.is_some()
-            || self.ruled != Ruled::default()
+            || self.overrides != Ruled::default()
             || self.browser_lifetime.is_some()
             || self.set_cookie.is_some()
             || !self.request.is_empty()
@@ -210,41 +211,41 @@ impl Rule {
             || !self.request_templates.is_empty()
     }
 
-    pub(super) fn say(&self, said: &mut OfResponse, status: StatusCode) {
-        let ruled = &mut said.policy.ruled;
-        said.amendment.rules.push(Arc::clone(&self.name));
+    pub(super) fn apply_to_response(&self, effects: &mut ResponseEffects, status: StatusCode) {
+        let overrides = &mut effects.policy.ruled;
+        effects.edits.rules.push(Arc::clone(&self.name));
         // A lifetime does not apply to errors, unless the rule names their status.
-        let is_meant = self.when.names_status() || status.as_u16() < 400;
-        if is_meant && self.ruled.lifetime.is_some() {
-            ruled.lifetime = self.ruled.lifetime;
-            ruled.lift_restrictions = self.ruled.lift_restrictions;
-            said.amendment.lift_restrictions = self.ruled.lift_restrictions;
+        let covers_status = self.when.names_status() || status.as_u16() < 400;
+        if covers_status && self.overrides.lifetime.is_some() {
+            overrides.lifetime = self.overrides.lifetime;
+            overrides.lift_restrictions = self.overrides.lift_restrictions;
+            effects.edits.lift_restrictions = self.overrides.lift_restrictions;
         }
         if let Some(bypass) = self.bypass {
-            ruled.bypass = bypass;
+            overrides.bypass = bypass;
         }
         if let Some(disk) = self.disk {
-            ruled.memory_only = !disk;
+            overrides.memory_only = !disk;
         }
-        ruled.stale_while_revalidate =
-            self.ruled.stale_while_revalidate.or(ruled.stale_while_revalidate);
-        ruled.stale_if_error = self.ruled.stale_if_error.or(ruled.stale_if_error);
-        ruled.last_resort = self.ruled.last_resort.or(ruled.last_resort);
-        if is_meant && self.browser_lifetime.is_some() {
-            said.amendment.browser_lifetime = self.browser_lifetime;
+        overrides.stale_while_revalidate =
+            self.overrides.stale_while_revalidate.or(overrides.stale_while_revalidate);
+        overrides.stale_if_error = self.overrides.stale_if_error.or(overrides.stale_if_error);
+        overrides.last_resort = self.overrides.last_resort.or(overrides.last_resort);
+        if covers_status && self.browser_lifetime.is_some() {
+            effects.edits.browser_lifetime = self.browser_lifetime;
         }
-        if let Some(what) = self.set_cookie {
-            said.strips_cookie = what == SetCookie::Strip;
-            said.policy.store_set_cookie = what != SetCookie::Pass;
+        if let Some(mode) = self.set_cookie {
+            effects.strips_cookie = mode == SetCookie::Strip;
+            effects.policy.store_set_cookie = mode != SetCookie::Pass;
         }
-        said.amendment.changes.extend(self.response.iter().cloned());
+        effects.edits.changes.extend(self.response.iter().cloned());
     }
 
-    pub(super) fn words(&self) -> Vec<String> {
+    pub(super) fn describe_effects(&self) -> Vec<String> {
         let seconds = |name: &str, length: Option<Duration>| {
             length.map(|length| format!("{name} {} s", length.as_secs_f64()))
         };
-        let cookie = |what| match what {
+        let cookie = |mode| match mode {
             SetCookie::Pass => "does not cache responses with Set-Cookie",
             SetCookie::Store => "caches Set-Cookie",
             SetCookie::Strip => "strips Set-Cookie",
@@ -252,10 +253,10 @@ impl Rule {
         let list = |verb: &str, names: Vec<String>| {
             (!names.is_empty()).then(|| format!("{verb} {}", names.join(", ")))
         };
-        let fields = |names: &[HeaderName]| names.iter().map(ToString::to_string).collect();
-        let changed = |changes: &Changes, sets: bool| {
-            let those = changes.iter().filter(|(_, value)| value.is_some() == sets);
-            those.map(|(name, _)| name.to_string()).collect::<Vec<_>>()
+        let header_names = |names: &[HeaderName]| names.iter().map(ToString::to_string).collect();
+        let changed = |changes: &HeaderChanges, sets: bool| {
+            let selected = changes.iter().filter(|(_, value)| value.is_some() == sets);
+            selected.map(|(name, _)| name.to_string()).collect::<Vec<_>>()
         };
         let filled =
             |templates: &Templates| templates.iter().map(|(name, _)| name.to_string()).collect();
@@ -263,18 +264,18 @@ impl Rule {
             self.bypass.map(|bypass| if bypass { "bypass" } else { "no bypass" }.to_owned()),
             self.origin.map(|_| "its own origin".to_owned()),
             self.query.as_ref().map(|_| "its own query in the key".to_owned()),
-            list("key by", fields(&self.key_headers)),
+            list("key by", header_names(&self.key_headers)),
             list("key by cookie", self.key_cookies.iter().map(ToString::to_string).collect()),
-            seconds("ttl", self.ruled.lifetime),
-            self.ruled.lift_restrictions.then(|| "override_no_store".to_owned()),
+            seconds("ttl", self.overrides.lifetime),
+            self.overrides.lift_restrictions.then(|| "override_no_store".to_owned()),
             seconds("browser_ttl", self.browser_lifetime),
-            seconds("stale_while_revalidate", self.ruled.stale_while_revalidate),
-            seconds("stale_if_error", self.ruled.stale_if_error),
-            seconds("last_resort", self.ruled.last_resort),
+            seconds("stale_while_revalidate", self.overrides.stale_while_revalidate),
+            seconds("stale_if_error", self.overrides.stale_if_error),
+            seconds("last_resort", self.overrides.last_resort),
             self.control_loss.map(|loss| format!("control_loss {}", loss.token())),
             self.max_control_lag.map(|_| "its own max_control_lag".to_owned()),
             self.disk.map(|disk| if disk { "disk" } else { "no disk" }.to_owned()),
-            self.set_cookie.map(|what| cookie(what).to_owned()),
+            self.set_cookie.map(|mode| cookie(mode).to_owned()),
             list("request_set", changed(&self.request, true)),
             list("request_remove", changed(&self.request, false)),
             list("response_set", changed(&self.response, true)),

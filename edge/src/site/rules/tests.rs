@@ -7,7 +7,7 @@ use meridian_edge_rules::policy::Policy;
 use proptest::prelude::*;
 
 use super::*;
-use crate::http::unkeyed_input::Replaced;
+use crate::http::unkeyed_input::OverriddenParts;
 use crate::site::visitor::Visitor;
 
 fn rules(text: &str) -> SiteRules {
@@ -28,9 +28,9 @@ fn fields(fields: &[(&'static str, &str)]) -> HeaderMap {
     all
 }
 
-fn matched(rules: &SiteRules, path: &str, headers: &HeaderMap) -> Matched {
+fn matched(rules: &SiteRules, path: &str, headers: &HeaderMap) -> RuleSet {
     let method = &Method::GET;
-    rules.matched(&Seen {
+    rules.match_request(&RuleInput {
         method,
         host: Some("h"),
         path,
@@ -63,13 +63,13 @@ fn applies_all_matching_rules_and_the_last_wins() {
     ];
     for (path, lifetime, origin, bypasses, count) in rows {
         let matched = matched(&rules, path, &none);
-        let said = rules.of_response(matched, &Policy::cdn(), StatusCode::OK, &none);
+        let said = rules.response_effects(matched, &Policy::cdn(), StatusCode::OK, &none);
         assert_eq!(said.policy.ruled.lifetime, Some(Duration::from_secs(lifetime)), "{path}");
         assert_eq!(said.policy.ruled.stale_if_error, Some(Duration::from_secs(5)), "{path}");
         assert_eq!((rules.origin(matched), rules.bypasses(matched)), (origin, bypasses), "{path}");
-        assert_eq!(said.amendment.rules.len(), count, "{path}");
+        assert_eq!(said.edits.rules.len(), count, "{path}");
         let mut clients = fields(&[("x-a", "0")]);
-        said.amendment.apply(&mut clients, Duration::ZERO);
+        said.edits.apply(&mut clients, Duration::ZERO);
         assert_eq!(clients.contains_key("x-a"), path == "/", "a later rule takes out: {path}");
         assert_eq!(clients.get("x-b").unwrap(), "1");
     }
@@ -86,9 +86,9 @@ fn lifetimes_apply_to_errors_only_if_named() {
     let rows = [(200, Some(3_600), true), (302, Some(3_600), true), (404, Some(5), false)];
     for (status, lifetime, browser) in rows.into_iter().chain([(500, None, false)]) {
         let status = StatusCode::from_u16(status).unwrap();
-        let said = rules.of_response(matched, &Policy::cdn(), status, &none);
+        let said = rules.response_effects(matched, &Policy::cdn(), status, &none);
         assert_eq!(said.policy.ruled.lifetime, lifetime.map(Duration::from_secs), "{status}");
-        assert_eq!(said.amendment.browser_lifetime.is_some(), browser, "{status}");
+        assert_eq!(said.edits.browser_lifetime.is_some(), browser, "{status}");
     }
 }
 
@@ -99,7 +99,7 @@ fn rules_on_responses_do_not_bypass_the_store() {
     let matched = matched(&rules, "/", &none);
     assert!(!rules.bypasses(matched));
     let bypass =
-        |status| rules.of_response(matched, &Policy::cdn(), status, &none).policy.ruled.bypass;
+        |status| rules.response_effects(matched, &Policy::cdn(), status, &none).policy.ruled.bypass;
     assert!(bypass(StatusCode::OK) && !bypass(StatusCode::NOT_FOUND));
 }
 
@@ -153,8 +153,8 @@ fn separates_values_in_keys() {
 #[test]
 fn each_set_of_rules_has_its_own_number() {
     let base = "[[rule]]\nname = 'r'\nttl = '1s'";
-    assert_eq!(rules(base).set(), rules(base).set());
-    assert_ne!(rules(base).set(), rules(&base.replace("1s", "2s")).set());
+    assert_eq!(rules(base).fingerprint(), rules(base).fingerprint());
+    assert_ne!(rules(base).fingerprint(), rules(&base.replace("1s", "2s")).fingerprint());
     assert!(SiteRules::default().is_empty() && !rules(base).is_empty());
 }
 
@@ -165,8 +165,8 @@ fn describes_rules() {
          response_remove = ['Server']\nkey_cookies = ['c']",
     );
     let want = "key by cookie c, ttl 60 s, strips Set-Cookie, response_remove server";
-    assert_eq!(rules.does("r").join(", "), want);
-    assert!(rules.does("other").is_empty());
+    assert_eq!(rules.describe_effects("r").join(", "), want);
+    assert!(rules.describe_effects("other").is_empty());
 }
 
 /// Hits stay on the fast path, which writes no changed head.
@@ -176,7 +176,7 @@ fn what_comes_before_the_cache_does_not_change_what_is_stored() {
         let rules = rules(&format!("[[rule]]\nname = 'r'\n{rule}"));
         let (none, policy) = (HeaderMap::new(), Policy::cdn());
         let matched = matched(&rules, "/", &none);
-        rules.of_response(matched, &policy, StatusCode::OK, &none).amendment.rules.len()
+        rules.response_effects(matched, &policy, StatusCode::OK, &none).edits.rules.len()
     };
     assert_eq!(said("rate_limits = [{ rate = '1/s' }]"), 0);
     assert_eq!(said("rate_limits = [{ rate = '1/s' }]\nttl = '1h'"), 1);
@@ -193,10 +193,10 @@ fn guards(method: &Method, path: &str, headers: &HeaderMap) -> (Vec<Vec<usize>>,
             .replace("[[rule]]", "[[rule]]\nnetworks = {}"),
     );
     let seen =
-        Seen { method, host: Some("h"), path, query: None, headers, visitor: &Visitor::UNKNOWN };
-    let guards = rules.guards(&seen, rules.matched(&seen), Replaced::by(headers));
-    let places = |matched: Matched| (0..5).filter(|place| matched.has(*place)).collect::<Vec<_>>();
-    let mut readings: Vec<_> = guards.readings().map(places).collect();
+        RuleInput { method, host: Some("h"), path, query: None, headers, visitor: &Visitor::UNKNOWN };
+    let guards = rules.match_access_rules(&seen, rules.match_request(&seen), OverriddenParts::from_headers(headers));
+    let places = |matched: RuleSet| (0..5).filter(|place| matched.contains(*place)).collect::<Vec<_>>();
+    let mut readings: Vec<_> = guards.interpretations().map(places).collect();
     readings.dedup();
     (readings, places(guards.cancelling))
 }
@@ -227,12 +227,12 @@ proptest! {
         let texts = conditions.iter().map(|when| format!("[[rule]]\nwhen.{when}\nrespond.status = 403\n"));
         let texts: Vec<String> = texts.collect();
         let (method, headers, visitor) = (&Method::GET, &HeaderMap::new(), &Visitor::UNKNOWN);
-        let seen = Seen { method, host: Some("h"), path: &path, query: None, headers, visitor };
+        let seen = RuleInput { method, host: Some("h"), path: &path, query: None, headers, visitor };
         let find_effects = |rules: &SiteRules, place| {
-            let matched = rules.matched(&seen);
-            let guards = rules.guards(&seen, matched, Replaced::default());
-            let is_guarded = guards.aliases.has(place) || guards.readings().any(|set| set.has(place));
-            (matched.has(place), is_guarded && (matched.has(place) || rules.may_guard(&path, headers)))
+            let matched = rules.match_request(&seen);
+            let guards = rules.match_access_rules(&seen, matched, OverriddenParts::default());
+            let is_guarded = guards.aliases.contains(place) || guards.interpretations().any(|set| set.contains(place));
+            (matched.contains(place), is_guarded && (matched.contains(place) || rules.may_restrict(&path, headers)))
         };
         let all = rules(&texts.concat());
         for (place, text) in texts.iter().enumerate() {

@@ -5,49 +5,49 @@ use std::borrow::Cow;
 use http::{HeaderName, HeaderValue};
 use meridian_config::site_rule::header_template::{Part, Variable, split_value};
 
-use crate::http::extra_fields::{CACHE_STATUS_MARK, UPSTREAM_CACHE_STATUS_MARK};
+use crate::http::header_edits::{CACHE_STATUS_VAR, UPSTREAM_CACHE_STATUS_VAR};
 use crate::site::visitor::Visitor;
 
 /// Carries the values of variables into the cache key. No origin gets a header with this prefix.
 pub(super) const KEYED_VALUES: HeaderName = HeaderName::from_static("meridian-values");
 
-/// The values of the variables.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Values<'a> {
+pub(crate) struct VariableValues<'a> {
     pub(crate) visitor: &'a Visitor,
     pub(crate) scheme: &'a str,
     pub(crate) host: Option<&'a str>,
 }
 
-impl Values<'_> {
-    /// Empty if it is not known. The outcome comes later, so it is left as a mark.
+impl VariableValues<'_> {
+    /// Empty if the value is unknown. The cache outcome is only known later, so it gets a
+    /// placeholder.
     pub(super) fn read(&self, variable: Variable) -> Cow<'_, str> {
         let Visitor { address, country, .. } = self.visitor;
         match variable {
-            Variable::ClientIp => address.map(|one| one.to_string()).unwrap_or_default().into(),
+            Variable::ClientIp => address.map(|ip| ip.to_string()).unwrap_or_default().into(),
             Variable::Host => self.host.unwrap_or_default().to_ascii_lowercase().into(),
             Variable::Scheme => self.scheme.into(),
             Variable::Country => country.as_ref().map_or("", |country| country.as_str()).into(),
             Variable::RequestId => {
                 address.map(|_| self.visitor.format_request_id()).unwrap_or_default().into()
             }
-            Variable::CacheStatus => CACHE_STATUS_MARK.into(),
-            Variable::UpstreamCacheStatus => UPSTREAM_CACHE_STATUS_MARK.into(),
+            Variable::CacheStatus => CACHE_STATUS_VAR.into(),
+            Variable::UpstreamCacheStatus => UPSTREAM_CACHE_STATUS_VAR.into(),
         }
     }
 }
 
 /// A header value with at least one variable. It has no `Debug` output, as it may be a credential.
 #[derive(Clone)]
-pub(super) struct Template(Box<[Result<Variable, Box<str>>]>);
+pub(super) struct HeaderTemplate(Box<[Result<Variable, Box<str>>]>);
 
-impl std::fmt::Debug for Template {
+impl std::fmt::Debug for HeaderTemplate {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_list().entries(self.variables()).finish()
     }
 }
 
-impl Template {
+impl HeaderTemplate {
     /// `None`: `text` has no variable.
     pub(super) fn new(text: &str) -> Option<Self> {
         let parts = split_value(text).into_iter().map(|part| match part {
@@ -62,7 +62,7 @@ impl Template {
     }
 
     /// `None` if the value is empty: the header is then left out.
-    pub(super) fn fill(&self, values: &Values<'_>) -> Option<HeaderValue> {
+    pub(super) fn render(&self, values: &VariableValues<'_>) -> Option<HeaderValue> {
         let parts = self.0.iter().map(|part| match part {
             Ok(variable) => values.read(*variable),
             Err(text) => Cow::Borrowed(&**text),

@@ -18,17 +18,17 @@ use percent_encoding::{AsciiSet, CONTROLS, percent_decode, percent_encode};
 use regex::bytes::Regex;
 
 use crate::http::cookies::list_cookies;
-use crate::http::unkeyed_input::Replaced;
+use crate::http::unkeyed_input::OverriddenParts;
 use crate::site::rules::glob::Glob;
 use crate::site::rules::index::Anchor;
 use crate::site::visitor::Visitor;
 
-/// What a regular expression has to spell as an escape, apart from bytes beyond ASCII.
+/// Bytes that a regular expression has to match in percent-encoded form, besides non-ASCII ones.
 const ESCAPED: &AsciiSet = &CONTROLS.add(b' ');
 
 /// The parts of a request that conditions use.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Seen<'a> {
+pub(crate) struct RuleInput<'a> {
     pub(crate) method: &'a Method,
     /// Without its port.
     pub(crate) host: Option<&'a str>,
@@ -42,7 +42,8 @@ pub(crate) struct Seen<'a> {
 /// The conditions of one rule. All must hold; for a list, one entry is enough.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct When {
-    /// Apart from the others, because access rules match it against several spellings.
+    /// Separate from the other conditions, because access rules match it against several
+    /// interpretations.
     path: Option<PathMatcher>,
     request: Vec<RequestMatcher>,
     response: Vec<ResponseMatcher>,
@@ -52,9 +53,9 @@ pub(crate) struct When {
 #[derive(Debug, Clone, Default)]
 struct PathMatcher {
     /// For the path as in the cache key.
-    spelled: Box<[Glob]>,
-    /// For what origins may read ([`Readings`]).
-    readings: Box<[Glob]>,
+    literal: Box<[Glob]>,
+    /// For the origins' interpretations of the path ([`Readings`]).
+    decoded: Box<[Glob]>,
     /// See [`aliases::short_forms`].
     short_forms: Box<[Glob]>,
     /// See [`aliases::directory`].
@@ -64,8 +65,8 @@ struct PathMatcher {
 
 #[derive(Debug, Clone)]
 struct PathRegex {
-    spelled: Regex,
-    /// For readings, which are in lower case.
+    literal: Regex,
+    /// For interpretations, which are in lower case.
     any_case: Regex,
     prefix: Box<[u8]>,
 }
@@ -78,34 +79,34 @@ enum RequestMatcher {
     Network(NetworkSet),
     Country(Box<[Country]>),
     Method(Box<[Method]>),
-    Header(Box<[(HeaderName, Test)]>),
-    Query(Box<[(Box<str>, Test)]>),
+    Header(Box<[(HeaderName, ValueTest)]>),
+    Query(Box<[(Box<str>, ValueTest)]>),
 }
 
 #[derive(Debug, Clone)]
 enum ResponseMatcher {
     Status(Box<[(u16, u16)]>),
-    Header(Box<[(HeaderName, Test)]>),
+    Header(Box<[(HeaderName, ValueTest)]>),
 }
 
 impl When {
-    /// `spelled` normalizes text as in cache keys. `check` has already validated the conditions.
-    pub(crate) fn new(config: &WhenConfig, spelled: impl Fn(&str) -> String) -> Self {
+    /// `normalize` normalizes text as in cache keys. `check` has already validated the conditions.
+    pub(crate) fn new(config: &WhenConfig, normalize: impl Fn(&str) -> String) -> Self {
         let headers = |tests: &[FieldTest]| {
-            let one = |test: &FieldTest| {
+            let compile = |test: &FieldTest| {
                 let name = HeaderName::from_bytes(test.name.as_bytes()).ok()?;
-                Some((name, Test::new(test)))
+                Some((name, ValueTest::new(test)))
             };
-            tests.iter().filter_map(one).collect()
+            tests.iter().filter_map(compile).collect()
         };
         let (mut when, ignore_case) = (Self::default(), config.ignore_case);
         for condition in config.conditions() {
             match condition {
                 Condition::Path(patterns) => {
-                    when.path = Some(PathMatcher::new(patterns, ignore_case, &spelled))
+                    when.path = Some(PathMatcher::new(patterns, ignore_case, &normalize))
                 }
                 Condition::PathRegex(regexes) => {
-                    when.path = Some(PathMatcher::of_regexes(regexes, ignore_case))
+                    when.path = Some(PathMatcher::from_regexes(regexes, ignore_case))
                 }
                 Condition::Host(hosts) => when.request.push(RequestMatcher::Host(hosts.into())),
                 Condition::Cookie(cookies) => {
@@ -131,7 +132,7 @@ impl When {
                     when.request.push(RequestMatcher::Header(headers(tests)))
                 }
                 Condition::Query(tests) => {
-                    let tests = tests.iter().map(|test| (Box::from(&*test.name), Test::new(test)));
+                    let tests = tests.iter().map(|test| (Box::from(&*test.name), ValueTest::new(test)));
                     when.request.push(RequestMatcher::Query(tests.collect()));
                 }
                 Condition::Status(statuses) => {
@@ -154,21 +155,21 @@ impl When {
         !self.response.is_empty()
     }
 
-    /// Whether the request matches as it is spelled.
-    pub(crate) fn matches_request(&self, seen: &Seen<'_>) -> bool {
-        self.path.as_ref().is_none_or(|path| path.matches_spelled(seen.path.as_bytes()))
-            && self.request.iter().all(|matcher| matcher.matches(seen))
+    /// Whether the literal request matches.
+    pub(crate) fn matches_request(&self, input: &RuleInput<'_>) -> bool {
+        self.path.as_ref().is_none_or(|path| path.matches_literal(input.path.as_bytes()))
+            && self.request.iter().all(|matcher| matcher.matches(input))
     }
 
     /// Whether an origin may treat the request as one that matches, whatever its path. Override headers may replace
     /// method and host, and a HEAD reveals the response to a GET.
-    pub(crate) fn may_match_apart_from_path(&self, seen: &Seen<'_>, replaced: Replaced) -> bool {
+    pub(crate) fn may_match_apart_from_path(&self, input: &RuleInput<'_>, overridden: OverriddenParts) -> bool {
         self.request.iter().all(|matcher| {
             let is_possible = match matcher {
-                RequestMatcher::Host(_) => replaced.host,
+                RequestMatcher::Host(_) => overridden.host,
                 RequestMatcher::Method(methods) => {
-                    replaced.method
-                        || *seen.method == Method::HEAD && methods.contains(&Method::GET)
+                    overridden.method
+                        || *input.method == Method::HEAD && methods.contains(&Method::GET)
                 }
                 RequestMatcher::Header(_)
                 | RequestMatcher::Query(_)
@@ -176,35 +177,35 @@ impl When {
                 | RequestMatcher::Network(_)
                 | RequestMatcher::Country(_) => false,
             };
-            is_possible || matcher.matches(seen)
+            is_possible || matcher.matches(input)
         })
     }
 
     /// Whether an origin may treat the request as one that matches.
-    pub(crate) fn may_match(&self, seen: &Seen<'_>, replaced: Replaced) -> bool {
+    pub(crate) fn may_match(&self, input: &RuleInput<'_>, overridden: OverriddenParts) -> bool {
         let is_path = || {
-            let readings = Readings::of(seen.path);
-            readings.is_unclear()
-                || readings
+            let interpretations = Readings::of(input.path);
+            interpretations.is_unclear()
+                || interpretations
                     .iter()
-                    .any(|path| self.matches_reading(path) || self.matches_alias(path))
+                    .any(|path| self.matches_decoded(path) || self.matches_alias(path))
         };
-        self.may_match_apart_from_path(seen, replaced)
-            && (self.path.is_none() || replaced.path || is_path())
+        self.may_match_apart_from_path(input, overridden)
+            && (self.path.is_none() || overridden.path || is_path())
     }
 
-    /// Whether every origin treats the request as one that matches, if it reads the path as `reading`. `None`: it may
-    /// read any path.
+    /// Whether the request matches for every origin that interprets its path as `decoded_path`.
+    /// `None`: as any path.
     pub(super) fn must_match(
         &self,
-        seen: &Seen<'_>,
-        replaced: Replaced,
-        reading: Option<&[u8]>,
+        input: &RuleInput<'_>,
+        overridden: OverriddenParts,
+        decoded_path: Option<&[u8]>,
     ) -> bool {
         let is_certain = |matcher: &RequestMatcher| match matcher {
-            RequestMatcher::Host(_) => !replaced.host,
+            RequestMatcher::Host(_) => !overridden.host,
             RequestMatcher::Method(methods) => {
-                !replaced.method && (*seen.method != Method::HEAD || methods.contains(&Method::GET))
+                !overridden.method && (*input.method != Method::HEAD || methods.contains(&Method::GET))
             }
             RequestMatcher::Header(_)
             | RequestMatcher::Query(_)
@@ -214,60 +215,62 @@ impl When {
         };
         // `/a.php/b.css` runs the script.
         let is_path = |path| {
-            self.matches_reading(path)
-                && aliases::find_script(path).is_none_or(|script| self.matches_reading(script))
+            self.matches_decoded(path)
+                && aliases::find_script(path).is_none_or(|script| self.matches_decoded(script))
         };
-        self.matches_request(seen)
+        self.matches_request(input)
             && self.request.iter().all(is_certain)
-            && (self.path.is_none() || reading.is_some_and(is_path))
+            && (self.path.is_none() || decoded_path.is_some_and(is_path))
     }
 
-    /// For the index of requests as they are spelled.
+    /// The anchors for the index of literal requests.
     pub(super) fn list_anchors(&self) -> Vec<Anchor<'_>> {
-        let of_path = self.path.as_ref().map(|path| path.list_anchors(path.spelled.iter()));
-        let of_hosts = self.request.iter().find_map(|matcher| {
+        let path_anchors = self.path.as_ref().map(|path| path.list_anchors(path.literal.iter()));
+        let host_anchors = self.request.iter().find_map(|matcher| {
             let RequestMatcher::Host(hosts) = matcher else { return None };
             let names = hosts.iter().map(|host| host.as_str().trim_start_matches('*'));
             Some(names.map(|name| Anchor::HostEnd(name.as_bytes())).collect())
         });
-        of_path.filter(|anchors| !anchors.is_empty()).or(of_hosts).unwrap_or_default()
+        path_anchors.filter(|anchors| !anchors.is_empty()).or(host_anchors).unwrap_or_default()
     }
 
-    /// For the index of readings and their aliases. A header may replace the host, so that is no anchor.
-    pub(super) fn list_reading_anchors(&self) -> Vec<Anchor<'_>> {
+    /// The anchors for the index of interpretations and their aliases. A header may override the
+    /// host, so that is not an anchor.
+    pub(super) fn list_decoded_anchors(&self) -> Vec<Anchor<'_>> {
         let Some(path) = &self.path else { return Vec::new() };
-        path.list_anchors(path.readings.iter().chain(&path.short_forms).chain(&path.directories))
+        path.list_anchors(path.decoded.iter().chain(&path.short_forms).chain(&path.directories))
     }
 
     /// Whether one of the [`Readings`] of a path matches.
-    pub(crate) fn matches_reading(&self, reading: &[u8]) -> bool {
+    pub(crate) fn matches_decoded(&self, decoded_path: &[u8]) -> bool {
         self.path
             .as_ref()
-            .is_none_or(|path| any_matches(&path.readings, reading) || path.matches_regex(reading))
+            .is_none_or(|path| any_matches(&path.decoded, decoded_path) || path.matches_regex(decoded_path))
     }
 
-    /// Whether frameworks route a reading to the handler of a path that matches: see [`aliases`].
-    pub(crate) fn matches_alias(&self, reading: &[u8]) -> bool {
-        let Some(matcher @ PathMatcher { readings, short_forms, directories, .. }) = &self.path
+    /// Whether frameworks route this interpretation to the handler of a matching path: see
+    /// [`aliases`].
+    pub(crate) fn matches_alias(&self, decoded_path: &[u8]) -> bool {
+        let Some(matcher @ PathMatcher { decoded, short_forms, directories, .. }) = &self.path
         else {
             return false;
         };
         let is_handler = |path| {
             let has_regex = !matcher.regexes.is_empty();
-            any_matches(readings, path)
+            any_matches(decoded, path)
                 || any_matches(short_forms, path)
                 || has_regex
                     && (matcher.matches_regex(path)
                         || aliases::is_short_form(path, |long| matcher.matches_regex(long)))
         };
-        aliases::handler_paths(reading).any(is_handler)
-            || aliases::routes(reading).any(|route| any_matches(directories, route))
+        aliases::handler_paths(decoded_path).any(is_handler)
+            || aliases::routes(decoded_path).any(|route| any_matches(directories, route))
     }
 
     /// Whether it has no path condition, or names `path` without a star.
     pub(crate) fn is_exact_for(&self, path: &str) -> bool {
         let is_exact = |glob: &Glob| !glob.has_star() && glob.matches(path.as_bytes());
-        self.path.as_ref().is_none_or(|matcher| matcher.spelled.iter().any(is_exact))
+        self.path.as_ref().is_none_or(|matcher| matcher.literal.iter().any(is_exact))
     }
 
     pub(crate) fn matches_response(&self, status: StatusCode, headers: &HeaderMap) -> bool {
@@ -281,77 +284,78 @@ impl When {
 }
 
 impl PathMatcher {
-    fn new(patterns: &[PathPattern], ignore_case: bool, spelled: impl Fn(&str) -> String) -> Self {
+    fn new(patterns: &[PathPattern], ignore_case: bool, normalize: impl Fn(&str) -> String) -> Self {
         let lower: Vec<String> =
             patterns.iter().map(|path| path.as_str().to_ascii_lowercase()).collect();
         let lower = || lower.iter().map(String::as_str);
         Self {
-            spelled: patterns
+            literal: patterns
                 .iter()
-                .map(|path| Glob::new(&spelled(path.as_str()), ignore_case))
+                .map(|path| Glob::new(&normalize(path.as_str()), ignore_case))
                 .collect(),
-            readings: lower().map(Glob::plain).collect(),
-            short_forms: lower().flat_map(aliases::short_forms).map(Glob::plain).collect(),
-            directories: lower().filter_map(aliases::directory).map(Glob::plain).collect(),
+            decoded: lower().map(Glob::decoded).collect(),
+            short_forms: lower().flat_map(aliases::short_forms).map(Glob::decoded).collect(),
+            directories: lower().filter_map(aliases::directory).map(Glob::decoded).collect(),
             regexes: Box::default(),
         }
     }
 
-    fn of_regexes(regexes: &[RegexPattern], ignore_case: bool) -> Self {
+    fn from_regexes(regexes: &[RegexPattern], ignore_case: bool) -> Self {
         let compile = |regex: &RegexPattern| PathRegex {
-            spelled: regex.compile(ignore_case),
+            literal: regex.compile(ignore_case),
             any_case: regex.compile(true),
             prefix: aliases::shorten_prefix(regex.literal_prefix()).as_bytes().into(),
         };
         Self { regexes: regexes.iter().map(compile).collect(), ..Self::default() }
     }
 
-    fn matches_spelled(&self, path: &[u8]) -> bool {
-        any_matches(&self.spelled, path)
-            || self.regexes.iter().any(|regex| regex.spelled.is_match(path))
+    fn matches_literal(&self, path: &[u8]) -> bool {
+        any_matches(&self.literal, path)
+            || self.regexes.iter().any(|regex| regex.literal.is_match(path))
     }
 
-    fn matches_regex(&self, reading: &[u8]) -> bool {
+    fn matches_regex(&self, decoded_path: &[u8]) -> bool {
         self.regexes.iter().any(|regex| {
-            let escaped = Cow::from(percent_encode(reading, ESCAPED));
-            regex.any_case.is_match(reading)
-                || escaped.len() > reading.len() && regex.any_case.is_match(escaped.as_bytes())
+            let escaped = Cow::from(percent_encode(decoded_path, ESCAPED));
+            regex.any_case.is_match(decoded_path)
+                || escaped.len() > decoded_path.len() && regex.any_case.is_match(escaped.as_bytes())
         })
     }
 
-    /// One for each of `globs` and of its regular expressions; none if any of them has no anchor.
+    /// One anchor for each of `globs` and of its regular expressions; none if any of them has no
+    /// anchor.
     fn list_anchors<'s>(&'s self, globs: impl Iterator<Item = &'s Glob>) -> Vec<Anchor<'s>> {
-        let of_regexes = self
+        let regex_anchors = self
             .regexes
             .iter()
             .map(|regex| (regex.prefix.len() > 1).then_some(Anchor::PathStart(&regex.prefix)));
-        globs.map(Glob::find_anchor).chain(of_regexes).collect::<Option<_>>().unwrap_or_default()
+        globs.map(Glob::find_anchor).chain(regex_anchors).collect::<Option<_>>().unwrap_or_default()
     }
 }
 
 impl RequestMatcher {
-    fn matches(&self, seen: &Seen<'_>) -> bool {
+    fn matches(&self, input: &RuleInput<'_>) -> bool {
         match self {
             Self::Host(hosts) => {
-                let host = seen.host.unwrap_or_default().trim_end_matches('.');
-                hosts.iter().any(|known| known.matches(host))
+                let host = input.host.unwrap_or_default().trim_end_matches('.');
+                hosts.iter().any(|pattern| pattern.matches(host))
             }
-            Self::Cookie(patterns) => list_cookies(seen.headers).any(|cookie| {
+            Self::Cookie(patterns) => list_cookies(input.headers).any(|cookie| {
                 let has_value = |glob: &Glob| glob.matches(cookie.value.unwrap_or_default());
                 patterns.iter().any(|(name, value)| {
                     name.matches(cookie.name) && value.as_ref().is_none_or(has_value)
                 })
             }),
             Self::Network(networks) => {
-                seen.visitor.address.is_some_and(|one| networks.contains(one))
+                input.visitor.address.is_some_and(|actual| networks.contains(actual))
             }
             Self::Country(countries) => {
-                seen.visitor.country.is_some_and(|one| countries.contains(&one))
+                input.visitor.country.is_some_and(|actual| countries.contains(&actual))
             }
-            Self::Method(methods) => methods.contains(seen.method),
-            Self::Header(tests) => all_pass(tests, seen.headers),
+            Self::Method(methods) => methods.contains(input.method),
+            Self::Header(tests) => all_pass(tests, input.headers),
             Self::Query(tests) => {
-                tests.iter().all(|(name, test)| test.of_parameter(name, seen.query))
+                tests.iter().all(|(name, test)| test.matches_parameter(name, input.query))
             }
         }
     }
@@ -361,20 +365,20 @@ fn any_matches(globs: &[Glob], path: &[u8]) -> bool {
     globs.iter().any(|glob| glob.matches(path))
 }
 
-fn all_pass(tests: &[(HeaderName, Test)], headers: &HeaderMap) -> bool {
-    tests.iter().all(|(name, test)| test.of_field(name, headers))
+fn all_pass(tests: &[(HeaderName, ValueTest)], headers: &HeaderMap) -> bool {
+    tests.iter().all(|(name, test)| test.matches_header(name, headers))
 }
 
 /// The condition for one header or parameter.
 #[derive(Debug, Clone)]
-enum Test {
+enum ValueTest {
     Present,
     Absent,
     OneOf(Box<[Glob]>),
     Regex(Regex),
 }
 
-impl Test {
+impl ValueTest {
     fn new(config: &FieldTest) -> Self {
         let FieldTest { name: _, present, equals, one_of, matches, regex, ignore_case } = config;
         let exact = equals
@@ -400,12 +404,12 @@ impl Test {
         }
     }
 
-    fn of_field(&self, name: &HeaderName, fields: &HeaderMap) -> bool {
-        self.passes(fields.get_all(name).iter())
+    fn matches_header(&self, name: &HeaderName, headers: &HeaderMap) -> bool {
+        self.passes(headers.get_all(name).iter())
     }
 
     /// Names and values are compared percent-decoded, as the origin reads them.
-    fn of_parameter(&self, name: &str, query: Option<&str>) -> bool {
+    fn matches_parameter(&self, name: &str, query: Option<&str>) -> bool {
         let pairs = query.into_iter().flat_map(|query| query.split('&'));
         self.passes(pairs.filter_map(|pair| {
             let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
@@ -435,7 +439,7 @@ mod tests {
             None => (target, None),
         };
         let host = Some("Shop.example.");
-        let seen = Seen {
+        let seen = RuleInput {
             method: &Method::GET,
             host,
             path,
@@ -490,7 +494,7 @@ mod tests {
                 .map(|(name, value)| (HeaderName::from_static(name), value.parse().unwrap()));
             let headers: HeaderMap = fields.collect();
             let method = method.parse().unwrap();
-            let seen = Seen {
+            let seen = RuleInput {
                 method: &method,
                 host: None,
                 path,
@@ -498,7 +502,7 @@ mod tests {
                 headers: &headers,
                 visitor: &Visitor::UNKNOWN,
             };
-            let taken = when.may_match(&seen, Replaced::by(&headers));
+            let taken = when.may_match(&seen, OverriddenParts::from_headers(&headers));
             assert_eq!([when.matches_request(&seen), taken], want, "{method} {path} {headers:?}");
         }
     }

@@ -1,4 +1,4 @@
-//! The details of a site's misses, and what comparing its responses has shown.
+//! The details of a site's misses, and the results of comparing its responses.
 
 use std::borrow::Cow;
 
@@ -11,13 +11,13 @@ const MAX_PREFIX: usize = 128;
 
 /// The cause of one miss.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Miss {
+pub(crate) struct MissDetail {
     pub(crate) cause: Cause,
     /// Empty if nothing more is known.
     pub(crate) detail: Cow<'static, str>,
 }
 
-impl Miss {
+impl MissDetail {
     pub(crate) fn new(cause: Cause, detail: impl Into<Cow<'static, str>>) -> Self {
         Self { cause, detail: detail.into() }
     }
@@ -33,18 +33,19 @@ pub(crate) struct Findings {
 }
 
 impl Findings {
-    pub(crate) fn add_miss(&mut self, miss: &Miss, path: &str) {
+    pub(crate) fn add_miss(&mut self, miss: &MissDetail, path: &str) {
         let is_same = |row: &&mut Detail| row.cause == miss.cause && row.detail == miss.detail;
         if let Some(row) = self.details.iter_mut().find(is_same) {
             row.requests += 1;
             return shorten_prefix(&mut row.prefix, path);
         }
         if self.details.len() == MAX_DETAILS {
-            // Clients choose the names in these details. The others restrict advice, so they stay.
-            let is_open = |cause| [Cause::Query, Cause::Variant].contains(&cause);
+            // Clients choose the names in these details, so they are evicted first. The others
+            // restrict advice.
+            let is_evictable = |cause| [Cause::Query, Cause::Variant].contains(&cause);
             let rows = self.details.iter().enumerate();
-            let least = rows.min_by_key(|(_, row)| (!is_open(row.cause), row.requests));
-            self.details.swap_remove(least.map_or(0, |(at, _)| at));
+            let victim = rows.min_by_key(|(_, row)| (!is_evictable(row.cause), row.requests));
+            self.details.swap_remove(victim.map_or(0, |(index, _)| index));
         }
         let (detail, prefix) = (miss.detail.to_string(), start_prefix(path));
         self.details.push(Detail { cause: miss.cause, detail, requests: 1, prefix });
@@ -55,7 +56,7 @@ impl Findings {
         if is_equal {
             return inputs.split(' ').for_each(|input| self.add_evidence(input, path));
         }
-        let contains = |input| inputs.split(' ').any(|own| own == input);
+        let contains = |input| inputs.split(' ').any(|other| other == input);
         // A set with an unnamed input can never be among the advised names.
         if contains(OTHER_NAME) || self.differing.iter().any(|set| set.split(' ').all(contains)) {
             return;
@@ -73,8 +74,8 @@ impl Findings {
             return shorten_prefix(&mut row.prefix, path);
         }
         if self.evidence.len() == MAX_EVIDENCE {
-            let least = self.evidence.iter().enumerate().min_by_key(|(_, row)| row.equal);
-            self.evidence.swap_remove(least.map_or(0, |(at, _)| at));
+            let victim = self.evidence.iter().enumerate().min_by_key(|(_, row)| row.equal);
+            self.evidence.swap_remove(victim.map_or(0, |(index, _)| index));
         }
         let (input, prefix) = (input.to_owned(), start_prefix(path));
         self.evidence.push(Evidence { input, equal: 1, prefix });
@@ -83,8 +84,8 @@ impl Findings {
     /// Adds the details to those of other sites.
     pub(crate) fn add_details_to(&self, all: &mut Vec<Detail>) {
         for row in &self.details {
-            match all.iter().position(|it| it.cause == row.cause && it.detail == row.detail) {
-                Some(at) => all.iter_mut().skip(at).take(1).for_each(|sum| {
+            match all.iter().position(|existing| existing.cause == row.cause && existing.detail == row.detail) {
+                Some(index) => all.iter_mut().skip(index).take(1).for_each(|sum| {
                     sum.requests += row.requests;
                     shorten_prefix(&mut sum.prefix, &row.prefix);
                 }),
@@ -127,12 +128,12 @@ mod tests {
     #[test]
     fn a_flood_of_names_neither_grows_the_tables_nor_hides_the_real_one() {
         let mut findings = Findings::default();
-        findings.add_miss(&Miss::new(Cause::NotStored, "private"), "/account");
+        findings.add_miss(&MissDetail::new(Cause::NotStored, "private"), "/account");
         for index in 0..100_000 {
             let name = if index % 10 == 0 { "?fbclid".to_owned() } else { format!("?p{index}") };
             let path = format!("/blog/{index}");
             findings.add_pair(&name, true, &path);
-            findings.add_miss(&Miss::new(Cause::Query, name), &path);
+            findings.add_miss(&MissDetail::new(Cause::Query, name), &path);
         }
         let report = read(&findings);
         assert_eq!((report.details.len(), report.evidence.len()), (MAX_DETAILS, MAX_EVIDENCE));

@@ -13,15 +13,15 @@ pub(crate) const MAX_MINUTES: usize = 1_440;
 
 /// Requests, hits, errors, the time of misses, and then each cause.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Counts([u64; 4 + Cause::ALL.len()]);
+pub(crate) struct TrafficCounts([u64; 4 + Cause::ALL.len()]);
 
-impl Counts {
+impl TrafficCounts {
     /// The sum over all cores.
     pub(crate) fn read(cores: &[Arc<SiteCounters>]) -> Self {
         let mut sum = Self::default();
         for core in cores {
             let [errors, micros] =
-                [&core.server_errors, &core.miss_micros].map(|it| it.load(Ordering::Relaxed));
+                [&core.server_errors, &core.miss_micros].map(|counter| counter.load(Ordering::Relaxed));
             let causes = Cause::ALL.map(|cause| core.read_cause(cause));
             let hits = core.hits();
             // Read last, so that it includes all of the others while requests are being counted.
@@ -36,7 +36,7 @@ impl Counts {
     }
 
     fn subtract(mut self, earlier: &Self) -> Self {
-        self.0.iter_mut().zip(earlier.0).for_each(|(it, value)| *it = it.saturating_sub(value));
+        self.0.iter_mut().zip(earlier.0).for_each(|(count, value)| *count = count.saturating_sub(value));
         self
     }
 
@@ -55,22 +55,22 @@ impl Counts {
 
 /// Times are in seconds since 1970.
 #[derive(Debug, Default)]
-pub(crate) struct History {
-    /// When the site's counters began.
+pub(crate) struct TrafficHistory {
+    /// When the site's counters started.
     pub(crate) since: u64,
     /// The start of the current minute, and the counts at that time.
-    open: (u64, Counts),
+    open: (u64, TrafficCounts),
     /// Only minutes with requests.
-    closed: VecDeque<(u64, Counts)>,
+    closed: VecDeque<(u64, TrafficCounts)>,
 }
 
-impl History {
+impl TrafficHistory {
     pub(crate) fn new(now: u64) -> Self {
-        Self { since: now, open: (now - now % 60, Counts::default()), closed: VecDeque::new() }
+        Self { since: now, open: (now - now % 60, TrafficCounts::default()), closed: VecDeque::new() }
     }
 
     /// Closes the current minute if it is over, and keeps at most `max` minutes.
-    pub(crate) fn advance(&mut self, now: u64, counts: Counts, max: usize) {
+    pub(crate) fn advance(&mut self, now: u64, counts: TrafficCounts, max: usize) {
         let minute = now - now % 60;
         if minute == self.open.0 {
             return;
@@ -79,17 +79,17 @@ impl History {
         let excess = (self.closed.len() + 1).saturating_sub(max);
         self.closed.drain(..excess.min(self.closed.len()));
         self.closed.extend(ended);
-        self.closed.retain(|(at, _)| at + 60 * MAX_MINUTES as u64 > minute);
+        self.closed.retain(|(start, _)| start + 60 * MAX_MINUTES as u64 > minute);
         self.closed.shrink_to(max);
         self.open = (minute, counts);
     }
 
-    fn read_open(&self, counts: Counts) -> Option<(u64, Counts)> {
-        Some((self.open.0, counts.subtract(&self.open.1))).filter(|(_, it)| it.requests() > 0)
+    fn read_open(&self, counts: TrafficCounts) -> Option<(u64, TrafficCounts)> {
+        Some((self.open.0, counts.subtract(&self.open.1))).filter(|(_, delta)| delta.requests() > 0)
     }
 
     /// All minutes with requests, given the current counts.
-    pub(crate) fn list_minutes(&self, counts: Counts) -> impl Iterator<Item = (u64, Counts)> {
+    pub(crate) fn list_minutes(&self, counts: TrafficCounts) -> impl Iterator<Item = (u64, TrafficCounts)> {
         self.closed.iter().copied().chain(self.read_open(counts))
     }
 }
@@ -98,19 +98,19 @@ impl History {
 mod tests {
     use super::*;
 
-    fn count(requests: u64) -> Counts {
-        let mut counts = Counts::default();
+    fn count(requests: u64) -> TrafficCounts {
+        let mut counts = TrafficCounts::default();
         counts.0[0] = requests;
         counts
     }
 
-    fn list(history: &History, requests: u64) -> Vec<(u64, u64)> {
+    fn list(history: &TrafficHistory, requests: u64) -> Vec<(u64, u64)> {
         history.list_minutes(count(requests)).map(|(at, it)| (at, it.requests())).collect()
     }
 
     #[test]
     fn minutes_hold_differences_and_idle_ones_are_left_out() {
-        let mut history = History::new(61);
+        let mut history = TrafficHistory::new(61);
         for (now, requests) in [(100, 3), (120, 5), (180, 5), (241, 12)] {
             history.advance(now, count(requests), MAX_MINUTES);
         }
@@ -120,7 +120,7 @@ mod tests {
     #[test]
     fn it_keeps_a_day_or_its_share_of_the_memory() {
         for (max, expected) in [(MAX_MINUTES, MAX_MINUTES - 1), (10, 10)] {
-            let mut history = History::new(0);
+            let mut history = TrafficHistory::new(0);
             (1..=3_000).for_each(|minute| history.advance(minute * 60, count(minute), max));
             assert_eq!(list(&history, 3_000).len(), expected);
         }

@@ -10,12 +10,12 @@ use memchr::{memchr, memchr2};
 use meridian_control_wire::traffic::{COOKIE, HEADER, OTHER_NAME, PARAMETER};
 
 use crate::http::cookies::list_cookies;
-use crate::purge::selector::BETWEEN;
+use crate::purge::selector::TARGET_SEPARATOR;
 use crate::store::key::resource;
 
 const MAX_NAME: usize = 40;
-/// Room for about eight inputs.
-const ROOM: usize = 107;
+/// Enough bytes for about eight inputs.
+const CAPACITY: usize = 107;
 /// An entry is its kind, the length of its name, the hash of its value, and the name.
 const ENTRY_HEAD: usize = 6;
 
@@ -32,10 +32,10 @@ enum Kind {
 const PREFIXES: [&str; 3] = [PARAMETER, COOKIE, HEADER];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Inputs {
-    entries: [u8; ROOM],
+pub(crate) struct RequestInputs {
+    entries: [u8; CAPACITY],
     length: u8,
-    /// The sum of the hashes of inputs without room or without a plain name.
+    /// The sum of the hashes of inputs that do not fit, or have no plain name.
     unnamed: u32,
 }
 
@@ -57,15 +57,15 @@ fn hash(value: impl std::hash::Hash) -> u32 {
     u32::try_from(HASHER.hash_one(value) >> 32).unwrap_or_default()
 }
 
-impl Inputs {
-    pub(crate) const NONE: Self = Self { entries: [0; ROOM], length: 0, unnamed: 0 };
+impl RequestInputs {
+    pub(crate) const NONE: Self = Self { entries: [0; CAPACITY], length: 0, unnamed: 0 };
 
     /// Splits a cache key into its inputs and a hash of everything else.
     pub(crate) fn split_key(key: &str) -> (u64, Self) {
         let mut inputs = Self::NONE;
         if memchr2(b';', b'\n', key.as_bytes()).is_none() {
             let (rest, query) = key.split_at(memchr(b'?', key.as_bytes()).unwrap_or(key.len()));
-            if !query.contains(BETWEEN) {
+            if !query.contains(TARGET_SEPARATOR) {
                 // Most keys are one piece of text followed by the query.
                 inputs.add_query(query.get(1..).unwrap_or_default());
                 return (HASHER.hash_one(rest), inputs);
@@ -84,13 +84,13 @@ impl Inputs {
             }
         }
         rest.extend([" ", resource.host, " "]);
-        for (index, place) in resource.target.split(BETWEEN).enumerate() {
-            let (path, query) = place.split_once('?').unwrap_or((place, ""));
-            // After a rewrite, the later places repeat the query.
+        for (index, target) in resource.target.split(TARGET_SEPARATOR).enumerate() {
+            let (path, query) = target.split_once('?').unwrap_or((target, ""));
+            // After a rewrite, the later targets repeat the query.
             if index == 0 {
                 inputs.add_query(query);
             } else {
-                rest.push(BETWEEN);
+                rest.push(TARGET_SEPARATOR);
             }
             rest.push_str(path);
         }
@@ -155,8 +155,8 @@ impl Inputs {
         }
         let mut names = Vec::new();
         for (ours, theirs) in [(self, other), (other, self)] {
-            let is_own = |entry: &&[u8]| theirs.list_entries().all(|their| their != *entry);
-            names.extend(ours.list_entries().filter(is_own).filter_map(|entry| {
+            let is_unique = |entry: &&[u8]| theirs.list_entries().all(|their| their != *entry);
+            names.extend(ours.list_entries().filter(is_unique).filter_map(|entry| {
                 let prefix = *PREFIXES.get(usize::from(*entry.first()?))?;
                 Some([prefix, str::from_utf8(entry.get(ENTRY_HEAD..)?).ok()?])
             }));
@@ -192,8 +192,8 @@ mod tests {
             ("s http;field=x-a=1  /a?b=1", "s http;field=x-a=2  /a", Some("?b header:x-a")),
             ("s http h /a?a=1", "s http h /a?a=1;b=2", Some("* ?a")),
             (
-                &format!("s http  /a{BETWEEN}/b"),
-                &format!("s http  /a?c=1{BETWEEN}/b?c=1"),
+                &format!("s http  /a{TARGET_SEPARATOR}/b"),
+                &format!("s http  /a?c=1{TARGET_SEPARATOR}/b?c=1"),
                 Some("?c"),
             ),
             ("s http  /a", "s http  /b", None),
@@ -203,7 +203,7 @@ mod tests {
         ];
         for (one, other, expected) in rows {
             let ((path, ours), (their_path, theirs)) =
-                (Inputs::split_key(one), Inputs::split_key(other));
+                (RequestInputs::split_key(one), RequestInputs::split_key(other));
             let difference = (path == their_path).then(|| ours.describe_difference(&theirs));
             assert_eq!(difference.as_deref(), expected, "{one} and {other}");
         }

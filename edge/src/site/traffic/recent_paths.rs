@@ -3,13 +3,12 @@
 use parking_lot::Mutex;
 
 use crate::http::digest::Digest;
-use crate::site::traffic::inputs::Inputs;
+use crate::site::traffic::inputs::RequestInputs;
 
 const WAYS: usize = 4;
 /// One path is remembered for this many keys of `traffic.remembered`.
 const KEYS_PER_PATH: usize = 32;
 
-/// See the module.
 #[derive(Debug)]
 pub(crate) struct RecentPaths(Box<[Mutex<Bucket>]>);
 
@@ -19,12 +18,12 @@ struct Bucket {
     /// miss in the CPU's caches.
     order: [(u16, u8); WAYS],
     /// Allocated on first use, so that a small site needs little memory.
-    entries: Vec<Entry>,
+    entries: Vec<RecentFetch>,
 }
 
 impl Bucket {
     /// The position of `path` in the order, and its entry.
-    fn find(&mut self, path: u64) -> Option<(usize, &mut Entry)> {
+    fn find(&mut self, path: u64) -> Option<(usize, &mut RecentFetch)> {
         let is_same = |(tag, index): &(u16, u8)| {
             *tag == make_tag(path)
                 && self.entries.get(usize::from(*index)).is_some_and(|entry| entry.path == path)
@@ -33,8 +32,8 @@ impl Bucket {
         Some((position, self.entries.get_mut(usize::from(self.order.get(position)?.1))?))
     }
 
-    /// Puts `entry` in place of that of its path, or else of the oldest.
-    fn replace(&mut self, entry: &Entry) -> Option<Entry> {
+    /// Replaces the entry with the same path, or else the oldest.
+    fn replace(&mut self, entry: &RecentFetch) -> Option<RecentFetch> {
         let found = self.find(entry.path).map(|(position, old)| (position, *old));
         let moved = self.order.get_mut(..=found.map_or(WAYS - 1, |(position, _)| position))?;
         moved.rotate_right(1);
@@ -58,10 +57,10 @@ const fn make_tag(path: u64) -> u16 {
 
 /// One fetch.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Entry {
+pub(crate) struct RecentFetch {
     /// The hash of its key without the inputs.
     pub(crate) path: u64,
-    pub(crate) inputs: Inputs,
+    pub(crate) inputs: RequestInputs,
     /// `None` while the body arrives, or if it cannot be hashed.
     pub(crate) digest: Option<Digest>,
 }
@@ -81,17 +80,17 @@ impl RecentPaths {
     }
 
     /// Records a fetch, and returns the one before it.
-    pub(crate) fn replace(&self, entry: &Entry) -> Option<Entry> {
+    pub(crate) fn replace(&self, entry: &RecentFetch) -> Option<RecentFetch> {
         self.find_bucket(entry.path)?.lock().replace(entry)
     }
 
     /// The inputs of the last fetch of `path`.
-    pub(crate) fn find_inputs(&self, path: u64) -> Option<Inputs> {
+    pub(crate) fn find_inputs(&self, path: u64) -> Option<RequestInputs> {
         self.find_bucket(path)?.lock().find(path).map(|(_, old)| old.inputs)
     }
 
     /// Adds the digest of a fetch, unless a later one has replaced it.
-    pub(crate) fn set_digest(&self, entry: &Entry, digest: Digest) {
+    pub(crate) fn set_digest(&self, entry: &RecentFetch, digest: Digest) {
         let Some(mut bucket) = self.find_bucket(entry.path).map(Mutex::lock) else { return };
         if let Some((_, old)) =
             bucket.find(entry.path).filter(|(_, old)| old.inputs == entry.inputs)
@@ -111,9 +110,9 @@ mod tests {
         /// Paths that differ only in their high bits have the same tag.
         #[test]
         fn a_bucket_keeps_its_newest_paths(paths in prop::collection::vec((0..3_u64, 0..3_u64), 0..40)) {
-            let (recent, mut newest) = (RecentPaths::new(1), Vec::<Entry>::new());
+            let (recent, mut newest) = (RecentPaths::new(1), Vec::<RecentFetch>::new());
             for (number, (high, low)) in paths.into_iter().enumerate() {
-                let mut entry = Entry { path: high << 16 | low, inputs: Inputs::NONE, digest: None };
+                let mut entry = RecentFetch { path: high << 16 | low, inputs: RequestInputs::NONE, digest: None };
                 entry.inputs.add_query(&format!("n={number}"));
                 let before = newest.iter().position(|old| old.path == entry.path).map(|at| newest.remove(at));
                 prop_assert_eq!(recent.replace(&entry).map(|old| old.inputs), before.map(|old| old.inputs));

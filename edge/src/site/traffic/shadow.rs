@@ -1,4 +1,4 @@
-//! A copy of one request and of what the origin answered, on its way to a trial.
+//! A copy of one request and of the origin's response, queued for a trial.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, OnceLock};
@@ -11,8 +11,8 @@ use parking_lot::Mutex;
 
 use crate::http::digest::{Digest, HeadDigest};
 use crate::site::visitor::Visitor;
-use crate::store::Stored;
-use crate::store::header_lines::opened;
+use crate::store::CacheObject;
+use crate::store::header_lines::unpack_head;
 use crate::upstream::body::UpstreamBody;
 
 /// Memory for requests that wait for a trial. Further ones are counted as skipped.
@@ -22,7 +22,7 @@ const OVERHEAD: usize = 1_500;
 
 /// A request as it reached its site, before any rule.
 #[derive(Debug)]
-pub(crate) struct Request {
+pub(crate) struct ShadowRequest {
     pub(crate) method: Method,
     pub(crate) target: Uri,
     pub(crate) headers: HeaderMap,
@@ -33,75 +33,75 @@ pub(crate) struct Request {
 
 /// A response as the origin sent it.
 #[derive(Debug)]
-pub(crate) struct Response {
+pub(crate) struct ShadowResponse {
     pub(crate) status: StatusCode,
     pub(crate) headers: HeaderMap,
     pub(crate) digest: Option<Digest>,
 }
 
 #[derive(Debug)]
-pub(crate) enum Source {
-    Cache(Stored),
-    Origin(Response),
+pub(crate) enum ResponseSource {
+    Cache(CacheObject),
+    Origin(ShadowResponse),
 }
 
-impl Source {
-    /// Hashes a cached body, so it does not belong on a thread that serves clients.
-    pub(crate) fn into_response(self) -> Response {
+impl ResponseSource {
+    /// Hashes a cached body, so it must not run on a thread that serves clients.
+    pub(crate) fn into_response(self) -> ShadowResponse {
         match self {
             Self::Origin(response) => response,
             Self::Cache(stored) => {
-                let (head, body) = (opened(stored.head()), stored.body());
+                let (head, body) = (unpack_head(stored.head()), stored.body());
                 let mut response = restore_response(&head, stored.surrogate());
                 let head = HeadDigest::new(response.status, &response.headers);
-                response.digest = head.add_body(body.pieces(), body.len());
+                response.digest = head.add_body(body.chunks(), body.len());
                 response
             }
         }
     }
 }
 
-fn restore_response(head: &StoredHead, surrogate: HeaderMap) -> Response {
+fn restore_response(head: &StoredHead, surrogate: HeaderMap) -> ShadowResponse {
     let mut headers = head.original_headers();
     headers.extend(surrogate);
-    Response { status: head.status, headers, digest: None }
+    ShadowResponse { status: head.status, headers, digest: None }
 }
 
 /// The finished requests of one trial.
 #[derive(Debug, Default)]
-pub(crate) struct Queue {
-    pub(crate) requests: VecDeque<(Request, Option<Source>)>,
+pub(crate) struct ShadowQueue {
+    pub(crate) requests: VecDeque<(ShadowRequest, Option<ResponseSource>)>,
     pub(crate) skipped: u64,
     bytes: usize,
 }
 
-/// Shared by all that work on the request. It joins the queue when the last of them is done.
+/// Shared by all tasks that work on the request. It is queued when the last of them drops it.
 #[derive(Debug)]
 pub(crate) struct Shadow {
-    request: Option<Request>,
-    source: Mutex<Option<Source>>,
+    request: Option<ShadowRequest>,
+    source: Mutex<Option<ResponseSource>>,
     digest: OnceLock<Digest>,
-    queue: Arc<Mutex<Queue>>,
+    queue: Arc<Mutex<ShadowQueue>>,
 }
 
 impl Shadow {
-    pub(crate) fn new(request: Request, queue: Arc<Mutex<Queue>>) -> Arc<Self> {
+    pub(crate) fn new(request: ShadowRequest, queue: Arc<Mutex<ShadowQueue>>) -> Arc<Self> {
         let (source, digest) = (Mutex::default(), OnceLock::new());
         Arc::new(Self { request: Some(request), source, digest, queue })
     }
 
-    pub(crate) fn set_stored(&self, stored: &Stored) {
-        *self.source.lock() = Some(Source::Cache(stored.clone()));
+    pub(crate) fn set_stored(&self, stored: &CacheObject) {
+        *self.source.lock() = Some(ResponseSource::Cache(stored.clone()));
     }
 
     /// The request has joined the fetch of another one.
     pub(crate) fn set_shared(&self, head: &StoredHead, surrogate: &HeaderMap) {
-        let restore = || Source::Origin(restore_response(head, surrogate.clone()));
+        let restore = || ResponseSource::Origin(restore_response(head, surrogate.clone()));
         self.source.lock().get_or_insert_with(restore);
     }
 
     /// Keeps the cached response that the decision serves or validates.
-    pub(crate) fn set_decision(&self, decision: &Decision<Stored>) {
+    pub(crate) fn set_decision(&self, decision: &Decision<CacheObject>) {
         match decision {
             Decision::Serve { stored, .. }
             | Decision::Forward(Forward { validate: Some(stored), .. }) => self.set_stored(stored),
@@ -112,17 +112,17 @@ impl Shadow {
     pub(crate) fn set_fetched(self: &Arc<Self>, response: &mut http::Response<UpstreamBody>) {
         let status = response.status();
         if [StatusCode::NOT_MODIFIED, StatusCode::PARTIAL_CONTENT].contains(&status) {
-            return; // it is not the whole response
+            return; // not a complete response
         }
         let headers = response.headers().clone();
         let (head, shadow) = (HeadDigest::new(status, &headers), Arc::clone(self));
-        *self.source.lock() = Some(Source::Origin(Response { status, headers, digest: None }));
-        // A passing failure says nothing about the content of the URL.
+        *self.source.lock() = Some(ResponseSource::Origin(ShadowResponse { status, headers, digest: None }));
+        // A transient failure does not represent the content of the URL.
         let is_failure = status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS;
-        if is_failure || self.request.as_ref().is_none_or(|it| it.method != Method::GET) {
+        if is_failure || self.request.as_ref().is_none_or(|request| request.method != Method::GET) {
             return;
         }
-        response.body_mut().hash(head, move |digest| {
+        response.body_mut().on_digest(head, move |digest| {
             shadow.digest.get_or_init(|| digest);
         });
     }
@@ -132,7 +132,7 @@ impl Drop for Shadow {
     fn drop(&mut self) {
         let Some(request) = self.request.take() else { return };
         let mut source = self.source.get_mut().take();
-        if let Some(Source::Origin(response)) = &mut source {
+        if let Some(ResponseSource::Origin(response)) = &mut source {
             response.digest = self.digest.get().copied();
         }
         let headers = request.headers.iter().map(|(name, value)| name.as_str().len() + value.len());

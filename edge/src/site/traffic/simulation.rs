@@ -21,10 +21,10 @@ use crate::http::digest::Digest;
 use crate::http::host;
 use crate::site::cache_key::{KeyInput, build_key};
 use crate::site::rewrite::rewrite_target;
-use crate::site::rules::{Matched, Values};
+use crate::site::rules::{RuleSet, VariableValues};
 use crate::site::signatures::without_signature;
-use crate::site::traffic::inputs::Inputs;
-use crate::site::traffic::shadow::{Request, Response};
+use crate::site::traffic::inputs::RequestInputs;
+use crate::site::traffic::shadow::{ShadowRequest, ShadowResponse};
 use crate::site::verdict::predict_head;
 use crate::site::{Site, evaluate};
 use crate::store::key::CacheKey;
@@ -35,18 +35,18 @@ const MAX_VARIANTS: usize = 16;
 
 /// A cached response.
 #[derive(Debug)]
-pub(super) struct Entry {
+pub(super) struct SimulatedEntry {
     head: StoredHead<()>,
     pub(super) digest: Option<Digest>,
-    pub(super) inputs: Inputs,
+    pub(super) inputs: RequestInputs,
     /// [`Cached::id`] of its request under the current site.
     pub(super) current_id: Option<u64>,
 }
 
 #[derive(Debug, Clone)]
-struct Shared(Arc<Entry>);
+struct SharedEntry(Arc<SimulatedEntry>);
 
-impl AsRef<StoredHead<()>> for Shared {
+impl AsRef<StoredHead<()>> for SharedEntry {
     fn as_ref(&self) -> &StoredHead<()> {
         &self.0.head
     }
@@ -54,33 +54,33 @@ impl AsRef<StoredHead<()>> for Shared {
 
 /// What a site does with a request.
 #[derive(Debug)]
-pub(super) enum Handling {
-    Refused,
+pub(super) enum SimulatedOutcome {
+    Rejected,
     Redirected,
     /// A rule answers it, or it bypasses the cache.
     Uncached,
-    Cached(Cached),
+    Cached(CacheResult),
 }
 
 #[derive(Debug)]
-pub(super) struct Cached {
+pub(super) struct CacheResult {
     /// The response that it would get from the cache.
-    pub(super) hit: Option<Arc<Entry>>,
+    pub(super) hit: Option<Arc<SimulatedEntry>>,
     /// Equal for requests that share a response; `None`: its response is not stored.
     pub(super) id: Option<u64>,
-    pub(super) inputs: Inputs,
+    pub(super) inputs: RequestInputs,
 }
 
 /// A request after rewrites and header rules.
-struct Effective {
+struct EffectiveRequest {
     key: CacheKey,
     headers: HeaderMap,
-    matched: Matched,
+    matched: RuleSet,
 }
 
 pub(super) struct Simulation {
     pub(super) site: Arc<Site>,
-    cache: HashMap<u64, Vec<Shared>>,
+    cache: HashMap<u64, Vec<SharedEntry>>,
     responses: usize,
 }
 
@@ -92,41 +92,41 @@ impl Simulation {
     /// `current`: for the proposed site, the current one and its [`Cached::id`] for this request.
     pub(super) fn replay(
         &mut self,
-        request: &Request,
-        response: Option<&Response>,
+        request: &ShadowRequest,
+        response: Option<&ShadowResponse>,
         current: Option<(&Site, Option<u64>)>,
-    ) -> Handling {
+    ) -> SimulatedOutcome {
         let site = Arc::clone(&self.site);
         let mut headers = request.headers.clone();
         site.auth.remove_identity(&mut headers);
         site.languages.negotiate(&mut headers);
         let matched = match_rules(&site, request, &request.target, &headers);
         let current_site = current.map(|(site, _)| site);
-        if let Some(handling) = apply_access_rules(&site, matched, request, current_site) {
-            return handling;
+        if let Some(outcome) = apply_access_rules(&site, matched, request, current_site) {
+            return outcome;
         }
         let effective = make_effective(&site, request, headers, matched);
         match response.filter(|_| !site.rules.bypasses(effective.matched)) {
             Some(response) => {
                 let current_id = current.and_then(|(_, id)| id);
-                Handling::Cached(self.use_cache(request, &effective, response, current_id))
+                SimulatedOutcome::Cached(self.use_cache(request, &effective, response, current_id))
             }
-            None => Handling::Uncached,
+            None => SimulatedOutcome::Uncached,
         }
     }
 
     fn use_cache(
         &mut self,
-        request: &Request,
-        effective: &Effective,
-        response: &Response,
+        request: &ShadowRequest,
+        effective: &EffectiveRequest,
+        response: &ShadowResponse,
         current_id: Option<u64>,
-    ) -> Cached {
-        let Effective { key, headers, matched } = effective;
+    ) -> CacheResult {
+        let EffectiveRequest { key, headers, matched } = effective;
         let (view, hash) =
             (RequestView { method: &request.method, headers }, self.cache.hasher().hash_one(key));
         let variants = self.cache.get(&hash).map_or(&[][..], Vec::as_slice);
-        let found = reusable::select(variants, headers).and_then(|at| variants.get(at));
+        let found = reusable::select(variants, headers).and_then(|index| variants.get(index));
         let lookup = found.cloned().map_or(Lookup::UriMiss, Lookup::Found);
         let (hit, fetches) = match decide(&view, lookup, &self.site.policy, request.at) {
             Decision::Serve { stored, revalidate, .. } => (Some(stored.0), revalidate.is_some()),
@@ -141,12 +141,12 @@ impl Simulation {
         });
         let inputs = collect_inputs(request, response);
         if let Some(head) = head.filter(|_| fetches && request.method == Method::GET) {
-            self.insert(hash, Entry { head, digest: response.digest, inputs, current_id }, headers);
+            self.insert(hash, SimulatedEntry { head, digest: response.digest, inputs, current_id }, headers);
         }
-        Cached { hit, id, inputs }
+        CacheResult { hit, id, inputs }
     }
 
-    fn insert(&mut self, hash: u64, entry: Entry, headers: &HeaderMap) {
+    fn insert(&mut self, hash: u64, entry: SimulatedEntry, headers: &HeaderMap) {
         if self.responses >= MAX_RESPONSES {
             let bit = 1 << rand::random_range(0..u64::BITS);
             self.cache.retain(|hash, _| hash & bit == 0);
@@ -158,13 +158,13 @@ impl Simulation {
         if variants.len() == MAX_VARIANTS {
             variants.remove(0);
         }
-        variants.push(Shared(Arc::new(entry)));
+        variants.push(SharedEntry(Arc::new(entry)));
         self.responses += variants.len();
     }
 }
 
-fn match_rules(site: &Site, request: &Request, target: &Uri, headers: &HeaderMap) -> Matched {
-    evaluate::matched(
+fn match_rules(site: &Site, request: &ShadowRequest, target: &Uri, headers: &HeaderMap) -> RuleSet {
+    evaluate::match_rules(
         site,
         &request.method,
         &Destination::resolve(target),
@@ -176,17 +176,17 @@ fn match_rules(site: &Site, request: &Request, target: &Uri, headers: &HeaderMap
 /// The setting of the last matching rule that has one.
 fn find_layer<T>(
     site: &Site,
-    matched: Matched,
+    matched: RuleSet,
     select: fn(&Layers) -> &Option<Option<T>>,
 ) -> Option<&T> {
     matched
-        .places()
+        .indices()
         .rev()
-        .find_map(|place| select(site.access_rules.get(place)?).as_ref())?
+        .find_map(|index| select(site.access_rules.get(index)?).as_ref())?
         .as_ref()
 }
 
-fn list_required_credentials(site: &Site, matched: Matched) -> [bool; 3] {
+fn list_required_credentials(site: &Site, matched: RuleSet) -> [bool; 3] {
     [
         find_layer(site, matched, |layers| &layers.signed).is_some(),
         find_layer(site, matched, |layers| &layers.passwords).is_some(),
@@ -194,15 +194,15 @@ fn list_required_credentials(site: &Site, matched: Matched) -> [bool; 3] {
     ]
 }
 
-/// Credentials are not checked. A request counts as refused if it needs a kind that the `current`
-/// site does not ask for.
+/// Credentials are not checked. A request counts as rejected if it needs a kind of credential that
+/// the `current` site does not require.
 fn apply_access_rules(
     site: &Site,
-    matched: Matched,
-    request: &Request,
+    matched: RuleSet,
+    request: &ShadowRequest,
     current: Option<&Site>,
-) -> Option<Handling> {
-    let Request { target, headers, scheme, visitor, .. } = request;
+) -> Option<SimulatedOutcome> {
+    let ShadowRequest { target, headers, scheme, visitor, .. } = request;
     let networks = find_layer(site, matched, |layers| &layers.networks).zip(visitor.address);
     let is_denied =
         networks.is_some_and(|(rule, address)| rule.denial(address, || visitor.country).is_some());
@@ -215,22 +215,22 @@ fn apply_access_rules(
             .any(|(now, was)| now && !was)
     });
     if is_denied || needs_more || find_layer(site, matched, |layers| &layers.block).is_some() {
-        return Some(Handling::Refused);
+        return Some(SimulatedOutcome::Rejected);
     }
     let target = &Destination::resolve(target);
-    if site.find_redirect(matched, &evaluate::asked(scheme, target, headers)).is_some() {
-        return Some(Handling::Redirected);
+    if site.find_redirect(matched, &evaluate::request_url(scheme, target, headers)).is_some() {
+        return Some(SimulatedOutcome::Redirected);
     }
-    find_layer(site, matched, |layers| &layers.respond).map(|_| Handling::Uncached)
+    find_layer(site, matched, |layers| &layers.respond).map(|_| SimulatedOutcome::Uncached)
 }
 
 fn make_effective(
     site: &Site,
-    request: &Request,
+    request: &ShadowRequest,
     mut headers: HeaderMap,
-    matched: Matched,
-) -> Effective {
-    let Request { scheme, visitor, .. } = request;
+    matched: RuleSet,
+) -> EffectiveRequest {
+    let ShadowRequest { scheme, visitor, .. } = request;
     let unsigned = without_signature(site, &request.target);
     let target = unsigned.as_ref().unwrap_or(&request.target);
     let rewritten =
@@ -239,23 +239,23 @@ fn make_effective(
         Some((target, _)) => (target, match_rules(site, request, target, &headers)),
         None => (target, matched),
     };
-    let values = Values { visitor, scheme, host: host::authority(target, &request.headers) };
+    let values = VariableValues { visitor, scheme, host: host::authority(target, &request.headers) };
     site.rules.withhold_headers(matched, &mut headers, Some(&values));
     let destination = Destination::resolve(target);
-    let seen_as = rewritten.as_ref().map(|(_, seen_as)| &**seen_as);
+    let client_targets = rewritten.as_ref().map(|(_, client_targets)| &**client_targets);
     let key = build_key(
         site,
-        &KeyInput { seen_as, ..KeyInput::new(site, scheme, &destination, &headers, matched) },
+        &KeyInput { client_targets, ..KeyInput::new(site, scheme, &destination, &headers, matched) },
     );
-    Effective { key, headers, matched }
+    EffectiveRequest { key, headers, matched }
 }
 
 /// What the site would store if it fetched `response` at this time.
 fn build_head(
     site: &Site,
-    matched: Matched,
+    matched: RuleSet,
     request: &HeaderMap,
-    response: &Response,
+    response: &ShadowResponse,
     at: Now,
 ) -> Option<StoredHead<()>> {
     // A copy from the real cache has an old `Date`, which a new fetch would not have.
@@ -267,9 +267,9 @@ fn build_head(
     Some(head.keeping(|_| ()))
 }
 
-/// What may have made the origin answer differently.
-fn collect_inputs(request: &Request, response: &Response) -> Inputs {
-    let mut inputs = Inputs::NONE;
+/// The request inputs that may have made the origin respond differently.
+fn collect_inputs(request: &ShadowRequest, response: &ShadowResponse) -> RequestInputs {
+    let mut inputs = RequestInputs::NONE;
     inputs.add_query(request.target.query().unwrap_or_default());
     let lines = response.headers.get_all(header::VARY).iter().filter_map(|line| line.to_str().ok());
     let varied = lines.flat_map(|line| line.split(',')).filter_map(|name| name.trim().parse().ok());

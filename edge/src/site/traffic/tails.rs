@@ -11,7 +11,8 @@ use parking_lot::Mutex;
 const MAX_LINES: usize = 2_000;
 /// A tail ends when it is not polled for this long.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
-/// After this long it makes room for a new one: its reader has probably changed the filter.
+/// After this long without a poll, a new tail may replace it: its reader has probably changed the
+/// filter.
 const REPLACE_AFTER: Duration = Duration::from_secs(2);
 
 #[derive(Debug)]
@@ -25,7 +26,7 @@ pub(crate) struct Tails {
 #[derive(Debug)]
 struct Tail {
     filter: TailFilter,
-    polled: Instant,
+    polled_at: Instant,
     /// The position after the last line.
     next: u64,
     lines: VecDeque<TailLine>,
@@ -41,7 +42,7 @@ impl Tails {
     }
 
     pub(crate) fn push(&self, line: &TailLine) {
-        for tail in self.tails.lock().iter_mut().filter(|tail| matches(&tail.filter, line)) {
+        for tail in self.tails.lock().iter_mut().filter(|tail| matches_filter(&tail.filter, line)) {
             if tail.lines.len() == MAX_LINES {
                 tail.lines.pop_front();
             }
@@ -56,39 +57,39 @@ impl Tails {
         let mut tails = self.tails.lock();
         if !tails.iter().any(|tail| tail.filter == filter) {
             if tails.len() >= self.max {
-                let is_idle = |tail: &Tail| now.duration_since(tail.polled) > REPLACE_AFTER;
+                let is_idle = |tail: &Tail| now.duration_since(tail.polled_at) > REPLACE_AFTER;
                 let idle = tails.iter().position(is_idle)?;
                 tails.swap_remove(idle);
             }
             let (filter, next) = (filter.clone(), from.unwrap_or_default());
-            tails.push(Tail { filter, polled: now, next, lines: VecDeque::new() });
+            tails.push(Tail { filter, polled_at: now, next, lines: VecDeque::new() });
             self.is_active.store(true, Ordering::Relaxed);
         }
         let tail = tails.iter_mut().find(|tail| tail.filter == filter)?;
-        tail.polled = now;
+        tail.polled_at = now;
         let wanted = tail.next.saturating_sub(from.unwrap_or(tail.next));
-        let kept = usize::try_from(wanted).unwrap_or(usize::MAX).min(tail.lines.len());
-        let lines = tail.lines.range(tail.lines.len() - kept..).cloned().collect();
-        Some(TailPage { lines, next: tail.next, lost: wanted - kept as u64 })
+        let available = usize::try_from(wanted).unwrap_or(usize::MAX).min(tail.lines.len());
+        let lines = tail.lines.range(tail.lines.len() - available..).cloned().collect();
+        Some(TailPage { lines, next: tail.next, lost: wanted - available as u64 })
     }
 
     /// Ends the tails whose readers have left.
     pub(crate) fn expire(&self, now: Instant) {
         let mut tails = self.tails.lock();
-        tails.retain(|tail| now.duration_since(tail.polled) <= IDLE_TIMEOUT);
+        tails.retain(|tail| now.duration_since(tail.polled_at) <= IDLE_TIMEOUT);
         self.is_active.store(!tails.is_empty(), Ordering::Relaxed);
     }
 }
 
-fn matches(filter: &TailFilter, line: &TailLine) -> bool {
+fn matches_filter(filter: &TailFilter, line: &TailLine) -> bool {
     let TailFilter { from: _, site, outcome, cause, status, path, client } = filter;
-    let is = |wanted: &Option<String>, value: &str| wanted.as_ref().is_none_or(|it| it == value);
-    let own_path = line.url.find('/').and_then(|at| line.url.get(at..)).unwrap_or_default();
+    let is = |wanted: &Option<String>, value: &str| wanted.as_ref().is_none_or(|expected| expected == value);
+    let line_path = line.url.find('/').and_then(|index| line.url.get(index..)).unwrap_or_default();
     is(site, &line.site)
         && is(outcome, &line.outcome)
         && is(cause, line.cause.map_or("", |cause| cause.name()))
         && is(client, &line.client)
-        && path.as_ref().is_none_or(|prefix| own_path.starts_with(prefix))
+        && path.as_ref().is_none_or(|prefix| line_path.starts_with(prefix))
         && status.as_ref().is_none_or(|status| match status.strip_suffix("xx") {
             Some(class) => class.parse() == Ok(line.status / 100),
             None => status.parse() == Ok(line.status),

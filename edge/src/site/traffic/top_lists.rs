@@ -13,7 +13,7 @@ use meridian_control_wire::traffic::{TopList, TopRow};
 use parking_lot::Mutex;
 
 const WAYS: usize = 8;
-/// Longer names are cut.
+/// Longer names are truncated.
 const MAX_NAME: usize = 512;
 
 #[derive(Debug)]
@@ -69,8 +69,8 @@ impl TopLists {
                 row.text.extend_from_slice(site.as_bytes());
                 row.text.push(b' ');
                 for part in name {
-                    let room = MAX_NAME.saturating_sub(row.text.len());
-                    row.text.extend_from_slice(part.get(..room).unwrap_or(part));
+                    let remaining = MAX_NAME.saturating_sub(row.text.len());
+                    row.text.extend_from_slice(part.get(..remaining).unwrap_or(part));
                 }
             }
         }
@@ -105,8 +105,8 @@ fn read_list(
     for bucket in buckets {
         for row in bucket.lock().iter().filter(|row| row.value > 0) {
             let mut parts = row.text.splitn(2, |byte| *byte == b' ');
-            let (of_site, name) = (parts.next(), parts.next().unwrap_or_default());
-            if site.is_none_or(|site| Some(site.as_bytes()) == of_site) {
+            let (row_site, name) = (parts.next(), parts.next().unwrap_or_default());
+            if site.is_none_or(|site| Some(site.as_bytes()) == row_site) {
                 let sum = sums.entry(format_name(list, name)).or_default();
                 *sum = (sum.0 + row.value, sum.1 + row.error);
             }
@@ -114,7 +114,7 @@ fn read_list(
     }
     let rows = sums.into_iter().map(|(name, (value, error))| TopRow { name, value, error });
     let mut rows: Vec<TopRow> = rows.collect();
-    // By what is certain: a name that came once may have inherited a large value.
+    // Sort by the guaranteed lower bound: a name seen once may have inherited a large value.
     rows.sort_by_key(|row| std::cmp::Reverse(row.value - row.error));
     rows.truncate(count);
     rows

@@ -13,20 +13,20 @@ use parking_lot::{Mutex, RwLock};
 
 use crate::http::host;
 use crate::site::Site;
-use crate::site::traffic::shadow::{Queue, Request, Response, Source};
-use crate::site::traffic::simulation::{Cached, Handling, Simulation};
+use crate::site::traffic::shadow::{ShadowQueue, ShadowRequest, ShadowResponse, ResponseSource};
+use crate::site::traffic::simulation::{CacheResult, SimulatedOutcome, Simulation};
 
-/// Trials of different sites at a time. Each may take about 70 MB.
+/// Max concurrent trials, for different sites. Each may take about 70 MB.
 const MAX_TRIALS: usize = 4;
 const MAX_EXAMPLES: usize = 10;
 /// How long the report of an ended trial waits for its reader.
-const KEEP_REPORT: Duration = Duration::from_secs(60);
+const REPORT_RETENTION: Duration = Duration::from_secs(60);
 
 /// Why a trial does not start.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Refusal {
+pub(crate) enum TrialError {
     #[error("a trial lasts from one second to traffic.max_trial = {}", humantime::format_duration(*.0))]
-    Duration(Duration),
+    InvalidDuration(Duration),
     #[error("another trial of this site is running")]
     Running,
     #[error("{MAX_TRIALS} trials of other sites are running")]
@@ -42,8 +42,8 @@ pub(crate) struct Trials {
 
 pub(crate) struct Trial {
     id: String,
-    ends: Instant,
-    queue: Arc<Mutex<Queue>>,
+    ends_at: Instant,
+    queue: Arc<Mutex<ShadowQueue>>,
     replay: Mutex<Replay>,
 }
 
@@ -71,28 +71,28 @@ impl Trials {
     /// Starts a trial, or returns the one with the same id.
     pub(crate) fn start(
         &self,
-        order: &TrialOrder,
+        request: &TrialOrder,
         [current, proposed]: [Arc<Site>; 2],
         now: Instant,
-    ) -> Result<Arc<Trial>, Refusal> {
-        let duration = Duration::from_secs(order.seconds);
+    ) -> Result<Arc<Trial>, TrialError> {
+        let duration = Duration::from_secs(request.seconds);
         if duration.is_zero() || duration > self.max_duration {
-            return Err(Refusal::Duration(self.max_duration));
+            return Err(TrialError::InvalidDuration(self.max_duration));
         }
         let mut trials = self.by_site.write();
         match trials.get(&current.name) {
-            Some(trial) if trial.id == order.id => return Ok(Arc::clone(trial)),
-            Some(trial) if now < trial.ends => return Err(Refusal::Running),
-            None if trials.len() >= MAX_TRIALS => return Err(Refusal::TooMany),
+            Some(trial) if trial.id == request.id => return Ok(Arc::clone(trial)),
+            Some(trial) if now < trial.ends_at => return Err(TrialError::Running),
+            None if trials.len() >= MAX_TRIALS => return Err(TrialError::TooMany),
             Some(_) | None => {}
         }
-        let (name, id) = (current.name.clone(), order.id.clone());
+        let (name, id) = (current.name.clone(), request.id.clone());
         let replay = Mutex::new(Replay {
             current: Simulation::new(current),
             proposed: Simulation::new(proposed),
             report: TrialReport { id: id.clone(), ..TrialReport::default() },
         });
-        let trial = Arc::new(Trial { id, ends: now + duration, queue: Arc::default(), replay });
+        let trial = Arc::new(Trial { id, ends_at: now + duration, queue: Arc::default(), replay });
         trials.insert(name, Arc::clone(&trial));
         self.is_active.store(true, Ordering::Relaxed);
         Ok(trial)
@@ -103,8 +103,8 @@ impl Trials {
     }
 
     /// The queue for a request of `site`, if a trial of it is running.
-    pub(crate) fn find_queue(&self, site: &str, now: Instant) -> Option<Arc<Mutex<Queue>>> {
-        self.find(site).filter(|trial| now < trial.ends).map(|trial| Arc::clone(&trial.queue))
+    pub(crate) fn find_queue(&self, site: &str, now: Instant) -> Option<Arc<Mutex<ShadowQueue>>> {
+        self.find(site).filter(|trial| now < trial.ends_at).map(|trial| Arc::clone(&trial.queue))
     }
 
     pub(crate) fn remove(&self, site: &str) -> Option<Arc<Trial>> {
@@ -112,10 +112,10 @@ impl Trials {
     }
 
     /// Replays the queued requests, and drops abandoned trials. Blocks.
-    pub(crate) fn catch_up(&self, now: Instant) {
+    pub(crate) fn replay_queued(&self, now: Instant) {
         let mut trials = self.by_site.write();
         let running: Vec<_> = trials.values().cloned().collect();
-        trials.retain(|_, trial| now < trial.ends + KEEP_REPORT);
+        trials.retain(|_, trial| now < trial.ends_at + REPORT_RETENTION);
         self.is_active.store(!trials.is_empty(), Ordering::Relaxed);
         drop(trials);
         running.iter().for_each(|trial| drop(trial.report(now)));
@@ -129,25 +129,25 @@ impl Trial {
         let queue = std::mem::take(&mut *self.queue.lock());
         replay.report.skipped += queue.skipped;
         for (request, source) in queue.requests {
-            replay.add_request(&request, source.map(Source::into_response).as_ref());
+            replay.add_request(&request, source.map(ResponseSource::into_response).as_ref());
         }
-        TrialReport { running: now < self.ends, ..replay.report.clone() }
+        TrialReport { running: now < self.ends_at, ..replay.report.clone() }
     }
 }
 
 impl Replay {
-    fn add_request(&mut self, request: &Request, response: Option<&Response>) {
+    fn add_request(&mut self, request: &ShadowRequest, response: Option<&ShadowResponse>) {
         let current = self.current.replay(request, response, None);
         let current_id = match &current {
-            Handling::Cached(cached) => cached.id,
-            Handling::Refused | Handling::Redirected | Handling::Uncached => None,
+            SimulatedOutcome::Cached(cached) => cached.id,
+            SimulatedOutcome::Rejected | SimulatedOutcome::Redirected | SimulatedOutcome::Uncached => None,
         };
         let proposed =
             self.proposed.replay(request, response, Some((&self.current.site, current_id)));
         self.report.requests += 1;
-        count_handling(&mut self.report.current, &current);
-        count_handling(&mut self.report.proposed, &proposed);
-        let Handling::Cached(Cached { hit: Some(entry), inputs, .. }) = &proposed else { return };
+        count_outcome(&mut self.report.current, &current);
+        count_outcome(&mut self.report.proposed, &proposed);
+        let SimulatedOutcome::Cached(CacheResult { hit: Some(entry), inputs, .. }) = &proposed else { return };
         let digests = entry.digest.zip(response.and_then(|response| response.digest));
         let differs = digests.is_some_and(|(cached, real)| cached.is_equal(real) == Some(false));
         // If the two requests share a response today, the content has only changed over time.
@@ -156,23 +156,23 @@ impl Replay {
         }
     }
 
-    fn add_conflict(&mut self, request: &Request, inputs: &str) {
+    fn add_conflict(&mut self, request: &ShadowRequest, inputs: &str) {
         let TrialReport { conflicts, examples, .. } = &mut self.report;
         *conflicts += 1;
         let host = host::host(&request.target, &request.headers).unwrap_or_default();
         let url = format!("{host}{}", request.target.path());
-        if examples.len() < MAX_EXAMPLES && examples.iter().all(|known| known.url != url) {
+        if examples.len() < MAX_EXAMPLES && examples.iter().all(|example| example.url != url) {
             let inputs = inputs.split_whitespace().map(str::to_owned).collect();
             examples.push(Conflict { url, inputs });
         }
     }
 }
 
-fn count_handling(counts: &mut TrialCounts, handling: &Handling) {
-    match handling {
-        Handling::Refused => counts.refused += 1,
-        Handling::Redirected => counts.redirected += 1,
-        Handling::Cached(cached) => counts.hits += u64::from(cached.hit.is_some()),
-        Handling::Uncached => {}
+fn count_outcome(counts: &mut TrialCounts, outcome: &SimulatedOutcome) {
+    match outcome {
+        SimulatedOutcome::Rejected => counts.refused += 1,
+        SimulatedOutcome::Redirected => counts.redirected += 1,
+        SimulatedOutcome::Cached(cached) => counts.hits += u64::from(cached.hit.is_some()),
+        SimulatedOutcome::Uncached => {}
     }
 }

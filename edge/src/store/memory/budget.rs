@@ -7,7 +7,7 @@ use meridian_control_wire::edge_status::MemoryPressure;
 
 /// The configured limits.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Wanted {
+pub(crate) struct ConfiguredLimits {
     /// `memory.limit`, or its default.
     pub(crate) limit: u64,
     /// `cache.capacity`.
@@ -18,8 +18,8 @@ pub(crate) struct Wanted {
 
 /// Memory in use.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Usage {
-    /// Measured; it includes the other members.
+pub(crate) struct MemoryUsage {
+    /// Measured; it includes the other fields.
     pub(crate) total: u64,
     /// Without pinned responses, which cannot be evicted.
     pub(crate) cache: u64,
@@ -29,7 +29,7 @@ pub(crate) struct Usage {
 
 /// The limits that apply until the next measurement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Limits {
+pub(crate) struct EffectiveLimits {
     pub(crate) capacity: u64,
     pub(crate) in_flight: u64,
     /// For each class of smaller bodies.
@@ -38,38 +38,37 @@ pub(crate) struct Limits {
     pub(crate) pressure: MemoryPressure,
 }
 
-/// See the module.
 #[derive(Debug, Default)]
-pub(crate) struct Budget {
-    /// The recent peak of bodies. The allocator returns freed memory late. Taking that for use by others
-    /// would shrink the cache again and again.
+pub(crate) struct MemoryBudget {
+    /// The recent peak of body memory. The allocator returns freed memory late; attributing it to
+    /// other uses would shrink the cache again and again.
     recent_bodies: u64,
 }
 
-impl Budget {
+impl MemoryBudget {
     /// Call it about ten times a second.
-    pub(crate) fn divide(&mut self, wanted: Wanted, usage: Usage) -> Limits {
-        let Wanted { limit, capacity, in_flight } = wanted;
+    pub(crate) fn compute_limits(&mut self, configured: ConfiguredLimits, usage: MemoryUsage) -> EffectiveLimits {
+        let ConfiguredLimits { limit, capacity, in_flight } = configured;
         let bodies = usage.cache + usage.arriving + usage.evicted;
         let freed = self.recent_bodies.saturating_sub(bodies);
         self.recent_bodies = bodies + freed - freed.div_ceil(16);
         // The last eighth is for the kernel, and for growth between two measurements.
         let target = limit - limit / 8;
         let others = usage.total.saturating_sub(self.recent_bodies);
-        let room = target.saturating_sub(others + usage.evicted);
+        let available = target.saturating_sub(others + usage.evicted);
         // An arriving body exists twice while it is copied to the cache.
-        let arriving = in_flight.min(room / 4);
+        let arriving = in_flight.min(available / 4);
         let min_capacity = capacity.min(limit / 16);
-        let left = capacity.min(room - 2 * arriving).max(min_capacity);
-        let pressure = if usage.total > limit - limit / 16 && left == min_capacity {
+        let cache = capacity.min(available - 2 * arriving).max(min_capacity);
+        let pressure = if usage.total > limit - limit / 16 && cache == min_capacity {
             MemoryPressure::Critical
-        } else if left < capacity {
+        } else if cache < capacity {
             MemoryPressure::High
         } else {
             MemoryPressure::Normal
         };
-        let (share, compression) = (in_flight.min(limit / 8) / 8, (room / 4).max(limit / 32));
-        Limits { capacity: left, in_flight: arriving, share, compression, pressure }
+        let (share, compression) = (in_flight.min(limit / 8) / 8, (available / 4).max(limit / 32));
+        EffectiveLimits { capacity: cache, in_flight: arriving, share, compression, pressure }
     }
 }
 
@@ -81,13 +80,13 @@ mod tests {
 
     const MIB: u64 = 1 << 20;
 
-    const fn wanted(limit: u64) -> Wanted {
-        Wanted { limit: limit * MIB, capacity: 256 * MIB, in_flight: 128 * MIB }
+    const fn wanted(limit: u64) -> ConfiguredLimits {
+        ConfiguredLimits { limit: limit * MIB, capacity: 256 * MIB, in_flight: 128 * MIB }
     }
 
-    const fn usage(others: u64, cache: u64, evicted: u64) -> Usage {
+    const fn usage(others: u64, cache: u64, evicted: u64) -> MemoryUsage {
         let total = (others + cache + evicted) * MIB;
-        Usage { total, cache: cache * MIB, arriving: 0, evicted: evicted * MIB }
+        MemoryUsage { total, cache: cache * MIB, arriving: 0, evicted: evicted * MIB }
     }
 
     #[test]
@@ -102,7 +101,7 @@ mod tests {
             (512, usage(460, 32, 0), 32, 0, Critical),
             (65_536, usage(40, 256, 200), 256, 128, Normal),
         ] {
-            let limits = Budget::default().divide(wanted(limit), usage);
+            let limits = MemoryBudget::default().compute_limits(wanted(limit), usage);
             let got = (limits.capacity / MIB, limits.in_flight / MIB, limits.pressure);
             assert_eq!(got, (capacity, in_flight, pressure), "{limit}: {usage:?}");
         }
@@ -110,12 +109,12 @@ mod tests {
 
     /// The capacity after half a second in which the allocator returns nothing of what the cache frees.
     fn shrink_with_late_release(forgets_peak: bool) -> u64 {
-        let (mut budget, mut usage) = (Budget::default(), usage(248, 200, 0));
+        let (mut budget, mut usage) = (MemoryBudget::default(), usage(248, 200, 0));
         for _ in 0..5 {
             if forgets_peak {
-                budget = Budget::default();
+                budget = MemoryBudget::default();
             }
-            usage.cache = usage.cache.min(budget.divide(wanted(512), usage).capacity);
+            usage.cache = usage.cache.min(budget.compute_limits(wanted(512), usage).capacity);
         }
         usage.cache / MIB
     }
@@ -131,7 +130,7 @@ mod tests {
         fn the_limits_fit_unless_the_cache_is_at_its_min(
             limit in 64..4_096_u64, others in 0..4_096_u64, cache in 0..256_u64, evicted in 0..400_u64,
         ) {
-            let limits = Budget::default().divide(wanted(limit), usage(others, cache, evicted));
+            let limits = MemoryBudget::default().compute_limits(wanted(limit), usage(others, cache, evicted));
             let peak = (others + evicted) * MIB + limits.capacity + 2 * limits.in_flight;
             prop_assert!(peak < limit * MIB || limits.capacity == limit * MIB / 16);
             prop_assert!(limits.capacity <= 256 * MIB && limits.in_flight <= 128 * MIB);

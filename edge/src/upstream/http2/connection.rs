@@ -1,9 +1,10 @@
-//! One HTTP/2 connection to an origin, and how many requests it carries.
+//! One HTTP/2 connection to an origin, and its stream accounting.
 //!
 //! # Invariants
-//! - Its tasks end with the last handle to it. Each request has one until the end of its response.
-//! - Clients that read slowly do not keep others from the origin: the connection has room for the unread data of
-//!   all its streams.
+//! - Its tasks end with the last handle to it. Each request holds one until the end of its
+//!   response.
+//! - Slow clients do not block other streams: the connection window covers the unread data of all
+//!   its streams.
 
 use std::future::poll_fn;
 use std::io::{self, IoSlice};
@@ -27,89 +28,89 @@ use tracing::debug;
 use crate::sys::clock::SharedClock;
 use crate::upstream::http2::upload::Upload;
 
-/// Most requests at once on a connection, also if the origin takes more.
+/// Max concurrent streams per connection, even if the origin allows more.
 pub(crate) const MAX_STREAMS: usize = 100;
-/// What the HTTP library takes for the limit of the origin until that has told it. No origin can say this number.
-const UNTOLD: usize = usize::MAX - 1;
-/// Unread data of a response.
-const WINDOW: u32 = 256 << 10;
-/// The same on connections that are opened while many responses wait for slow clients.
-const SMALL_WINDOW: u32 = 64 << 10;
-/// Unread data of all responses of a connection: of [`MAX_STREAMS`].
-const WHOLE_WINDOW: u32 = WINDOW * 100;
-/// Unsent data of a request.
-const UNSENT: usize = 64 << 10;
+/// The stream limit that hyper assumes until the origin's `SETTINGS` arrive. No origin can send
+/// this value.
+const UNKNOWN_STREAM_LIMIT: usize = usize::MAX - 1;
+/// Flow-control window of one response.
+const STREAM_WINDOW: u32 = 256 << 10;
+/// The stream window of connections opened while many responses wait for slow clients.
+const SMALL_STREAM_WINDOW: u32 = 64 << 10;
+/// Flow-control window of the connection: enough for [`MAX_STREAMS`] streams.
+const CONNECTION_WINDOW: u32 = STREAM_WINDOW * 100;
+/// Max buffered body data of one request.
+const SEND_BUFFER_SIZE: usize = 64 << 10;
 
-/// See the module.
 #[derive(Debug, Clone)]
-pub(crate) struct Connection(Arc<Shared>);
+pub(crate) struct Http2Connection(Arc<Shared>);
 
 #[derive(Debug)]
 struct Shared {
     sender: SendRequest<Upload>,
     /// Requests in flight.
     streams: AtomicUsize,
-    /// How many the origin takes at once; 0: it has not told yet.
-    room: watch::Receiver<usize>,
-    began: Instant,
+    /// The origin's limit of concurrent streams; 0: not known yet.
+    max_streams: watch::Receiver<usize>,
+    opened_at: Instant,
     /// When the last response ended.
-    rests_since: Mutex<Instant>,
-    is_retired: AtomicBool,
-    refusal: Arc<OnceLock<HandshakeError>>,
+    idle_since: Mutex<Instant>,
+    is_draining: AtomicBool,
+    tls_error: Arc<OnceLock<HandshakeError>>,
     clock: SharedClock,
     _tasks: DropGuard,
 }
 
-impl Connection {
-    /// Begins HTTP/2 on a connection for which the origin chose it. Its response heads have up to `head` bytes.
-    /// `known` is how many requests the origin takes at once, as it told last, or 0. This keeps it up to date.
+impl Http2Connection {
+    /// Runs the HTTP/2 handshake. `max_head` is the max size of a response head. `last_limit` is
+    /// the origin's last announced stream limit, or 0; the connection keeps it up to date.
     ///
     /// # Errors
-    /// If the connection breaks.
-    pub(crate) async fn begin(
+    /// If the connection fails.
+    pub(crate) async fn handshake(
         stream: Stream,
-        head: usize,
+        max_head: usize,
         clock: &SharedClock,
-        known: Arc<AtomicUsize>,
+        last_limit: Arc<AtomicUsize>,
         is_crowded: bool,
     ) -> hyper::Result<Self> {
-        let (stop, refusal) = (CancellationToken::new(), Arc::new(OnceLock::new()));
-        let tasks = Tasks(stop.clone());
+        let (stop, tls_error) = (CancellationToken::new(), Arc::new(OnceLock::new()));
+        let executor = ConnectionExecutor(stop.clone());
         let stop = stop.drop_guard();
-        let looked = Arc::new(Notify::new());
-        let stream = Watched {
+        let read_drained = Arc::new(Notify::new());
+        let stream = ObservedStream {
             stream: TokioIo::new(stream),
-            refusal: Arc::clone(&refusal),
-            looked: Arc::clone(&looked),
+            tls_error: Arc::clone(&tls_error),
+            read_drained: Arc::clone(&read_drained),
         };
-        let (sender, connection) = Builder::new(tasks.clone())
-            .initial_max_send_streams(UNTOLD)
-            .initial_stream_window_size(if is_crowded { SMALL_WINDOW } else { WINDOW })
-            .initial_connection_window_size(WHOLE_WINDOW)
-            .max_send_buf_size(UNSENT)
-            .max_header_list_size(u32::try_from(head).unwrap_or(u32::MAX))
+        let (sender, connection) = Builder::new(executor.clone())
+            .initial_max_send_streams(UNKNOWN_STREAM_LIMIT)
+            .initial_stream_window_size(if is_crowded { SMALL_STREAM_WINDOW } else { STREAM_WINDOW })
+            .initial_connection_window_size(CONNECTION_WINDOW)
+            .max_send_buf_size(SEND_BUFFER_SIZE)
+            .max_header_list_size(u32::try_from(max_head).unwrap_or(u32::MAX))
             .handshake(stream)
             .await?;
-        let (tell, room) = watch::channel(known.load(Ordering::Relaxed));
-        tasks.execute(async move {
+        let (limit_sender, max_streams) = watch::channel(last_limit.load(Ordering::Relaxed));
+        executor.execute(async move {
             let mut connection = pin!(connection);
-            let ended = loop {
-                if connection.current_max_send_streams() != UNTOLD {
+            let result = loop {
+                if connection.current_max_send_streams() != UNKNOWN_STREAM_LIMIT {
                     break poll_fn(|context| {
-                        let most = connection.current_max_send_streams().clamp(1, MAX_STREAMS);
-                        known.store(most, Ordering::Relaxed);
-                        tell.send_if_modified(|room| std::mem::replace(room, most) != most);
+                        let limit = connection.current_max_send_streams().clamp(1, MAX_STREAMS);
+                        last_limit.store(limit, Ordering::Relaxed);
+                        limit_sender.send_if_modified(|max_streams| std::mem::replace(max_streams, limit) != limit);
                         connection.as_mut().poll(context)
                     })
                     .await;
                 }
                 select! {
                     biased;
-                    ended = connection.as_mut() => break ended,
-                    () = looked.notified() => {}
+                    result = connection.as_mut() => break result,
+                    () = read_drained.notified() => {}
                 }
             };
-            if let Err(error) = ended {
+            if let Err(error) = result {
                 debug!(%error, "HTTP/2 connection to an origin broke");
             }
         });
@@ -117,11 +118,11 @@ impl Connection {
         Ok(Self(Arc::new(Shared {
             sender,
             streams: AtomicUsize::new(0),
-            room,
-            began: now,
-            rests_since: Mutex::new(now),
-            is_retired: AtomicBool::new(false),
-            refusal,
+            max_streams,
+            opened_at: now,
+            idle_since: Mutex::new(now),
+            is_draining: AtomicBool::new(false),
+            tls_error,
             clock: Arc::clone(clock),
             _tasks: stop,
         })))
@@ -129,21 +130,21 @@ impl Connection {
 
     /// Whether it may carry more requests, now or later.
     pub(crate) fn is_open(&self) -> bool {
-        !self.0.is_retired.load(Ordering::Relaxed) && !self.0.sender.is_closed()
+        !self.0.is_draining.load(Ordering::Relaxed) && !self.0.sender.is_closed()
     }
 
-    /// Waits until the origin has told how many requests it takes at once, if that is not known from another
-    /// connection. `false`: this one ended before.
-    pub(crate) async fn knows_room(&self) -> bool {
-        let mut room = self.0.room.clone();
-        let known = room.wait_for(|room| *room > 0).await;
-        known.is_ok()
+    /// Waits for the origin's stream limit, unless it is known from another connection. `false`:
+    /// the connection closed first.
+    pub(crate) async fn wait_for_settings(&self) -> bool {
+        let mut max_streams = self.0.max_streams.clone();
+        let result = max_streams.wait_for(|max_streams| *max_streams > 0).await;
+        result.is_ok()
     }
 
-    /// Whether the origin takes another request now.
-    pub(crate) fn has_room(&self) -> bool {
-        let room = *self.0.room.borrow();
-        self.0.streams.load(Ordering::Relaxed) < room
+    /// Whether the origin accepts another stream now.
+    pub(crate) fn has_free_stream(&self) -> bool {
+        let max_streams = *self.0.max_streams.borrow();
+        self.0.streams.load(Ordering::Relaxed) < max_streams
     }
 
     pub(crate) fn is_idle(&self) -> bool {
@@ -151,41 +152,42 @@ impl Connection {
     }
 
     pub(crate) fn age(&self, now: Instant) -> Duration {
-        now.saturating_duration_since(self.0.began)
+        now.saturating_duration_since(self.0.opened_at)
     }
 
     /// How long it has had no request; zero while it has one.
-    pub(crate) fn rested(&self, now: Instant) -> Duration {
+    pub(crate) fn idle_time(&self, now: Instant) -> Duration {
         if !self.is_idle() {
             return Duration::ZERO;
         }
-        let since = *self.0.rests_since.lock();
+        let since = *self.0.idle_since.lock();
         now.saturating_duration_since(since)
     }
 
     /// Counts a request until the handle is dropped.
-    pub(crate) fn carry(&self) -> Carried {
+    pub(crate) fn reserve_stream(&self) -> StreamSlot {
         self.0.streams.fetch_add(1, Ordering::Relaxed);
-        Carried(self.clone())
+        StreamSlot(self.clone())
     }
 
-    /// Lets its requests end, and takes no more.
-    pub(crate) fn retire(&self) {
-        self.0.is_retired.store(true, Ordering::Relaxed);
+    /// Lets running requests finish, and accepts no new ones.
+    pub(crate) fn drain(&self) {
+        self.0.is_draining.store(true, Ordering::Relaxed);
     }
 
-    /// Why the origin refuses the certificate of this edge, if it does: known only after the handshake.
-    pub(crate) fn refusal(&self) -> Option<&HandshakeError> {
-        self.0.refusal.get()
+    /// Why the origin rejected this edge's certificate, if it did. That is only known after the
+    /// handshake.
+    pub(crate) fn tls_error(&self) -> Option<&HandshakeError> {
+        self.0.tls_error.get()
     }
 }
 
-/// A connection that carries a request.
+/// One reserved stream of a connection; released on drop.
 #[derive(Debug)]
-pub(crate) struct Carried(Connection);
+pub(crate) struct StreamSlot(Http2Connection);
 
-impl Carried {
-    pub(crate) fn connection(&self) -> &Connection {
+impl StreamSlot {
+    pub(crate) fn connection(&self) -> &Http2Connection {
         &self.0
     }
 
@@ -194,20 +196,20 @@ impl Carried {
     }
 }
 
-impl Drop for Carried {
+impl Drop for StreamSlot {
     fn drop(&mut self) {
         let shared = &self.0.0;
         let now = shared.clock.mono();
-        *shared.rests_since.lock() = now;
+        *shared.idle_since.lock() = now;
         shared.streams.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
 /// Runs the tasks of a connection until it is dropped.
 #[derive(Debug, Clone)]
-struct Tasks(CancellationToken);
+struct ConnectionExecutor(CancellationToken);
 
-impl<F: Future<Output = ()> + Send + 'static> Executor<F> for Tasks {
+impl<F: Future<Output = ()> + Send + 'static> Executor<F> for ConnectionExecutor {
     #[expect(
         clippy::disallowed_methods,
         reason = "these tasks end with their connection, which its handles own"
@@ -220,35 +222,35 @@ impl<F: Future<Output = ()> + Send + 'static> Executor<F> for Tasks {
     }
 }
 
-/// The bytes of a connection. Keeps the reason if the origin refuses the certificate of this edge: the HTTP
-/// library passes on only a text.
-struct Watched {
+/// The I/O of a connection. Captures the error if the origin rejects this edge's certificate,
+/// because hyper passes on only its text.
+struct ObservedStream {
     stream: TokioIo<Stream>,
-    refusal: Arc<OnceLock<HandshakeError>>,
-    /// Told when the HTTP library has looked at all that came.
-    looked: Arc<Notify>,
+    tls_error: Arc<OnceLock<HandshakeError>>,
+    /// Notified when hyper has read all available data.
+    read_drained: Arc<Notify>,
 }
 
-impl Read for Watched {
+impl Read for ObservedStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
-        into: ReadBufCursor<'_>,
+        buf: ReadBufCursor<'_>,
     ) -> Poll<io::Result<()>> {
-        let read = Pin::new(&mut self.stream).poll_read(context, into);
+        let read = Pin::new(&mut self.stream).poll_read(context, buf);
         if let Poll::Ready(Err(error)) = &read
-            && let Some(refusal) = HandshakeError::after(error)
+            && let Some(tls_error) = HandshakeError::after(error)
         {
-            drop(self.refusal.set(refusal)); // the first one counts
+            drop(self.tls_error.set(tls_error)); // the first error wins
         }
         if read.is_pending() {
-            self.looked.notify_one();
+            self.read_drained.notify_one();
         }
         read
     }
 }
 
-impl Write for Watched {
+impl Write for ObservedStream {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,

@@ -1,4 +1,4 @@
-//! The body of a request over HTTP/2, and how far the origin has taken it.
+//! The body of a request over HTTP/2, and the progress of its upload.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -14,59 +14,58 @@ use crate::error::BodyError;
 use crate::http::request_body::RequestBody;
 use crate::upstream::http1::ExchangeError;
 
-/// A body that the HTTP library takes part by part, as the origin makes room for it.
+/// A body that hyper polls chunk by chunk, as the origin's flow-control window allows.
 #[derive(Debug)]
 pub(crate) struct Upload {
     body: RequestBody,
     /// Set if the body still arrives from a client.
-    step: Option<watch::Sender<Step>>,
-    parts: u64,
+    state: Option<watch::Sender<UploadState>>,
+    chunks: u64,
     /// The announced trailers. As over HTTP/1.1, others are not sent.
     trailers: Vec<HeaderName>,
 }
 
-/// What the transfer waits for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Step {
-    /// The origin, which has to take this part.
-    Origin(u64),
-    Client,
-    /// Nothing more: the body was incomplete.
+enum UploadState {
+    /// The origin has to accept the chunk with this number.
+    WaitingForOrigin(u64),
+    WaitingForClient,
+    /// The client's body was incomplete.
     Failed(BodyError),
-    /// Nothing more: all was taken, or the origin wants no more.
-    Over,
+    /// The body was sent completely, or the origin wants no more of it.
+    Done,
 }
 
-/// Follows the body of a client.
+/// Observes the upload of a client's body.
 #[derive(Debug)]
-pub(crate) struct Progress(watch::Receiver<Step>);
+pub(crate) struct UploadProgress(watch::Receiver<UploadState>);
 
 impl Upload {
-    pub(crate) fn new(body: RequestBody, trailers: Vec<HeaderName>) -> (Self, Option<Progress>) {
-        let (step, progress) = if body.is_of_client() {
-            let (step, progress) = watch::channel(Step::Origin(0));
-            (Some(step), Some(Progress(progress)))
+    pub(crate) fn new(body: RequestBody, trailers: Vec<HeaderName>) -> (Self, Option<UploadProgress>) {
+        let (state, progress) = if body.is_streaming() {
+            let (state, progress) = watch::channel(UploadState::WaitingForOrigin(0));
+            (Some(state), Some(UploadProgress(progress)))
         } else {
             (None, None)
         };
-        (Self { body, step, parts: 0, trailers }, progress)
+        (Self { body, state, chunks: 0, trailers }, progress)
     }
 
-    /// The body, if nothing of it was taken.
+    /// The body, if none of it was sent.
     pub(crate) fn into_unsent(mut self) -> Option<RequestBody> {
-        (self.parts == 0).then(|| std::mem::replace(&mut self.body, RequestBody::Empty))
+        (self.chunks == 0).then(|| std::mem::replace(&mut self.body, RequestBody::Empty))
     }
 }
 
 impl Drop for Upload {
     fn drop(&mut self) {
-        if let Some(step) = &self.step {
-            step.send_if_modified(|step| {
-                let is_going_on = !matches!(step, Step::Failed(_));
-                if is_going_on {
-                    *step = Step::Over;
+        if let Some(state) = &self.state {
+            state.send_if_modified(|state| {
+                let is_active = !matches!(state, UploadState::Failed(_));
+                if is_active {
+                    *state = UploadState::Done;
                 }
-                is_going_on
+                is_active
             });
         }
     }
@@ -89,15 +88,15 @@ impl Body for Upload {
             *trailers = announced.map(|(name, value)| (name.clone(), value.clone())).collect();
         }
         let next = match &polled {
-            Poll::Pending => Step::Client,
-            Poll::Ready(Some(Err(error))) => Step::Failed(*error),
+            Poll::Pending => UploadState::WaitingForClient,
+            Poll::Ready(Some(Err(error))) => UploadState::Failed(*error),
             Poll::Ready(_) => {
-                this.parts += 1;
-                Step::Origin(this.parts)
+                this.chunks += 1;
+                UploadState::WaitingForOrigin(this.chunks)
             }
         };
-        if let Some(step) = &this.step {
-            step.send_replace(next);
+        if let Some(state) = &this.state {
+            state.send_replace(next);
         }
         polled
     }
@@ -111,18 +110,19 @@ impl Body for Upload {
     }
 }
 
-impl Progress {
-    /// Waits until the origin has taken the body, or wants no more of it. It may pause for up to `limit`.
-    pub(crate) async fn ended(&mut self, limit: Duration) -> Result<(), ExchangeError> {
+impl UploadProgress {
+    /// Waits until the origin has received the body, or wants no more of it. The origin may stall
+    /// for up to `limit`.
+    pub(crate) async fn wait_until_done(&mut self, limit: Duration) -> Result<(), ExchangeError> {
         loop {
-            let step = *self.0.borrow_and_update();
-            // Fails if the body is gone, which `Over` says, too.
+            let state = *self.0.borrow_and_update();
+            // Fails if the body was dropped, which `Done` also reports.
             let changed = async { drop(self.0.changed().await) };
-            match step {
-                Step::Over => return Ok(()),
-                Step::Failed(error) => return Err(ExchangeError::Body(error)),
-                Step::Client => changed.await,
-                Step::Origin(_) => {
+            match state {
+                UploadState::Done => return Ok(()),
+                UploadState::Failed(error) => return Err(ExchangeError::Body(error)),
+                UploadState::WaitingForClient => changed.await,
+                UploadState::WaitingForOrigin(_) => {
                     timeout(limit, changed)
                         .await
                         .map_err(|_elapsed| ExchangeError::WriteTimeout(limit))?;
@@ -134,13 +134,13 @@ impl Progress {
     /// Why the body was incomplete, if it was.
     pub(crate) fn failure(&self) -> Option<BodyError> {
         match *self.0.borrow() {
-            Step::Failed(error) => Some(error),
-            Step::Origin(_) | Step::Client | Step::Over => None,
+            UploadState::Failed(error) => Some(error),
+            UploadState::WaitingForOrigin(_) | UploadState::WaitingForClient | UploadState::Done => None,
         }
     }
 
     /// Whether a part of the body is still to be sent.
-    pub(crate) fn goes_on(&self) -> bool {
-        matches!(*self.0.borrow(), Step::Origin(_) | Step::Client)
+    pub(crate) fn is_active(&self) -> bool {
+        matches!(*self.0.borrow(), UploadState::WaitingForOrigin(_) | UploadState::WaitingForClient)
     }
 }

@@ -1,5 +1,5 @@
-//! The pause before a retry: full jitter over an exponentially growing range, or the time that the
-//! origin requests.
+//! The delay before a retry: exponential backoff with full jitter, or the time that the origin
+//! requests.
 //!
 //! Whether to retry at all is not decided here.
 
@@ -8,41 +8,41 @@ use std::time::{Duration, SystemTime};
 use http::{HeaderMap, header};
 use meridian_edge_rules::date::parse_at;
 
-/// The range of pauses.
+/// The range of delays.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Settings {
-    /// The first limit.
+pub(crate) struct BackoffSettings {
+    /// Max delay before the first retry.
     pub(crate) base: Duration,
-    /// The largest limit, also for a pause that an origin requests.
-    pub(crate) most: Duration,
+    /// Max of any delay, including one that an origin requests.
+    pub(crate) max: Duration,
 }
 
-/// The pause before the retry number `retry` (from 0); `chance` is at least 0 and less than 1.
-/// `None`: the origin requests a pause that is too long.
-pub(crate) fn pause(
-    settings: &Settings,
+/// The delay before the retry number `retry` (from 0); `random` is in `0.0..1.0`. `None`: the
+/// origin requests a delay that is too long.
+pub(crate) fn compute_delay(
+    settings: &BackoffSettings,
     retry: u32,
-    asked: Option<Duration>,
-    chance: f64,
+    requested: Option<Duration>,
+    random: f64,
 ) -> Option<Duration> {
-    let span = settings.base.saturating_mul(1 << retry.min(20)).min(settings.most);
-    let jittered = span.mul_f64(chance.clamp(0.0, 1.0));
-    match asked {
-        Some(asked) if asked > settings.most => None,
-        Some(asked) => Some(asked + jittered.min(settings.base)), // jitter spreads the clients
+    let ceiling = settings.base.saturating_mul(1 << retry.min(20)).min(settings.max);
+    let jittered = ceiling.mul_f64(random.clamp(0.0, 1.0));
+    match requested {
+        Some(requested) if requested > settings.max => None,
+        Some(requested) => Some(requested + jittered.min(settings.base)), // jitter spreads the clients
         None => Some(jittered),
     }
 }
 
-/// The pause in `Retry-After` (RFC 9110 §10.2.3).
-pub(crate) fn retry_after(answer: &HeaderMap, wall: SystemTime) -> Option<Duration> {
-    let said = answer.get(header::RETRY_AFTER)?.to_str().ok()?.trim();
-    if !said.is_empty() && said.bytes().all(|byte| byte.is_ascii_digit()) {
+/// The delay in `Retry-After` (RFC 9110 §10.2.3).
+pub(crate) fn parse_retry_after(headers: &HeaderMap, wall: SystemTime) -> Option<Duration> {
+    let value = headers.get(header::RETRY_AFTER)?.to_str().ok()?.trim();
+    if !value.is_empty() && value.bytes().all(|byte| byte.is_ascii_digit()) {
         // Saturates on overflow.
-        return Some(Duration::from_secs(said.parse().unwrap_or(u64::MAX)));
+        return Some(Duration::from_secs(value.parse().unwrap_or(u64::MAX)));
     }
-    let at = parse_at(said.as_bytes(), wall)?;
-    Some(at.duration_since(wall).unwrap_or(Duration::ZERO))
+    let date = parse_at(value.as_bytes(), wall)?;
+    Some(date.duration_since(wall).unwrap_or(Duration::ZERO))
 }
 
 #[cfg(test)]
@@ -53,7 +53,7 @@ mod tests {
 
     #[test]
     fn limits_double_up_to_the_cap_with_full_jitter() {
-        let settings = Settings { base: 100 * MILLI, most: 1_000 * MILLI };
+        let settings = BackoffSettings { base: 100 * MILLI, max: 1_000 * MILLI };
         let rows = [
             (0, 0.0, 0),
             (0, 0.5, 50),
@@ -65,17 +65,17 @@ mod tests {
             (u32::MAX, 0.0, 0),
         ];
         for (retry, chance, want) in rows {
-            let got = pause(&settings, retry, None, chance);
+            let got = compute_delay(&settings, retry, None, chance);
             assert_eq!(got, Some(want * MILLI), "{retry}, {chance}");
         }
     }
 
     #[test]
     fn follows_the_origin_or_does_not_retry() {
-        let settings = Settings { base: 100 * MILLI, most: 2_000 * MILLI };
+        let settings = BackoffSettings { base: 100 * MILLI, max: 2_000 * MILLI };
         let rows = [(0, Some(50)), (1_000, Some(1_050)), (2_000, Some(2_050)), (2_001, None)];
         for (asked, want) in rows {
-            let got = pause(&settings, 0, Some(asked * MILLI), 0.5);
+            let got = compute_delay(&settings, 0, Some(asked * MILLI), 0.5);
             assert_eq!(got, want.map(|want| want * MILLI), "{asked}");
         }
     }
@@ -103,7 +103,7 @@ mod tests {
             if let Some(field) = field {
                 fields.insert(header::RETRY_AFTER, field.parse().unwrap());
             }
-            assert_eq!(retry_after(&fields, wall), want.map(Duration::from_secs), "{field:?}");
+            assert_eq!(parse_retry_after(&fields, wall), want.map(Duration::from_secs), "{field:?}");
         }
     }
 }

@@ -1,8 +1,8 @@
 //! Checks the transfer rate of a body while the edge waits for its origin.
 //!
-//! A limit only for pauses would allow an origin to occupy a connection, a permit and a client for
-//! any time. A limit for the total time would cut large bodies that slow clients read. So the rate
-//! is limited, and only while the edge is ready to receive more.
+//! A read timeout alone would allow an origin to occupy a connection, a permit and a client
+//! indefinitely. A total timeout would abort large bodies that slow clients read. So a minimum rate
+//! applies, and only while the edge is ready to receive more.
 //!
 //! # Invariants
 //! - Time in which the client is not ready for more does not count.
@@ -11,37 +11,36 @@
 use std::time::Instant;
 
 use crate::error::BodyError;
-use crate::http::least_rate::{LeastRate, Pace};
+use crate::http::min_rate::{MinRate, RateMeter};
 use crate::sys::clock::SharedClock;
 use crate::upstream::Upstream;
 
-/// See the module.
 #[derive(Debug)]
-pub(crate) struct Drip {
-    pace: Pace,
-    least: LeastRate,
+pub(crate) struct BodyRateCheck {
+    meter: RateMeter,
+    min_rate: MinRate,
     clock: SharedClock,
-    began: Instant,
-    waits: bool,
+    started_at: Instant,
+    is_waiting: bool,
 }
 
-impl Drip {
+impl BodyRateCheck {
     /// For a body of this origin; `None`: it has no minimum rate.
-    pub(crate) fn of(upstream: &Upstream) -> Option<Self> {
-        let (least, clock) = (upstream.limits.least_rate, &upstream.clock);
-        (least.bytes > 0).then(|| Self::new(least, clock.clone()))
+    pub(crate) fn for_upstream(upstream: &Upstream) -> Option<Self> {
+        let (min_rate, clock) = (upstream.limits.min_rate, &upstream.clock);
+        (min_rate.bytes > 0).then(|| Self::new(min_rate, clock.clone()))
     }
 
-    fn new(least: LeastRate, clock: SharedClock) -> Self {
-        let began = clock.mono();
-        Self { pace: Pace::default(), least, clock, began, waits: false }
+    fn new(min_rate: MinRate, clock: SharedClock) -> Self {
+        let started_at = clock.mono();
+        Self { meter: RateMeter::default(), min_rate, clock, started_at, is_waiting: false }
     }
 
-    /// The next part is needed but has not arrived.
-    pub(crate) fn wait(&mut self) {
-        if !self.waits {
-            self.waits = true;
-            self.pace.wait(self.now());
+    /// Records that the next chunk is needed but has not arrived.
+    pub(crate) fn start_waiting(&mut self) {
+        if !self.is_waiting {
+            self.is_waiting = true;
+            self.meter.start_wait(self.elapsed_ms());
         }
     }
 
@@ -49,21 +48,21 @@ impl Drip {
     ///
     /// # Errors
     /// If the rate is too low.
-    pub(crate) fn came(&mut self, bytes: usize) -> Result<(), BodyError> {
-        self.pace.count(bytes);
-        if !self.waits {
+    pub(crate) fn record_bytes(&mut self, bytes: usize) -> Result<(), BodyError> {
+        self.meter.record_bytes(bytes);
+        if !self.is_waiting {
             return Ok(());
         }
-        let now = self.now();
-        let is_below = self.pace.is_below(self.least, now);
-        self.waits = false;
-        self.pace.go_on(now);
-        if is_below { Err(BodyError::TooSlow(self.least.bytes, self.least.grace)) } else { Ok(()) }
+        let now = self.elapsed_ms();
+        let is_below = self.meter.is_below(self.min_rate, now);
+        self.is_waiting = false;
+        self.meter.end_wait(now);
+        if is_below { Err(BodyError::TooSlow(self.min_rate.bytes, self.min_rate.grace)) } else { Ok(()) }
     }
 
     /// Milliseconds since the head arrived.
-    fn now(&self) -> u64 {
-        let since = self.clock.mono().saturating_duration_since(self.began);
-        u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
+    fn elapsed_ms(&self) -> u64 {
+        let elapsed = self.clock.mono().saturating_duration_since(self.started_at);
+        u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX)
     }
 }

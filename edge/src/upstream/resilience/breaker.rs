@@ -1,37 +1,37 @@
 //! A circuit breaker with the states closed, open and half-open. The caller provides the time and
-//! the random numbers, which are at least 0 and less than 1.
+//! the random numbers, which are in `0.0..1.0`.
 //!
 //! Closed, it counts calls in a sliding window. It opens when too large a share of them failed or
 //! was slow, or after too many consecutive failures. A response counts as a success only when its
-//! body is complete. Open, it refuses all calls during a cool-down, which doubles each time.
+//! body is complete. Open, it rejects all calls during a cool-down, which doubles each time.
 //! Half-open, it admits a few probes: it closes when all succeed, and opens when one fails. After
 //! closing, it admits isolated calls and a growing share of concurrent ones, so that it does not
 //! overload a recovering origin. Successful probes undo half of the doublings, and the end of this
-//! ramp the rest: an origin that keeps failing and recovering is used in most of its good periods,
-//! but less and less often in its bad ones.
+//! ramp the rest: a flapping origin is used in most of its good periods, but less and less often in
+//! its bad ones.
 //!
 //! # Invariants
-//! - Half-open, at most [`Settings::probes`] calls are in flight, even if none ever reports.
+//! - Half-open, at most [`BreakerSettings::probes`] calls are in flight, even if none ever reports.
 //! - It never remains half-open: a probe that does not report in time counts as failed, or is
 //!   replaced if its client was slow.
 //! - A call that was admitted in an earlier state has no effect on the current one.
 
 use std::time::{Duration, Instant};
 
-use crate::upstream::resilience::window::Window;
+use crate::upstream::resilience::window::SlidingWindow;
 
 /// The share of calls that is admitted right after closing.
-const RAMP_FROM: f64 = 0.1;
+const MIN_RAMP_SHARE: f64 = 0.1;
 /// A call after a pause of this length is isolated, and always admitted.
-const ALONE: Duration = Duration::from_millis(100);
+const ISOLATED_GAP: Duration = Duration::from_millis(100);
 /// Jitter that shortens a cool-down, so that edges do not probe simultaneously.
 const JITTER: f64 = 0.25;
-/// Suggested pause before a retry if the end of the refusal is unknown.
-const SOON: Duration = Duration::from_secs(1);
+/// Suggested retry delay if it is unknown when calls will be admitted again.
+const DEFAULT_RETRY_AFTER: Duration = Duration::from_secs(1);
 
-/// When it opens, and how it closes again.
+/// Thresholds for opening and closing a breaker.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub(crate) struct Settings {
+pub(crate) struct BreakerSettings {
     /// Opens after this many consecutive failures; 0: never.
     pub(crate) consecutive_failures: u32,
     /// The length of the sliding window.
@@ -44,7 +44,7 @@ pub(crate) struct Settings {
     pub(crate) slow_share: f64,
     /// The first cool-down.
     pub(crate) cool_down: Duration,
-    /// The longest cool-down.
+    /// The max cool-down.
     pub(crate) cool_down_max: Duration,
     /// Number of concurrent probes, which must all succeed to close it. At least 1.
     pub(crate) probes: u32,
@@ -56,7 +56,7 @@ pub(crate) struct Settings {
 
 /// The defaults of the configuration.
 #[cfg(test)]
-pub(crate) const DEFAULTS: Settings = Settings {
+pub(crate) const DEFAULTS: BreakerSettings = BreakerSettings {
     consecutive_failures: 10,
     window: Duration::from_secs(10),
     min_calls: 20,
@@ -71,10 +71,10 @@ pub(crate) const DEFAULTS: Settings = Settings {
 
 /// A state forced by an operator.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Forced {
+pub(crate) enum ForcedState {
     /// Not forced.
     Auto,
-    /// Refuse all calls.
+    /// Reject all calls.
     Open,
     /// Admit all calls.
     Closed,
@@ -82,7 +82,7 @@ pub(crate) enum Forced {
 
 /// The state in status reports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Phase {
+pub(crate) enum BreakerPhase {
     Closed,
     /// Closed, but still admitting a growing share.
     RampingUp,
@@ -92,7 +92,7 @@ pub(crate) enum Phase {
 
 /// The reason for a transition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Reason {
+pub(crate) enum TransitionReason {
     ConsecutiveFailures,
     FailureShare,
     SlowShare,
@@ -106,19 +106,19 @@ pub(crate) enum Reason {
 
 /// A transition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Change {
-    pub(crate) from: Phase,
-    pub(crate) to: Phase,
-    pub(crate) reason: Reason,
+pub(crate) struct Transition {
+    pub(crate) from: BreakerPhase,
+    pub(crate) to: BreakerPhase,
+    pub(crate) reason: TransitionReason,
 }
 
 /// The state and its reason.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct View {
-    pub(crate) phase: Phase,
-    pub(crate) forced: Forced,
+pub(crate) struct BreakerSnapshot {
+    pub(crate) phase: BreakerPhase,
+    pub(crate) forced: ForcedState,
     /// The reason for the last transition, if any.
-    pub(crate) why: Option<Reason>,
+    pub(crate) last_reason: Option<TransitionReason>,
     /// The rest of the cool-down.
     pub(crate) probes_in: Option<Duration>,
     /// Probes admitted so far.
@@ -127,10 +127,10 @@ pub(crate) struct View {
 
 /// The result of a call, or an intermediate state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Outcome {
+pub(crate) enum CallResult {
     /// The response started in time, but its body is incomplete. Enough for a probe, since large
     /// bodies take long. [`Self::Success`] or [`Self::Failure`] may follow.
-    Begun,
+    Started,
     /// In time and complete.
     Success,
     /// Too slow, whether or not it has ended. Another outcome may follow.
@@ -140,38 +140,38 @@ pub(crate) enum Outcome {
 
 /// An admitted call, whose outcome must be reported.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Permit {
-    /// The state that admitted it.
+pub(crate) struct BreakerPermit {
+    /// The generation of the state that admitted it.
     generation: u64,
     /// Its number among the probes.
     probe: Option<u64>,
     /// It was already counted, as slow or as started.
     is_counted: bool,
     /// The response started in time.
-    has_begun: bool,
+    has_started: bool,
 }
 
-impl Permit {
-    /// Whether it tests if the origin is back.
+impl BreakerPermit {
+    /// Whether it is a probe of a half-open breaker.
     pub(crate) const fn is_probe(&self) -> bool {
         self.probe.is_some()
     }
 }
 
-/// The call is refused.
+/// The breaker rejected the call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Refusal {
+pub(crate) struct BreakerRejection {
     pub(crate) retry_after: Duration,
 }
 
 #[derive(Debug)]
 enum State {
-    Closed { failures: u32, window: Box<Window<3>>, ramp: Option<Ramp> },
+    Closed { failures: u32, window: Box<SlidingWindow<3>>, ramp: Option<Ramp> },
     Open { until: Instant },
-    HalfOpen { out: Vec<Probe>, succeeded: u32 },
+    HalfOpen { in_flight: Vec<Probe>, succeeded: u32 },
 }
 
-/// On the ramp after closing.
+/// The ramp-up after closing.
 #[derive(Debug)]
 struct Ramp {
     since: Instant,
@@ -183,21 +183,20 @@ struct Ramp {
 struct Probe {
     number: u64,
     until: Instant,
-    /// Its duration says something about the origin.
+    /// Whether its duration depends only on the origin, not on its client.
     is_timed: bool,
 }
 
-/// The counters of the window.
+/// Indices of the window's counters.
 const CALLS: usize = 0;
 const FAILED: usize = 1;
 const SLOW: usize = 2;
 
-/// See the module.
 #[derive(Debug)]
 pub(crate) struct Breaker {
-    settings: Settings,
+    settings: BreakerSettings,
     state: State,
-    forced: Forced,
+    forced: ForcedState,
     /// Incremented by each transition.
     generation: u64,
     /// Number of doublings of the next cool-down, limited by the longest cool-down: a long outage
@@ -206,15 +205,15 @@ pub(crate) struct Breaker {
     /// Probes so far.
     probes: u64,
     /// The reason for the last transition.
-    why: Option<Reason>,
+    last_reason: Option<TransitionReason>,
 }
 
-impl Phase {
+impl BreakerPhase {
     /// All phases, for metrics that start at zero.
     pub(crate) const ALL: [Self; 4] = [Self::Closed, Self::RampingUp, Self::Open, Self::HalfOpen];
 
     /// The name in metrics, logs and status reports.
-    pub(crate) const fn token(self) -> &'static str {
+    pub(crate) const fn as_str(self) -> &'static str {
         match self {
             Self::Closed => "closed",
             Self::RampingUp => "ramping-up",
@@ -224,7 +223,7 @@ impl Phase {
     }
 }
 
-impl Reason {
+impl TransitionReason {
     /// All reasons, for metrics that start at zero.
     pub(crate) const ALL: [Self; 9] = [
         Self::ConsecutiveFailures,
@@ -239,7 +238,7 @@ impl Reason {
     ];
 
     /// The name in metrics, logs and status reports.
-    pub(crate) const fn token(self) -> &'static str {
+    pub(crate) const fn as_str(self) -> &'static str {
         match self {
             Self::ConsecutiveFailures => "consecutive-failures",
             Self::FailureShare => "failure-share",
@@ -254,9 +253,9 @@ impl Reason {
     }
 }
 
-impl Forced {
+impl ForcedState {
     /// The value in the admin API.
-    pub(crate) const fn token(self) -> &'static str {
+    pub(crate) const fn as_str(self) -> &'static str {
         match self {
             Self::Auto => "auto",
             Self::Open => "open",
@@ -265,66 +264,66 @@ impl Forced {
     }
 
     /// Parses the value of the admin API.
-    pub(crate) fn of(token: &str) -> Option<Self> {
-        [Self::Auto, Self::Open, Self::Closed].into_iter().find(|forced| forced.token() == token)
+    pub(crate) fn parse(token: &str) -> Option<Self> {
+        [Self::Auto, Self::Open, Self::Closed].into_iter().find(|forced| forced.as_str() == token)
     }
 }
 
 impl Breaker {
-    pub(crate) fn new(settings: Settings, now: Instant) -> Self {
-        let state = closed(&settings, None, now);
+    pub(crate) fn new(settings: BreakerSettings, now: Instant) -> Self {
+        let state = closed_state(&settings, None, now);
         Self {
             settings,
             state,
-            forced: Forced::Auto,
+            forced: ForcedState::Auto,
             generation: 0,
             doublings: 0,
             probes: 0,
-            why: None,
+            last_reason: None,
         }
     }
 
-    pub(crate) fn phase(&self) -> Phase {
+    pub(crate) fn phase(&self) -> BreakerPhase {
         match (self.forced, &self.state) {
-            (Forced::Open, _) => Phase::Open,
-            (Forced::Closed, _) => Phase::Closed,
-            (Forced::Auto, State::Closed { ramp: None, .. }) => Phase::Closed,
-            (Forced::Auto, State::Closed { ramp: Some(_), .. }) => Phase::RampingUp,
-            (Forced::Auto, State::Open { .. }) => Phase::Open,
-            (Forced::Auto, State::HalfOpen { .. }) => Phase::HalfOpen,
+            (ForcedState::Open, _) => BreakerPhase::Open,
+            (ForcedState::Closed, _) => BreakerPhase::Closed,
+            (ForcedState::Auto, State::Closed { ramp: None, .. }) => BreakerPhase::Closed,
+            (ForcedState::Auto, State::Closed { ramp: Some(_), .. }) => BreakerPhase::RampingUp,
+            (ForcedState::Auto, State::Open { .. }) => BreakerPhase::Open,
+            (ForcedState::Auto, State::HalfOpen { .. }) => BreakerPhase::HalfOpen,
         }
     }
 
-    pub(crate) const fn forced(&self) -> Forced {
+    pub(crate) const fn forced(&self) -> ForcedState {
         self.forced
     }
 
     /// The state for status reports.
-    pub(crate) fn view(&self, now: Instant) -> View {
-        let is_left_to_itself = self.forced == Forced::Auto && self.why == Some(Reason::Operator);
+    pub(crate) fn snapshot(&self, now: Instant) -> BreakerSnapshot {
+        let was_reset = self.forced == ForcedState::Auto && self.last_reason == Some(TransitionReason::Operator);
         let probes_in = match self.state {
-            State::Open { until } if self.forced == Forced::Auto => {
+            State::Open { until } if self.forced == ForcedState::Auto => {
                 Some(until.saturating_duration_since(now))
             }
             State::Open { .. } | State::Closed { .. } | State::HalfOpen { .. } => None,
         };
-        View {
+        BreakerSnapshot {
             phase: self.phase(),
             forced: self.forced,
-            why: self.why.filter(|_| !is_left_to_itself),
+            last_reason: self.last_reason.filter(|_| !was_reset),
             probes_in,
             probes: self.probes,
         }
     }
 
-    fn changed(&mut self, from: Phase, reason: Reason) -> Change {
-        self.why = Some(reason);
-        Change { from, to: self.phase(), reason }
+    fn record_transition(&mut self, from: BreakerPhase, reason: TransitionReason) -> Transition {
+        self.last_reason = Some(reason);
+        Transition { from, to: self.phase(), reason }
     }
 
     /// Transitions that depend only on time.
-    pub(crate) fn tick(&mut self, now: Instant, chance: f64) -> Option<Change> {
-        if self.forced != Forced::Auto {
+    pub(crate) fn tick(&mut self, now: Instant, random: f64) -> Option<Transition> {
+        if self.forced != ForcedState::Auto {
             return None;
         }
         let from = self.phase();
@@ -336,59 +335,59 @@ impl Breaker {
                 }
                 *ramp = None;
                 self.doublings = 0;
-                Reason::RampedUp
+                TransitionReason::RampedUp
             }
             State::Open { until } => {
                 if now < *until {
                     return None;
                 }
-                self.enter(State::HalfOpen { out: Vec::new(), succeeded: 0 });
-                Reason::CooledDown
+                self.set_state(State::HalfOpen { in_flight: Vec::new(), succeeded: 0 });
+                TransitionReason::CooledDown
             }
-            State::HalfOpen { out, .. } => {
-                out.retain(|probe| probe.is_timed || now < probe.until);
-                if !out.iter().any(|probe| probe.until <= now) {
+            State::HalfOpen { in_flight, .. } => {
+                in_flight.retain(|probe| probe.is_timed || now < probe.until);
+                if !in_flight.iter().any(|probe| probe.until <= now) {
                     return None;
                 }
-                self.open(now, chance);
-                Reason::ProbeExpired
+                self.open(now, random);
+                TransitionReason::ProbeExpired
             }
         };
-        Some(self.changed(from, reason))
+        Some(self.record_transition(from, reason))
     }
 
-    /// Admits or refuses a call. Call [`Breaker::tick`] first.
+    /// Admits or rejects a call. Call [`Breaker::tick`] first.
     ///
     /// # Errors
-    /// If the call is refused.
-    pub(crate) fn admit(&mut self, now: Instant, chance: f64) -> Result<Permit, Refusal> {
+    /// If the call is rejected.
+    pub(crate) fn admit(&mut self, now: Instant, random: f64) -> Result<BreakerPermit, BreakerRejection> {
         let generation = self.generation;
-        let permit = |probe| Permit { generation, probe, is_counted: false, has_begun: false };
+        let permit = |probe| BreakerPermit { generation, probe, is_counted: false, has_started: false };
         match self.forced {
-            Forced::Auto => {}
-            Forced::Open => return Err(Refusal { retry_after: self.settings.cool_down_max }),
-            Forced::Closed => return Ok(permit(None)),
+            ForcedState::Auto => {}
+            ForcedState::Open => return Err(BreakerRejection { retry_after: self.settings.cool_down_max }),
+            ForcedState::Closed => return Ok(permit(None)),
         }
         match &mut self.state {
             State::Closed { ramp: None, .. } => Ok(permit(None)),
             State::Closed { ramp: Some(Ramp { since, last }), .. } => {
-                let past = |at: Instant| now.saturating_duration_since(at);
-                let share = past(*since).as_secs_f64() / self.settings.ramp_up.as_secs_f64();
-                let is_alone = last.replace(now).is_none_or(|last| past(last) >= ALONE);
-                let admits = is_alone || chance < share.max(RAMP_FROM);
-                if admits { Ok(permit(None)) } else { Err(Refusal { retry_after: SOON }) }
+                let elapsed = |at: Instant| now.saturating_duration_since(at);
+                let share = elapsed(*since).as_secs_f64() / self.settings.ramp_up.as_secs_f64();
+                let is_isolated = last.replace(now).is_none_or(|last| elapsed(last) >= ISOLATED_GAP);
+                let admits = is_isolated || random < share.max(MIN_RAMP_SHARE);
+                if admits { Ok(permit(None)) } else { Err(BreakerRejection { retry_after: DEFAULT_RETRY_AFTER }) }
             }
             State::Open { until } => {
-                Err(Refusal { retry_after: until.saturating_duration_since(now) })
+                Err(BreakerRejection { retry_after: until.saturating_duration_since(now) })
             }
-            State::HalfOpen { out, succeeded } => {
-                let taken = succeeded.saturating_add(u32::try_from(out.len()).unwrap_or(u32::MAX));
+            State::HalfOpen { in_flight, succeeded } => {
+                let taken = succeeded.saturating_add(u32::try_from(in_flight.len()).unwrap_or(u32::MAX));
                 if taken >= self.settings.probes {
-                    return Err(Refusal { retry_after: SOON });
+                    return Err(BreakerRejection { retry_after: DEFAULT_RETRY_AFTER });
                 }
                 self.probes += 1;
                 let until = now + self.settings.probe_timeout;
-                out.push(Probe { number: self.probes, until, is_timed: true });
+                in_flight.push(Probe { number: self.probes, until, is_timed: true });
                 Ok(permit(Some(self.probes)))
             }
         }
@@ -396,153 +395,153 @@ impl Breaker {
 
     /// Reports that the call waits for its own client. If that takes too long, the duration does
     /// not count, and another probe may start. A later failure still counts.
-    pub(crate) fn untimed(&mut self, permit: &Permit) {
-        if let State::HalfOpen { out, .. } = &mut self.state {
-            let own = out.iter_mut().filter(|probe| Some(probe.number) == permit.probe);
-            own.for_each(|probe| probe.is_timed = false);
+    pub(crate) fn stop_timing(&mut self, permit: &BreakerPermit) {
+        if let State::HalfOpen { in_flight, .. } = &mut self.state {
+            let matching = in_flight.iter_mut().filter(|probe| Some(probe.number) == permit.probe);
+            matching.for_each(|probe| probe.is_timed = false);
         }
     }
 
     /// Reports the outcome of a call.
     pub(crate) fn report(
         &mut self,
-        permit: &mut Permit,
-        outcome: Outcome,
+        permit: &mut BreakerPermit,
+        outcome: CallResult,
         now: Instant,
-        chance: f64,
-    ) -> Option<Change> {
-        if permit.generation != self.generation || self.forced != Forced::Auto {
+        random: f64,
+    ) -> Option<Transition> {
+        if permit.generation != self.generation || self.forced != ForcedState::Auto {
             return None;
         }
         let from = self.phase();
         let reason = match &mut self.state {
             State::Closed { failures, window, .. } => {
-                count(failures, window, permit, outcome, now);
-                let reason = tripped(&self.settings, *failures, &window.sums(now))?;
-                self.open(now, chance);
+                record_outcome(failures, window, permit, outcome, now);
+                let reason = find_trip_reason(&self.settings, *failures, &window.sums(now))?;
+                self.open(now, random);
                 reason
             }
             State::Open { .. } => return None,
-            State::HalfOpen { out, succeeded } => {
-                let was = out.len();
-                out.retain(|probe| Some(probe.number) != permit.probe);
-                let is_late = out.len() == was; // it was replaced by another probe
+            State::HalfOpen { in_flight, succeeded } => {
+                let len_before = in_flight.len();
+                in_flight.retain(|probe| Some(probe.number) != permit.probe);
+                let is_late = in_flight.len() == len_before; // it was replaced by another probe
                 match outcome {
-                    Outcome::Slow | Outcome::Begun | Outcome::Success if is_late => return None,
-                    Outcome::Slow | Outcome::Failure => {
-                        self.open(now, chance);
-                        Reason::ProbeFailed
+                    CallResult::Slow | CallResult::Started | CallResult::Success if is_late => return None,
+                    CallResult::Slow | CallResult::Failure => {
+                        self.open(now, random);
+                        TransitionReason::ProbeFailed
                     }
-                    Outcome::Begun | Outcome::Success => {
+                    CallResult::Started | CallResult::Success => {
                         *succeeded += 1;
                         if *succeeded < self.settings.probes {
                             return None;
                         }
                         self.doublings /= 2;
-                        self.enter(closed(&self.settings, Some(now), now));
-                        Reason::ProbesSucceeded
+                        self.set_state(closed_state(&self.settings, Some(now), now));
+                        TransitionReason::ProbesSucceeded
                     }
                 }
             }
         };
-        Some(self.changed(from, reason))
+        Some(self.record_transition(from, reason))
     }
 
     /// Reports a cancelled call: its client left before the outcome was known. Another probe may
     /// start.
-    pub(crate) fn abandon(&mut self, permit: &Permit) {
-        if let State::HalfOpen { out, .. } = &mut self.state
+    pub(crate) fn abandon(&mut self, permit: &BreakerPermit) {
+        if let State::HalfOpen { in_flight, .. } = &mut self.state
             && permit.generation == self.generation
         {
-            out.retain(|probe| Some(probe.number) != permit.probe);
+            in_flight.retain(|probe| Some(probe.number) != permit.probe);
         }
     }
 
     /// Applies a forced state. After a forced open state, it continues with probes.
-    pub(crate) fn force(&mut self, forced: Forced, now: Instant) -> Option<Change> {
+    pub(crate) fn force(&mut self, forced: ForcedState, now: Instant) -> Option<Transition> {
         let from = self.phase();
         if forced == self.forced {
             return None;
         }
         let state = match self.forced {
-            Forced::Open => State::HalfOpen { out: Vec::new(), succeeded: 0 },
-            Forced::Auto | Forced::Closed => closed(&self.settings, None, now),
+            ForcedState::Open => State::HalfOpen { in_flight: Vec::new(), succeeded: 0 },
+            ForcedState::Auto | ForcedState::Closed => closed_state(&self.settings, None, now),
         };
-        self.enter(state);
+        self.set_state(state);
         self.doublings = 0;
         self.forced = forced;
-        Some(self.changed(from, Reason::Operator))
+        Some(self.record_transition(from, TransitionReason::Operator))
     }
 
-    /// Returns this breaker in its current state, for a part of the calls, and leaves a closed one that has
-    /// counted nothing.
+    /// Returns this breaker in its current state, to be used for a subset of the calls, and
+    /// replaces it with a new closed one.
     pub(crate) fn split(&mut self, now: Instant) -> Self {
-        let anew = Self::new(self.settings, now);
+        let fresh = Self::new(self.settings, now);
         // Calls that are in flight still count.
         let generation = self.generation.saturating_sub(1);
-        std::mem::replace(self, Self { generation, ..anew })
+        std::mem::replace(self, Self { generation, ..fresh })
     }
 
-    fn enter(&mut self, state: State) {
+    fn set_state(&mut self, state: State) {
         self.state = state;
         self.generation += 1;
     }
 
-    fn open(&mut self, now: Instant, chance: f64) {
+    fn open(&mut self, now: Instant, random: f64) {
         let doubled = self.settings.cool_down.saturating_mul(1 << self.doublings.min(20));
-        let whole = doubled.min(self.settings.cool_down_max);
-        let cool_down = whole.mul_f64(1.0 - JITTER * chance.clamp(0.0, 1.0));
+        let capped = doubled.min(self.settings.cool_down_max);
+        let cool_down = capped.mul_f64(1.0 - JITTER * random.clamp(0.0, 1.0));
         self.doublings += u32::from(doubled < self.settings.cool_down_max);
-        self.enter(State::Open { until: now + cool_down });
+        self.set_state(State::Open { until: now + cool_down });
     }
 }
 
 /// Closes and resets the counters.
-fn closed(settings: &Settings, ramp_since: Option<Instant>, now: Instant) -> State {
+fn closed_state(settings: &BreakerSettings, ramp_since: Option<Instant>, now: Instant) -> State {
     let ramp = ramp_since.filter(|_| !settings.ramp_up.is_zero());
     let ramp = ramp.map(|since| Ramp { since, last: None });
-    let window = Box::new(Window::new(settings.window, now));
+    let window = Box::new(SlidingWindow::new(settings.window, now));
     State::Closed { failures: 0, window, ramp }
 }
 
-fn count(
+fn record_outcome(
     failures: &mut u32,
-    window: &mut Window<3>,
-    permit: &mut Permit,
-    outcome: Outcome,
+    window: &mut SlidingWindow<3>,
+    permit: &mut BreakerPermit,
+    outcome: CallResult,
     now: Instant,
 ) {
     let is_new = !permit.is_counted;
     match outcome {
-        Outcome::Begun if is_new => permit.has_begun = true,
-        Outcome::Success if is_new || permit.has_begun => *failures = 0,
-        Outcome::Slow if is_new => window.add(SLOW, 1, now),
+        CallResult::Started if is_new => permit.has_started = true,
+        CallResult::Success if is_new || permit.has_started => *failures = 0,
+        CallResult::Slow if is_new => window.increment(SLOW, 1, now),
         // Whether the call was already counted as slow.
-        Outcome::Begun | Outcome::Success | Outcome::Slow => return,
-        Outcome::Failure => {
+        CallResult::Started | CallResult::Success | CallResult::Slow => return,
+        CallResult::Failure => {
             *failures = failures.saturating_add(1);
-            window.add(FAILED, 1, now);
+            window.increment(FAILED, 1, now);
         }
     }
     if is_new {
-        window.add(CALLS, 1, now);
+        window.increment(CALLS, 1, now);
         permit.is_counted = true;
     }
 }
 
 /// The reason to open, if there is one.
-fn tripped(settings: &Settings, failures: u32, sums: &[u32; 3]) -> Option<Reason> {
+fn find_trip_reason(settings: &BreakerSettings, failures: u32, sums: &[u32; 3]) -> Option<TransitionReason> {
     if settings.consecutive_failures > 0 && failures >= settings.consecutive_failures {
-        return Some(Reason::ConsecutiveFailures);
+        return Some(TransitionReason::ConsecutiveFailures);
     }
     let [calls, failed, slow] = sums.map(f64::from);
     if calls < f64::from(settings.min_calls.max(1)) {
         return None;
     }
     if failed >= settings.failure_share * calls {
-        Some(Reason::FailureShare)
+        Some(TransitionReason::FailureShare)
     } else if slow >= settings.slow_share * calls {
-        Some(Reason::SlowShare)
+        Some(TransitionReason::SlowShare)
     } else {
         None
     }

@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::upstream::resilience::breaker::{Breaker, DEFAULTS, Outcome, Phase, Reason, Settings};
+use crate::upstream::resilience::breaker::{Breaker, DEFAULTS, CallResult, BreakerPhase, TransitionReason, BreakerSettings};
 
 const FLAPS: u32 = 60;
 /// Calls per second.
@@ -23,7 +23,7 @@ struct Course {
 }
 
 /// Simulates an origin that alternates between success and failure every `half`.
-fn flap(settings: Settings, half: Duration) -> Course {
+fn flap(settings: BreakerSettings, half: Duration) -> Course {
     #[expect(clippy::disallowed_methods, reason = "any start time is fine")]
     let began = Instant::now();
     let mut breaker = Breaker::new(settings, began);
@@ -41,13 +41,13 @@ fn flap(settings: Settings, half: Duration) -> Course {
             most = most.max(rush);
         }
         let is_there = ((now - began).as_millis() / half.as_millis()).is_multiple_of(2);
-        let outcome = if is_there { Outcome::Success } else { Outcome::Failure };
+        let outcome = if is_there { CallResult::Success } else { CallResult::Failure };
         let change = breaker.report(&mut permit, outcome, now, chance);
         served += u32::from(is_there);
         in_vain += u32::from(!is_there);
         let Some(change) = change else { continue };
-        trips += u32::from(change.to == Phase::Open && change.reason != Reason::ProbeFailed);
-        if change.reason == Reason::ProbesSucceeded {
+        trips += u32::from(change.to == BreakerPhase::Open && change.reason != TransitionReason::ProbeFailed);
+        if change.reason == TransitionReason::ProbesSucceeded {
             (closed_at, rush) = (Some(now), 0);
         }
     }
@@ -55,7 +55,7 @@ fn flap(settings: Settings, half: Duration) -> Course {
     Course {
         trips: each(trips.into()),
         in_vain: each(in_vain.into()),
-        probes: each(breaker.view(began).probes as f64),
+        probes: each(breaker.snapshot(began).probes as f64),
         served: f64::from(served) / f64::from(calls),
         rush: most,
     }
@@ -96,13 +96,13 @@ fn limits_calls_to_an_unstable_origin() {
 fn the_limits_detect_bad_settings() {
     let none = Duration::ZERO;
     let rows = [
-        (Settings { ramp_up: none, ..DEFAULTS }, "too many calls after"),
+        (BreakerSettings { ramp_up: none, ..DEFAULTS }, "too many calls after"),
         (
-            Settings { cool_down: secs(10) / 100, cool_down_max: secs(10) / 100, ..DEFAULTS },
+            BreakerSettings { cool_down: secs(10) / 100, cool_down_max: secs(10) / 100, ..DEFAULTS },
             "too many useless calls",
         ),
-        (Settings { cool_down: secs(10), ..DEFAULTS }, "it serves too little"),
-        (Settings { consecutive_failures: 0, ..DEFAULTS }, "too many useless calls"),
+        (BreakerSettings { cool_down: secs(10), ..DEFAULTS }, "it serves too little"),
+        (BreakerSettings { consecutive_failures: 0, ..DEFAULTS }, "too many useless calls"),
     ];
     for (broken, want) in rows {
         let why = obeys(&flap(broken, secs(5))).expect_err(want);

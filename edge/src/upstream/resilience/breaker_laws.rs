@@ -7,10 +7,10 @@ use proptest::prelude::*;
 use proptest::test_runner::{Config, TestError, TestRunner};
 
 use crate::upstream::resilience::breaker::{
-    Breaker, Change, Forced, Outcome, Permit, Phase, Reason, Settings,
+    Breaker, Transition, ForcedState, CallResult, BreakerPermit, BreakerPhase, TransitionReason, BreakerSettings,
 };
 
-const SETTINGS: Settings = Settings {
+const SETTINGS: BreakerSettings = BreakerSettings {
     consecutive_failures: 2,
     window: Duration::from_secs(10),
     min_calls: 10,
@@ -32,16 +32,16 @@ fn began() -> Instant {
 struct World {
     breaker: Breaker,
     now: Instant,
-    out: Vec<Permit>,
+    out: Vec<BreakerPermit>,
 }
 
 impl World {
-    fn new(settings: Settings) -> Self {
+    fn new(settings: BreakerSettings) -> Self {
         let now = began();
         Self { breaker: Breaker::new(settings, now), now, out: Vec::new() }
     }
 
-    fn pass(&mut self, time: Duration) -> Option<Change> {
+    fn pass(&mut self, time: Duration) -> Option<Transition> {
         self.now += time;
         self.breaker.tick(self.now, 0.0)
     }
@@ -59,12 +59,12 @@ impl World {
         self.breaker.abandon(&permit);
     }
 
-    fn report(&mut self, outcome: Outcome) -> Option<Change> {
+    fn report(&mut self, outcome: CallResult) -> Option<Transition> {
         let mut permit = self.out.pop().expect("a call is out");
         self.breaker.report(&mut permit, outcome, self.now, 0.0)
     }
 
-    fn call(&mut self, outcome: Outcome) -> Option<Change> {
+    fn call(&mut self, outcome: CallResult) -> Option<Transition> {
         assert!(self.admit(0.0), "it is admitted");
         self.report(outcome)
     }
@@ -73,21 +73,21 @@ impl World {
     fn at(state: &str) -> Self {
         let mut world = Self::new(SETTINGS);
         if state == "forced-closed" {
-            world.breaker.force(Forced::Closed, world.now);
+            world.breaker.force(ForcedState::Closed, world.now);
         }
         if state == "closed" || state == "forced-closed" {
-            world.call(Outcome::Failure); // one more failure trips it
+            world.call(CallResult::Failure); // one more failure trips it
             world.admit(0.0);
             return world;
         }
         world.admit(0.0);
         let early = world.out.pop().expect("a call is out");
-        world.call(Outcome::Failure);
-        world.call(Outcome::Failure);
+        world.call(CallResult::Failure);
+        world.call(CallResult::Failure);
         if state == "open" || state == "forced-open" {
             world.out.push(early); // admitted in an earlier state
             if state == "forced-open" {
-                world.breaker.force(Forced::Open, world.now);
+                world.breaker.force(ForcedState::Open, world.now);
             }
             return world;
         }
@@ -96,9 +96,9 @@ impl World {
             world.admit(0.0);
             return world;
         }
-        world.call(Outcome::Success);
-        world.call(Outcome::Success);
-        world.call(Outcome::Failure); // one more failure trips it
+        world.call(CallResult::Success);
+        world.call(CallResult::Success);
+        world.call(CallResult::Failure); // one more failure trips it
         world.admit(0.0);
         world
     }
@@ -111,22 +111,22 @@ fn secs(n: u64) -> Duration {
 #[derive(Debug, Clone, Copy)]
 enum Event {
     Admit,
-    Report(Outcome),
+    Report(CallResult),
     Abandon,
     Pass(Duration),
-    Force(Forced),
+    Force(ForcedState),
 }
 
 /// An event, the resulting state, and the reason.
-type Row = (Event, Phase, Option<Reason>);
+type Row = (Event, BreakerPhase, Option<TransitionReason>);
 
 #[test]
 #[expect(clippy::too_many_lines, reason = "one table")]
 fn life_cycle_every_state_by_every_event() {
     use Event::{Abandon, Admit, Force, Pass, Report};
-    use Outcome::{Failure, Slow, Success};
-    use Phase::{Closed, HalfOpen, Open, RampingUp};
-    let rows: [(&str, Phase, [Row; 10]); 6] = [
+    use CallResult::{Failure, Slow, Success};
+    use BreakerPhase::{Closed, HalfOpen, Open, RampingUp};
+    let rows: [(&str, BreakerPhase, [Row; 10]); 6] = [
         (
             "closed",
             Closed,
@@ -134,13 +134,13 @@ fn life_cycle_every_state_by_every_event() {
                 (Admit, Closed, None),
                 (Report(Success), Closed, None),
                 (Report(Slow), Closed, None), // not a failure, and too few calls for a share
-                (Report(Failure), Open, Some(Reason::ConsecutiveFailures)),
+                (Report(Failure), Open, Some(TransitionReason::ConsecutiveFailures)),
                 (Abandon, Closed, None),
                 (Pass(secs(100)), Closed, None),
                 (Pass(secs(0)), Closed, None),
-                (Force(Forced::Auto), Closed, None),
-                (Force(Forced::Open), Open, Some(Reason::Operator)),
-                (Force(Forced::Closed), Closed, Some(Reason::Operator)),
+                (Force(ForcedState::Auto), Closed, None),
+                (Force(ForcedState::Open), Open, Some(TransitionReason::Operator)),
+                (Force(ForcedState::Closed), Closed, Some(TransitionReason::Operator)),
             ],
         ),
         (
@@ -150,13 +150,13 @@ fn life_cycle_every_state_by_every_event() {
                 (Admit, RampingUp, None),
                 (Report(Success), RampingUp, None),
                 (Report(Slow), RampingUp, None),
-                (Report(Failure), Open, Some(Reason::ConsecutiveFailures)),
+                (Report(Failure), Open, Some(TransitionReason::ConsecutiveFailures)),
                 (Abandon, RampingUp, None),
-                (Pass(secs(4)), Closed, Some(Reason::RampedUp)),
+                (Pass(secs(4)), Closed, Some(TransitionReason::RampedUp)),
                 (Pass(secs(3)), RampingUp, None),
-                (Force(Forced::Auto), RampingUp, None),
-                (Force(Forced::Open), Open, Some(Reason::Operator)),
-                (Force(Forced::Closed), Closed, Some(Reason::Operator)),
+                (Force(ForcedState::Auto), RampingUp, None),
+                (Force(ForcedState::Open), Open, Some(TransitionReason::Operator)),
+                (Force(ForcedState::Closed), Closed, Some(TransitionReason::Operator)),
             ],
         ),
         (
@@ -168,11 +168,11 @@ fn life_cycle_every_state_by_every_event() {
                 (Report(Slow), Open, None),
                 (Report(Failure), Open, None),
                 (Abandon, Open, None),
-                (Pass(secs(1)), HalfOpen, Some(Reason::CooledDown)),
+                (Pass(secs(1)), HalfOpen, Some(TransitionReason::CooledDown)),
                 (Pass(Duration::from_millis(999)), Open, None),
-                (Force(Forced::Auto), Open, None),
-                (Force(Forced::Open), Open, Some(Reason::Operator)),
-                (Force(Forced::Closed), Closed, Some(Reason::Operator)),
+                (Force(ForcedState::Auto), Open, None),
+                (Force(ForcedState::Open), Open, Some(TransitionReason::Operator)),
+                (Force(ForcedState::Closed), Closed, Some(TransitionReason::Operator)),
             ],
         ),
         (
@@ -181,14 +181,14 @@ fn life_cycle_every_state_by_every_event() {
             [
                 (Admit, HalfOpen, None),
                 (Report(Success), HalfOpen, None), // one of two probes
-                (Report(Slow), Open, Some(Reason::ProbeFailed)),
-                (Report(Failure), Open, Some(Reason::ProbeFailed)),
+                (Report(Slow), Open, Some(TransitionReason::ProbeFailed)),
+                (Report(Failure), Open, Some(TransitionReason::ProbeFailed)),
                 (Abandon, HalfOpen, None),
-                (Pass(secs(5)), Open, Some(Reason::ProbeExpired)),
+                (Pass(secs(5)), Open, Some(TransitionReason::ProbeExpired)),
                 (Pass(Duration::from_millis(4_999)), HalfOpen, None),
-                (Force(Forced::Auto), HalfOpen, None),
-                (Force(Forced::Open), Open, Some(Reason::Operator)),
-                (Force(Forced::Closed), Closed, Some(Reason::Operator)),
+                (Force(ForcedState::Auto), HalfOpen, None),
+                (Force(ForcedState::Open), Open, Some(TransitionReason::Operator)),
+                (Force(ForcedState::Closed), Closed, Some(TransitionReason::Operator)),
             ],
         ),
         (
@@ -202,9 +202,9 @@ fn life_cycle_every_state_by_every_event() {
                 (Abandon, Open, None),
                 (Pass(secs(1_000)), Open, None),
                 (Pass(secs(1)), Open, None),
-                (Force(Forced::Auto), HalfOpen, Some(Reason::Operator)), // starts with probes
-                (Force(Forced::Open), Open, None),
-                (Force(Forced::Closed), Closed, Some(Reason::Operator)),
+                (Force(ForcedState::Auto), HalfOpen, Some(TransitionReason::Operator)), // starts with probes
+                (Force(ForcedState::Open), Open, None),
+                (Force(ForcedState::Closed), Closed, Some(TransitionReason::Operator)),
             ],
         ),
         (
@@ -218,9 +218,9 @@ fn life_cycle_every_state_by_every_event() {
                 (Abandon, Closed, None),
                 (Pass(secs(1_000)), Closed, None),
                 (Pass(secs(1)), Closed, None),
-                (Force(Forced::Auto), Closed, Some(Reason::Operator)),
-                (Force(Forced::Open), Open, Some(Reason::Operator)),
-                (Force(Forced::Closed), Closed, None),
+                (Force(ForcedState::Auto), Closed, Some(TransitionReason::Operator)),
+                (Force(ForcedState::Open), Open, Some(TransitionReason::Operator)),
+                (Force(ForcedState::Closed), Closed, None),
             ],
         ),
     ];
@@ -253,16 +253,16 @@ fn life_cycle_every_state_by_every_event() {
 
 #[test]
 fn shares_trip_it_after_enough_calls() {
-    use Outcome::{Failure, Slow, Success};
-    let shares = Settings { consecutive_failures: 0, ..SETTINGS };
-    type Calls = &'static [(Outcome, usize)];
-    let rows: [(Calls, Option<Reason>); 7] = [
+    use CallResult::{Failure, Slow, Success};
+    let shares = BreakerSettings { consecutive_failures: 0, ..SETTINGS };
+    type Calls = &'static [(CallResult, usize)];
+    let rows: [(Calls, Option<TransitionReason>); 7] = [
         (&[(Failure, 9)], None), // fewer than min_calls
-        (&[(Failure, 10)], Some(Reason::FailureShare)),
+        (&[(Failure, 10)], Some(TransitionReason::FailureShare)),
         (&[(Success, 6), (Failure, 5)], None),
-        (&[(Success, 5), (Failure, 5)], Some(Reason::FailureShare)),
+        (&[(Success, 5), (Failure, 5)], Some(TransitionReason::FailureShare)),
         (&[(Success, 6), (Slow, 5)], None),
-        (&[(Success, 5), (Slow, 5)], Some(Reason::SlowShare)),
+        (&[(Success, 5), (Slow, 5)], Some(TransitionReason::SlowShare)),
         (&[(Success, 4), (Failure, 3), (Slow, 3)], None), // each share counts separately
     ];
     for (calls, want) in rows {
@@ -280,11 +280,11 @@ fn shares_trip_it_after_enough_calls() {
 
 #[test]
 fn counts_a_slow_call_only_once() {
-    let settings = Settings { consecutive_failures: 0, min_calls: 2, ..SETTINGS };
+    let settings = BreakerSettings { consecutive_failures: 0, min_calls: 2, ..SETTINGS };
     let mut world = World::new(settings);
     world.admit(0.0);
     let mut permit = world.out.pop().expect("a call is out");
-    for outcome in [Outcome::Slow, Outcome::Slow, Outcome::Success] {
+    for outcome in [CallResult::Slow, CallResult::Slow, CallResult::Success] {
         let change = world.breaker.report(&mut permit, outcome, world.now, 0.0);
         assert_eq!(change, None, "one call only, however often it is told of");
     }
@@ -295,38 +295,38 @@ fn a_started_response_is_not_a_success_yet() {
     let broken = |world: &mut World| {
         assert!(world.admit(0.0));
         let mut permit = world.out.pop().expect("a call is out");
-        let report = |world: &mut World, permit: &mut Permit, outcome| {
+        let report = |world: &mut World, permit: &mut BreakerPermit, outcome| {
             world.breaker.report(permit, outcome, world.now, 0.0).map(|change| change.reason)
         };
-        let begun = report(world, &mut permit, Outcome::Begun);
-        begun.or_else(|| report(world, &mut permit, Outcome::Failure))
+        let begun = report(world, &mut permit, CallResult::Started);
+        begun.or_else(|| report(world, &mut permit, CallResult::Failure))
     };
     let mut world = World::new(SETTINGS);
     assert_eq!(broken(&mut world), None);
-    assert_eq!(broken(&mut world), Some(Reason::ConsecutiveFailures), "in a row, whatever began");
-    let mut world = World::new(Settings { consecutive_failures: 0, ..SETTINGS });
+    assert_eq!(broken(&mut world), Some(TransitionReason::ConsecutiveFailures), "in a row, whatever began");
+    let mut world = World::new(BreakerSettings { consecutive_failures: 0, ..SETTINGS });
     let reasons: Vec<_> = (0..10).map(|_| broken(&mut world)).collect();
-    assert_eq!(reasons[9], Some(Reason::FailureShare), "each is one call: {reasons:?}");
+    assert_eq!(reasons[9], Some(TransitionReason::FailureShare), "each is one call: {reasons:?}");
     assert!(reasons[..9].iter().all(Option::is_none), "{reasons:?}");
 
     // A large body does not keep it half-open, but an incomplete one opens it again.
     let mut world = World::at("half-open");
-    world.report(Outcome::Begun);
-    assert_eq!(world.breaker.phase(), Phase::HalfOpen);
-    assert_eq!(broken(&mut World::at("half-open")), Some(Reason::ProbeFailed));
+    world.report(CallResult::Started);
+    assert_eq!(world.breaker.phase(), BreakerPhase::HalfOpen);
+    assert_eq!(broken(&mut World::at("half-open")), Some(TransitionReason::ProbeFailed));
     world.admit(0.0);
-    world.report(Outcome::Begun);
-    assert_eq!(world.breaker.phase(), Phase::RampingUp);
+    world.report(CallResult::Started);
+    assert_eq!(world.breaker.phase(), BreakerPhase::RampingUp);
 }
 
 #[test]
 fn slow_uploads_release_their_probe() {
-    for (outcome, want) in [(Outcome::Failure, Phase::Open), (Outcome::Success, Phase::HalfOpen)] {
+    for (outcome, want) in [(CallResult::Failure, BreakerPhase::Open), (CallResult::Success, BreakerPhase::HalfOpen)] {
         let mut world = World::at("half-open"); // one of two probes is in flight
         let mut upload = world.out.pop().expect("a probe is out");
-        world.breaker.untimed(&upload);
+        world.breaker.stop_timing(&upload);
         world.pass(secs(5));
-        assert_eq!(world.breaker.phase(), Phase::HalfOpen, "that is its client's own time");
+        assert_eq!(world.breaker.phase(), BreakerPhase::HalfOpen, "that is its client's own time");
         for _ in 0..2 {
             world.breaker.admit(world.now, 0.0).expect("its place is free");
         }
@@ -338,12 +338,12 @@ fn slow_uploads_release_their_probe() {
 
 #[test]
 fn old_failures_do_not_count() {
-    let mut world = World::new(Settings { consecutive_failures: 0, ..SETTINGS });
+    let mut world = World::new(BreakerSettings { consecutive_failures: 0, ..SETTINGS });
     for _ in 0..9 {
-        world.call(Outcome::Failure);
+        world.call(CallResult::Failure);
     }
     world.pass(secs(10));
-    assert_eq!(world.call(Outcome::Failure), None);
+    assert_eq!(world.call(CallResult::Failure), None);
 }
 
 #[test]
@@ -352,28 +352,28 @@ fn cool_downs_double_ease_and_reset() {
     let cooled = |world: &mut World| {
         let refused = world.breaker.admit(world.now, 0.0).expect_err("it is open");
         world.pass(refused.retry_after);
-        assert_eq!(world.breaker.phase(), Phase::HalfOpen);
+        assert_eq!(world.breaker.phase(), BreakerPhase::HalfOpen);
         refused.retry_after.as_secs_f64()
     };
-    world.call(Outcome::Failure);
-    world.call(Outcome::Failure);
+    world.call(CallResult::Failure);
+    world.call(CallResult::Failure);
     for want in [1.0, 2.0, 4.0, 8.0, 10.0, 10.0] {
         assert_eq!(cooled(&mut world), want);
-        world.call(Outcome::Failure);
+        world.call(CallResult::Failure);
     }
     cooled(&mut world);
     for want in [4.0, 2.0, 2.0] {
-        world.call(Outcome::Success);
-        world.call(Outcome::Success);
-        world.call(Outcome::Failure);
-        world.call(Outcome::Failure);
+        world.call(CallResult::Success);
+        world.call(CallResult::Success);
+        world.call(CallResult::Failure);
+        world.call(CallResult::Failure);
         assert_eq!(cooled(&mut world), want, "half of four doublings: the ramp was not over");
     }
-    world.call(Outcome::Success);
-    world.call(Outcome::Success);
+    world.call(CallResult::Success);
+    world.call(CallResult::Success);
     world.pass(secs(4));
-    world.call(Outcome::Failure);
-    world.call(Outcome::Failure);
+    world.call(CallResult::Failure);
+    world.call(CallResult::Failure);
     assert_eq!(cooled(&mut world), 1.0);
 }
 
@@ -384,7 +384,7 @@ fn jitter_shortens_cool_downs_by_a_quarter_at_most() {
         let now = began();
         for _ in 0..2 {
             let mut permit = breaker.admit(now, chance).expect("it is closed");
-            breaker.report(&mut permit, Outcome::Failure, now, chance);
+            breaker.report(&mut permit, CallResult::Failure, now, chance);
         }
         let refused = breaker.admit(now, chance).expect_err("it is open");
         assert!((refused.retry_after.as_secs_f64() - want).abs() < 0.001, "{chance}: {refused:?}");
@@ -417,7 +417,7 @@ fn admits_isolated_calls_after_closing() {
 enum Step {
     Admit(f64),
     /// Reports one of the calls in flight.
-    Report(usize, Outcome),
+    Report(usize, CallResult),
     /// Cancels one of them.
     Abandon(usize),
     Pass(Duration),
@@ -425,9 +425,9 @@ enum Step {
 
 fn steps() -> impl Strategy<Value = Vec<Step>> {
     let outcome = prop_oneof![
-        4 => Just(Outcome::Failure),
-        3 => Just(Outcome::Success),
-        1 => Just(Outcome::Slow),
+        4 => Just(CallResult::Failure),
+        3 => Just(CallResult::Success),
+        1 => Just(CallResult::Slow),
     ];
     let step = prop_oneof![
         5 => (0.0..1.0).prop_map(Step::Admit),
@@ -441,11 +441,11 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 /// Runs `script` on a breaker with `settings`, and checks it against `limits`: half-open, it never
 /// has more probes in flight than allowed, including hanging ones. If all calls hang, it admits
 /// another one after a limited time.
-fn obeys(settings: Settings, limits: &Settings, script: &[Step]) -> Result<(), String> {
+fn obeys(settings: BreakerSettings, limits: &BreakerSettings, script: &[Step]) -> Result<(), String> {
     let mut world = World::new(settings);
     // Probes of the current half-open period without a report.
-    let mut probes: Vec<Permit> = Vec::new();
-    let mut calls: Vec<Permit> = Vec::new();
+    let mut probes: Vec<BreakerPermit> = Vec::new();
+    let mut calls: Vec<BreakerPermit> = Vec::new();
     let mut was = world.breaker.phase();
     for step in script {
         match step {
@@ -454,7 +454,7 @@ fn obeys(settings: Settings, limits: &Settings, script: &[Step]) -> Result<(), S
                 if world.breaker.phase() != was {
                     calls.append(&mut probes);
                 }
-                let is_probe = world.breaker.phase() == Phase::HalfOpen;
+                let is_probe = world.breaker.phase() == BreakerPhase::HalfOpen;
                 if let Ok(permit) = world.breaker.admit(world.now, *chance) {
                     if is_probe { probes.push(permit) } else { calls.push(permit) }
                 }
@@ -510,8 +510,8 @@ proptest! {
 fn the_law_detects_defective_breakers() {
     let century = Duration::from_secs(100 * 365 * 86_400);
     let rows = [
-        (Settings { probe_timeout: century, ..SETTINGS }, "nobody is admitted"),
-        (Settings { probes: 3, ..SETTINGS }, "3 probes are out"),
+        (BreakerSettings { probe_timeout: century, ..SETTINGS }, "nobody is admitted"),
+        (BreakerSettings { probes: 3, ..SETTINGS }, "3 probes are out"),
     ];
     for (broken, want) in rows {
         let mut runner = TestRunner::new(Config {

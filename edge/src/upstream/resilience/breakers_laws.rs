@@ -1,4 +1,4 @@
-//! The laws of [`crate::upstream::resilience::breakers`]: what one URL, one path or one client brings about
+//! The laws of [`crate::upstream::resilience::breaker_set`]: what one URL, one path or one client brings about
 //! alone costs others nothing, and an origin that fails all clients is left alone as soon as with a single
 //! breaker.
 
@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 
 use proptest::prelude::*;
 
-use crate::upstream::resilience::blame::Asked;
-use crate::upstream::resilience::breaker::{Breaker, DEFAULTS, Outcome, Phase, Settings};
-use crate::upstream::resilience::breakers::Breakers;
+use crate::upstream::resilience::failure_scope::CallKey;
+use crate::upstream::resilience::breaker::{Breaker, DEFAULTS, CallResult, BreakerPhase, BreakerSettings};
+use crate::upstream::resilience::breaker_set::BreakerSet;
 
 #[expect(clippy::disallowed_methods, reason = "any point in time will do to begin with")]
 fn began() -> Instant {
@@ -17,18 +17,18 @@ fn began() -> Instant {
 
 /// The breakers of an origin, with their clock.
 struct World {
-    breakers: Breakers,
+    breakers: BreakerSet,
     now: Instant,
 }
 
 impl World {
-    fn new(settings: Settings) -> Self {
+    fn new(settings: BreakerSettings) -> Self {
         let now = began();
-        Self { breakers: Breakers::new(settings, now), now }
+        Self { breakers: BreakerSet::new(settings, now), now }
     }
 
     /// One call; whether it was let out.
-    fn call(&mut self, asked: Asked, outcome: Outcome, is_connected: bool) -> bool {
+    fn call(&mut self, asked: CallKey, outcome: CallResult, is_connected: bool) -> bool {
         self.now += Duration::from_millis(100);
         self.breakers.tick(self.now, 0.0);
         let Ok(mut permit) = self.breakers.admit(asked, true, self.now, 0.0) else { return false };
@@ -36,14 +36,14 @@ impl World {
         true
     }
 
-    fn phase(&self) -> Phase {
-        self.breakers.view(self.now).phase
+    fn phase(&self) -> BreakerPhase {
+        self.breakers.snapshot(self.now).phase
     }
 }
 
 /// Client, path and query by number.
-fn asked(client: u64, path: u64, query: u64) -> Asked {
-    Asked { client, path, url: path * 1_000_000 + query }
+fn asked(client: u64, path: u64, query: u64) -> CallKey {
+    CallKey { client, path, url: path * 1_000_000 + query }
 }
 
 /// What all failures have in common, and what else is asked for.
@@ -58,7 +58,7 @@ impl Common {
     const ALL: [Self; 3] = [Self::Url, Self::Path, Self::Client];
 
     /// The failing call number `n`.
-    fn failing(self, n: u64) -> Asked {
+    fn failing(self, n: u64) -> CallKey {
         match self {
             Self::Url => asked(n, 0, 0),
             Self::Path => asked(n, 0, n),
@@ -67,7 +67,7 @@ impl Common {
     }
 
     /// The call number `n` of those that have nothing to do with it.
-    fn other(self, n: u64) -> Asked {
+    fn other(self, n: u64) -> CallKey {
         asked(1_000 + n, 1_000 + n, 0)
     }
 }
@@ -76,11 +76,11 @@ impl Common {
 fn what_one_url_one_path_or_one_client_brings_about_costs_others_nothing() {
     for common in Common::ALL {
         let mut world = World::new(DEFAULTS);
-        let sent = (0..500).filter(|n| world.call(common.failing(*n), Outcome::Failure, true));
+        let sent = (0..500).filter(|n| world.call(common.failing(*n), CallResult::Failure, true));
         assert!(sent.count() < 100, "{common:?}: what fails is left alone");
-        assert_eq!(world.phase(), Phase::Open, "{common:?}");
+        assert_eq!(world.phase(), BreakerPhase::Open, "{common:?}");
         for n in 0..100 {
-            assert!(world.call(common.other(n), Outcome::Success, true), "{common:?}: {n}");
+            assert!(world.call(common.other(n), CallResult::Success, true), "{common:?}: {n}");
         }
     }
 }
@@ -89,10 +89,10 @@ fn what_one_url_one_path_or_one_client_brings_about_costs_others_nothing() {
 fn the_same_client_has_its_other_pages() {
     let mut world = World::new(DEFAULTS);
     for n in 0..500 {
-        world.call(asked(0, 0, n), Outcome::Failure, true);
+        world.call(asked(0, 0, n), CallResult::Failure, true);
     }
-    assert!(!world.call(asked(0, 0, 500), Outcome::Failure, true));
-    assert!(world.call(asked(0, 1, 0), Outcome::Success, true));
+    assert!(!world.call(asked(0, 0, 500), CallResult::Failure, true));
+    assert!(world.call(asked(0, 1, 0), CallResult::Success, true));
 }
 
 /// So many calls go out before one is refused.
@@ -102,18 +102,18 @@ fn trips_after(mut call: impl FnMut(u64) -> bool) -> u64 {
 
 #[test]
 fn an_origin_that_fails_everybody_trips_it_as_soon_as_a_single_breaker() {
-    let share = Settings { consecutive_failures: 0, ..DEFAULTS };
+    let share = BreakerSettings { consecutive_failures: 0, ..DEFAULTS };
     let various = |n| asked(n % 7, n % 11, n);
     let one = |_| asked(0, 0, 0);
     let visitor = |n| asked(0, 0, n); // a developer at home, and all of `meridian demo`
-    type Row = (Settings, Outcome, bool, fn(u64) -> Asked);
+    type Row = (BreakerSettings, CallResult, bool, fn(u64) -> CallKey);
     let rows: [Row; 6] = [
-        (DEFAULTS, Outcome::Failure, true, various),
-        (share, Outcome::Failure, true, various),
-        (share, Outcome::Slow, true, various),
-        (DEFAULTS, Outcome::Failure, false, one), // it cannot be reached
-        (share, Outcome::Failure, false, one),
-        (DEFAULTS, Outcome::Failure, true, visitor),
+        (DEFAULTS, CallResult::Failure, true, various),
+        (share, CallResult::Failure, true, various),
+        (share, CallResult::Slow, true, various),
+        (DEFAULTS, CallResult::Failure, false, one), // it cannot be reached
+        (share, CallResult::Failure, false, one),
+        (DEFAULTS, CallResult::Failure, true, visitor),
     ];
     for (row, (settings, outcome, is_connected, asked)) in rows.into_iter().enumerate() {
         let mut world = World::new(settings);
@@ -137,10 +137,10 @@ fn an_origin_that_fails_everybody_trips_it_as_soon_as_a_single_breaker() {
 fn visitors_who_fail_one_after_the_other_trip_it_for_all() {
     let mut world = World::new(DEFAULTS);
     for client in 0..2 {
-        let sent = trips_after(|n| world.call(asked(client, n, 0), Outcome::Failure, true));
+        let sent = trips_after(|n| world.call(asked(client, n, 0), CallResult::Failure, true));
         assert_eq!(sent, 10, "{client}");
     }
-    assert!(!world.call(asked(2, 0, 0), Outcome::Failure, true), "no client had a good answer");
+    assert!(!world.call(asked(2, 0, 0), CallResult::Failure, true), "no client had a good answer");
 }
 
 #[test]
@@ -148,10 +148,10 @@ fn what_is_slow_by_its_nature_opens_no_breaker() {
     for common in Common::ALL {
         let mut world = World::new(DEFAULTS);
         for n in 0..200 {
-            assert!(world.call(common.failing(n), Outcome::Slow, true), "{common:?}: poll {n}");
-            assert_eq!(world.phase(), Phase::Closed, "{common:?}: poll {n}");
+            assert!(world.call(common.failing(n), CallResult::Slow, true), "{common:?}: poll {n}");
+            assert_eq!(world.phase(), BreakerPhase::Closed, "{common:?}: poll {n}");
         }
-        assert!(world.call(common.other(0), Outcome::Success, true));
+        assert!(world.call(common.other(0), CallResult::Success, true));
     }
 }
 
@@ -159,11 +159,11 @@ fn what_is_slow_by_its_nature_opens_no_breaker() {
 fn a_narrow_breaker_closes_and_is_forgotten() {
     let mut world = World::new(DEFAULTS);
     let broken = asked(0, 0, 0);
-    while world.call(broken, Outcome::Failure, true) {}
+    while world.call(broken, CallResult::Failure, true) {}
     for _ in 0..200 {
-        world.call(broken, Outcome::Success, true);
+        world.call(broken, CallResult::Success, true);
     }
-    assert_eq!(world.phase(), Phase::Closed);
+    assert_eq!(world.phase(), BreakerPhase::Closed);
     assert!(format!("{:?}", world.breakers).contains("narrow: []"));
 }
 
@@ -171,14 +171,14 @@ fn a_narrow_breaker_closes_and_is_forgotten() {
 fn bystander(
     common: Common,
     calls: &[(bool, u64)],
-    mut call: impl FnMut(Asked, Outcome) -> bool,
+    mut call: impl FnMut(CallKey, CallResult) -> bool,
 ) -> Option<u64> {
     calls.iter().find_map(|(fails, n)| {
         if *fails {
-            call(common.failing(*n), Outcome::Failure);
+            call(common.failing(*n), CallResult::Failure);
             return None;
         }
-        (!call(common.other(*n), Outcome::Success)).then_some(*n)
+        (!call(common.other(*n), CallResult::Success)).then_some(*n)
     })
 }
 

@@ -10,11 +10,11 @@
 
 use std::time::{Duration, Instant};
 
-use crate::upstream::resilience::window::Window;
+use crate::upstream::resilience::window::SlidingWindow;
 
 /// The limits.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub(crate) struct Settings {
+pub(crate) struct BudgetSettings {
     /// Retries per request.
     pub(crate) share: f64,
     /// Retries per second that are always granted.
@@ -26,30 +26,29 @@ pub(crate) struct Settings {
 const REQUESTS: usize = 0;
 const RETRIES: usize = 1;
 
-/// See the module.
 #[derive(Debug)]
-pub(crate) struct Budget {
-    settings: Settings,
-    window: Window<2>,
+pub(crate) struct RetryBudget {
+    settings: BudgetSettings,
+    window: SlidingWindow<2>,
 }
 
-impl Budget {
-    pub(crate) fn new(settings: Settings, now: Instant) -> Self {
-        Self { settings, window: Window::new(settings.window, now) }
+impl RetryBudget {
+    pub(crate) fn new(settings: BudgetSettings, now: Instant) -> Self {
+        Self { settings, window: SlidingWindow::new(settings.window, now) }
     }
 
     /// Records a new request.
-    pub(crate) fn earn(&mut self, now: Instant) {
-        self.window.add(REQUESTS, 1, now);
+    pub(crate) fn deposit(&mut self, now: Instant) {
+        self.window.increment(REQUESTS, 1, now);
     }
 
     /// Whether a retry is granted. Consumes it.
-    pub(crate) fn spend(&mut self, now: Instant) -> bool {
+    pub(crate) fn try_withdraw(&mut self, now: Instant) -> bool {
         let [requests, retries] = self.window.sums(now).map(f64::from);
         let floor = self.settings.floor * self.settings.window.as_secs_f64();
         let granted = retries + 1.0 <= floor.max(self.settings.share * requests);
         if granted {
-            self.window.add(RETRIES, 1, now);
+            self.window.increment(RETRIES, 1, now);
         }
         granted
     }
@@ -61,7 +60,7 @@ mod tests {
 
     use super::*;
 
-    const SETTINGS: Settings = Settings { share: 0.2, floor: 0.5, window: Duration::from_secs(10) };
+    const SETTINGS: BudgetSettings = BudgetSettings { share: 0.2, floor: 0.5, window: Duration::from_secs(10) };
 
     #[expect(clippy::disallowed_methods, reason = "any start time is fine")]
     fn began() -> Instant {
@@ -82,9 +81,9 @@ mod tests {
         ];
         for (requests, wanted, granted) in rows {
             let now = began();
-            let mut budget = Budget::new(SETTINGS, now);
-            (0..requests).for_each(|_| budget.earn(now));
-            let got = (0..wanted).filter(|_| budget.spend(now)).count();
+            let mut budget = RetryBudget::new(SETTINGS, now);
+            (0..requests).for_each(|_| budget.deposit(now));
+            let got = (0..wanted).filter(|_| budget.try_withdraw(now)).count();
             assert_eq!(got, granted, "{requests} requests, {wanted} wanted");
         }
     }
@@ -92,11 +91,11 @@ mod tests {
     #[test]
     fn the_window_forgets_requests_and_retries() {
         let now = began();
-        let mut budget = Budget::new(SETTINGS, now);
-        (0..100).for_each(|_| budget.earn(now));
-        assert_eq!((0..100).filter(|_| budget.spend(now)).count(), 20);
+        let mut budget = RetryBudget::new(SETTINGS, now);
+        (0..100).for_each(|_| budget.deposit(now));
+        assert_eq!((0..100).filter(|_| budget.try_withdraw(now)).count(), 20);
         let later = now + Duration::from_secs(10);
-        assert_eq!((0..100).filter(|_| budget.spend(later)).count(), 5, "only the floor");
+        assert_eq!((0..100).filter(|_| budget.try_withdraw(later)).count(), 5, "only the floor");
     }
 
     proptest! {
@@ -104,13 +103,13 @@ mod tests {
         #[test]
         fn attempts_stay_within_the_share(gaps in proptest::collection::vec(0_u64..50, 100..2_000)) {
             let mut now = began();
-            let mut budget = Budget::new(SETTINGS, now);
+            let mut budget = RetryBudget::new(SETTINGS, now);
             let (mut requests, mut retries) = (0.0, 0.0);
             for gap in gaps {
                 now += Duration::from_millis(gap);
-                budget.earn(now);
+                budget.deposit(now);
                 requests += 1.0;
-                retries += f64::from(u8::from(budget.spend(now))) + f64::from(u8::from(budget.spend(now)));
+                retries += f64::from(u8::from(budget.try_withdraw(now))) + f64::from(u8::from(budget.try_withdraw(now)));
                 // The window may have forgotten a request but not its retries.
                 prop_assert!(retries <= 5.0 + 0.2 * requests, "{retries} of {requests}");
             }

@@ -20,13 +20,13 @@ impl Deadline {
     }
 
     /// The remaining time.
-    pub(crate) fn left(self, now: Instant) -> Duration {
+    pub(crate) fn remaining(self, now: Instant) -> Duration {
         self.at.saturating_duration_since(now)
     }
 
     /// Waits for `step`, at most `limit` from `now`, and never past the deadline. The error of a
     /// timeout is the limit that applied.
-    pub(crate) async fn bound<F: Future>(
+    pub(crate) async fn timeout<F: Future>(
         self,
         now: Instant,
         limit: Duration,

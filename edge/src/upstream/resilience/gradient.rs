@@ -11,33 +11,32 @@ use std::time::Duration;
 pub(crate) const MIN_LIMIT: u32 = 4;
 /// The limit shrinks when the current latency exceeds the long-term one by this factor.
 const TOLERANCE: f64 = 1.5;
-/// The part of a change that is applied at once.
+/// The fraction of a change that is applied per sample.
 const SMOOTHING: f64 = 0.2;
 /// Weight of a sample in the long-term latency: about the last 600.
-const LONG: f64 = 2.0 / 601.0;
+const LONG_WEIGHT: f64 = 2.0 / 601.0;
 /// Weight of a sample in the current latency: about the last 10.
-const SHORT: f64 = 2.0 / 11.0;
+const SHORT_WEIGHT: f64 = 2.0 / 11.0;
 
-/// See the module.
 #[derive(Debug)]
-pub(crate) struct Gradient {
-    most: f64,
+pub(crate) struct GradientLimiter {
+    max: f64,
     limit: f64,
     long: Option<f64>,
     short: Option<f64>,
 }
 
-impl Gradient {
-    pub(crate) fn new(most: u32) -> Self {
-        let most = f64::from(most.max(MIN_LIMIT));
-        Self { most, limit: most, long: None, short: None }
+impl GradientLimiter {
+    pub(crate) fn new(max: u32) -> Self {
+        let max = f64::from(max.max(MIN_LIMIT));
+        Self { max, limit: max, long: None, short: None }
     }
 
     /// Adds a sample and returns the new limit.
-    pub(crate) fn add(&mut self, took: Duration, in_flight: u32) -> u32 {
-        let took = took.as_secs_f64().max(1e-6);
-        let mix = |old: Option<f64>, weight| old.map_or(took, |old| old + weight * (took - old));
-        let (mut long, short) = (mix(self.long, LONG), mix(self.short, SHORT));
+    pub(crate) fn add_sample(&mut self, latency: Duration, in_flight: u32) -> u32 {
+        let latency = latency.as_secs_f64().max(1e-6);
+        let mix = |old: Option<f64>, weight| old.map_or(latency, |old| old + weight * (latency - old));
+        let (mut long, short) = (mix(self.long, LONG_WEIGHT), mix(self.short, SHORT_WEIGHT));
         if long > 2.0 * short {
             long *= 0.95; // forgets a slow period sooner, which would allow too much
         }
@@ -47,7 +46,7 @@ impl Gradient {
         let target = self.limit * gradient + self.limit.sqrt();
         if is_used || target < self.limit {
             let step = SMOOTHING * (target - self.limit);
-            self.limit = (self.limit + step).clamp(f64::from(MIN_LIMIT).min(self.most), self.most);
+            self.limit = (self.limit + step).clamp(f64::from(MIN_LIMIT).min(self.max), self.max);
         }
         self.limit()
     }
@@ -75,23 +74,23 @@ mod tests {
 
     #[test]
     fn shrinks_with_latency_and_grows_when_used() {
-        let mut gradient = Gradient::new(256);
+        let mut gradient = GradientLimiter::new(256);
         for _ in 0..1_000 {
-            gradient.add(millis(10), 200);
+            gradient.add_sample(millis(10), 200);
         }
         assert_eq!(gradient.limit(), 256, "steady latency costs nothing");
         for _ in 0..50 {
-            gradient.add(millis(200), 256);
+            gradient.add_sample(millis(200), 256);
         }
         let shrunk = gradient.limit();
         assert!(shrunk < 64, "{shrunk}");
         for _ in 0..20 {
-            gradient.add(millis(10), 0);
+            gradient.add_sample(millis(10), 0);
         }
         let unused = gradient.limit();
         assert!(unused <= shrunk, "unused, it does not grow: {unused}");
         for _ in 0..1_000 {
-            gradient.add(millis(10), gradient.limit());
+            gradient.add_sample(millis(10), gradient.limit());
         }
         assert_eq!(gradient.limit(), 256);
     }
@@ -102,9 +101,9 @@ mod tests {
             most in 1_u32..1_000,
             samples in proptest::collection::vec((0_u64..100_000, 0_u32..2_000), 0..500),
         ) {
-            let mut gradient = Gradient::new(most);
+            let mut gradient = GradientLimiter::new(most);
             for (took, in_flight) in samples {
-                let limit = gradient.add(millis(took), in_flight);
+                let limit = gradient.add_sample(millis(took), in_flight);
                 prop_assert!((MIN_LIMIT..=most.max(MIN_LIMIT)).contains(&limit), "{}", limit);
             }
         }

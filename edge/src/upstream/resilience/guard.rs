@@ -20,114 +20,112 @@ use tracing::{info, warn};
 use crate::error::FetchError;
 use crate::sys::meter::Meter;
 use crate::upstream::resilience::backoff;
-use crate::upstream::resilience::blame::Asked;
-use crate::upstream::resilience::breaker::{self, Change, Forced, Outcome, Phase, Reason, View};
-use crate::upstream::resilience::breakers::{Breakers, Permit};
-use crate::upstream::resilience::budget::{self, Budget};
-use crate::upstream::resilience::gradient::Gradient;
-use crate::upstream::resilience::health::{self, Health, Sign};
-use crate::upstream::resilience::latency::{Adaptive, Latency};
+use crate::upstream::resilience::failure_scope::CallKey;
+use crate::upstream::resilience::breaker::{self, Transition, ForcedState, CallResult, BreakerPhase, TransitionReason, BreakerSnapshot};
+use crate::upstream::resilience::breaker_set::{BreakerSet, CallPermit};
+use crate::upstream::resilience::budget::{self, RetryBudget};
+use crate::upstream::resilience::gradient::GradientLimiter;
+use crate::upstream::resilience::health::{self, HealthTracker, HealthSignal};
+use crate::upstream::resilience::latency::{AdaptiveTimeout, LatencyHistogram};
 
-/// See the module.
 #[derive(Debug)]
-pub(crate) struct Guard {
+pub(crate) struct UpstreamGuard {
     name: String,
-    pub(crate) retry: Retry,
+    pub(crate) retry: RetryPolicy,
     has_breaker: Option<bool>,
-    failures: Vec<u16>,
+    failure_statuses: Vec<u16>,
     slow_call: Duration,
-    first_byte: Deadline,
-    breakers: Mutex<Breakers>,
+    first_byte: FirstByteTimeout,
+    breakers: Mutex<BreakerSet>,
     /// Hashes URLs and clients.
-    names: RandomState,
-    budget: Mutex<Budget>,
-    latency: Mutex<Latency>,
-    health: Mutex<Health>,
+    hasher: RandomState,
+    budget: Mutex<RetryBudget>,
+    latency: Mutex<LatencyHistogram>,
+    health: Mutex<HealthTracker>,
     /// Set for a shield.
     pub(crate) liveness: Option<Liveness>,
-    gradient: Option<Mutex<Gradient>>,
-    pub(crate) counters: Arc<Counters>,
+    gradient: Option<Mutex<GradientLimiter>>,
+    pub(crate) counters: Arc<GuardCounters>,
 }
 
 /// The limits of retries.
 #[derive(Debug)]
-pub(crate) struct Retry {
+pub(crate) struct RetryPolicy {
     /// `None`: depends on the site.
     pub(crate) enabled: Option<bool>,
     pub(crate) retries: u32,
     pub(crate) statuses: Vec<u16>,
     pub(crate) timeouts: bool,
-    pub(crate) backoff: backoff::Settings,
+    pub(crate) backoff: backoff::BackoffSettings,
 }
 
-impl Retry {
-    /// The pause before the retry number `retries`; `None`: the origin requests a pause that is too
+impl RetryPolicy {
+    /// The delay before the retry number `retries`; `None`: the origin requests a delay that is too
     /// long.
-    pub(crate) fn pause(
+    pub(crate) fn delay(
         &self,
         retries: u32,
-        answer: Option<&HeaderMap>,
+        headers: Option<&HeaderMap>,
         wall: SystemTime,
     ) -> Option<Duration> {
-        let asked = answer.and_then(|answer| backoff::retry_after(answer, wall));
-        backoff::pause(&self.backoff, retries, asked, chance())
+        let requested = headers.and_then(|headers| backoff::parse_retry_after(headers, wall));
+        backoff::compute_delay(&self.backoff, retries, requested, random_unit())
     }
 }
 
 #[derive(Debug, Clone, Copy)]
-enum Deadline {
+enum FirstByteTimeout {
     Fixed(Duration),
-    Adaptive(Adaptive),
+    Adaptive(AdaptiveTimeout),
 }
 
-/// Counters.
 #[derive(Debug, Default)]
-pub(crate) struct Counters {
+pub(crate) struct GuardCounters {
     /// Requests, without retries.
-    pub(crate) asked: AtomicU64,
+    pub(crate) requests: AtomicU64,
     /// Retried requests.
     pub(crate) retried: AtomicU64,
-    /// Retries that the budget refused.
-    pub(crate) unbudgeted: AtomicU64,
+    /// Retries that the budget denied.
+    pub(crate) retries_denied: AtomicU64,
     /// Requests sent again over a new connection, because a reused one had closed.
     pub(crate) replayed: AtomicU64,
-    /// Requests that the breaker refused.
-    pub(crate) refused: AtomicU64,
+    /// Requests that the breaker rejected.
+    pub(crate) rejected: AtomicU64,
     pub(crate) checks_failed: AtomicU64,
-    /// Transitions of the breaker, in the order of [`Reason::ALL`].
-    pub(crate) changes: [AtomicU64; Reason::ALL.len()],
+    /// Transitions of the breaker, in the order of [`TransitionReason::ALL`].
+    pub(crate) changes: [AtomicU64; TransitionReason::ALL.len()],
 }
 
-/// A random number, at least 0 and less than 1.
-fn chance() -> f64 {
+/// A random number in `0.0..1.0`.
+fn random_unit() -> f64 {
     rand::random()
 }
 
-impl Guard {
+impl UpstreamGuard {
     /// For a shield (`liveness`), every response is a success: errors and delays are caused by the
     /// origin behind it, which the shield itself handles. Otherwise an overloaded origin would look
     /// like a dead shield, and every edge would send its requests to that origin directly.
     ///
-    /// Goes on with the counters of `known`, and with the state that an operator has forced there.
+    /// Carries over the counters of `previous`, and a breaker state that an operator has forced.
     pub(crate) fn new(
         name: &str,
         config: &Config,
         liveness: Option<Liveness>,
         now: Instant,
-        known: Option<&Self>,
+        previous: Option<&Self>,
     ) -> Arc<Self> {
         let (retry, breaker, health) = (&config.retry, &config.breaker, &config.health);
         let is_shield = liveness.is_some();
-        let of_origins = |statuses: &Vec<u16>| if is_shield { vec![] } else { statuses.clone() };
-        let budget = budget::Settings {
+        let unless_shield = |statuses: &Vec<u16>| if is_shield { vec![] } else { statuses.clone() };
+        let budget = budget::BudgetSettings {
             share: retry.budget_share.get(),
             floor: retry.budget_floor,
             window: retry.budget_window.get(),
         };
         let adaptive = &config.adaptive;
         let first_byte = match config.first_byte() {
-            FirstByte::Fixed(time) => Deadline::Fixed(time.get()),
-            FirstByte::Adaptive => Deadline::Adaptive(Adaptive {
+            FirstByte::Fixed(time) => FirstByteTimeout::Fixed(time.get()),
+            FirstByte::Adaptive => FirstByteTimeout::Adaptive(AdaptiveTimeout {
                 quantile: adaptive.quantile.get(),
                 factor: adaptive.factor,
                 floor: adaptive.floor.get(),
@@ -135,29 +133,29 @@ impl Guard {
                 min_samples: f64::from(adaptive.min_samples.get()),
             }),
         };
-        let most = config.max_requests.get();
-        let mut breakers = Breakers::new(settings(breaker), now);
-        if let Some(forced) = known.map(|known| known.breakers.lock().forced()) {
+        let max = config.max_requests.get();
+        let mut breakers = BreakerSet::new(breaker_settings(breaker), now);
+        if let Some(forced) = previous.map(|previous| previous.breakers.lock().forced()) {
             breakers.force(forced, now);
         }
         Arc::new(Self {
             name: name.to_owned(),
-            retry: Retry {
+            retry: RetryPolicy {
                 enabled: retry.enabled,
                 retries: retry.retries,
-                statuses: of_origins(&retry.statuses),
+                statuses: unless_shield(&retry.statuses),
                 timeouts: retry.timeouts,
-                backoff: backoff::Settings { base: retry.pause.get(), most: retry.pause_max.get() },
+                backoff: backoff::BackoffSettings { base: retry.pause.get(), max: retry.pause_max.get() },
             },
             has_breaker: breaker.enabled,
-            failures: of_origins(&breaker.statuses),
+            failure_statuses: unless_shield(&breaker.statuses),
             slow_call: if is_shield { Duration::MAX } else { breaker.slow_call.get() },
             first_byte,
             breakers: Mutex::new(breakers),
-            names: RandomState::default(),
-            budget: Mutex::new(Budget::new(budget, now)),
-            latency: Mutex::new(Latency::new(adaptive.half_life.get(), now)),
-            health: Mutex::new(Health::new(health::Settings {
+            hasher: RandomState::default(),
+            budget: Mutex::new(RetryBudget::new(budget, now)),
+            latency: Mutex::new(LatencyHistogram::new(adaptive.half_life.get(), now)),
+            health: Mutex::new(HealthTracker::new(health::HealthSettings {
                 unhealthy_after: health.unhealthy_after.get(),
                 healthy_after: health.healthy_after.get(),
                 passive_failures: health.passive_failures,
@@ -165,52 +163,52 @@ impl Guard {
                 is_checked: health.path.is_some(),
             })),
             liveness,
-            gradient: config.adaptive_limit.then(|| Mutex::new(Gradient::new(most))),
-            counters: known.map(|known| Arc::clone(&known.counters)).unwrap_or_default(),
+            gradient: config.adaptive_limit.then(|| Mutex::new(GradientLimiter::new(max))),
+            counters: previous.map(|previous| Arc::clone(&previous.counters)).unwrap_or_default(),
         })
     }
 
     /// The properties by which breakers distinguish calls.
-    pub(crate) fn asked(&self, client: impl Hash, target: &str) -> Asked {
+    pub(crate) fn call_key(&self, client: impl Hash, target: &str) -> CallKey {
         let path = target.split('?').next().unwrap_or_default();
-        let name = |name: &str| self.names.hash_one(name);
-        Asked { client: self.names.hash_one(client), path: name(path), url: name(target) }
+        let hash = |hash: &str| self.hasher.hash_one(hash);
+        CallKey { client: self.hasher.hash_one(client), path: hash(path), url: hash(target) }
     }
 
-    /// Admits or refuses a call. `is_resilient`: the site's setting for breakers; `is_timed`: the
-    /// duration says something about the origin.
+    /// Admits or rejects a call. `is_resilient`: the site's setting for breakers; `is_timed`: the
+    /// duration depends only on the origin.
     ///
     /// # Errors
-    /// If the breaker refuses it. The caller counts that.
+    /// If the breaker rejects it. The caller counts that.
     pub(crate) fn admit(
         self: &Arc<Self>,
-        asked: Asked,
+        key: CallKey,
         is_resilient: bool,
         is_timed: bool,
         now: Instant,
-    ) -> Result<Call, FetchError> {
+    ) -> Result<UpstreamCall, FetchError> {
         let mut breakers = self.breakers.lock();
         // A state forced by an operator applies to every site.
-        if !self.has_breaker(is_resilient) && breakers.forced() == Forced::Auto {
+        if !self.has_breaker(is_resilient) && breakers.forced() == ForcedState::Auto {
             drop(breakers);
-            return Ok(Call::new(self, asked, None));
+            return Ok(UpstreamCall::new(self, key, None));
         }
-        let changes = breakers.tick(now, chance());
-        let admitted = breakers.admit(asked, is_timed, now, chance());
+        let changes = breakers.tick(now, random_unit());
+        let admitted = breakers.admit(key, is_timed, now, random_unit());
         drop(breakers);
-        self.tell(changes);
+        self.log_transitions(changes);
         match admitted {
-            Ok(permit) => Ok(Call::new(self, asked, Some(permit))),
-            Err(refusal) => {
-                let (upstream, retry_after) = (self.name.clone(), refusal.retry_after);
+            Ok(permit) => Ok(UpstreamCall::new(self, key, Some(permit))),
+            Err(rejection) => {
+                let (upstream, retry_after) = (self.name.clone(), rejection.retry_after);
                 Err(FetchError::DestinationUnavailable { upstream, retry_after })
             }
         }
     }
 
     /// A call whose result affects neither breaker nor health.
-    pub(crate) fn admit_unreported(self: &Arc<Self>, asked: Asked) -> Call {
-        let mut call = Call::new(self, asked, None);
+    pub(crate) fn admit_unreported(self: &Arc<Self>, key: CallKey) -> UpstreamCall {
+        let mut call = UpstreamCall::new(self, key, None);
         call.ended = true;
         call
     }
@@ -221,68 +219,68 @@ impl Guard {
     }
 
     /// Applies a state forced by an operator.
-    pub(crate) fn force(&self, forced: Forced, now: Instant) {
+    pub(crate) fn force(&self, forced: ForcedState, now: Instant) {
         let change = self.breakers.lock().force(forced, now);
-        self.tell(change);
+        self.log_transitions(change);
     }
 
     /// Applies transitions that depend only on time.
     pub(crate) fn tick(&self, now: Instant) {
-        let changes = self.breakers.lock().tick(now, chance());
-        self.tell(changes);
+        let changes = self.breakers.lock().tick(now, random_unit());
+        self.log_transitions(changes);
     }
 
     /// The state of its breakers.
-    pub(crate) fn breaker(&self, now: Instant) -> View {
-        self.breakers.lock().view(now)
+    pub(crate) fn breaker(&self, now: Instant) -> BreakerSnapshot {
+        self.breakers.lock().snapshot(now)
     }
 
-    fn tell(&self, changes: impl IntoIterator<Item = Change>) {
-        changes.into_iter().for_each(|change| self.tell_one(change));
+    fn log_transitions(&self, changes: impl IntoIterator<Item = Transition>) {
+        changes.into_iter().for_each(|change| self.log_transition(change));
     }
 
-    fn tell_one(&self, Change { from, to, reason }: Change) {
-        let count = Reason::ALL.iter().zip(&self.counters.changes).find(|(one, _)| **one == reason);
+    fn log_transition(&self, Transition { from, to, reason }: Transition) {
+        let count = TransitionReason::ALL.iter().zip(&self.counters.changes).find(|(candidate, _)| **candidate == reason);
         if let Some((_, count)) = count {
             count.fetch_add(1, Ordering::Relaxed);
         }
-        let (origin, from, reason) = (&self.name, from.token(), reason.token());
+        let (origin, from, reason) = (&self.name, from.as_str(), reason.as_str());
         match to {
-            Phase::Open => {
-                warn!(target: "event", origin, from, to = to.token(), reason, "breaker state changed");
+            BreakerPhase::Open => {
+                warn!(target: "event", origin, from, to = to.as_str(), reason, "breaker state changed");
             }
-            Phase::Closed | Phase::RampingUp | Phase::HalfOpen => {
-                info!(target: "event", origin, from, to = to.token(), reason, "breaker state changed");
+            BreakerPhase::Closed | BreakerPhase::RampingUp | BreakerPhase::HalfOpen => {
+                info!(target: "event", origin, from, to = to.as_str(), reason, "breaker state changed");
             }
         }
     }
 
     /// Records a new request.
-    pub(crate) fn first(&self, meter: Meter, now: Instant) {
-        meter.increment(&self.counters.asked);
-        self.budget.lock().earn(now);
+    pub(crate) fn record_request(&self, meter: Meter, now: Instant) {
+        meter.increment(&self.counters.requests);
+        self.budget.lock().deposit(now);
     }
 
     /// Whether the budget grants a retry.
-    pub(crate) fn once_more(&self, meter: Meter, now: Instant) -> bool {
-        let granted = self.budget.lock().spend(now);
+    pub(crate) fn try_spend_retry(&self, meter: Meter, now: Instant) -> bool {
+        let granted = self.budget.lock().try_withdraw(now);
         let counters = &self.counters;
-        let counter = if granted { &counters.retried } else { &counters.unbudgeted };
+        let counter = if granted { &counters.retried } else { &counters.retries_denied };
         meter.increment(counter);
         granted
     }
 
-    /// The current time limit for a response head.
-    pub(crate) fn first_byte(&self, now: Instant) -> Duration {
+    /// The current timeout for a response head.
+    pub(crate) fn first_byte_timeout(&self, now: Instant) -> Duration {
         match &self.first_byte {
-            Deadline::Fixed(time) => *time,
-            Deadline::Adaptive(adaptive) => adaptive.deadline(&self.latency.lock(), now),
+            FirstByteTimeout::Fixed(time) => *time,
+            FirstByteTimeout::Adaptive(adaptive) => adaptive.deadline(&self.latency.lock(), now),
         }
     }
 
     /// A quantile of the measured latencies.
-    pub(crate) fn latency(&self, share: f64) -> Option<Duration> {
-        self.latency.lock().quantile(share)
+    pub(crate) fn latency(&self, quantile: f64) -> Option<Duration> {
+        self.latency.lock().quantile(quantile)
     }
 
     pub(crate) fn is_up(&self, now: Instant) -> bool {
@@ -293,21 +291,21 @@ impl Guard {
         self.liveness.as_ref().is_some_and(Liveness::is_hung)
     }
 
-    pub(crate) fn slow_call(&self) -> Duration {
+    pub(crate) fn slow_call_threshold(&self) -> Duration {
         self.slow_call
     }
 
-    /// Adds a sign of health or failure.
-    pub(crate) fn see(&self, sign: Sign, now: Instant) {
-        if sign == Sign::CheckFailed {
+    /// Records the result of a health check or call.
+    pub(crate) fn record_health(&self, signal: HealthSignal, now: Instant) {
+        if signal == HealthSignal::CheckFailed {
             self.counters.checks_failed.fetch_add(1, Ordering::Relaxed);
         }
-        let changed = self.health.lock().see(sign, now);
-        self.looks(changed);
+        let changed = self.health.lock().record(signal, now);
+        self.log_health_change(changed);
     }
 
     /// Logs a change of health.
-    fn looks(&self, changed: Option<bool>) {
+    fn log_health_change(&self, changed: Option<bool>) {
         let origin = &self.name;
         match changed {
             Some(true) => info!(target: "event", origin, "origin healthy again"),
@@ -317,13 +315,13 @@ impl Guard {
     }
 
     /// The limit of concurrent requests that the latency suggests, if it is adaptive.
-    pub(crate) fn adapted(&self, took: Duration, in_flight: u32) -> Option<u32> {
-        self.gradient.as_ref().map(|gradient| gradient.lock().add(took, in_flight))
+    pub(crate) fn update_adaptive_limit(&self, elapsed: Duration, in_flight: u32) -> Option<u32> {
+        self.gradient.as_ref().map(|gradient| gradient.lock().add_sample(elapsed, in_flight))
     }
 }
 
-fn settings(config: &meridian_config::edge::resilience::Breaker) -> breaker::Settings {
-    breaker::Settings {
+fn breaker_settings(config: &meridian_config::edge::resilience::Breaker) -> breaker::BreakerSettings {
+    breaker::BreakerSettings {
         consecutive_failures: config.consecutive_failures,
         window: config.window.get(),
         min_calls: config.min_calls.get(),
@@ -339,108 +337,108 @@ fn settings(config: &meridian_config::edge::resilience::Breaker) -> breaker::Set
 
 /// An admitted call. Dropping it without a report has no effect: its client has left.
 #[derive(Debug)]
-pub(crate) struct Call {
-    guard: Arc<Guard>,
-    asked: Asked,
-    permit: Option<Permit>,
-    /// There was a connection: a failure is one of the request.
+pub(crate) struct UpstreamCall {
+    guard: Arc<UpstreamGuard>,
+    key: CallKey,
+    permit: Option<CallPermit>,
+    /// The connection succeeded, so a failure is attributed to the request.
     is_connected: bool,
     /// The body has started to arrive.
-    has_begun: bool,
+    has_started: bool,
     ended: bool,
 }
 
-impl Call {
-    fn new(guard: &Arc<Guard>, asked: Asked, permit: Option<Permit>) -> Self {
+impl UpstreamCall {
+    fn new(guard: &Arc<UpstreamGuard>, key: CallKey, permit: Option<CallPermit>) -> Self {
         let guard = Arc::clone(guard);
-        Self { guard, asked, permit, is_connected: true, has_begun: false, ended: false }
+        Self { guard, key, permit, is_connected: true, has_started: false, ended: false }
     }
 
     /// Reports that the call is already too slow.
-    pub(crate) fn is_slow(&mut self, now: Instant) {
-        self.report(Outcome::Slow, now);
+    pub(crate) fn report_slow(&mut self, now: Instant) {
+        self.report(CallResult::Slow, now);
     }
 
-    /// Reports a response with this status after `took`, if that was measured. `Some`: the body
+    /// Reports a response with this status after `elapsed`, if that was measured. `Some`: the body
     /// must still be reported.
-    pub(crate) fn answered(
+    pub(crate) fn report_response(
         mut self,
         status: StatusCode,
-        took: Option<Duration>,
+        elapsed: Option<Duration>,
         now: Instant,
     ) -> Option<Self> {
         if self.ended {
             return None;
         }
-        if let Some(took) = took {
-            self.guard.latency.lock().add(took, now);
+        if let Some(elapsed) = elapsed {
+            self.guard.latency.lock().record(elapsed, now);
         }
-        if self.guard.failures.contains(&status.as_u16()) {
-            self.broke_off(now);
+        if self.guard.failure_statuses.contains(&status.as_u16()) {
+            self.report_failure(now);
             return None;
         }
-        if took.is_some_and(|took| took >= self.guard.slow_call) {
-            self.report(Outcome::Slow, now);
+        if elapsed.is_some_and(|elapsed| elapsed >= self.guard.slow_call) {
+            self.report(CallResult::Slow, now);
         }
         Some(self)
     }
 
     /// Reports a part of the body that is not the last.
-    pub(crate) fn goes_on(&mut self, now: Instant) {
-        if !self.has_begun {
-            self.has_begun = true;
-            self.report(Outcome::Begun, now);
+    pub(crate) fn report_progress(&mut self, now: Instant) {
+        if !self.has_started {
+            self.has_started = true;
+            self.report(CallResult::Started, now);
         }
     }
 
     /// Reports a complete response.
-    pub(crate) fn whole(mut self, now: Instant) {
-        self.guard.see(Sign::CallGood, now);
+    pub(crate) fn report_success(mut self, now: Instant) {
+        self.guard.record_health(HealthSignal::CallSucceeded, now);
         self.ended = true;
-        self.report(Outcome::Success, now);
+        self.report(CallResult::Success, now);
     }
 
     /// Reports an invalid or incomplete response.
-    pub(crate) fn broke_off(mut self, now: Instant) {
-        let path = self.is_connected.then_some(self.asked.path);
-        let changed = self.guard.health.lock().fail(path, now);
-        self.guard.looks(changed);
+    pub(crate) fn report_failure(mut self, now: Instant) {
+        let path = self.is_connected.then_some(self.key.path);
+        let changed = self.guard.health.lock().record_failure(path, now);
+        self.guard.log_health_change(changed);
         self.ended = true;
-        self.report(Outcome::Failure, now);
+        self.report(CallResult::Failure, now);
     }
 
     /// Reports an end without a response.
-    pub(crate) fn failed(mut self, error: &FetchError, now: Instant) {
+    pub(crate) fn report_error(mut self, error: &FetchError, now: Instant) {
         if self.ended
-            || error.is_of_client()
+            || error.is_client_error()
             || matches!(error, FetchError::ConnectionLimitReached { .. })
         {
-            return; // which says nothing about the origin
+            return; // not the origin's fault
         }
         if let FetchError::HttpResponseTimeout { limit, .. } = error {
             // Adds the timeout as a sample. Otherwise an adaptive deadline would never learn that
             // the origin became slower.
-            self.guard.latency.lock().add(*limit, now);
+            self.guard.latency.lock().record(*limit, now);
         }
-        self.is_connected = !error.is_of_connection();
-        self.broke_off(now);
+        self.is_connected = !error.is_connect_error();
+        self.report_failure(now);
     }
 
-    fn report(&mut self, outcome: Outcome, now: Instant) {
+    fn report(&mut self, outcome: CallResult, now: Instant) {
         let Some(permit) = &mut self.permit else { return };
         let mut breakers = self.guard.breakers.lock();
-        let change = breakers.report(permit, outcome, self.is_connected, now, chance());
+        let change = breakers.report(permit, outcome, self.is_connected, now, random_unit());
         drop(breakers);
-        self.guard.tell(change);
+        self.guard.log_transitions(change);
     }
 }
 
-impl Drop for Call {
+impl Drop for UpstreamCall {
     fn drop(&mut self) {
         if !self.ended
             && let Some(permit) = &self.permit
         {
-            // Its permit is released at once, whatever the clock says.
+            // Frees its probe slot immediately, without waiting for the probe timeout.
             self.guard.breakers.lock().abandon(permit);
         }
     }

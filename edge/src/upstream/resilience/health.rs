@@ -4,17 +4,17 @@
 //!
 //! # Invariants
 //! - Repeated failures of one path count once: a broken page does not make its origin unhealthy.
-//! - Without health checks, an origin is unhealthy for at most [`Settings::ejection`], unless
+//! - Without health checks, an origin is unhealthy for at most [`HealthSettings::ejection`], unless
 //!   another call fails: then only calls can show a recovery.
 
 use std::time::{Duration, Instant};
 
-/// Limit of distinguished paths.
+/// Max number of failed paths that are tracked.
 const MAX_PATHS: usize = 64;
 
-/// When it changes its mind.
+/// Thresholds for changes of health.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Settings {
+pub(crate) struct HealthSettings {
     /// Consecutive failed checks until unhealthy.
     pub(crate) unhealthy_after: u32,
     /// Consecutive successful checks or calls until healthy.
@@ -27,47 +27,46 @@ pub(crate) struct Settings {
     pub(crate) is_checked: bool,
 }
 
-/// See the module.
 #[derive(Debug)]
-pub(crate) struct Health {
-    settings: Settings,
+pub(crate) struct HealthTracker {
+    settings: HealthSettings,
     state: State,
     /// Hashes of the paths that have failed since the last success.
-    failed: Vec<u64>,
+    failed_paths: Vec<u64>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum State {
     Up { failed_checks: u32, failed_calls: u32 },
-    Down { good: u32, until: Option<Instant> },
+    Down { successes: u32, until: Option<Instant> },
 }
 
 /// The result of a check or call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Sign {
-    CheckGood,
+pub(crate) enum HealthSignal {
+    CheckPassed,
     CheckFailed,
-    CallGood,
+    CallSucceeded,
     CallFailed,
 }
 
-impl Health {
-    pub(crate) const fn new(settings: Settings) -> Self {
+impl HealthTracker {
+    pub(crate) const fn new(settings: HealthSettings) -> Self {
         let state = State::Up { failed_checks: 0, failed_calls: 0 };
-        Self { settings, state, failed: Vec::new() }
+        Self { settings, state, failed_paths: Vec::new() }
     }
 
     /// Adds a failed call for this path; `None`: there was no connection.
-    pub(crate) fn fail(&mut self, path: Option<u64>, now: Instant) -> Option<bool> {
+    pub(crate) fn record_failure(&mut self, path: Option<u64>, now: Instant) -> Option<bool> {
         if let Some(path) = path {
-            if self.failed.contains(&path) {
+            if self.failed_paths.contains(&path) {
                 return None;
             }
-            if self.failed.len() < MAX_PATHS {
-                self.failed.push(path);
+            if self.failed_paths.len() < MAX_PATHS {
+                self.failed_paths.push(path);
             }
         }
-        self.see(Sign::CallFailed, now)
+        self.record(HealthSignal::CallFailed, now)
     }
 
     pub(crate) fn is_up(&self, now: Instant) -> bool {
@@ -78,59 +77,59 @@ impl Health {
     }
 
     /// Adds a result. `Some`: the state has changed, to healthy or not.
-    pub(crate) fn see(&mut self, sign: Sign, now: Instant) -> Option<bool> {
-        let was = matches!(self.state, State::Up { .. });
-        if sign == Sign::CallGood {
-            self.failed.clear();
+    pub(crate) fn record(&mut self, signal: HealthSignal, now: Instant) -> Option<bool> {
+        let was_up = matches!(self.state, State::Up { .. });
+        if signal == HealthSignal::CallSucceeded {
+            self.failed_paths.clear();
         }
         if let State::Down { until: Some(until), .. } = self.state
             && until <= now
         {
-            // The time is over: it is healthy on probation, and one more failure makes it
-            // unhealthy.
+            // The ejection has expired: the origin is healthy on probation, and one more failure
+            // ejects it again.
             let failed_calls = self.settings.passive_failures.saturating_sub(1);
             self.state = State::Up { failed_checks: 0, failed_calls };
         }
         match &mut self.state {
             State::Up { failed_checks, failed_calls } => {
-                match sign {
-                    Sign::CheckGood => *failed_checks = 0,
-                    Sign::CallGood => *failed_calls = 0,
-                    Sign::CheckFailed => *failed_checks += 1,
-                    Sign::CallFailed => *failed_calls += 1,
+                match signal {
+                    HealthSignal::CheckPassed => *failed_checks = 0,
+                    HealthSignal::CallSucceeded => *failed_calls = 0,
+                    HealthSignal::CheckFailed => *failed_checks += 1,
+                    HealthSignal::CallFailed => *failed_calls += 1,
                 }
-                let Settings { unhealthy_after, passive_failures, .. } = self.settings;
+                let HealthSettings { unhealthy_after, passive_failures, .. } = self.settings;
                 let by_calls = passive_failures > 0 && *failed_calls >= passive_failures;
                 if *failed_checks >= unhealthy_after.max(1) || by_calls {
                     let until = (!self.settings.is_checked).then(|| now + self.settings.ejection);
-                    self.state = State::Down { good: 0, until };
+                    self.state = State::Down { successes: 0, until };
                 }
             }
-            State::Down { good, .. } => match sign {
-                Sign::CheckGood | Sign::CallGood => {
-                    *good += 1;
-                    if *good >= self.settings.healthy_after {
+            State::Down { successes, .. } => match signal {
+                HealthSignal::CheckPassed | HealthSignal::CallSucceeded => {
+                    *successes += 1;
+                    if *successes >= self.settings.healthy_after {
                         self.state = State::Up { failed_checks: 0, failed_calls: 0 };
                     }
                 }
-                Sign::CheckFailed | Sign::CallFailed => *good = 0,
+                HealthSignal::CheckFailed | HealthSignal::CallFailed => *successes = 0,
             },
         }
-        let is = matches!(self.state, State::Up { .. });
-        if is != was {
-            self.failed.clear();
+        let is_up = matches!(self.state, State::Up { .. });
+        if is_up != was_up {
+            self.failed_paths.clear();
         }
-        (is != was).then_some(is)
+        (is_up != was_up).then_some(is_up)
     }
 }
 
 #[cfg(test)]
 #[expect(clippy::disallowed_methods, reason = "any start time is fine")]
 mod tests {
-    use super::Sign::{CallFailed, CallGood, CheckFailed, CheckGood};
+    use super::HealthSignal::{CallFailed, CallSucceeded, CheckFailed, CheckPassed};
     use super::*;
 
-    const CHECKED: Settings = Settings {
+    const CHECKED: HealthSettings = HealthSettings {
         unhealthy_after: 2,
         healthy_after: 2,
         passive_failures: 3,
@@ -140,27 +139,27 @@ mod tests {
 
     #[test]
     fn changes_after_consecutive_results() {
-        let passive = Settings { is_checked: false, ..CHECKED };
-        let deaf = Settings { passive_failures: 0, ..CHECKED };
-        let rows: [(Settings, &[Sign], bool); 12] = [
+        let passive = HealthSettings { is_checked: false, ..CHECKED };
+        let deaf = HealthSettings { passive_failures: 0, ..CHECKED };
+        let rows: [(HealthSettings, &[HealthSignal], bool); 12] = [
             (CHECKED, &[CheckFailed], true),
             (CHECKED, &[CheckFailed, CheckFailed], false),
-            (CHECKED, &[CheckFailed, CheckGood, CheckFailed], true),
+            (CHECKED, &[CheckFailed, CheckPassed, CheckFailed], true),
             (CHECKED, &[CallFailed, CallFailed], true),
             (CHECKED, &[CallFailed, CallFailed, CallFailed], false),
-            (CHECKED, &[CallFailed, CallFailed, CallGood, CallFailed], true),
-            (CHECKED, &[CallFailed, CallFailed, CheckGood, CallFailed], false), // only its health check works
-            (CHECKED, &[CheckFailed, CheckFailed, CheckGood], false),
-            (CHECKED, &[CheckFailed, CheckFailed, CheckGood, CallFailed, CheckGood], false),
-            (CHECKED, &[CheckFailed, CheckFailed, CheckGood, CallGood], true),
+            (CHECKED, &[CallFailed, CallFailed, CallSucceeded, CallFailed], true),
+            (CHECKED, &[CallFailed, CallFailed, CheckPassed, CallFailed], false), // only its health check works
+            (CHECKED, &[CheckFailed, CheckFailed, CheckPassed], false),
+            (CHECKED, &[CheckFailed, CheckFailed, CheckPassed, CallFailed, CheckPassed], false),
+            (CHECKED, &[CheckFailed, CheckFailed, CheckPassed, CallSucceeded], true),
             (passive, &[CallFailed, CallFailed, CallFailed], false),
             (deaf, &[CallFailed; 50], true),
         ];
         for (settings, signs, want) in rows {
             let now = Instant::now();
-            let mut health = Health::new(settings);
+            let mut health = HealthTracker::new(settings);
             for sign in signs {
-                health.see(*sign, now);
+                health.record(*sign, now);
             }
             assert_eq!(health.is_up(now), want, "{signs:?}");
         }
@@ -169,17 +168,17 @@ mod tests {
     #[test]
     fn one_broken_path_does_not_make_origins_unhealthy() {
         let now = Instant::now();
-        let mut health = Health::new(CHECKED);
+        let mut health = HealthTracker::new(CHECKED);
         for _ in 0..50 {
-            health.fail(Some(1), now);
+            health.record_failure(Some(1), now);
         }
         assert!(health.is_up(now));
-        health.fail(Some(2), now);
-        health.fail(Some(3), now);
+        health.record_failure(Some(2), now);
+        health.record_failure(Some(3), now);
         assert!(!health.is_up(now));
-        let mut health = Health::new(CHECKED);
+        let mut health = HealthTracker::new(CHECKED);
         for _ in 0..3 {
-            health.fail(None, now);
+            health.record_failure(None, now);
         }
         assert!(!health.is_up(now), "it cannot be reached");
     }
@@ -187,18 +186,18 @@ mod tests {
     #[test]
     fn without_checks_time_gives_it_another_chance_and_one_failure_takes_it() {
         let now = Instant::now();
-        let mut health = Health::new(Settings { is_checked: false, ..CHECKED });
+        let mut health = HealthTracker::new(HealthSettings { is_checked: false, ..CHECKED });
         for want in [None, None, Some(false)] {
-            assert_eq!(health.see(CallFailed, now), want);
+            assert_eq!(health.record(CallFailed, now), want);
         }
         let later = now + Duration::from_secs(10);
         assert!(!health.is_up(later - Duration::from_millis(1)));
         assert!(health.is_up(later));
-        health.see(CallFailed, later);
+        health.record(CallFailed, later);
         assert!(!health.is_up(later), "on probation");
         let much_later = later + Duration::from_secs(10);
-        assert_eq!(health.see(CallGood, much_later), Some(true));
-        health.see(CallFailed, much_later);
+        assert_eq!(health.record(CallSucceeded, much_later), Some(true));
+        health.record(CallFailed, much_later);
         assert!(health.is_up(much_later), "it has proved itself");
     }
 }

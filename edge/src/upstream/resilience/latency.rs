@@ -17,11 +17,10 @@ const GROWTH: f64 = 1.1;
 /// Covers slightly more than 100 s.
 const BUCKETS: usize = 146;
 /// Weights are rescaled before they lose precision.
-const HEAVIEST: f64 = 1e12;
+const MAX_WEIGHT: f64 = 1e12;
 
-/// See the module.
 #[derive(Debug)]
-pub(crate) struct Latency {
+pub(crate) struct LatencyHistogram {
     half_life: Duration,
     /// The time at which a sample has the weight 1.
     since: Instant,
@@ -29,20 +28,20 @@ pub(crate) struct Latency {
     total: f64,
 }
 
-impl Latency {
+impl LatencyHistogram {
     pub(crate) fn new(half_life: Duration, now: Instant) -> Self {
         Self { half_life, since: now, weights: [0.0; BUCKETS], total: 0.0 }
     }
 
     /// The weight of a sample taken now.
-    fn unit(&self, now: Instant) -> f64 {
-        let past = now.saturating_duration_since(self.since).as_secs_f64();
-        (past / self.half_life.as_secs_f64().max(1e-3)).min(1_000.0).exp2()
+    fn sample_weight(&self, now: Instant) -> f64 {
+        let elapsed = now.saturating_duration_since(self.since).as_secs_f64();
+        (elapsed / self.half_life.as_secs_f64().max(1e-3)).min(1_000.0).exp2()
     }
 
-    pub(crate) fn add(&mut self, took: Duration, now: Instant) {
-        let mut unit = self.unit(now);
-        if unit > HEAVIEST {
+    pub(crate) fn record(&mut self, latency: Duration, now: Instant) {
+        let mut unit = self.sample_weight(now);
+        if unit > MAX_WEIGHT {
             for weight in &mut self.weights {
                 *weight /= unit;
             }
@@ -50,7 +49,7 @@ impl Latency {
             self.since = now;
             unit = 1.0;
         }
-        if let Some(weight) = self.weights.get_mut(bucket(took)) {
+        if let Some(weight) = self.weights.get_mut(bucket_index(latency)) {
             *weight += unit;
             self.total += unit;
         }
@@ -58,19 +57,19 @@ impl Latency {
 
     /// The current total weight.
     pub(crate) fn samples(&self, now: Instant) -> f64 {
-        self.total / self.unit(now)
+        self.total / self.sample_weight(now)
     }
 
     /// The latency that this share of samples, from 0 to 1, does not exceed. `None`: no samples.
     pub(crate) fn quantile(&self, share: f64) -> Option<Duration> {
-        let wanted = self.total * share;
+        let target = self.total * share;
         let mut sum = 0.0;
         let mut last = None;
         for (index, weight) in self.weights.iter().enumerate().filter(|(_, weight)| **weight > 0.0)
         {
             sum += weight;
-            last = Some(end(index));
-            if sum >= wanted {
+            last = Some(bucket_end(index));
+            if sum >= target {
                 break;
             }
         }
@@ -78,8 +77,8 @@ impl Latency {
     }
 }
 
-fn bucket(took: Duration) -> usize {
-    let exponent = (took.as_secs_f64() / MIN_SECONDS).max(1.0).log(GROWTH);
+fn bucket_index(latency: Duration) -> usize {
+    let exponent = (latency.as_secs_f64() / MIN_SECONDS).max(1.0).log(GROWTH);
     #[expect(
         clippy::cast_possible_truncation,
         clippy::cast_sign_loss,
@@ -90,14 +89,14 @@ fn bucket(took: Duration) -> usize {
 }
 
 /// The upper end of a bucket.
-fn end(index: usize) -> Duration {
+fn bucket_end(index: usize) -> Duration {
     let exponent = i32::try_from(index).unwrap_or(i32::MAX).saturating_add(1);
     Duration::from_secs_f64(MIN_SECONDS * GROWTH.powi(exponent))
 }
 
 /// A deadline that follows the measured latency.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub(crate) struct Adaptive {
+pub(crate) struct AdaptiveTimeout {
     pub(crate) quantile: f64,
     pub(crate) factor: f64,
     pub(crate) floor: Duration,
@@ -106,9 +105,9 @@ pub(crate) struct Adaptive {
     pub(crate) min_samples: f64,
 }
 
-impl Adaptive {
+impl AdaptiveTimeout {
     /// The current deadline.
-    pub(crate) fn deadline(&self, latency: &Latency, now: Instant) -> Duration {
+    pub(crate) fn deadline(&self, latency: &LatencyHistogram, now: Instant) -> Duration {
         if latency.samples(now) < self.min_samples {
             return self.ceiling;
         }
@@ -134,7 +133,7 @@ mod tests {
         Duration::from_millis(n)
     }
 
-    const ADAPTIVE: Adaptive = Adaptive {
+    const ADAPTIVE: AdaptiveTimeout = AdaptiveTimeout {
         quantile: 0.99,
         factor: 2.0,
         floor: Duration::from_millis(50),
@@ -154,9 +153,9 @@ mod tests {
         ];
         for (samples, want) in rows {
             let now = began();
-            let mut latency = Latency::new(Duration::from_secs(60), now);
+            let mut latency = LatencyHistogram::new(Duration::from_secs(60), now);
             for (took, times) in samples {
-                (0..*times).for_each(|_| latency.add(millis(*took), now));
+                (0..*times).for_each(|_| latency.record(millis(*took), now));
             }
             let (got, want) = (ADAPTIVE.deadline(&latency, now), millis(want));
             assert!(got >= want && got <= want.mul_f64(1.11), "{samples:?}: {got:?}");
@@ -166,10 +165,10 @@ mod tests {
     #[test]
     fn forgets_old_samples() {
         let now = began();
-        let mut latency = Latency::new(Duration::from_secs(1), now);
-        (0..1_000).for_each(|_| latency.add(millis(1_000), now));
+        let mut latency = LatencyHistogram::new(Duration::from_secs(1), now);
+        (0..1_000).for_each(|_| latency.record(millis(1_000), now));
         let later = now + Duration::from_secs(20);
-        (0..1_000).for_each(|_| latency.add(millis(100), later));
+        (0..1_000).for_each(|_| latency.record(millis(100), later));
         let got = ADAPTIVE.deadline(&latency, later);
         assert!(got < millis(250), "{got:?}");
         let much_later = later + Duration::from_secs(20);
@@ -179,10 +178,10 @@ mod tests {
     #[test]
     fn works_after_years() {
         let mut now = began();
-        let mut latency = Latency::new(Duration::from_secs(1), now);
+        let mut latency = LatencyHistogram::new(Duration::from_secs(1), now);
         for _ in 0..1_000 {
             now += Duration::from_secs(86_400);
-            (0..200).for_each(|_| latency.add(millis(100), now));
+            (0..200).for_each(|_| latency.record(millis(100), now));
             let samples = latency.samples(now);
             assert!((199.9..200.1).contains(&samples), "{samples}");
         }
@@ -195,8 +194,8 @@ mod tests {
             share in 0.01_f64..1.0,
         ) {
             let now = began();
-            let mut latency = Latency::new(Duration::from_secs(60), now);
-            took.iter().for_each(|took| latency.add(millis(*took), now));
+            let mut latency = LatencyHistogram::new(Duration::from_secs(60), now);
+            took.iter().for_each(|took| latency.record(millis(*took), now));
             took.sort_unstable();
             let wanted = took.len() as f64 * share;
             let rank = (1..took.len()).find(|rank| *rank as f64 >= wanted);

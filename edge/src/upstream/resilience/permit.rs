@@ -2,7 +2,7 @@
 //!
 //! Most of that time the edge waits for the origin. While it waits for a slow client instead, other
 //! requests can use the permit: [`crate::upstream::resilience::bulkhead`] then exchanges it for one
-//! of the margin.
+//! from the slow pool.
 
 use std::mem;
 use std::sync::{Arc, Weak};
@@ -13,76 +13,76 @@ use tokio::sync::OwnedSemaphorePermit;
 
 /// The permit for one request; returned on drop.
 #[derive(Debug)]
-pub(crate) struct Permit {
-    /// Until its body first waits for the client.
-    own: Option<Permits>,
-    /// From then on.
+pub(crate) struct BulkheadPermit {
+    /// Set until the body first waits for the client.
+    exclusive: Option<Permits>,
+    /// Set from then on, so that the bulkhead can exchange the permits.
     shared: Option<Arc<Mutex<State>>>,
 }
 
-/// The permit, and that of its kind.
+/// The general permit, and the upload or background permit, if any.
 type Permits = (OwnedSemaphorePermit, Option<OwnedSemaphorePermit>);
 
 /// The bulkhead's reference to a permit, which it may exchange.
 #[derive(Debug)]
-pub(crate) struct Seen(Weak<Mutex<State>>);
+pub(crate) struct PermitHandle(Weak<Mutex<State>>);
 
 #[derive(Debug)]
 struct State {
     permits: Permits,
-    /// Earlier time in which the client did not read available data.
+    /// Accumulated time in which the client did not read available data.
     idle: Duration,
-    /// Start of the current such time.
+    /// Start of the current wait for the client.
     idle_since: Option<Instant>,
 }
 
 impl State {
-    fn idle(&self, now: Instant) -> Duration {
+    fn idle_time(&self, now: Instant) -> Duration {
         let since = self.idle_since.map(|since| now.saturating_duration_since(since));
         self.idle + since.unwrap_or_default()
     }
 }
 
-impl Permit {
-    pub(crate) fn new(permit: OwnedSemaphorePermit, of_kind: Option<OwnedSemaphorePermit>) -> Self {
-        Self { own: Some((permit, of_kind)), shared: None }
+impl BulkheadPermit {
+    pub(crate) fn new(permit: OwnedSemaphorePermit, kind_permit: Option<OwnedSemaphorePermit>) -> Self {
+        Self { exclusive: Some((permit, kind_permit)), shared: None }
     }
 
-    /// Reports available data: until more is requested, the edge waits for the client. From the
-    /// first call on, the bulkhead sees this permit.
-    pub(crate) fn rests(&mut self, now: Instant) -> Option<Seen> {
-        if let Some(permits) = self.own.take() {
+    /// Reports available data: until more is requested, the edge waits for the client. The first
+    /// call returns a handle for the bulkhead.
+    pub(crate) fn mark_waiting_for_client(&mut self, now: Instant) -> Option<PermitHandle> {
+        if let Some(permits) = self.exclusive.take() {
             let state = State { permits, idle: Duration::ZERO, idle_since: Some(now) };
-            return Some(Seen(Arc::downgrade(self.shared.insert(Arc::new(Mutex::new(state))))));
+            return Some(PermitHandle(Arc::downgrade(self.shared.insert(Arc::new(Mutex::new(state))))));
         }
         let mut state = self.shared.as_ref()?.lock();
-        (state.idle, state.idle_since) = (state.idle(now), Some(now));
+        (state.idle, state.idle_since) = (state.idle_time(now), Some(now));
         None
     }
 
     /// Reports that the client wants more data: the edge waits for the origin.
-    pub(crate) fn goes_on(&self, now: Instant) {
+    pub(crate) fn mark_waiting_for_origin(&self, now: Instant) {
         if let Some(mut state) = self.shared.as_ref().map(|state| state.lock()) {
-            (state.idle, state.idle_since) = (state.idle(now), None);
+            (state.idle, state.idle_since) = (state.idle_time(now), None);
         }
     }
 }
 
-impl Seen {
-    /// Exchanges it for one of `margin` if it has waited `slow_after` for its client in total. `true`: the
-    /// bulkhead can forget this permit.
-    pub(crate) fn exchange(
+impl PermitHandle {
+    /// Exchanges the permit for one from `slow_pool` if it has waited `slow_after` for its client
+    /// in total. `true`: the bulkhead can drop this handle.
+    pub(crate) fn move_if_slow(
         &self,
-        margin: impl Fn() -> Option<OwnedSemaphorePermit>,
+        slow_pool: impl Fn() -> Option<OwnedSemaphorePermit>,
         slow_after: Duration,
         now: Instant,
     ) -> bool {
-        let Some(place) = self.0.upgrade() else { return true };
-        let mut state = place.lock();
-        if state.idle(now) < slow_after {
+        let Some(shared) = self.0.upgrade() else { return true };
+        let mut state = shared.lock();
+        if state.idle_time(now) < slow_after {
             return false;
         }
-        let other = margin().map(|permit| mem::replace(&mut state.permits, (permit, None)));
-        other.is_some()
+        let replaced = slow_pool().map(|permit| mem::replace(&mut state.permits, (permit, None)));
+        replaced.is_some()
     }
 }

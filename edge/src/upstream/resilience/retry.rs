@@ -1,7 +1,7 @@
 //! Decides whether a failed request is retried, at the same origin or another one.
 //!
-//! Others decide about the pause ([`crate::upstream::resilience::backoff`]) and the load of the
-//! origin ([`crate::upstream::resilience::budget`]).
+//! The delay ([`crate::upstream::resilience::backoff`]) and the retry budget
+//! ([`crate::upstream::resilience::budget`]) are handled separately.
 //!
 //! # Invariants
 //! - A request that may have been executed is only retried if it is repeatable.
@@ -11,65 +11,63 @@ use http::{HeaderMap, StatusCode};
 use meridian_edge_rules::cache_control::CacheControl;
 
 use crate::error::FetchError;
-use crate::upstream::resilience::guard::Retry;
+use crate::upstream::resilience::guard::RetryPolicy;
 
 /// The result of an attempt.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Ended<'a> {
-    Answered(StatusCode, &'a HeaderMap),
+pub(crate) enum AttemptResult<'a> {
+    Response(StatusCode, &'a HeaderMap),
     Failed(&'a FetchError),
 }
 
 /// The relevant facts about the request.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Tries {
+pub(crate) struct RetryContext {
     /// Whether retries are enabled.
-    pub(crate) is_on: bool,
+    pub(crate) is_enabled: bool,
     /// Retries so far.
     pub(crate) retries: u32,
     /// Whether it is repeatable.
     pub(crate) is_repeatable: bool,
     /// Whether there is another origin that was not tried yet.
     pub(crate) has_others: bool,
-    /// Whether a client waits that has no stale alternative.
+    /// Whether a client is waiting that has no stale response to fall back on.
     pub(crate) is_needed: bool,
 }
 
-/// The decision.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Next {
+pub(crate) enum RetryDecision {
     /// Use this result.
     Stop,
-    /// Try the next origin at once: the last one has seen nothing of the request.
-    Elsewhere,
-    /// Retry after a pause and within the budget.
-    Again,
+    /// Try the next origin immediately: nothing was sent to the last one.
+    Failover,
+    /// Retry after a backoff and within the budget.
+    Retry,
 }
 
-/// See the module.
-pub(crate) fn next(retry: &Retry, tries: &Tries, ended: Ended<'_>) -> Next {
-    let is_again = match ended {
-        Ended::Answered(status, fields) => {
+pub(crate) fn decide_retry(retry: &RetryPolicy, context: &RetryContext, result: AttemptResult<'_>) -> RetryDecision {
+    let is_retryable = match result {
+        AttemptResult::Response(status, headers) => {
             let is_listed = retry.statuses.contains(&status.as_u16());
-            is_listed && tries.is_repeatable && !is_meant(fields)
+            is_listed && context.is_repeatable && !is_intentional(headers)
         }
-        Ended::Failed(error) if error.nothing_was_sent() && tries.has_others => {
-            return Next::Elsewhere;
+        AttemptResult::Failed(error) if error.nothing_was_sent() && context.has_others => {
+            return RetryDecision::Failover;
         }
-        Ended::Failed(error) => match error {
+        AttemptResult::Failed(error) => match error {
             FetchError::ConnectionRefused { .. }
             | FetchError::ConnectionTimeout { .. }
             | FetchError::DnsError { .. }
-            | FetchError::NoTls { .. } => true,
-            FetchError::ConnectionTerminated { .. } => tries.is_repeatable,
-            FetchError::HttpResponseTimeout { .. } => tries.is_repeatable && retry.timeouts,
+            | FetchError::TlsHandshake { .. } => true,
+            FetchError::ConnectionTerminated { .. } => context.is_repeatable,
+            FetchError::HttpResponseTimeout { .. } => context.is_repeatable && retry.timeouts,
             FetchError::ConnectionLimitReached { .. }
             | FetchError::DestinationUnavailable { .. }
             | FetchError::ConnectionWriteTimeout { .. }
             | FetchError::HttpResponseIncomplete { .. }
             | FetchError::HttpResponseHeaderSectionSize { .. }
             | FetchError::HttpProtocolError { .. }
-            | FetchError::BucketRefused { .. }
+            | FetchError::BucketRejected { .. }
             | FetchError::RequestTooLarge { .. }
             | FetchError::HttpRequestError { .. }
             | FetchError::SharedFailure { .. }
@@ -77,17 +75,17 @@ pub(crate) fn next(retry: &Retry, tries: &Tries, ended: Ended<'_>) -> Next {
             | FetchError::Cancelled => false,
         },
     };
-    let may = tries.is_on && tries.is_needed && tries.retries < retry.retries;
-    if is_again && may { Next::Again } else { Next::Stop }
+    let is_allowed = context.is_enabled && context.is_needed && context.retries < retry.retries;
+    if is_retryable && is_allowed { RetryDecision::Retry } else { RetryDecision::Stop }
 }
 
 /// Whether an error response is probably intended by the origin, not produced by a broken proxy: it
 /// has validators or an explicit lifetime.
-fn is_meant(fields: &HeaderMap) -> bool {
-    let said = CacheControl::of(fields);
-    let lifetime = said.s_maxage.or(said.max_age);
-    let has_validators = fields.contains_key(ETAG) || fields.contains_key(LAST_MODIFIED);
-    has_validators || lifetime.map_or(fields.contains_key(EXPIRES), |time| !time.is_zero())
+fn is_intentional(headers: &HeaderMap) -> bool {
+    let directives = CacheControl::of(headers);
+    let lifetime = directives.s_maxage.or(directives.max_age);
+    let has_validators = headers.contains_key(ETAG) || headers.contains_key(LAST_MODIFIED);
+    has_validators || lifetime.map_or(headers.contains_key(EXPIRES), |time| !time.is_zero())
 }
 
 #[cfg(test)]
@@ -114,63 +112,63 @@ mod tests {
 
     #[test]
     fn decides_about_retries() {
-        use Next::{Again, Elsewhere, Stop};
+        use RetryDecision::{Retry, Failover, Stop};
         let [refused, late, full, open, of_client, broken] = &errors();
         let none = HeaderMap::new();
-        let status = |code| Ended::Answered(StatusCode::from_u16(code).unwrap(), &none);
-        let tries = Tries {
-            is_on: true,
+        let status = |code| AttemptResult::Response(StatusCode::from_u16(code).unwrap(), &none);
+        let tries = RetryContext {
+            is_enabled: true,
             retries: 0,
             is_repeatable: true,
             has_others: false,
             is_needed: true,
         };
-        let post = Tries { is_repeatable: false, ..tries };
-        let others = Tries { has_others: true, ..tries };
-        let post_others = Tries { has_others: true, ..post };
-        let off = Tries { is_on: false, ..tries };
-        let off_others = Tries { has_others: true, ..off };
-        let covered = Tries { is_needed: false, ..tries };
-        let spent = Tries { retries: 2, ..tries };
+        let post = RetryContext { is_repeatable: false, ..tries };
+        let others = RetryContext { has_others: true, ..tries };
+        let post_others = RetryContext { has_others: true, ..post };
+        let off = RetryContext { is_enabled: false, ..tries };
+        let off_others = RetryContext { has_others: true, ..off };
+        let covered = RetryContext { is_needed: false, ..tries };
+        let spent = RetryContext { retries: 2, ..tries };
         let rows = [
-            (tries, status(503), Again),
+            (tries, status(503), Retry),
             (tries, status(500), Stop),
             (tries, status(200), Stop),
             (post, status(503), Stop),
-            (others, status(503), Again),
+            (others, status(503), Retry),
             (off, status(503), Stop),
             (covered, status(503), Stop),
             (spent, status(503), Stop),
-            (tries, Ended::Failed(refused), Again),
-            (post, Ended::Failed(refused), Again), // nothing was sent
-            (others, Ended::Failed(refused), Elsewhere),
-            (post_others, Ended::Failed(refused), Elsewhere),
-            (off, Ended::Failed(refused), Stop),
-            (off_others, Ended::Failed(refused), Elsewhere),
-            (covered, Ended::Failed(refused), Stop),
-            (spent, Ended::Failed(refused), Stop),
-            (tries, Ended::Failed(late), Stop), // a retry would slow the origin down further
-            (others, Ended::Failed(late), Stop),
-            (tries, Ended::Failed(full), Stop),
-            (others, Ended::Failed(full), Elsewhere),
-            (tries, Ended::Failed(open), Stop),
-            (others, Ended::Failed(open), Elsewhere),
-            (others, Ended::Failed(of_client), Stop),
-            (others, Ended::Failed(broken), Stop),
+            (tries, AttemptResult::Failed(refused), Retry),
+            (post, AttemptResult::Failed(refused), Retry), // nothing was sent
+            (others, AttemptResult::Failed(refused), Failover),
+            (post_others, AttemptResult::Failed(refused), Failover),
+            (off, AttemptResult::Failed(refused), Stop),
+            (off_others, AttemptResult::Failed(refused), Failover),
+            (covered, AttemptResult::Failed(refused), Stop),
+            (spent, AttemptResult::Failed(refused), Stop),
+            (tries, AttemptResult::Failed(late), Stop), // a retry would slow the origin down further
+            (others, AttemptResult::Failed(late), Stop),
+            (tries, AttemptResult::Failed(full), Stop),
+            (others, AttemptResult::Failed(full), Failover),
+            (tries, AttemptResult::Failed(open), Stop),
+            (others, AttemptResult::Failed(open), Failover),
+            (others, AttemptResult::Failed(of_client), Stop),
+            (others, AttemptResult::Failed(broken), Stop),
         ];
-        let retry = Retry {
+        let retry = RetryPolicy {
             enabled: None,
             retries: 2,
             statuses: vec![502, 503, 504],
             timeouts: false,
-            backoff: backoff::Settings { base: ZERO, most: ZERO },
+            backoff: backoff::BackoffSettings { base: ZERO, max: ZERO },
         };
         for (row, (tries, ended, want)) in rows.into_iter().enumerate() {
-            assert_eq!(next(&retry, &tries, ended), want, "row {row}: {tries:?} {ended:?}");
+            assert_eq!(decide_retry(&retry, &tries, ended), want, "row {row}: {tries:?} {ended:?}");
         }
-        let patient = Retry { timeouts: true, ..retry };
-        assert_eq!(next(&patient, &tries, Ended::Failed(late)), Again);
-        assert_eq!(next(&patient, &post, Ended::Failed(late)), Stop);
+        let patient = RetryPolicy { timeouts: true, ..retry };
+        assert_eq!(decide_retry(&patient, &tries, AttemptResult::Failed(late)), Retry);
+        assert_eq!(decide_retry(&patient, &post, AttemptResult::Failed(late)), Stop);
     }
 
     #[test]
@@ -187,7 +185,7 @@ mod tests {
         ];
         for (name, value, want) in rows {
             let fields = [(name.parse().unwrap(), value.parse().unwrap())];
-            assert_eq!(is_meant(&HeaderMap::from_iter(fields)), want, "{name}: {value}");
+            assert_eq!(is_intentional(&HeaderMap::from_iter(fields)), want, "{name}: {value}");
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Detects a silent origin, which answers no request at all.
 //!
-//! How long clients wait for it is decided in [`crate::upstream::stale_patience`].
+//! How long clients wait for it is decided in [`crate::upstream::stale_timeout`].
 //!
 //! # Invariants
 //! - Any response ends the silence.
@@ -12,41 +12,41 @@ use std::time::Instant;
 /// Time of the last response, and of the oldest request that waited too long since then. In
 /// milliseconds since the start, plus one; 0: never.
 #[derive(Debug)]
-pub(crate) struct Silence {
-    known: Instant,
-    answered: AtomicU64,
-    overdue: AtomicU64,
+pub(crate) struct SilenceDetector {
+    base: Instant,
+    last_response: AtomicU64,
+    last_timeout: AtomicU64,
 }
 
-impl Silence {
+impl SilenceDetector {
     pub(crate) fn new(now: Instant) -> Self {
-        Self { known: now, answered: AtomicU64::new(0), overdue: AtomicU64::new(0) }
+        Self { base: now, last_response: AtomicU64::new(0), last_timeout: AtomicU64::new(0) }
     }
 
     /// Records a response.
-    pub(crate) fn ends(&self, now: Instant) {
-        self.answered.fetch_max(self.at(now), Ordering::Relaxed);
+    pub(crate) fn record_response(&self, now: Instant) {
+        self.last_response.fetch_max(self.to_millis(now), Ordering::Relaxed);
     }
 
-    /// Records that a request from `since` has waited for too long.
-    pub(crate) fn begins(&self, since: Instant) {
-        self.overdue.fetch_max(self.at(since), Ordering::Relaxed);
+    /// Records that a request sent at `since` has waited for too long.
+    pub(crate) fn record_timeout(&self, since: Instant) {
+        self.last_timeout.fetch_max(self.to_millis(since), Ordering::Relaxed);
     }
 
-    /// Whether there was no response since then.
-    pub(crate) fn lasts_since(&self, since: Instant) -> bool {
-        self.answered.load(Ordering::Relaxed) <= self.at(since)
+    /// Whether no response has arrived after `since`.
+    pub(crate) fn is_silent_since(&self, since: Instant) -> bool {
+        self.last_response.load(Ordering::Relaxed) <= self.to_millis(since)
     }
 
     /// Whether a request waited for too long, without any response since.
-    pub(crate) fn is_known(&self) -> bool {
-        let overdue = self.overdue.load(Ordering::Relaxed);
-        overdue > 0 && overdue >= self.answered.load(Ordering::Relaxed)
+    pub(crate) fn is_confirmed(&self) -> bool {
+        let last_timeout = self.last_timeout.load(Ordering::Relaxed);
+        last_timeout > 0 && last_timeout >= self.last_response.load(Ordering::Relaxed)
     }
 
-    fn at(&self, time: Instant) -> u64 {
-        let since = time.saturating_duration_since(self.known);
-        u64::try_from(since.as_millis()).unwrap_or(u64::MAX - 1) + 1
+    fn to_millis(&self, time: Instant) -> u64 {
+        let elapsed = time.saturating_duration_since(self.base);
+        u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX - 1) + 1
     }
 }
 
@@ -61,15 +61,15 @@ mod tests {
     fn starts_after_a_long_wait_and_ends_with_a_response() {
         let known = Instant::now();
         let at = |n| known + Duration::from_millis(n);
-        let silence = Silence::new(known);
-        assert!(!silence.is_known(), "nobody has asked");
-        silence.ends(at(10));
-        assert!(!silence.lasts_since(at(5)) && silence.lasts_since(at(20)));
-        silence.begins(at(20));
-        assert!(silence.is_known());
-        silence.ends(at(1_000));
-        assert!(!silence.is_known() && !silence.lasts_since(at(20)));
-        silence.begins(at(900));
-        assert!(!silence.is_known(), "others were answered meanwhile");
+        let silence = SilenceDetector::new(known);
+        assert!(!silence.is_confirmed(), "nobody has asked");
+        silence.record_response(at(10));
+        assert!(!silence.is_silent_since(at(5)) && silence.is_silent_since(at(20)));
+        silence.record_timeout(at(20));
+        assert!(silence.is_confirmed());
+        silence.record_response(at(1_000));
+        assert!(!silence.is_confirmed() && !silence.is_silent_since(at(20)));
+        silence.record_timeout(at(900));
+        assert!(!silence.is_confirmed(), "others were answered meanwhile");
     }
 }

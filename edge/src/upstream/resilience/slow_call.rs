@@ -7,15 +7,15 @@ use tokio::time::timeout_at;
 
 use crate::sys::clock::Clock;
 use crate::upstream::resilience::deadline::Deadline;
-use crate::upstream::resilience::guard::Call;
+use crate::upstream::resilience::guard::UpstreamCall;
 
 /// The time limits of one call.
 pub(crate) struct CallTimer<'a> {
-    pub(crate) began: Instant,
+    pub(crate) started_at: Instant,
     pub(crate) deadline: Deadline,
     /// `None`: the call is not timed, or was reported.
     pub(crate) slow_at: Option<Instant>,
-    pub(crate) call: &'a mut Call,
+    pub(crate) call: &'a mut UpstreamCall,
     pub(crate) clock: &'a dyn Clock,
 }
 
@@ -28,8 +28,8 @@ impl CallTimer<'_> {
         }
     }
 
-    /// Like [`Deadline::bound`]. Only the earlier of the two timers runs.
-    pub(crate) async fn bound<F: Future>(
+    /// Like [`Deadline::timeout`]. Only the earlier of the two timers runs.
+    pub(crate) async fn timeout<F: Future>(
         &mut self,
         deadline: Deadline,
         now: Instant,
@@ -41,14 +41,14 @@ impl CallTimer<'_> {
         {
             return Ok(output);
         }
-        deadline.bound(now, limit, step).await
+        deadline.timeout(now, limit, step).await
     }
 
     async fn wait_until_slow<F: Future>(&mut self, step: Pin<&mut F>) -> Option<F::Output> {
         let output = timeout_at(self.slow_at?.into(), step).await.ok();
         if output.is_none() {
             self.slow_at = None;
-            self.call.is_slow(self.clock.mono());
+            self.call.report_slow(self.clock.mono());
         }
         output
     }

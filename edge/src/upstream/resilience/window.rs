@@ -11,39 +11,39 @@ const SLOTS: usize = 10;
 
 /// `K` counters over the window.
 #[derive(Debug, Clone)]
-pub(crate) struct Window<const K: usize> {
-    began: Instant,
-    /// The counters of one slot.
+pub(crate) struct SlidingWindow<const K: usize> {
+    started_at: Instant,
+    /// The duration of one slot.
     width: Duration,
     slots: [Slot<K>; SLOTS],
 }
 
 #[derive(Debug, Clone, Copy)]
 struct Slot<const K: usize> {
-    /// The time interval of the slot.
-    stretch: u64,
+    /// The number of the time interval that the slot covers.
+    period: u64,
     counts: [u32; K],
 }
 
-impl<const K: usize> Window<K> {
+impl<const K: usize> SlidingWindow<K> {
     pub(crate) fn new(span: Duration, now: Instant) -> Self {
         let slots = u32::try_from(SLOTS).unwrap_or(u32::MAX);
         let width = (span / slots).max(Duration::from_millis(1));
-        Self { began: now, width, slots: [Slot { stretch: 0, counts: [0; K] }; SLOTS] }
+        Self { started_at: now, width, slots: [Slot { period: 0, counts: [0; K] }; SLOTS] }
     }
 
-    fn stretch(&self, now: Instant) -> u64 {
-        let since = now.saturating_duration_since(self.began).as_nanos();
-        u64::try_from(since / self.width.as_nanos().max(1)).unwrap_or(u64::MAX)
+    fn period_at(&self, now: Instant) -> u64 {
+        let elapsed = now.saturating_duration_since(self.started_at).as_nanos();
+        u64::try_from(elapsed / self.width.as_nanos().max(1)).unwrap_or(u64::MAX)
     }
 
     /// Adds `n` to the counter `kind`.
-    pub(crate) fn add(&mut self, kind: usize, n: u32, now: Instant) {
-        let stretch = self.stretch(now);
-        let index = usize::try_from(stretch % SLOTS as u64).unwrap_or_default();
+    pub(crate) fn increment(&mut self, kind: usize, n: u32, now: Instant) {
+        let period = self.period_at(now);
+        let index = usize::try_from(period % SLOTS as u64).unwrap_or_default();
         let Some(slot) = self.slots.get_mut(index) else { return };
-        if slot.stretch != stretch {
-            *slot = Slot { stretch, counts: [0; K] };
+        if slot.period != period {
+            *slot = Slot { period, counts: [0; K] };
         }
         if let Some(count) = slot.counts.get_mut(kind) {
             *count = count.saturating_add(n);
@@ -52,10 +52,10 @@ impl<const K: usize> Window<K> {
 
     /// The sums over the window.
     pub(crate) fn sums(&self, now: Instant) -> [u32; K] {
-        let newest = self.stretch(now);
+        let newest = self.period_at(now);
         let mut sums = [0; K];
-        let remembered = |slot: &&Slot<K>| newest.saturating_sub(slot.stretch) < SLOTS as u64;
-        for slot in self.slots.iter().filter(remembered) {
+        let is_live = |slot: &&Slot<K>| newest.saturating_sub(slot.period) < SLOTS as u64;
+        for slot in self.slots.iter().filter(is_live) {
             for (sum, count) in sums.iter_mut().zip(slot.counts) {
                 *sum = u32::saturating_add(*sum, count);
             }
@@ -73,9 +73,9 @@ mod tests {
     fn counts_expire_after_the_window() {
         let began = Instant::now();
         let at = |millis| began + Duration::from_millis(millis);
-        let mut window = Window::<2>::new(Duration::from_secs(10), began);
-        window.add(0, 3, at(0));
-        window.add(1, 1, at(5_500));
+        let mut window = SlidingWindow::<2>::new(Duration::from_secs(10), began);
+        window.increment(0, 3, at(0));
+        window.increment(1, 1, at(5_500));
         let rows = [
             (5_500, [3, 1]),
             (9_999, [3, 1]),
@@ -87,9 +87,9 @@ mod tests {
         for (millis, want) in rows {
             assert_eq!(window.sums(at(millis)), want, "{millis}");
         }
-        window.add(0, 1, at(10_000)); // reuses the slot of second 0
+        window.increment(0, 1, at(10_000)); // reuses the slot of second 0
         assert_eq!(window.sums(at(10_000)), [1, 1]);
-        window.add(0, u32::MAX, at(10_000));
+        window.increment(0, u32::MAX, at(10_000));
         assert_eq!(window.sums(at(10_000))[0], u32::MAX, "it saturates");
     }
 }

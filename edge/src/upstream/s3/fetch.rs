@@ -9,68 +9,68 @@ use tokio_util::task::TaskTracker;
 
 use crate::error::FetchError;
 use crate::upstream::Upstream;
-use crate::upstream::exchange::{Failed, Lease, exchange, failure};
+use crate::upstream::exchange::{ExchangeFailure, ConnectionLease, send_request, map_exchange_error};
 use crate::upstream::request::OriginRequest;
 use crate::upstream::resilience::deadline::Deadline;
-use crate::upstream::resilience::permit::Permit;
+use crate::upstream::resilience::permit::BulkheadPermit;
 use crate::upstream::resilience::slow_call::CallTimer;
 use crate::upstream::s3::Bucket;
 use crate::upstream::s3::response::{
     filter_error_headers, filter_object_headers, is_directory, is_listing, map_error,
 };
 
-/// The largest body of an error.
-const MAX_ERROR: usize = 64 << 10;
+/// Max size of an error body.
+const MAX_ERROR_SIZE: usize = 64 << 10;
 
 /// Like [`exchange`], for the `bucket` of `upstream`. Errors have no body.
 pub(crate) async fn fetch_object(
     bucket: &Bucket,
     upstream: &Arc<Upstream>,
     core: usize,
-    permit: Permit,
+    permit: BulkheadPermit,
     mut request: OriginRequest<'_>,
     timer: &mut CallTimer<'_>,
     tasks: &TaskTracker,
-) -> Result<(Response<()>, Lease), Failed> {
-    let refused = |cause| FetchError::BucketRefused { upstream: upstream.name.clone(), cause };
+) -> Result<(Response<()>, ConnectionLease), ExchangeFailure> {
+    let rejected = |cause| FetchError::BucketRejected { upstream: upstream.name.clone(), cause };
     let sign = |request: &OriginRequest<'_>| {
         bucket.sign_request(&upstream.authority, upstream.clock.now().wall, request)
     };
     let signed = sign(&request)?;
     let (mut response, mut lease) =
-        exchange(upstream, core, permit, signed, &|_, _| {}, timer, tasks).await?;
-    // Only the body tells a missing object from a wrong key or bucket.
+        send_request(upstream, core, permit, signed, &|_, _| {}, timer, tasks).await?;
+    // Only the body distinguishes a missing object from a wrong key or bucket.
     let needs_code =
         request.method == Method::HEAD && matches!(response.status().as_u16(), 400 | 403 | 404);
     if needs_code || has_ignored_if_range(&request, &response) {
-        request.fields.remove(&header::IF_RANGE);
-        request.fields.remove(&header::RANGE);
+        request.headers.remove(&header::IF_RANGE);
+        request.headers.remove(&header::RANGE);
         if needs_code {
             request.method = Method::GET;
-            request.fields.set(&header::RANGE, &HeaderValue::from_static("bytes=0-0"));
+            request.headers.set(&header::RANGE, &HeaderValue::from_static("bytes=0-0"));
         }
-        let (first, signed) = (response.status(), sign(&request)?);
+        let (first_status, signed) = (response.status(), sign(&request)?);
         let permit = lease.into_permit(upstream.clock.mono());
         upstream.counters.requests.fetch_add(1, Ordering::Relaxed);
         (response, lease) =
-            exchange(upstream, core, permit, signed, &|_, _| {}, timer, tasks).await?;
+            send_request(upstream, core, permit, signed, &|_, _| {}, timer, tasks).await?;
         if needs_code && response.status().is_success() {
             // The object is new, or the client's range was at fault.
             *response.status_mut() =
-                if first == StatusCode::FORBIDDEN { StatusCode::NOT_FOUND } else { first };
+                if first_status == StatusCode::FORBIDDEN { StatusCode::NOT_FOUND } else { first_status };
         }
     }
     let status =
         if is_directory(response.headers()) { StatusCode::NOT_FOUND } else { response.status() };
     if status.is_success() && is_listing(response.headers()) {
         return Err(
-            refused("XML without an ETag, which is no object: check s3.style".to_owned()).into()
+            rejected("XML without an ETag, which is no object: check s3.style".to_owned()).into()
         );
     } else if status.is_success() || status == StatusCode::NOT_MODIFIED {
         *response.headers_mut() = filter_object_headers(response.headers());
     } else {
         let body = read_error(upstream, &mut lease, timer.deadline).await?;
-        *response.status_mut() = map_error(status, &body).map_err(refused)?;
+        *response.status_mut() = map_error(status, &body).map_err(rejected)?;
         *response.headers_mut() = filter_error_headers(response.headers());
     }
     Ok((response, lease))
@@ -81,15 +81,15 @@ fn has_ignored_if_range(request: &OriginRequest<'_>, response: &Response<()>) ->
     let is_current = |value: &[u8]| {
         [header::ETAG, header::LAST_MODIFIED]
             .iter()
-            .any(|name| response.headers().get(name).is_some_and(|own| own == value))
+            .any(|name| response.headers().get(name).is_some_and(|current| current == value))
     };
     matches!(response.status(), StatusCode::PARTIAL_CONTENT | StatusCode::RANGE_NOT_SATISFIABLE)
-        && !request.fields.get_all("if-range").all(is_current)
+        && !request.headers.get_all("if-range").all(is_current)
 }
 
 async fn read_error(
     upstream: &Upstream,
-    lease: &mut Lease,
+    lease: &mut ConnectionLease,
     deadline: Deadline,
 ) -> Result<Vec<u8>, FetchError> {
     let reading = async {
@@ -97,9 +97,9 @@ async fn read_error(
         while !lease.is_end_stream()
             && let Some(frame) = poll_fn(|context| lease.poll_frame(context)).await
         {
-            let frame = frame.map_err(|broken| failure(upstream, broken))?;
+            let frame = frame.map_err(|error| map_exchange_error(upstream, error))?;
             body.extend_from_slice(&frame.into_data().unwrap_or_default());
-            if body.len() > MAX_ERROR {
+            if body.len() > MAX_ERROR_SIZE {
                 let reason = "its error document is larger than 64KiB";
                 return Err(FetchError::HttpProtocolError {
                     upstream: upstream.name.clone(),
@@ -109,7 +109,7 @@ async fn read_error(
         }
         Ok(body)
     };
-    let read = deadline.bound(upstream.clock.mono(), upstream.limits.between_bytes, reading).await;
+    let read = deadline.timeout(upstream.clock.mono(), upstream.limits.between_bytes, reading).await;
     read.map_err(|limit| FetchError::HttpResponseTimeout {
         upstream: upstream.name.clone(),
         limit,

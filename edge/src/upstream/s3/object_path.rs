@@ -1,4 +1,4 @@
-//! From the path of a client to the name of an object: decoded once, and encoded once.
+//! Maps a client's path to an object name: decoded once, and encoded once.
 
 use std::borrow::Cow;
 
@@ -8,12 +8,12 @@ use percent_encoding::{
 
 use crate::http::unkeyed_input::is_ambiguous;
 
-/// What Signature Version 4 encodes in a path.
-const IN_REQUESTS: &AsciiSet =
+/// The characters that Signature Version 4 encodes in a path.
+const REQUEST_ENCODE_SET: &AsciiSet =
     &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~').remove(b'/');
 
-/// Leaves what is common in file names, so that most hits allocate nothing.
-const IN_KEYS: &AsciiSet = &IN_REQUESTS
+/// Does not encode characters that are common in file names, so that most hits allocate nothing.
+const KEY_ENCODE_SET: &AsciiSet = &REQUEST_ENCODE_SET
     .remove(b'+')
     .remove(b'@')
     .remove(b'(')
@@ -35,19 +35,20 @@ pub(crate) fn is_directory(path: &str) -> bool {
 }
 
 pub(super) fn encode_name(name: &str) -> PercentEncode<'_> {
-    utf8_percent_encode(name, IN_REQUESTS)
+    utf8_percent_encode(name, REQUEST_ENCODE_SET)
 }
 
-/// One spelling for all normalized paths that name the same object, such as `/a+b` and `/a%2Bb`.
+/// One canonical form for all normalized paths that name the same object, such as `/a+b` and
+/// `/a%2Bb`.
 pub(crate) fn fold_path(path: &str) -> Cow<'_, str> {
     match decode_path(path) {
-        Some(Cow::Borrowed(plain)) => utf8_percent_encode(plain, IN_KEYS).into(),
+        Some(Cow::Borrowed(plain)) => utf8_percent_encode(plain, KEY_ENCODE_SET).into(),
         Some(Cow::Owned(_)) => fold_prefix(path).into(),
         None => path.into(),
     }
 }
 
-/// The same for the start of a path, which may end within a character or a segment.
+/// Like `fold_path` for a prefix, which may end within a character or a segment.
 pub(crate) fn fold_prefix(prefix: &str) -> String {
-    percent_encoding::percent_encode(&Cow::from(percent_decode_str(prefix)), IN_KEYS).to_string()
+    percent_encoding::percent_encode(&Cow::from(percent_decode_str(prefix)), KEY_ENCODE_SET).to_string()
 }

@@ -1,9 +1,9 @@
-//! What clients and the cache see of a bucket's response.
+//! Filters the headers and maps the errors of a bucket's response.
 
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 
 /// Other headers describe the store: owners, versions, encryption keys and request IDs.
-static KEPT: [HeaderName; 14] = [
+static ALLOWED_HEADERS: [HeaderName; 14] = [
     header::ACCEPT_RANGES,
     header::AGE,
     header::CACHE_CONTROL,
@@ -20,24 +20,24 @@ static KEPT: [HeaderName; 14] = [
     header::RETRY_AFTER,
 ];
 
-/// The longest error code that is logged.
+/// Max length of a logged error code.
 const MAX_CODE: usize = 64;
 
 pub(super) fn filter_object_headers(headers: &HeaderMap) -> HeaderMap {
-    let kept = headers.iter().filter_map(|(name, value)| match name.as_str() {
+    let allowed = headers.iter().filter_map(|(name, value)| match name.as_str() {
         "x-amz-meta-surrogate-key" => {
             Some((HeaderName::from_static("surrogate-key"), value.clone()))
         }
-        _ => KEPT.contains(name).then(|| (name.clone(), value.clone())),
+        _ => ALLOWED_HEADERS.contains(name).then(|| (name.clone(), value.clone())),
     });
-    kept.collect()
+    allowed.collect()
 }
 
 /// The headers of an error without its body.
 pub(super) fn filter_error_headers(headers: &HeaderMap) -> HeaderMap {
     let names = [header::DATE, header::CONTENT_RANGE, header::RETRY_AFTER].into_iter();
-    let kept = names.filter_map(|name| headers.get(&name).map(|value| (name, value.clone())));
-    kept.chain([(header::CONTENT_LENGTH, HeaderValue::from_static("0"))]).collect()
+    let allowed = names.filter_map(|name| headers.get(&name).map(|value| (name, value.clone())));
+    allowed.chain([(header::CONTENT_LENGTH, HeaderValue::from_static("0"))]).collect()
 }
 
 /// Whether a 200 is a document of the API. A server that ignores the bucket in `Host` takes the name
@@ -49,7 +49,7 @@ pub(super) fn is_listing(headers: &HeaderMap) -> bool {
 
 /// `SeaweedFS` answers for a directory as for an empty object, but with an empty `ETag`.
 pub(super) fn is_directory(headers: &HeaderMap) -> bool {
-    let has = |name, value: &str| headers.get(name).is_some_and(|own| own == value);
+    let has = |name, value: &str| headers.get(name).is_some_and(|actual| actual == value);
     has(header::ETAG, "\"\"") && has(header::CONTENT_LENGTH, "0")
 }
 

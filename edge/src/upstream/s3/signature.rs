@@ -10,7 +10,7 @@ use aws_lc_rs::hmac::{self, HMAC_SHA256};
 use http::{HeaderName, HeaderValue, Method, header};
 use meridian_config::edge::s3_key::S3Key;
 
-use crate::upstream::field_lines::FieldLines;
+use crate::upstream::request_headers::RequestHeaderLines;
 
 const ALGORITHM: &str = "AWS4-HMAC-SHA256";
 /// The SHA-256 of an empty body.
@@ -41,7 +41,7 @@ impl Signer {
         &self,
         method: &Method,
         path: &str,
-        headers: &mut FieldLines,
+        headers: &mut RequestHeaderLines,
         now: SystemTime,
     ) -> Option<()> {
         let mut time = humantime::format_rfc3339_seconds(now).to_string();

@@ -26,18 +26,18 @@ impl Clock for TestClock {
 }
 
 /// A new edge without a disk, with a default site.
-fn start_new() -> (Stream, Arc<TestClock>) {
+fn start_new() -> (ChangeStream, Arc<TestClock>) {
     let text = format!("{HEAD}[[site]]\nname = 'rest'\ndefault = true\norigins = ['o']\n");
     let config: EdgeConfig = toml::from_str(&text).unwrap();
     let clock = Arc::new(TestClock { start: SystemClock.now(), seconds: AtomicU64::new(0) });
     let lag = Arc::new(ControlLag::new(clock.mono()));
-    let book = SiteBook::open(&config, 1, &lag);
-    let edge = build(&config, &book, 1, Arc::clone(&clock) as _, lag).unwrap();
-    (Stream::new(edge, book, Duration::ZERO, Duration::from_secs(1)), clock)
+    let book = SiteRegistry::open(&config, 1, &lag);
+    let edge = build_edge(&config, &book, 1, Arc::clone(&clock) as _, lag).unwrap();
+    (ChangeStream::new(edge, book, Duration::ZERO, Duration::from_secs(1)), clock)
 }
 
 /// The same once it has the site `a` with the host `a`, at position 1.
-fn start_with_site() -> Stream {
+fn start_with_site() -> ChangeStream {
     let (stream, _) = start_new();
     stream.hear([put(0, "a", "a"), Frame::Bookmark { cursor: cursor(1) }]);
     stream
@@ -56,17 +56,17 @@ fn purge(n: usize, selector: &Value) -> Frame {
     Frame::Op { cursor: cursor(n), operation: serde_json::from_value(operation).unwrap() }
 }
 
-impl Stream {
+impl ChangeStream {
     fn count_swaps(&self) -> u64 {
-        self.to_declare().version
+        self.next_declaration().version
     }
 
     fn find_owner(&self, host: &str) -> Option<String> {
-        self.edge.sites.load().claimed(host).map(|site| site.name.clone())
+        self.edge.sites.load().by_host(host).map(|site| site.name.clone())
     }
 
     fn find_purge(&self, selector: Selector<'_>) -> u64 {
-        self.edge.epochs.of(selector).hard
+        self.edge.epochs.newest_for_selector(selector).hard
     }
 }
 
@@ -81,7 +81,7 @@ fn many_changes_cost_one_swap_and_build_only_their_sites() {
     assert_eq!((stream.count_swaps(), stream.cursor()), (swaps + 1, Some(cursor(201))));
     let after = stream.edge.sites.load_full();
     assert_eq!(after.all().len(), 102);
-    assert!(Arc::ptr_eq(before.named("a").unwrap(), after.named("a").unwrap()));
+    assert!(Arc::ptr_eq(before.by_name("a").unwrap(), after.by_name("a").unwrap()));
     assert!(stream.find_purge(Selector::Site("s100")) > 0);
     assert_eq!(stream.find_purge(Selector::Site("rest")), 0, "it had these hosts before");
 }
@@ -99,7 +99,7 @@ fn each_change_of_a_batch_is_validated_in_its_turn() {
     ]);
     let owners = ["a", "moved", "c"].map(|host| stream.find_owner(host));
     assert_eq!(owners, [Some("b".to_owned()), Some("a".to_owned()), None]);
-    assert_eq!(stream.edge.counters.site_refusals.load(Ordering::Relaxed), 4);
+    assert_eq!(stream.edge.counters.site_rejections.load(Ordering::Relaxed), 4);
 }
 
 #[test]
@@ -129,7 +129,7 @@ async fn a_purge_overtakes_changes_but_is_acknowledged_after_them() {
     let early = stream.edge.epochs.current();
     stream.apply_batch(&mut batch).await.unwrap();
     assert!(stream.find_purge(url("b")) > early, "also what was fetched meanwhile");
-    assert_eq!((stream.edge.purges.applied(), stream.cursor()), (1, Some(cursor(4))));
+    assert_eq!((stream.edge.purger.applied_count(), stream.cursor()), (1, Some(cursor(4))));
 }
 
 #[test]

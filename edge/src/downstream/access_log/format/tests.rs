@@ -6,9 +6,9 @@ use http::Request;
 use serde_json::{Value, json};
 
 use super::Formatter;
-use crate::downstream::access_log::entry::Batch;
-use crate::downstream::access_log::line::{Ended, Line, Sender, Wanted};
-use crate::downstream::access_log::queue::{Lane, Shared};
+use crate::downstream::access_log::entry::EntryBatch;
+use crate::downstream::access_log::line::{RequestSummary, PendingLine, ClientInfo, LogTargets};
+use crate::downstream::access_log::queue::{CoreQueue, QueueShared};
 use crate::site::outcome::Outcome;
 
 const TRACE: &str = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
@@ -20,25 +20,25 @@ fn line(format: &str, queries: bool, target: &str, fields: &[(&str, &[u8])]) -> 
         request = request.header(*name, *value);
     }
     let client = "192.0.2.7".parse().unwrap();
-    let sender = Sender { peer: client, client, scheme: "https", tls: Some("1.3") };
-    let shared = std::sync::Arc::new(Shared::default());
-    shared.room.store(1 << 20, std::sync::atomic::Ordering::Relaxed);
-    let lane = Lane::new(&shared);
-    let wanted = Wanted { lane: Some(std::sync::Arc::clone(&lane)), ..Wanted::default() };
+    let sender = ClientInfo { peer: client, client, scheme: "https", tls: Some("1.3") };
+    let shared = std::sync::Arc::new(QueueShared::default());
+    shared.capacity.store(1 << 20, std::sync::atomic::Ordering::Relaxed);
+    let lane = CoreQueue::new(&shared);
+    let wanted = LogTargets { queue: Some(std::sync::Arc::clone(&lane)), ..LogTargets::default() };
     let came = SystemTime::UNIX_EPOCH + Duration::from_micros(1_769_860_800_000_042);
-    let mut line = Line::begin(wanted, &request.body(()).unwrap(), &sender, came);
-    line.sends(|| Duration::from_micros(900));
-    line.end(&Ended {
+    let mut line = PendingLine::begin(wanted, &request.body(()).unwrap(), &sender, came);
+    line.record_first_byte(|| Duration::from_micros(900));
+    line.finish(&RequestSummary {
         site: "shop",
         outcome: Some(Outcome::Hit),
         cause: None,
         status: 200,
-        sent: 1_234,
-        took: Duration::from_micros(1_500_001),
-        waited: None,
+        bytes_sent: 1_234,
+        duration: Duration::from_micros(1_500_001),
+        upstream_time: None,
     });
-    let mut batch = Batch::default();
-    lane.take(&mut batch);
+    let mut batch = EntryBatch::default();
+    lane.swap_batch(&mut batch);
     let format: meridian_config::edge::access_log::Format = format.parse().unwrap();
     let mut formatter = Formatter::new(format.layout().clone(), queries);
     formatter.signatures = std::sync::Arc::new(vec!["ticket".to_owned()]);

@@ -1,0 +1,138 @@
+//! Fetches the URLs that the control plane wants cached, and reports the results.
+//!
+//! A ping response indicates whether there are tasks; any replica hands them out. The edge finishes
+//! all tasks that it gets, and reports them with its next request. A lost report only costs a
+//! second cache lookup.
+
+use std::convert::Infallible;
+use std::future::pending;
+use std::sync::Arc;
+use std::time::Duration;
+
+use meridian_config::edge::seeding::Seeding;
+use meridian_control_node::backoff::Backoff;
+use meridian_control_wire::seed::{SeedReport, SeedResult, SeedTask, SeedWork};
+use tokio::sync::Notify;
+use tokio::task::JoinSet;
+use tokio::time::{sleep, sleep_until};
+use tracing::debug;
+
+use crate::control_plane::purge_stream::ControlAccess;
+use crate::control_plane::replica_connection::{
+    ReplicaError, Identity, Replica, ReplicaConnection, body_excerpt,
+};
+use crate::control_plane::replica_rotation::ReplicaRing;
+use crate::seeding::error_page::PageRequest;
+use crate::seeding::prefetch;
+use crate::seeding::upload;
+use crate::state::seed_queue::{SeedOrder, SeedJob};
+use crate::state::{Core, Edge};
+
+/// Backoff between attempts at two replicas.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(25), Duration::from_secs(1));
+
+pub(crate) struct Seeder {
+    edge: Arc<Edge>,
+    /// Notified when there are tasks.
+    wake: Notify,
+    max_concurrent: usize,
+    /// Min interval between the starts of two fetches.
+    interval: Duration,
+}
+
+impl Seeder {
+    pub(crate) fn new(edge: Arc<Edge>, config: &Seeding) -> Self {
+        let interval = Duration::from_secs(1) / config.rate.get();
+        Self { edge, wake: Notify::new(), max_concurrent: usize::from(config.max_requests.get()), interval }
+    }
+
+    /// Reports that there are tasks.
+    pub(crate) fn wake(&self) {
+        self.wake.notify_one();
+    }
+
+    /// Fetches whenever there are tasks. Cancel-safe.
+    pub(crate) async fn run(&self, access: ControlAccess<'_>) -> Infallible {
+        let mut ring = ReplicaRing::new(access.replicas.len(), BACKOFF, &mut rand::rng());
+        loop {
+            self.wake.notified().await;
+            let Some(replica) = access.replicas.get(ring.index()) else { return pending().await };
+            let Some(identity) = access.identity.borrow().clone() else { continue };
+            match self.process_tasks(replica, &identity).await {
+                Ok(()) => ring.record_success(),
+                Err(error) => {
+                    debug!(replica = replica.name, %error, "cannot get seed tasks");
+                    let delay = ring.record_failure(&mut rand::rng());
+                    sleep(delay).await; // the next pong wakes this task again
+                }
+            }
+        }
+    }
+
+    async fn process_tasks(&self, replica: &Replica, identity: &Identity) -> Result<(), ReplicaError> {
+        let path = format!("/v1/edge/{}/seeds", identity.id);
+        let mut report = SeedReport::default();
+        loop {
+            let json = serde_json::to_vec(&report)
+                .map_err(|error| ReplicaError::InvalidResponse(error.to_string()))?;
+            // A new connection each time: replicas close idle ones, and the fetches may take
+            // longer.
+            let mut connection = ReplicaConnection::open(replica).await?;
+            let (status, body) = connection.post(&path, &identity.secret, json.into()).await?;
+            if !status.is_success() {
+                return Err(ReplicaError::Rejected { status, body: body_excerpt(&body) });
+            }
+            let work: SeedWork = serde_json::from_slice(&body)
+                .map_err(|error| ReplicaError::InvalidResponse(error.to_string()))?;
+            if work.tasks.is_empty() {
+                return Ok(());
+            }
+            report.results = self.fetch_all(work.tasks).await;
+        }
+    }
+
+    /// Fetches all of `tasks`, several at a time.
+    async fn fetch_all(&self, tasks: Vec<SeedTask>) -> Vec<SeedResult> {
+        let (mut results, mut running) = (Vec::with_capacity(tasks.len()), JoinSet::new());
+        let mut next = self.edge.clock.mono();
+        for task in tasks {
+            if running.len() >= self.max_concurrent {
+                results.extend(running.join_next().await.and_then(Result::ok));
+            }
+            sleep_until(next.into()).await;
+            next += self.interval;
+            let edge = Arc::clone(&self.edge);
+            running.spawn(async move {
+                let (seed, number) = (task.seed.clone(), task.number);
+                let outcome = edge.seed_queue.submit(SeedJob::Fetch(task)).await;
+                SeedResult { seed, number, outcome }
+            });
+        }
+        results.extend(running.join_all().await);
+        results
+    }
+}
+
+/// Makes `core` process the seed queue, unless another core does. One core reuses its upstream
+/// connections.
+pub(crate) fn spawn_seed_worker(core: &Arc<Core>) {
+    let Some(mut queue) = core.edge.seed_queue.take_receiver() else { return };
+    let core = Arc::clone(core);
+    drop(core.tasks.clone().spawn(async move {
+        while let Some(SeedOrder { job, reply }) = queue.recv().await {
+            let task_core = Arc::clone(&core);
+            drop(core.tasks.spawn(async move {
+                let outcome = match job {
+                    SeedJob::Fetch(task) => prefetch::prefetch_url(&task_core, &task).await,
+                    SeedJob::Upload(upload) => upload::store_upload(&task_core, *upload).await,
+                    SeedJob::ErrorPage(site, path) => {
+                        let refresh =
+                            async { PageRequest::new(&task_core, &site, &path)?.refresh().await };
+                        refresh.await.unwrap_or_else(|failed| failed)
+                    }
+                };
+                drop(reply.send(outcome)); // the requester may have been cancelled
+            }));
+        }
+    }));
+}
