@@ -39,7 +39,7 @@ use bytes::Bytes;
 use futures_util::FutureExt as _;
 use meridian_config::edge::Edge as EdgeConfig;
 use meridian_edge_disk::{Content, Kept, KeptBody, Record, Totals};
-use meridian_edge_rules::language::Reading;
+use meridian_edge_rules::language::LanguagePolicy;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 use tokio::time::sleep;
@@ -391,7 +391,7 @@ impl Disk {
     pub(crate) async fn read(
         &self,
         key: &CacheKey,
-        reading: Reading,
+        reading: LanguagePolicy,
         validity: &DiskValidity,
     ) -> Option<LoadedVariants> {
         // Wait before reading: records would pile up in memory, and many requests may arrive at
@@ -420,7 +420,7 @@ impl Disk {
     pub(crate) fn try_read(
         &self,
         key: &CacheKey,
-        reading: Reading,
+        reading: LanguagePolicy,
         validity: &DiskValidity,
     ) -> Option<LoadedVariants> {
         let (content, now) = (self.content.load(), self.clock.mono());
@@ -451,7 +451,7 @@ impl Disk {
         key: &CacheKey,
         entry: Kept,
         guard: Stamp,
-        reading: Reading,
+        reading: LanguagePolicy,
     ) -> Option<LoadedVariants> {
         let Kept { stamp, meta, bodies, segment, .. } = entry;
         let (epochs, timestamp) = (&self.epochs, self.timestamp());

@@ -38,7 +38,7 @@ use http::{Response, StatusCode};
 use http_body::Body as _;
 use meridian_control_node::batch::join_batch;
 use meridian_edge_rules::age::age_value;
-use meridian_edge_rules::exchange::{Exchange, ResponseView};
+use meridian_edge_rules::exchange::{ExchangeTimes, ResponseView};
 use meridian_edge_rules::verdict::{Draft, Source, Storable, Verdict};
 
 use crate::collapse::flight::FetchResult;
@@ -113,7 +113,7 @@ fn apply_verdict(
     verdict: Verdict,
     response: &mut Response<UpstreamBody>,
     fill: Option<ShieldFill>,
-    times: &Exchange,
+    times: &ExchangeTimes,
 ) -> Delivery {
     let Fetch { context, key, leader, .. } = task;
     let is_age_unknown = fill.is_some_and(|fill| !fill.may_be_stored());
@@ -151,13 +151,13 @@ fn deliver(
     delivery: Delivery,
     upstream: &Upstream,
     mut response: Response<UpstreamBody>,
-    times: &Exchange,
+    times: &ExchangeTimes,
 ) -> Option<(Storable, UpstreamBody)> {
     let Fetch { context, key, forward, .. } = task;
     let finish = |draft: Draft, response: Response<UpstreamBody>| {
         let (Parts { headers, .. }, mut body) = response.into_parts();
         let head = draft.finish(|| headers);
-        diagnosis::compare_stored(context, key, forward.why, &head, &mut body);
+        diagnosis::compare_stored(context, key, forward.reason, &head, &mut body);
         (head, body)
     };
     match delivery {

@@ -10,7 +10,7 @@ pub(crate) mod slices;
 use http::header;
 use meridian_config::edge::RangeFill;
 use meridian_edge_rules::decide::{Forward, Fwd};
-use meridian_edge_rules::ranges::{Spec, asked as asked_for};
+use meridian_edge_rules::ranges::{RangeSpec, requested_ranges as asked_for};
 
 use crate::http::header_kinds::HeaderKinds;
 use crate::range::slices::{find_head, is_cached};
@@ -33,7 +33,7 @@ pub(crate) async fn try_serve(
     if !client.kinds.contains(HeaderKinds::RANGE)
         && site.ranges.fill != RangeFill::Slices
         && forward.validate.is_none()
-        && forward.why != Fwd::Partial
+        && forward.reason != Fwd::Partial
     {
         return RangeOutcome::FetchFull;
     }
@@ -49,11 +49,11 @@ pub(crate) async fn try_serve(
     if client.is_signed() && !is_cached(core, key, client) {
         return RangeOutcome::FetchFull; // an added `Range` header would break the signature
     }
-    if forward.why != Fwd::Partial && core.edge.collapse.is_uncacheable(key, now) {
+    if forward.reason != Fwd::Partial && core.edge.collapse.is_uncacheable(key, now) {
         return RangeOutcome::FetchFull; // a stored part means that the complete response was too large
     }
     // Only a file that is cached in slices has bytes beyond `slice_above`.
-    let is_large = matches!(specs.first(), Some(Spec::From(first) | Spec::Between(first, _)) if *first >= site.ranges.slice_above);
+    let is_large = matches!(specs.first(), Some(RangeSpec::From(first) | RangeSpec::Between(first, _)) if *first >= site.ranges.slice_above);
     if site.ranges.fill == RangeFill::Slices || is_large || is_sliced(context, key) {
         return Box::pin(slices::serve(context, key, forward)).await;
     }
@@ -79,7 +79,7 @@ fn is_far_ahead(
     context: &RequestContext,
     key: &CacheKey,
     forward: &Forward<CacheObject>,
-    spec: Spec,
+    spec: RangeSpec,
 ) -> bool {
     let RequestContext { core, site, client, .. } = context;
     if forward.validate.as_ref().is_some_and(|stored| stored.body().is_complete()) {
@@ -89,8 +89,8 @@ fn is_far_ahead(
     let received = arriving.as_ref().map_or(0, |partial| partial.body.received());
     let length = arriving.and_then(|partial| partial.length);
     let first = match spec {
-        Spec::From(first) | Spec::Between(first, _) => Some(first),
-        Spec::Suffix(suffix_len) => length.map(|length| length.saturating_sub(suffix_len)),
+        RangeSpec::From(first) | RangeSpec::Between(first, _) => Some(first),
+        RangeSpec::Suffix(suffix_len) => length.map(|length| length.saturating_sub(suffix_len)),
     };
     first.is_none_or(|first| first > received.saturating_add(site.ranges.skip))
 }

@@ -23,10 +23,10 @@ use meridian_edge_rules::cache_status::CacheStatus;
 use meridian_edge_rules::exchange::RequestView;
 use meridian_edge_rules::partial::ContentRange;
 use meridian_edge_rules::proxy_status::{PROXY_STATUS, ProxyStatus};
-use meridian_edge_rules::ranges::{ByteRange, Multipart, Piece, Ranges, ranges, unsatisfied_range};
+use meridian_edge_rules::ranges::{ByteRange, Multipart, BodySegment, RangeSelection, select_ranges, unsatisfied_range};
 use meridian_edge_rules::stored::StoredHead;
 use meridian_edge_rules::validate::{
-    Precondition, fails_range_condition, has_range_condition, not_modified_fields,
+    Precondition, fails_range_condition, has_range_condition, not_modified_headers,
 };
 
 use crate::collapse::shared_body::SharedBodyReader;
@@ -58,7 +58,7 @@ enum BodySource<'a> {
     /// Still arriving: its length, and its range if it is not the whole body.
     Arriving(SharedBodyReader, Option<u64>, Option<ContentRange>),
     /// Assembled from slices: its length, and the function that creates a body from parts of it.
-    Sliced(u64, &'a dyn Fn(Vec<Piece>) -> Body),
+    Sliced(u64, &'a dyn Fn(Vec<BodySegment>) -> Body),
 }
 
 impl BodySource<'_> {
@@ -79,45 +79,45 @@ impl BodySource<'_> {
             Self::Arriving(reader, length, _) => Body::arriving(reader, length, None),
             Self::Sliced(0, _) => Body::empty(),
             Self::Sliced(length, assemble) => {
-                assemble(vec![Piece::Body(ByteRange { first: 0, last: length - 1 })])
+                assemble(vec![BodySegment::Body(ByteRange { first: 0, last: length - 1 })])
             }
         }
     }
 
     fn into_range(self, range: ByteRange) -> Body {
         match self {
-            Self::Stored(StoredBody::Disk(body)) => disk_ranges_body(body, [Piece::Body(range)]),
+            Self::Stored(StoredBody::Disk(body)) => disk_ranges_body(body, [BodySegment::Body(range)]),
             Self::Stored(body) => Body::from_chunks(body.slice(range)),
             Self::Arriving(reader, length, _) => Body::arriving(reader, length, Some(range)),
-            Self::Sliced(_, assemble) => assemble(vec![Piece::Body(range)]),
+            Self::Sliced(_, assemble) => assemble(vec![BodySegment::Body(range)]),
         }
     }
 
     /// The body with several ranges; `None` if it cannot seek back.
     fn to_multipart(&self, multipart: &Multipart) -> Option<Body> {
         match self {
-            Self::Stored(StoredBody::Disk(body)) => Some(disk_ranges_body(body, multipart.pieces())),
+            Self::Stored(StoredBody::Disk(body)) => Some(disk_ranges_body(body, multipart.segments())),
             Self::Stored(body) => {
                 let mut pieces = VecDeque::new();
-                for piece in multipart.pieces() {
+                for piece in multipart.segments() {
                     match piece {
-                        Piece::Head(text) | Piece::Tail(text) => {
+                        BodySegment::Head(text) | BodySegment::Tail(text) => {
                             pieces.push_back(Bytes::from(text))
                         }
-                        Piece::Body(range) => pieces.extend(body.slice(range)),
+                        BodySegment::Body(range) => pieces.extend(body.slice(range)),
                     }
                 }
                 Some(Body::from_chunks(pieces))
             }
             Self::Arriving(..) => None,
-            Self::Sliced(_, assemble) => Some(assemble(multipart.pieces().collect())),
+            Self::Sliced(_, assemble) => Some(assemble(multipart.segments().collect())),
         }
     }
 }
 
 /// The ranges to send, if no precondition prevents it.
-pub(crate) fn requested_ranges<F>(request: &RequestView<'_>, head: &StoredHead<F>, length: u64) -> Ranges {
-    ranges(request.method, request.headers, &head.validators, length, MAX_RANGES)
+pub(crate) fn requested_ranges<F>(request: &RequestView<'_>, head: &StoredHead<F>, length: u64) -> RangeSelection {
+    select_ranges(request.method, request.headers, &head.validators, length, MAX_RANGES)
 }
 
 /// Evaluates the conditions of a request, including those that only apply to a range.
@@ -147,10 +147,10 @@ pub(crate) fn can_satisfy(request: &RequestView<'_>, stored: &CacheObject) -> bo
         return matches!(body, StoredBody::Sliced { .. });
     }
     match requested_ranges(request, head, body.len()) {
-        Ranges::Whole => false,
-        Ranges::One(range) => body.covers(range),
-        Ranges::Several(ranges) => ranges.into_iter().all(|range| body.covers(range)),
-        Ranges::Unsatisfiable => true,
+        RangeSelection::Full => false,
+        RangeSelection::Single(range) => body.covers(range),
+        RangeSelection::Multiple(ranges) => ranges.into_iter().all(|range| body.covers(range)),
+        RangeSelection::Unsatisfiable => true,
     }
 }
 
@@ -235,7 +235,7 @@ pub(crate) fn write_head<F>(
 pub(crate) fn from_slices(
     request: &RequestView<'_>,
     stored: &CacheObject,
-    assemble: &dyn Fn(Vec<Piece>) -> Body,
+    assemble: &dyn Fn(Vec<BodySegment>) -> Body,
     age: Duration,
     status: &CacheStatus<'_>,
 ) -> Response<Body> {
@@ -254,7 +254,7 @@ fn serve_representation(
         return not_acceptable(request.method, status);
     };
     let mut response = apply_conditions(request, &head, source, allows_ranges, age, status);
-    if let Some(amended) = &head.amended
+    if let Some(amended) = &head.edits
         && let Some(cache_control) = amended.cache_control(age)
         && response.headers().contains_key(header::CACHE_CONTROL)
         && !is_range_error(response.status())
@@ -279,7 +279,7 @@ fn apply_conditions(
     match precondition {
         Precondition::Proceed => {}
         Precondition::NotModified => {
-            let headers = not_modified_fields(&head.headers.to_map());
+            let headers = not_modified_headers(&head.headers.to_map());
             return build_cached_response(StatusCode::NOT_MODIFIED, headers, Body::empty(), age, status);
         }
         Precondition::Failed => {
@@ -296,15 +296,15 @@ fn apply_conditions(
         && let Some(length) = source.len()
     {
         match requested_ranges(request, head, length) {
-            Ranges::Whole => {}
-            Ranges::One(range) => return range_response(head, source, range, length, age, status),
-            Ranges::Several(ranges) => {
+            RangeSelection::Full => {}
+            RangeSelection::Single(range) => return range_response(head, source, range, length, age, status),
+            RangeSelection::Multiple(ranges) => {
                 let multipart = plan_multipart(head, ranges, length);
                 if let Some(body) = source.to_multipart(&multipart) {
                     return multipart_response(head, &multipart, body, age, status);
                 }
             }
-            Ranges::Unsatisfiable => return range_not_satisfiable(length, age, status),
+            RangeSelection::Unsatisfiable => return range_not_satisfiable(length, age, status),
         }
     }
     let body = if *method == Method::HEAD { Body::empty() } else { source.into_body() };

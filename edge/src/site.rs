@@ -44,7 +44,7 @@ use meridian_edge_access::limit::decide::{self, Limits};
 use meridian_edge_access::rewrite::Rewrite;
 use meridian_edge_access::target::Asked;
 use meridian_edge_rules::cache_status::CacheStatus;
-use meridian_edge_rules::policy::{Negative, Policy};
+use meridian_edge_rules::policy::{NegativeTtls, Policy};
 
 use crate::http::destination::normalize_path;
 use crate::http::header_edits::{HeaderAction, HeaderEdit};
@@ -388,7 +388,7 @@ pub(crate) fn build_policy(site: &SiteConfig) -> Policy {
         policy.store_set_cookie = stores;
     }
     if let Some(stores) = site.store_provoked_errors {
-        policy.store_provoked_errors = stores;
+        policy.store_request_errors = stores;
     }
     if let Some(honours) = site.honour_client_directives {
         policy.honour_client_directives = honours;
@@ -404,20 +404,20 @@ pub(crate) fn build_policy(site: &SiteConfig) -> Policy {
     }
     if let Some(negative) = &site.negative {
         let ranges = negative.iter().map(|(statuses, lifetime)| (statuses.first(), statuses.last(), lifetime.get()));
-        policy.negative = Negative::new(ranges);
+        policy.negative = NegativeTtls::new(ranges);
     }
     let set = |switch: &mut bool, configured: Option<bool>| *switch = configured.unwrap_or(*switch);
-    set(&mut policy.stale_beside_s_maxage, site.stale_with_s_maxage);
+    set(&mut policy.stale_despite_s_maxage, site.stale_with_s_maxage);
     set(&mut policy.targeted, site.obey_cdn_cache_control);
     set(&mut policy.surrogate_control, site.obey_surrogate_control);
     set(&mut policy.store_post, site.store_post);
     set(&mut policy.store_with_identity, site.store_with_cookies);
-    set(&mut policy.language.order, site.language_order);
-    set(&mut policy.language.content, site.match_content_language);
+    set(&mut policy.language.order_matters, site.language_order);
+    set(&mut policy.language.match_content, site.match_content_language);
     if let Some(fraction) = site.heuristic_fraction {
         policy.heuristic_fraction = fraction.get();
     }
-    policy.ruled.memory_only = site.disk == Some(false);
+    policy.overrides.memory_only = site.disk == Some(false);
     policy
 }
 
@@ -510,7 +510,7 @@ impl Sites {
 mod tests {
     use super::*;
     use meridian_config::units::{HumanDuration, Ratio};
-    use meridian_edge_rules::language::Reading;
+    use meridian_edge_rules::language::LanguagePolicy;
 
     /// A site of `profile` with every key set as in `policy`.
     fn spelled_out(profile: Profile, policy: &Policy) -> SiteConfig {
@@ -521,18 +521,18 @@ mod tests {
             default_lifetime,
             store_set_cookie,
             store_with_identity,
-            store_provoked_errors,
+            store_request_errors,
             honour_client_directives,
             stale_if_error,
             stale_if_disconnected,
             stale_max,
-            stale_beside_s_maxage,
+            stale_despite_s_maxage,
             surrogate_control,
             targeted,
             store_post,
-            language: Reading { order, content },
+            language: LanguagePolicy { order_matters, match_content },
             negative,
-            ruled: _, // set by rules for each response
+            overrides: _, // set by rules for each response
         } = policy.clone();
         let time = |time: Duration| Some(HumanDuration::from(time));
         let codes = (200..600_u16).map(|code| StatusCode::from_u16(code).unwrap());
@@ -547,17 +547,17 @@ mod tests {
             default_ttl: default_lifetime.map(HumanDuration::from),
             store_set_cookie: Some(store_set_cookie),
             store_with_cookies: Some(store_with_identity),
-            store_provoked_errors: Some(store_provoked_errors),
+            store_provoked_errors: Some(store_request_errors),
             honour_client_directives: Some(honour_client_directives),
             stale_if_error: time(stale_if_error),
             stale_if_disconnected: time(stale_if_disconnected),
             stale_max: time(stale_max),
-            stale_with_s_maxage: Some(stale_beside_s_maxage),
+            stale_with_s_maxage: Some(stale_despite_s_maxage),
             obey_surrogate_control: Some(surrogate_control),
             obey_cdn_cache_control: Some(targeted),
             store_post: Some(store_post),
-            language_order: Some(order),
-            match_content_language: Some(content),
+            language_order: Some(order_matters),
+            match_content_language: Some(match_content),
             negative: Some(negative.collect()),
             ..toml::from_str("name = \"s\"\norigins = []").unwrap()
         }

@@ -199,7 +199,7 @@ impl Store {
             all => {
                 let usable = |stored| self.usable_view(key, stored, now);
                 let all: Vec<CacheObject> = all.iter().filter_map(usable).collect();
-                let selected = reusable::select(&all, request).and_then(|n| all.get(n));
+                let selected = reusable::select_variant(&all, request).and_then(|n| all.get(n));
                 let found = selected.cloned().map_or(Lookup::VaryMiss, Lookup::Found);
                 (!all.is_empty()).then_some(found)
             }

@@ -12,9 +12,9 @@ use http::header::{
 };
 use http::{Method, Response, StatusCode};
 use meridian_config::hex;
-use meridian_edge_rules::ranges::{self, ByteRange, Multipart, Ranges, ranges};
+use meridian_edge_rules::ranges::{self, ByteRange, Multipart, RangeSelection, select_ranges};
 use meridian_edge_rules::time::HttpDate;
-use meridian_edge_rules::validate::{Precondition, Validators, not_modified_fields, precondition};
+use meridian_edge_rules::validate::{Precondition, Validators, not_modified_headers, precondition_at_origin};
 
 use crate::body::{Body, Piece, Source};
 use crate::representation::Representation;
@@ -44,10 +44,10 @@ pub(crate) fn answer(
         etag: found.validators.etag.clone(),
     };
     describe(&validators, &mut fields);
-    match precondition(asked.method, asked.headers, &validators) {
+    match precondition_at_origin(asked.method, asked.headers, &validators) {
         Precondition::Proceed => {}
         Precondition::NotModified => {
-            return bare(StatusCode::NOT_MODIFIED, not_modified_fields(&fields));
+            return bare(StatusCode::NOT_MODIFIED, not_modified_headers(&fields));
         }
         Precondition::Failed => {
             fields.insert(CONTENT_LENGTH, HeaderValue::from_static("0"));
@@ -55,17 +55,17 @@ pub(crate) fn answer(
         }
     }
     fields.insert(ACCEPT_RANGES, HeaderValue::from_static("bytes"));
-    match ranges(asked.method, asked.headers, &validators, found.length, asked.max_ranges) {
-        Ranges::Whole => send(asked, StatusCode::OK, found, fields),
-        Ranges::One(range) => one(found, range, fields),
-        Ranges::Several(several) => {
+    match select_ranges(asked.method, asked.headers, &validators, found.length, asked.max_ranges) {
+        RangeSelection::Full => send(asked, StatusCode::OK, found, fields),
+        RangeSelection::Single(range) => one(found, range, fields),
+        RangeSelection::Multiple(several) => {
             // Random, so that no file can contain it.
             let boundary = hex::encode(&rand::random::<[u8; 16]>());
             let content_type = Some(&found.content_type);
             let parts = Multipart::new(&boundary, content_type, several, found.length);
             multipart(found, &parts, fields)
         }
-        Ranges::Unsatisfiable => {
+        RangeSelection::Unsatisfiable => {
             fields.insert(CONTENT_RANGE, ranges::unsatisfied_range(found.length));
             fields.insert(CONTENT_LENGTH, HeaderValue::from_static("0"));
             bare(StatusCode::RANGE_NOT_SATISFIABLE, fields)
@@ -124,9 +124,9 @@ fn one(found: Representation, range: ByteRange, mut fields: HeaderMap) -> Respon
 fn multipart(found: Representation, parts: &Multipart, mut fields: HeaderMap) -> Response<Body> {
     fields.insert(CONTENT_TYPE, parts.content_type());
     fields.insert(CONTENT_LENGTH, parts.content_length().into());
-    let pieces = parts.pieces().map(|piece| match piece {
-        ranges::Piece::Head(text) | ranges::Piece::Tail(text) => Piece::Text(Bytes::from(text)),
-        ranges::Piece::Body(range) => stretch(range),
+    let pieces = parts.segments().map(|piece| match piece {
+        ranges::BodySegment::Head(text) | ranges::BodySegment::Tail(text) => Piece::Text(Bytes::from(text)),
+        ranges::BodySegment::Body(range) => stretch(range),
     });
     let source: Source = found.source;
     with_body(StatusCode::PARTIAL_CONTENT, fields, Body::pieces(source, pieces))

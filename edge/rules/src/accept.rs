@@ -6,7 +6,7 @@
 
 use http::header::{ACCEPT, HeaderMap, HeaderValue};
 
-use crate::language::weight;
+use crate::language::parse_weight;
 use crate::list;
 
 /// A few media types, and the `Accept` for each subset of them.
@@ -35,24 +35,26 @@ impl ImageTypes {
         &self.names
     }
 
-    /// What replaces the `Accept` of `request`. `None`: there are no types, so it stays.
+    /// The value that replaces the `Accept` of `request`. `None` if no types are configured, so it
+    /// stays.
     pub fn reduce_accept(&self, request: &HeaderMap) -> Option<&HeaderValue> {
         if self.names.is_empty() {
             return None;
         }
-        let (mut named, mut refused) = (0_usize, 0_usize);
-        for member in request.get_all(ACCEPT).iter().flat_map(|line| list::members(line.as_bytes()))
+        let (mut named, mut rejected) = (0_usize, 0_usize);
+        for member in request.get_all(ACCEPT).iter().flat_map(|line| list::split_members(line.as_bytes()))
         {
             let mut parts = member.text.split(|byte| *byte == b';').map(<[u8]>::trim_ascii);
             let essence = parts.next().unwrap_or_default();
-            let is_it = |name: &String| essence.eq_ignore_ascii_case(name.as_bytes());
-            let Some(bit) = self.names.iter().position(is_it) else { continue };
+            let is_match = |name: &String| essence.eq_ignore_ascii_case(name.as_bytes());
+            let Some(bit) = self.names.iter().position(is_match) else { continue };
             named |= 1 << bit;
-            // In doubt, as with an unknown parameter, the client gets a format that all can read.
-            if parts.any(|parameter| weight(parameter).unwrap_or(0) == 0) {
-                refused |= 1 << bit;
+            // If in doubt, as with an unknown parameter, the client gets a universally supported
+            // format.
+            if parts.any(|parameter| parse_weight(parameter).unwrap_or(0) == 0) {
+                rejected |= 1 << bit;
             }
         }
-        self.values.get(named & !refused)?.as_ref()
+        self.values.get(named & !rejected)?.as_ref()
     }
 }

@@ -1,4 +1,4 @@
-//! How old a response is when it arrives (§4.2.3), and what its `Age` field says (§5.1).
+//! The age of a response on arrival (§4.2.3), and its `Age` header (§5.1).
 //!
 //! [`crate::stored::StoredHead::current_age`] computes the age from then on.
 
@@ -7,29 +7,29 @@ use std::time::{Duration, SystemTime};
 use http::header::{AGE, DATE, HeaderMap};
 
 use crate::date;
-use crate::exchange::Exchange;
-use crate::list::{self, delta_seconds};
+use crate::exchange::ExchangeTimes;
+use crate::list::{self, parse_delta_seconds};
 use crate::lookup::list_lines;
 use crate::time::MAX_DELTA;
 
 /// `age_value`: the first member of the first `Age`, zero if that cannot be read (§5.1).
 pub fn age_value(response: &HeaderMap) -> Duration {
     let first =
-        list_lines(response, &AGE).next().and_then(|line| list::members(line.as_bytes()).next());
-    first.and_then(|member| delta_seconds(member.text)).unwrap_or(Duration::ZERO)
+        list_lines(response, &AGE).next().and_then(|line| list::split_members(line.as_bytes()).next());
+    first.and_then(|member| parse_delta_seconds(member.text)).unwrap_or(Duration::ZERO)
 }
 
 /// `date_value`: when the response was made; when it was received, if `Date` is absent, repeated
 /// or cannot be read (RFC 9110 §6.6.1).
 pub fn date_value(response: &HeaderMap, received: SystemTime) -> SystemTime {
-    let line = list::only(response, &DATE);
+    let line = list::single_value(response, &DATE);
     line.and_then(|line| date::parse_at(line.as_bytes(), received)).unwrap_or(received)
 }
 
 /// `corrected_initial_age`: the age of the response at the moment it was received; `date` is its
 /// [`date_value`].
-pub fn initial_age(response: &HeaderMap, date: SystemTime, times: &Exchange) -> Duration {
-    let apparent_age = if times.is_age_sure {
+pub fn initial_age(response: &HeaderMap, date: SystemTime, times: &ExchangeTimes) -> Duration {
+    let apparent_age = if times.is_age_reliable {
         Duration::ZERO
     } else {
         times.received.wall.duration_since(date).unwrap_or(Duration::ZERO)
@@ -86,7 +86,7 @@ mod tests {
             ("Date: @10\nAge: 2147483648", 0, 1 << 31),
         ];
         for (response, sent, want) in rows {
-            let times = Exchange { sent: at(sent), ..exchange_at(10) };
+            let times = ExchangeTimes { sent: at(sent), ..exchange_at(10) };
             let fields = headers(response);
             let date = date_value(&fields, times.received.wall);
             assert_eq!(initial_age(&fields, date, &times), secs(want), "{response:?}, {sent}");
@@ -96,7 +96,7 @@ mod tests {
     #[test]
     fn clocks_that_are_behind_do_not_age_direct_responses() {
         for (response, want) in [("Date: @-900", 3), ("Date: @-900\nAge: 5", 8), ("Date: @90", 3)] {
-            let times = Exchange { sent: at(7), is_age_sure: true, ..exchange_at(10) };
+            let times = ExchangeTimes { sent: at(7), is_age_reliable: true, ..exchange_at(10) };
             let fields = headers(response);
             let date = date_value(&fields, times.received.wall);
             assert_eq!(initial_age(&fields, date, &times), secs(want), "{response:?}");

@@ -1,10 +1,9 @@
-//! Syntax of the host, with or without a port, that a client asks for (RFC 9110 §4.2, §7.2, RFC
-//! 9112 §3.2).
+//! Syntax of the requested host, with or without a port (RFC 9110 §4.2, §7.2, RFC 9112 §3.2).
 //!
 //! # Deviations
-//! - RFC 3986 §3.2.2 allows percent-encodings and `!$&'()*+,;=` in a registered name. DNS names
-//!   have neither, and pages, links or logs that copy them are easily misled: they are refused.
-//! - Userinfo in an `http` URL is refused: it can disguise one host as another (RFC 9110 §4.2.4).
+//! - RFC 3986 §3.2.2 allows percent-encodings and `!$&'()*+,;=` in a registered name. They are
+//!   rejected: DNS names have neither, and pages, links or logs that copy them are easily misled.
+//! - Userinfo in an `http` URL is rejected: it can disguise one host as another (RFC 9110 §4.2.4).
 
 use std::net::Ipv6Addr;
 
@@ -37,8 +36,8 @@ fn is_ipv6(bytes: &[u8]) -> bool {
 fn is_name(bytes: &[u8]) -> bool {
     let mut previous = b'.';
     for byte in bytes {
-        let fits = byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.');
-        if !fits || (*byte == b'.' && previous == b'.') {
+        let is_valid = byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.');
+        if !is_valid || (*byte == b'.' && previous == b'.') {
             return false;
         }
         previous = *byte;
@@ -53,7 +52,7 @@ fn is_port(bytes: &[u8]) -> bool {
         Some((b':', digits)) => digits,
         Some(_) => return false,
     };
-    let number = crate::list::decimal(digits);
+    let number = crate::list::parse_decimal(digits);
     digits.is_empty() || number.is_some_and(|port| port <= u64::from(u16::MAX))
 }
 

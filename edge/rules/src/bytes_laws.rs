@@ -15,16 +15,16 @@ use crate::authority::is_authority;
 use crate::cache_control::{CacheControl, RequestDirectives};
 use crate::cache_status::CacheStatus;
 use crate::cdn_loop::{CDN_LOOP, is_loop};
-use crate::coding::Accepted;
-use crate::directive::{Argument, directives};
+use crate::coding::AcceptEncoding;
+use crate::directive::{Argument, parse_directives};
 use crate::fixtures::START;
 use crate::forwarded::{self, Hop};
 use crate::partial::ContentRange;
 use crate::policy::Policy;
 use crate::proxy_status::ProxyStatus;
-use crate::ranges::{Spec, asked};
-use crate::structured::{self, Bare, Member, Parser};
-use crate::targeted::{Governing, SURROGATE_CONTROL};
+use crate::ranges::{RangeSpec, requested_ranges};
+use crate::structured::{self, BareItem, Member, Parser};
+use crate::targeted::{EffectiveDirectives, SURROGATE_CONTROL};
 use crate::validate::{EntityTag, Validators, any_tag};
 use crate::vary::{Codings, Vary};
 use crate::{date, hop_by_hop, language, list, target, trailers};
@@ -156,13 +156,13 @@ fn commas(line: &[u8]) -> usize {
 fn written(member: &Member) -> String {
     match member {
         Member::InnerList => "()".to_owned(),
-        Member::Item(Bare::Integer(number)) => number.to_string(),
-        Member::Item(Bare::Boolean(set)) => format!("?{}", u8::from(*set)),
-        Member::Item(Bare::String(text)) => {
+        Member::Item(BareItem::Integer(number)) => number.to_string(),
+        Member::Item(BareItem::Boolean(set)) => format!("?{}", u8::from(*set)),
+        Member::Item(BareItem::String(text)) => {
             format!("\"{}\"", text.replace('\\', "\\\\").replace('"', "\\\""))
         }
-        Member::Item(Bare::Token(text)) => text.clone(),
-        Member::Item(Bare::Other) => "1.5".to_owned(),
+        Member::Item(BareItem::Token(text)) => text.clone(),
+        Member::Item(BareItem::Other) => "1.5".to_owned(),
     }
 }
 
@@ -174,17 +174,17 @@ fn reported() -> impl Strategy<Value = String> {
 /// Whether the whole text is an item with parameters.
 fn is_item(text: &str) -> bool {
     let mut parser = Parser { rest: text.as_bytes() };
-    parser.bare().is_some() && parser.parameters().is_some() && parser.rest.is_empty()
+    parser.parse_bare_item().is_some() && parser.parse_parameters().is_some() && parser.rest.is_empty()
 }
 
 proptest! {
     #[test]
     fn joined_members_give_the_same_list(line in bytes("")) {
-        let members: Vec<_> = list::members(&line).collect();
+        let members: Vec<_> = list::split_members(&line).collect();
         prop_assert!((1..=commas(&line) + 1).contains(&members.len()));
         let texts: Vec<&[u8]> = members.iter().map(|member| member.text).collect();
         let joined = texts.join(&b","[..]);
-        prop_assert_eq!(list::members(&joined).collect::<Vec<_>>(), members);
+        prop_assert_eq!(list::split_members(&joined).collect::<Vec<_>>(), members);
         let bytes = |text: &[u8]| text.iter().filter(|b| !b.is_ascii_whitespace()).count();
         prop_assert_eq!(bytes(&joined), bytes(&line), "nothing but white space goes");
     }
@@ -192,10 +192,10 @@ proptest! {
     #[test]
     fn directives_are_bounded_by_their_input(line in value("=")) {
         let text = line.as_bytes();
-        let read: Vec<_> = directives([&line].into_iter()).collect();
+        let read: Vec<_> = parse_directives([&line].into_iter()).collect();
         prop_assert!(read.len() <= text.len() + 1);
         let length = |argument: &Argument<'_>| match argument {
-            Argument::None | Argument::Broken => 0,
+            Argument::None | Argument::Invalid => 0,
             Argument::Token(text) => text.len(),
             Argument::Quoted(text) => text.len(),
         };
@@ -207,32 +207,32 @@ proptest! {
     #[test]
     fn line_breaks_do_not_change_a_list(line in value(","), others in value(",")) {
         let split = || {
-            let members = list::members(line.as_bytes());
+            let members = list::split_members(line.as_bytes());
             members.map(|member| HeaderValue::from_bytes(member.text).unwrap())
         };
         let read = |name: &HeaderName| (fields(name, [line.clone()]), fields(name, split()));
         let (one, several) = read(&header::CACHE_CONTROL);
-        prop_assert_eq!(CacheControl::of(&one), CacheControl::of(&several));
-        prop_assert_eq!(RequestDirectives::of(&one), RequestDirectives::of(&several));
+        prop_assert_eq!(CacheControl::from_headers(&one), CacheControl::from_headers(&several));
+        prop_assert_eq!(RequestDirectives::from_headers(&one), RequestDirectives::from_headers(&several));
         let (one, several) = read(&header::PRAGMA);
-        prop_assert_eq!(RequestDirectives::of(&one), RequestDirectives::of(&several));
+        prop_assert_eq!(RequestDirectives::from_headers(&one), RequestDirectives::from_headers(&several));
         let (one, several) = read(&SURROGATE_CONTROL);
         let policy = Policy { surrogate_control: true, ..Policy::cdn() };
-        prop_assert_eq!(Governing::of(&one, &policy), Governing::of(&several, &policy));
+        prop_assert_eq!(EffectiveDirectives::from_headers(&one, &policy), EffectiveDirectives::from_headers(&several, &policy));
         let (one, several) = read(&header::ACCEPT_ENCODING);
-        prop_assert_eq!(Accepted::of(&one), Accepted::of(&several));
+        prop_assert_eq!(AcceptEncoding::from_headers(&one), AcceptEncoding::from_headers(&several));
         let (one, several) = read(&CDN_LOOP);
         let looped = |fields| is_loop(fields, "meridian", "fra-1");
         prop_assert_eq!(looped(&one), looped(&several));
         for name in [header::ACCEPT_LANGUAGE, HeaderName::from_static("foo")] {
             let vary = fields(&header::VARY, [HeaderValue::from(name.clone())]);
             let (one, several) = read(&name);
-            let stored = Vary::of(&one, &vary, Policy::rfc().language).unwrap();
+            let stored = Vary::from_headers(&one, &vary, Policy::rfc().language).unwrap();
             prop_assert!(stored.matches(&several), "{}: {:?}", name, line);
         }
         let (one, several) = read(&header::VARY);
         let request = fields(&HeaderName::from_static("foo"), [others.clone()]);
-        let vary = |response| Vary::of(&request, response, Policy::cdn().language);
+        let vary = |response| Vary::from_headers(&request, response, Policy::cdn().language);
         prop_assert_eq!(vary(&one), vary(&several));
         if let Ok(vary) = vary(&one) {
             prop_assert!(vary.names().count() <= commas(line.as_bytes()) + 1);
@@ -262,18 +262,18 @@ proptest! {
 
     #[test]
     fn dictionaries_and_lists_round_trip(line in value("(")) {
-        if let Some(read) = structured::dictionary([&line].into_iter(), |_, _| {}) {
+        if let Some(read) = structured::parse_dictionary([&line].into_iter(), |_, _| {}) {
             prop_assert!(read.len() <= commas(line.as_bytes()) + 1);
             let members = read.iter().map(|(key, member)| format!("{key}={}", written(member)));
             let text = members.collect::<Vec<_>>().join(", ");
             let again = HeaderValue::from_str(&text).unwrap();
-            prop_assert_eq!(structured::dictionary([&again].into_iter(), |_, _| {}), Some(read));
+            prop_assert_eq!(structured::parse_dictionary([&again].into_iter(), |_, _| {}), Some(read));
         }
-        if let Some(read) = structured::list([&line].into_iter()) {
+        if let Some(read) = structured::parse_list([&line].into_iter()) {
             prop_assert!(read.len() <= commas(line.as_bytes()) + 1);
             let text = read.iter().map(written).collect::<Vec<_>>().join(", ");
             let again = HeaderValue::from_str(&text).unwrap();
-            prop_assert_eq!(structured::list([&again].into_iter()), Some(read));
+            prop_assert_eq!(structured::parse_list([&again].into_iter()), Some(read));
         }
     }
 
@@ -304,18 +304,18 @@ proptest! {
             false
         });
         prop_assert!(bytes <= text.len(), "no byte is read twice");
-        drop(Validators::of(&fields(&header::ETAG, [line.clone()])).conditions().collect::<HeaderMap>());
+        drop(Validators::from_headers(&fields(&header::ETAG, [line.clone()])).conditional_headers().collect::<HeaderMap>());
     }
 
     #[test]
     fn ranges_stay_within_the_length(line in value("bytes="), length in 0..100_u64) {
-        let ask = |line| asked(&fields(&header::RANGE, [line]), 8);
+        let ask = |line| requested_ranges(&fields(&header::RANGE, [line]), 8);
         let specs = ask(line.clone());
         prop_assert!(specs.len() <= 8.min(commas(line.as_bytes()) + 1));
-        for range in specs.iter().filter_map(|spec| spec.of(length)) {
+        for range in specs.iter().filter_map(|spec| spec.resolve(length)) {
             prop_assert!(range.first <= range.last && range.last < length);
         }
-        let text = specs.iter().map(Spec::to_string).collect::<Vec<_>>().join(",");
+        let text = specs.iter().map(RangeSpec::to_string).collect::<Vec<_>>().join(",");
         let again = HeaderValue::from_str(&format!("bytes={text}")).unwrap();
         prop_assert_eq!(ask(again), specs);
     }
@@ -325,7 +325,7 @@ proptest! {
         line in value("bytes "),
         (first, last, complete) in (0..9_u64, 0..9_u64, 0..9_u64),
     ) {
-        let read = |line| ContentRange::of(&fields(&header::CONTENT_RANGE, [line]));
+        let read = |line| ContentRange::from_headers(&fields(&header::CONTENT_RANGE, [line]));
         let near = HeaderValue::from_str(&format!("bytes {first}-{last}/{complete}")).unwrap();
         for range in [line, near].into_iter().filter_map(read) {
             prop_assert!(range.range.first <= range.range.last);
@@ -372,13 +372,13 @@ proptest! {
         (gzip, br, zstd, no_identity) in any::<(bool, bool, bool, bool)>(),
         tags in vec("[a-z]{2}", 0..5),
     ) {
-        let read = Codings::of(&fields(&header::ACCEPT_ENCODING, [line.clone()]));
+        let read = Codings::from_request(&fields(&header::ACCEPT_ENCODING, [line.clone()]));
         for codings in [read, Codings { gzip, br, zstd, no_identity }] {
             let token = HeaderValue::from_static(codings.token());
-            prop_assert_eq!(Codings::of(&fields(&header::ACCEPT_ENCODING, [token])), codings);
+            prop_assert_eq!(Codings::from_request(&fields(&header::ACCEPT_ENCODING, [token])), codings);
         }
         let request = fields(&header::ACCEPT_LANGUAGE, [line.clone()]);
-        if let Some(at) = language::lookup(&request, tags.iter().map(String::as_str)) {
+        if let Some(at) = language::lookup_language(&request, tags.iter().map(String::as_str)) {
             let text = String::from_utf8_lossy(line.as_bytes()).to_ascii_lowercase();
             let asked = text.contains(&tags[at]) || text.contains('*');
             prop_assert!(asked, "{} is not in {text}", tags[at]);
@@ -394,14 +394,14 @@ proptest! {
         let address = IpAddr::V6(address.into());
         let (mut own, mut value) = (Vec::new(), Vec::new());
         Hop { address, proto: "http", host: Some(&host) }.write_element(&mut own);
-        let members: Vec<_> = list::members(&own).collect();
+        let members: Vec<_> = list::split_members(&own).collect();
         prop_assert!(members.len() == 1 && members[0].closed, "{own:?}");
         own.clear();
         Hop { address, proto: "http", host: None }.write_element(&mut own);
         let others = lines.iter().flat_map(|line| std::iter::repeat_n(line.as_bytes(), copies));
         forwarded::write_list(&mut value, others, |into| into.extend(&own));
         prop_assert!(value.len() <= forwarded::MAX_LENGTH);
-        let last = list::members(&value).last().unwrap();
+        let last = list::split_members(&value).last().unwrap();
         prop_assert!(last.closed && last.text == own, "{:?}", value);
         let mut fields = fields(&CDN_LOOP, lines);
         fields.append(&CDN_LOOP, HeaderValue::from_static("Meridian; id=\"fra-1\""));

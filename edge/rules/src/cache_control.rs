@@ -1,18 +1,18 @@
-//! Directives of `Cache-Control` in responses and requests (§5.2).
+//! Parses the `Cache-Control` directives of responses and requests (§5.2).
 //!
-//! Answers what the message says, not what follows from it. All lines of the field count as one.
+//! Reports what the message states, not what follows from it. All lines of the header are combined.
 //!
 //! # Invariants
-//! - Prohibitions count even if malformed; permissions only if well formed.
-//! - An unreadable lifetime is zero (§4.2.1); of several, the shortest counts.
-//! - Reading a request's directives does not allocate, unless an argument has escapes.
+//! - Prohibitions apply even if malformed; permissions only if well formed.
+//! - An invalid lifetime is zero (§4.2.1); of several, the shortest wins.
+//! - Parsing a request's directives does not allocate, unless an argument has escapes.
 
 use std::cell::RefCell;
 use std::time::Duration;
 
 use http::header::{CACHE_CONTROL, HeaderMap, HeaderName, HeaderValue, PRAGMA};
 
-use crate::directive::{Argument, Directive, Known, directives};
+use crate::directive::{Argument, Directive, DirectiveName, parse_directives};
 use crate::list;
 use crate::time::MAX_DELTA;
 
@@ -24,54 +24,54 @@ thread_local! {
     static PARSED: RefCell<[(Vec<u8>, CacheControl); SLOTS]> = RefCell::default();
 }
 
-/// How far `no-cache` or `private` reaches (§5.2.2.4, §5.2.2.7).
+/// What `no-cache` or `private` applies to (§5.2.2.4, §5.2.2.7).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub enum Reach {
+pub enum DirectiveScope {
     /// The directive is absent.
     #[default]
-    Nothing,
-    /// It names these fields, and applies only to them.
-    Fields(Vec<HeaderName>),
+    Absent,
+    /// It names these headers, and applies only to them.
+    Headers(Vec<HeaderName>),
     /// It applies to the whole response.
-    Everything,
+    Response,
 }
 
-impl Reach {
-    fn of(argument: &Argument<'_>) -> Self {
+impl DirectiveScope {
+    fn from_argument(argument: &Argument<'_>) -> Self {
         match argument {
-            Argument::Quoted(names) => reach_of(names),
+            Argument::Quoted(names) => parse_scope(names),
             // Not the list of names that §5.2.2.4 defines: assume the stricter meaning.
-            Argument::None | Argument::Token(_) | Argument::Broken => Self::Everything,
+            Argument::None | Argument::Token(_) | Argument::Invalid => Self::Response,
         }
     }
 
     /// Whether it applies to the whole response.
-    pub fn is_everything(&self) -> bool {
-        *self == Self::Everything
+    pub fn is_unqualified(&self) -> bool {
+        *self == Self::Response
     }
 
-    /// The fields it names.
-    pub fn fields(&self) -> &[HeaderName] {
+    /// The headers that it names.
+    pub fn headers(&self) -> &[HeaderName] {
         match self {
-            Self::Fields(names) => names,
-            Self::Nothing | Self::Everything => &[],
+            Self::Headers(names) => names,
+            Self::Absent | Self::Response => &[],
         }
     }
 
     pub(crate) fn widen(&mut self, other: Self) {
         *self = match (std::mem::take(self), other) {
-            (Self::Everything, _) | (_, Self::Everything) => Self::Everything,
-            (Self::Nothing, other) => other,
-            (before, Self::Nothing) => before,
-            (Self::Fields(mut names), Self::Fields(more)) => {
+            (Self::Response, _) | (_, Self::Response) => Self::Response,
+            (Self::Absent, other) => other,
+            (old, Self::Absent) => old,
+            (Self::Headers(mut names), Self::Headers(more)) => {
                 names.extend(more);
-                Self::Fields(names)
+                Self::Headers(names)
             }
         }
     }
 }
 
-/// What a response says to caches.
+/// The cache directives of a response.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CacheControl {
     /// `max-age`; zero if unreadable.
@@ -80,10 +80,10 @@ pub struct CacheControl {
     pub s_maxage: Option<Duration>,
     /// `no-store`.
     pub no_store: bool,
-    /// `no-cache`, perhaps for named fields only.
-    pub no_cache: Reach,
-    /// `private`, perhaps for named fields only.
-    pub private: Reach,
+    /// `no-cache`, perhaps for named headers only.
+    pub no_cache: DirectiveScope,
+    /// `private`, perhaps for named headers only.
+    pub private: DirectiveScope,
     /// `public`.
     pub public: bool,
     /// Well-formed `public`, `must-revalidate` or `s-maxage`: a response to a request with
@@ -107,72 +107,72 @@ pub struct CacheControl {
 
 impl CacheControl {
     /// Reads `Cache-Control` of a response.
-    pub fn of(response: &HeaderMap) -> Self {
-        let line = list::only(response, &CACHE_CONTROL).map(HeaderValue::as_bytes);
+    pub fn from_headers(response: &HeaderMap) -> Self {
+        let line = list::single_value(response, &CACHE_CONTROL).map(HeaderValue::as_bytes);
         let Some(line) = line.filter(|line| line.len() <= MAX_CACHED) else {
-            return Self::read(response, &CACHE_CONTROL);
+            return Self::parse_header(response, &CACHE_CONTROL);
         };
         PARSED.with_borrow_mut(|slots| {
-            let Some((known, said)) = slots.get_mut(line.len() % SLOTS) else {
-                return Self::read(response, &CACHE_CONTROL);
+            let Some((cached_line, parsed)) = slots.get_mut(line.len() % SLOTS) else {
+                return Self::parse_header(response, &CACHE_CONTROL);
             };
-            if known != line {
-                line.clone_into(known);
-                *said = Self::read(response, &CACHE_CONTROL);
+            if cached_line != line {
+                line.clone_into(cached_line);
+                *parsed = Self::parse_header(response, &CACHE_CONTROL);
             }
-            said.clone()
+            parsed.clone()
         })
     }
 
-    /// Reads another field with the syntax of `Cache-Control`.
-    pub(crate) fn read(response: &HeaderMap, name: &HeaderName) -> Self {
-        let mut said = Self::default();
-        directives(response.get_all(name).iter()).for_each(|directive| said.apply(&directive));
-        said
+    /// Parses any header with the syntax of `Cache-Control`.
+    pub(crate) fn parse_header(response: &HeaderMap, name: &HeaderName) -> Self {
+        let mut parsed = Self::default();
+        parse_directives(response.get_all(name).iter()).for_each(|directive| parsed.apply(&directive));
+        parsed
     }
 
     /// Adds the prohibitions of `other`.
-    pub(crate) fn forbid(&mut self, other: Self) {
+    pub(crate) fn merge_prohibitions(&mut self, other: Self) {
         self.no_store |= other.no_store;
         self.no_cache.widen(other.no_cache);
         self.private.widen(other.private);
     }
 
     pub(crate) fn apply(&mut self, directive: &Directive<'_>) {
-        let granted = directive.argument == Argument::None;
+        let is_bare = directive.argument == Argument::None;
         let shorten = |limit: &mut Option<Duration>| {
-            let read = directive.argument.seconds().unwrap_or(Duration::ZERO);
-            *limit = Some(limit.map_or(read, |before| before.min(read)));
+            let value = directive.argument.seconds().unwrap_or(Duration::ZERO);
+            *limit = Some(limit.map_or(value, |old| old.min(value)));
         };
-        match directive.known {
-            Some(Known::MaxAge) => shorten(&mut self.max_age),
-            Some(Known::SMaxage) => {
+        match directive.kind {
+            Some(DirectiveName::MaxAge) => shorten(&mut self.max_age),
+            Some(DirectiveName::SMaxage) => {
                 shorten(&mut self.s_maxage);
                 self.shareable |= directive.argument.seconds().is_some();
             }
-            Some(Known::StaleWhileRevalidate) => shorten(&mut self.stale_while_revalidate),
-            Some(Known::StaleIfError) => shorten(&mut self.stale_if_error),
-            Some(Known::NoStore) => self.no_store = true,
-            Some(Known::NoCache) => self.no_cache.widen(Reach::of(&directive.argument)),
-            Some(Known::Private) => self.private.widen(Reach::of(&directive.argument)),
-            Some(Known::MustRevalidate) => {
+            Some(DirectiveName::StaleWhileRevalidate) => shorten(&mut self.stale_while_revalidate),
+            Some(DirectiveName::StaleIfError) => shorten(&mut self.stale_if_error),
+            Some(DirectiveName::NoStore) => self.no_store = true,
+            Some(DirectiveName::NoCache) => self.no_cache.widen(DirectiveScope::from_argument(&directive.argument)),
+            Some(DirectiveName::Private) => self.private.widen(DirectiveScope::from_argument(&directive.argument)),
+            Some(DirectiveName::MustRevalidate) => {
                 self.must_revalidate = true;
-                self.shareable |= granted;
+                self.shareable |= is_bare;
             }
-            Some(Known::ProxyRevalidate) => self.proxy_revalidate = true,
-            Some(Known::NoTransform) => self.no_transform = true,
-            Some(Known::Public) => {
-                self.public |= granted;
-                self.shareable |= granted;
+            Some(DirectiveName::ProxyRevalidate) => self.proxy_revalidate = true,
+            Some(DirectiveName::NoTransform) => self.no_transform = true,
+            Some(DirectiveName::Public) => {
+                self.public |= is_bare;
+                self.shareable |= is_bare;
             }
-            Some(Known::MustUnderstand) => self.must_understand |= granted,
-            Some(Known::Immutable) => self.immutable |= granted,
-            Some(Known::MinFresh | Known::MaxStale | Known::OnlyIfCached) | None => {}
+            Some(DirectiveName::MustUnderstand) => self.must_understand |= is_bare,
+            Some(DirectiveName::Immutable) => self.immutable |= is_bare,
+            Some(DirectiveName::MinFresh | DirectiveName::MaxStale | DirectiveName::OnlyIfCached) | None => {}
         }
     }
 }
 
-/// What a request says to caches (§5.2.1).
+/// The cache directives of a request (§5.2.1).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RequestDirectives {
     /// `no-cache`, or `Pragma: no-cache` where there is no `Cache-Control` (§5.4).
@@ -191,53 +191,53 @@ pub struct RequestDirectives {
 
 impl RequestDirectives {
     /// Reads `Cache-Control`, else `Pragma`, of a request.
-    pub fn of(request: &HeaderMap) -> Self {
-        let mut said = Self::default();
+    pub fn from_headers(request: &HeaderMap) -> Self {
+        let mut parsed = Self::default();
         if !request.contains_key(CACHE_CONTROL) {
-            said.no_cache = pragma_no_cache(request);
-            return said;
+            parsed.no_cache = pragma_no_cache(request);
+            return parsed;
         }
-        for directive in directives(request.get_all(CACHE_CONTROL).iter()) {
-            said.apply(&directive);
+        for directive in parse_directives(request.get_all(CACHE_CONTROL).iter()) {
+            parsed.apply(&directive);
         }
-        said
+        parsed
     }
 
     fn apply(&mut self, directive: &Directive<'_>) {
         let seconds = directive.argument.seconds();
-        match directive.known {
-            Some(Known::NoCache) => self.no_cache = true,
-            Some(Known::NoStore) => self.no_store = true,
-            Some(Known::OnlyIfCached) => self.only_if_cached = true,
-            Some(Known::MaxAge) => {
-                let read = seconds.unwrap_or(Duration::ZERO);
-                self.max_age = Some(self.max_age.map_or(read, |before| before.min(read)));
+        match directive.kind {
+            Some(DirectiveName::NoCache) => self.no_cache = true,
+            Some(DirectiveName::NoStore) => self.no_store = true,
+            Some(DirectiveName::OnlyIfCached) => self.only_if_cached = true,
+            Some(DirectiveName::MaxAge) => {
+                let value = seconds.unwrap_or(Duration::ZERO);
+                self.max_age = Some(self.max_age.map_or(value, |old| old.min(value)));
             }
-            Some(Known::MinFresh) => {
-                let read = seconds.unwrap_or(Duration::MAX);
-                self.min_fresh = Some(self.min_fresh.map_or(read, |before| before.max(read)));
+            Some(DirectiveName::MinFresh) => {
+                let value = seconds.unwrap_or(Duration::MAX);
+                self.min_fresh = Some(self.min_fresh.map_or(value, |old| old.max(value)));
             }
-            Some(Known::MaxStale) => {
-                let read = match directive.argument {
+            Some(DirectiveName::MaxStale) => {
+                let value = match directive.argument {
                     Argument::None => Some(MAX_DELTA),
-                    Argument::Token(_) | Argument::Quoted(_) | Argument::Broken => seconds,
+                    Argument::Token(_) | Argument::Quoted(_) | Argument::Invalid => seconds,
                 };
-                self.max_stale = match (self.max_stale, read) {
-                    (Some(before), Some(read)) => Some(before.min(read)),
-                    (before, read) => before.or(read),
+                self.max_stale = match (self.max_stale, value) {
+                    (Some(old), Some(value)) => Some(old.min(value)),
+                    (old, value) => old.or(value),
                 };
             }
             Some(
-                Known::SMaxage
-                | Known::StaleWhileRevalidate
-                | Known::StaleIfError
-                | Known::Private
-                | Known::MustRevalidate
-                | Known::ProxyRevalidate
-                | Known::NoTransform
-                | Known::Public
-                | Known::MustUnderstand
-                | Known::Immutable,
+                DirectiveName::SMaxage
+                | DirectiveName::StaleWhileRevalidate
+                | DirectiveName::StaleIfError
+                | DirectiveName::Private
+                | DirectiveName::MustRevalidate
+                | DirectiveName::ProxyRevalidate
+                | DirectiveName::NoTransform
+                | DirectiveName::Public
+                | DirectiveName::MustUnderstand
+                | DirectiveName::Immutable,
             )
             | None => {}
         }
@@ -245,17 +245,18 @@ impl RequestDirectives {
 }
 
 fn pragma_no_cache(request: &HeaderMap) -> bool {
-    let mut said = directives(request.get_all(PRAGMA).iter());
-    said.any(|directive| directive.known == Some(Known::NoCache))
+    let mut parsed = parse_directives(request.get_all(PRAGMA).iter());
+    parsed.any(|directive| directive.kind == Some(DirectiveName::NoCache))
 }
 
-/// The fields that `no-cache="..."` or `private="..."` names; everything, if that cannot be read.
-pub(crate) fn reach_of(names: &[u8]) -> Reach {
+/// The headers that `no-cache="..."` or `private="..."` names; the entire response if the list is
+/// invalid.
+pub(crate) fn parse_scope(names: &[u8]) -> DirectiveScope {
     let names = names.split(|byte| *byte == b',').map(<[u8]>::trim_ascii);
     let names = names.filter(|name| !name.is_empty()).map(HeaderName::from_bytes);
     match names.collect::<Result<Vec<_>, _>>() {
-        Ok(names) if !names.is_empty() => Reach::Fields(names),
-        Ok(_) | Err(_) => Reach::Everything,
+        Ok(names) if !names.is_empty() => DirectiveScope::Headers(names),
+        Ok(_) | Err(_) => DirectiveScope::Response,
     }
 }
 
@@ -266,14 +267,14 @@ mod tests {
 
     fn said(lines: &[&str]) -> CacheControl {
         let text = lines.iter().map(|line| format!("Cache-Control: {line}\n")).collect::<String>();
-        CacheControl::of(&headers(&text))
+        CacheControl::from_headers(&headers(&text))
     }
 
     #[test]
     fn lines_of_one_length_keep_their_own_directives() {
         for line in ["private", "public,", "private", "", "no-store", "no-cache"] {
             let response = headers(&format!("Cache-Control: {line}\n"));
-            assert_eq!(CacheControl::of(&response), CacheControl::read(&response, &CACHE_CONTROL));
+            assert_eq!(CacheControl::from_headers(&response), CacheControl::parse_header(&response, &CACHE_CONTROL));
         }
     }
 
@@ -343,8 +344,8 @@ mod tests {
         for (field, no_store, private, no_cache, public) in rows {
             let said = said(&[field]);
             assert_eq!(said.no_store, no_store, "no-store of {field:?}");
-            assert_eq!(said.private.is_everything(), private, "private of {field:?}");
-            assert_eq!(said.no_cache.is_everything(), no_cache, "no-cache of {field:?}");
+            assert_eq!(said.private.is_unqualified(), private, "private of {field:?}");
+            assert_eq!(said.no_cache.is_unqualified(), no_cache, "no-cache of {field:?}");
             assert_eq!(said.public, public, "public of {field:?}");
         }
     }
@@ -360,8 +361,8 @@ mod tests {
         ];
         for (field, want) in rows {
             let reach = said(&[field]).no_cache;
-            assert_eq!(reach.is_everything(), want.is_none(), "{field:?}");
-            assert_eq!(reach.fields(), want.unwrap_or_default(), "{field:?}");
+            assert_eq!(reach.is_unqualified(), want.is_none(), "{field:?}");
+            assert_eq!(reach.headers(), want.unwrap_or_default(), "{field:?}");
         }
     }
 
@@ -386,7 +387,7 @@ mod tests {
 
     #[test]
     fn unreadable_requests_get_the_stricter_reading() {
-        let asked = |text: &str| RequestDirectives::of(&headers(text));
+        let asked = |text: &str| RequestDirectives::from_headers(&headers(text));
         let none = RequestDirectives::default();
         let rows = [
             ("", none),

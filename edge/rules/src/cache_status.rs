@@ -18,21 +18,21 @@ const MAX_INTEGER: i64 = 999_999_999_999_999;
 /// `hit` and `fwd` exclude each other (RFC 9211 §2.1, §2.2): with `hit`, `fwd` is not written.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CacheStatus<'a> {
-    /// Omits the field, so that clients do not see it.
+    /// Omits the header, so that clients do not see it.
     pub hidden: bool,
     /// The name of this cache.
     pub cache: &'a str,
-    /// Answered from the store.
+    /// Served from the cache.
     pub hit: bool,
-    /// Why the request went forward.
+    /// Why the request was forwarded.
     pub fwd: Option<Fwd>,
-    /// The status that upstream answered.
+    /// The status of the upstream response.
     pub fwd_status: Option<StatusCode>,
     /// The remaining lifetime, in seconds.
     pub ttl: Option<i64>,
     /// The response was stored.
     pub stored: bool,
-    /// The request shared another request's exchange.
+    /// The request shared another request's upstream fetch.
     pub collapsed: bool,
     /// The cache key.
     pub key: Option<&'a str>,
@@ -83,7 +83,7 @@ pub(crate) fn write_token_or_string(f: &mut fmt::Formatter<'_>, text: &str) -> f
     }
 }
 
-/// A string of RFC 9651 §3.3.3. What it cannot hold is percent-encoded.
+/// Writes a string of RFC 9651 §3.3.3. Bytes that it cannot contain are percent-encoded.
 pub(crate) fn write_string(f: &mut fmt::Formatter<'_>, text: &str) -> fmt::Result {
     f.write_char('"')?;
     for byte in text.bytes() {

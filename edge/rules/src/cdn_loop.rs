@@ -8,7 +8,7 @@ use http::header::HeaderName;
 
 use crate::list;
 
-/// Its name.
+/// `CDN-Loop`.
 pub const CDN_LOOP: HeaderName = HeaderName::from_static("cdn-loop");
 
 /// A request with more members than this is looping.
@@ -16,20 +16,20 @@ pub const MAX_HOPS: usize = 32;
 
 /// Whether the request has already passed the node `name` with this `id`, or more than [`MAX_HOPS`]
 /// nodes: some node on the way may not check for loops.
-pub fn is_loop(fields: &HeaderMap, name: &str, id: &str) -> bool {
-    let lines = fields.get_all(CDN_LOOP).iter();
-    let mut members = lines.flat_map(|line| list::members(line.as_bytes()));
+pub fn is_loop(headers: &HeaderMap, name: &str, id: &str) -> bool {
+    let lines = headers.get_all(CDN_LOOP).iter();
+    let mut members = lines.flat_map(|line| list::split_members(line.as_bytes()));
     let mut hops = 0_usize;
     members.any(|member| {
         hops += usize::from(!member.text.is_empty());
-        hops > MAX_HOPS || (member.closed && is_own(member.text, name, id))
+        hops > MAX_HOPS || (member.closed && is_this_node(member.text, name, id))
     })
 }
 
 /// Whether this member is `name` with a parameter `id`.
-fn is_own(member: &[u8], name: &str, id: &str) -> bool {
-    let mut parts = parameters(member);
-    // Names of hosts, which `cdn-id` may be, know no case.
+fn is_this_node(member: &[u8], name: &str, id: &str) -> bool {
+    let mut parts = split_parameters(member);
+    // `cdn-id` may be a host name, and those are case-insensitive.
     let is_named = parts.next().is_some_and(|first| first.eq_ignore_ascii_case(name.as_bytes()));
     is_named
         && parts.any(|parameter| {
@@ -38,13 +38,13 @@ fn is_own(member: &[u8], name: &str, id: &str) -> bool {
             };
             let (key, value) = parameter.split_at(equals);
             let value = value.get(1..).unwrap_or_default();
-            let bare = value.strip_prefix(b"\"").and_then(|value| value.strip_suffix(b"\""));
-            key.eq_ignore_ascii_case(b"id") && bare.unwrap_or(value) == id.as_bytes()
+            let unquoted = value.strip_prefix(b"\"").and_then(|value| value.strip_suffix(b"\""));
+            key.eq_ignore_ascii_case(b"id") && unquoted.unwrap_or(value) == id.as_bytes()
         })
 }
 
 /// Splits at semicolons outside quoted strings.
-fn parameters(member: &[u8]) -> impl Iterator<Item = &[u8]> {
+fn split_parameters(member: &[u8]) -> impl Iterator<Item = &[u8]> {
     let (mut quoted, mut escaped) = (false, false);
     let parts = member.split(move |byte| {
         match byte {

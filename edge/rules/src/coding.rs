@@ -1,15 +1,15 @@
-//! Content codings that a request accepts, and which of the available ones it gets (RFC 9110
-//! §12.5.3).
+//! Content negotiation: the codings that a request accepts, and which of the available ones it gets
+//! (RFC 9110 §12.5.3).
 //!
-//! [`crate::derived`] answers whether a response may be coded.
+//! [`crate::derived`] decides whether a response may be compressed.
 //!
 //! # Invariants
-//! - A coding that the request refuses is never chosen.
+//! - A coding that the request rejects is never chosen.
 //! - Nothing here allocates.
 //!
 //! # Deviations
-//! - An absent or empty `Accept-Encoding` accepts only the unencoded form. RFC 9110 would allow any
-//!   coding, but clients without the field do not decode.
+//! - An absent or empty `Accept-Encoding` accepts only identity. RFC 9110 would allow any coding,
+//!   but clients without the header do not decode.
 
 use http::header::{ACCEPT_ENCODING, CONTENT_ENCODING, HeaderMap};
 
@@ -28,7 +28,7 @@ pub enum Coding {
 }
 
 impl Coding {
-    /// All of them, each at its [`Coding::index`].
+    /// All codings, each at its [`Coding::index`].
     pub const ALL: [Self; 3] = [Self::Gzip, Self::Br, Self::Zstd];
 
     /// Its registered name.
@@ -40,7 +40,7 @@ impl Coding {
         }
     }
 
-    /// Its place in tables.
+    /// Its index in tables.
     pub const fn index(self) -> usize {
         match self {
             Self::Gzip => 0,
@@ -50,7 +50,7 @@ impl Coding {
     }
 
     /// Finds a coding by its name, in any case.
-    pub fn named(name: &[u8]) -> Option<Self> {
+    pub fn from_name(name: &[u8]) -> Option<Self> {
         let is = |coding: &Self| name.eq_ignore_ascii_case(coding.token().as_bytes());
         if name.eq_ignore_ascii_case(b"x-gzip") {
             return Some(Self::Gzip); // RFC 9110 §8.4.1.3
@@ -60,63 +60,63 @@ impl Coding {
 }
 
 /// Other names that browsers and tools send in `Accept-Encoding`.
-const USUAL: [&[u8]; 7] =
+const WELL_KNOWN: [&[u8]; 7] =
     [b"*", b"identity", b"deflate", b"compress", b"x-compress", b"dcb", b"dcz"];
 
-/// Whether `Accept-Encoding` holds only well-known codings, and thus no client text that an origin
-/// could repeat in its answer.
-pub fn is_usual(request: &HeaderMap) -> bool {
+/// Whether `Accept-Encoding` has only well-known codings, and thus no client text that an origin
+/// could reflect in its response.
+pub fn has_only_known_codings(request: &HeaderMap) -> bool {
     let lines = request.get_all(ACCEPT_ENCODING).iter();
-    lines.flat_map(|line| list::members(line.as_bytes())).all(|member| {
+    lines.flat_map(|line| list::split_members(line.as_bytes())).all(|member| {
         let mut parts = member.text.split(|byte| *byte == b';').map(<[u8]>::trim_ascii);
         let name = parts.next().unwrap_or_default();
         let is_known = name.is_empty()
-            || Coding::named(name).is_some()
-            || USUAL.iter().any(|usual| name.eq_ignore_ascii_case(usual));
-        let is_weight = |text: &[u8]| text.len() <= b"q=0.123".len() && weight(text).is_some();
+            || Coding::from_name(name).is_some()
+            || WELL_KNOWN.iter().any(|other| name.eq_ignore_ascii_case(other));
+        let is_weight = |text: &[u8]| text.len() <= b"q=0.123".len() && parse_weight(text).is_some();
         is_known && parts.next().is_none_or(is_weight) && parts.next().is_none()
     })
 }
 
 /// Whether a response uses only codings that `request` accepts and that the cache key distinguishes
 /// ([`crate::vary::Codings`]).
-pub fn is_told_apart(request: &HeaderMap, response: &HeaderMap) -> bool {
-    let accepted = Accepted::of(request);
-    let is_accepted = |name| Coding::named(name).is_some_and(|coding| accepted.accepts(coding));
-    codings_of(response).all(is_accepted)
+pub fn has_keyed_codings(request: &HeaderMap, response: &HeaderMap) -> bool {
+    let accepted = AcceptEncoding::from_headers(request);
+    let is_accepted = |name| Coding::from_name(name).is_some_and(|coding| accepted.accepts(coding));
+    content_codings(response).all(is_accepted)
 }
 
-/// A weight in thousandths (RFC 9110 §12.4.2); 0 refuses.
+/// A weight in thousandths (RFC 9110 §12.4.2); 0 means not acceptable.
 type Weight = u16;
 
 /// The codings that a request accepts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Accepted {
+pub struct AcceptEncoding {
     named: [Option<Weight>; 3],
     identity: Option<Weight>,
     any: Option<Weight>,
 }
 
-impl Accepted {
-    /// Reads `Accept-Encoding`. A coding with an unreadable weight is not accepted; of two weights
-    /// for one coding, the lower counts.
-    pub fn of(request: &HeaderMap) -> Self {
+impl AcceptEncoding {
+    /// Parses `Accept-Encoding`. A coding with an invalid weight is not accepted; of two weights
+    /// for one coding, the lower applies.
+    pub fn from_headers(request: &HeaderMap) -> Self {
         let mut accepted = Self::default();
         let lines = request.get_all(ACCEPT_ENCODING).iter();
-        for member in lines.flat_map(|line| list::members(line.as_bytes())) {
-            let (name, weight) = preference(member.text);
+        for member in lines.flat_map(|line| list::split_members(line.as_bytes())) {
+            let (name, weight) = parse_preference(member.text);
             let (slot, weight) = if name == b"*" {
                 (Some(&mut accepted.any), weight)
             } else if name.eq_ignore_ascii_case(b"identity") {
                 (Some(&mut accepted.identity), weight)
             } else {
-                let coding = Coding::named(name);
+                let coding = Coding::from_name(name);
                 let slot = coding.and_then(|coding| accepted.named.get_mut(coding.index()));
                 (slot, Some(weight.unwrap_or(0)))
             };
-            // An unreadable weight refuses a coding, but not the unencoded form.
+            // An invalid weight rejects a coding, but not identity.
             if let (Some(slot), Some(weight)) = (slot, weight) {
-                *slot = Some(slot.map_or(weight, |before| before.min(weight)));
+                *slot = Some(slot.map_or(weight, |old| old.min(weight)));
             }
         }
         accepted
@@ -127,7 +127,7 @@ impl Accepted {
         self.weight(coding) > 0
     }
 
-    /// Whether it accepts the unencoded form: unless `identity;q=0` or `*;q=0` excludes it.
+    /// Whether it accepts identity, which only `identity;q=0` or `*;q=0` excludes.
     pub fn accepts_identity(self) -> bool {
         self.identity.or(self.any) != Some(0)
     }
@@ -139,83 +139,83 @@ impl Accepted {
 
 /// Codings of the content, in the order of their application: `Content-Encoding` without
 /// `identity`.
-pub(crate) fn codings_of(response: &HeaderMap) -> impl Iterator<Item = &[u8]> {
+pub(crate) fn content_codings(response: &HeaderMap) -> impl Iterator<Item = &[u8]> {
     let lines = list_lines(response, &CONTENT_ENCODING);
-    let members = lines.flat_map(|line| list::members(line.as_bytes())).map(|member| member.text);
+    let members = lines.flat_map(|line| list::split_members(line.as_bytes())).map(|member| member.text);
     members.filter(|name| !name.is_empty() && !name.eq_ignore_ascii_case(b"identity"))
 }
 
 /// Whether `request` accepts a coding, which need not be among [`Coding::ALL`].
 pub(crate) fn accepts(request: &HeaderMap, coding: &[u8]) -> bool {
-    let is_it = |name: &[u8]| match Coding::named(coding) {
-        Some(known) => Coding::named(name) == Some(known),
+    let is_match = |name: &[u8]| match Coding::from_name(coding) {
+        Some(known) => Coding::from_name(name) == Some(known),
         None => name.eq_ignore_ascii_case(coding),
     };
     let (mut named, mut any) = (None, None);
     let lines = request.get_all(ACCEPT_ENCODING).iter();
-    for member in lines.flat_map(|line| list::members(line.as_bytes())) {
-        let (name, weight) = preference(member.text);
+    for member in lines.flat_map(|line| list::split_members(line.as_bytes())) {
+        let (name, weight) = parse_preference(member.text);
         let slot = match name {
             b"*" => &mut any,
-            _ if is_it(name) => &mut named,
+            _ if is_match(name) => &mut named,
             _ => continue,
         };
         let weight = weight.unwrap_or(0);
-        *slot = Some(slot.map_or(weight, |before: Weight| before.min(weight)));
+        *slot = Some(slot.map_or(weight, |old: Weight| old.min(weight)));
     }
     named.or(any).is_some_and(|weight| weight > 0)
 }
 
 /// Whether `request` accepts a coding by its name.
-pub(crate) fn lists(request: &HeaderMap, coding: &str) -> bool {
+pub(crate) fn accepts_by_name(request: &HeaderMap, coding: &str) -> bool {
     let lines = request.get_all(ACCEPT_ENCODING).iter();
-    let mut members = lines.flat_map(|line| list::members(line.as_bytes()));
-    members.any(|member| preference(member.text).0.eq_ignore_ascii_case(coding.as_bytes()))
+    let mut members = lines.flat_map(|line| list::split_members(line.as_bytes()));
+    members.any(|member| parse_preference(member.text).0.eq_ignore_ascii_case(coding.as_bytes()))
         && accepts(request, coding.as_bytes())
 }
 
 /// `gzip;q=0.5`; the weight is `None` if it is unreadable.
-fn preference(member: &[u8]) -> (&[u8], Option<Weight>) {
+fn parse_preference(member: &[u8]) -> (&[u8], Option<Weight>) {
     let mut parts = member.split(|byte| *byte == b';').map(<[u8]>::trim_ascii);
     let name = parts.next().unwrap_or_default();
-    (name, parts.next().map_or(Some(1_000), weight))
+    (name, parts.next().map_or(Some(1_000), parse_weight))
 }
 
-/// A weight; numbers above one count as one. `None` if it is unreadable.
-fn weight(parameter: &[u8]) -> Option<Weight> {
+/// Parses a weight, capped at one. `None` if it is invalid.
+fn parse_weight(parameter: &[u8]) -> Option<Weight> {
     let [b'q' | b'Q', b'=', text @ ..] = parameter else { return None };
-    let (whole, fraction) = match text.iter().position(|byte| *byte == b'.') {
+    let (integer, fraction) = match text.iter().position(|byte| *byte == b'.') {
         Some(at) => (text.get(..at)?, text.get(at + 1..)?),
         None => (text, &b""[..]),
     };
     let digits = |text: &[u8]| text.iter().all(u8::is_ascii_digit);
-    if whole.is_empty() || !digits(whole) || !digits(fraction) {
+    if integer.is_empty() || !digits(integer) || !digits(fraction) {
         return None;
     }
-    if whole.iter().any(|digit| *digit != b'0') {
+    if integer.iter().any(|digit| *digit != b'0') {
         return Some(1_000);
     }
-    let place = |at: usize| fraction.get(at).map_or(0, |digit| Weight::from(digit - b'0'));
-    let thousandths = place(0) * 100 + place(1) * 10 + place(2);
-    let beyond = fraction.iter().any(|digit| *digit != b'0'); // 0.0001 is small, but not zero
-    Some(if thousandths == 0 { Weight::from(beyond) } else { thousandths })
+    let digit_at = |at: usize| fraction.get(at).map_or(0, |digit| Weight::from(digit - b'0'));
+    let thousandths = digit_at(0) * 100 + digit_at(1) * 10 + digit_at(2);
+    let is_nonzero = fraction.iter().any(|digit| *digit != b'0'); // 0.0001 is small, but not zero
+    Some(if thousandths == 0 { Weight::from(is_nonzero) } else { thousandths })
 }
 
-/// The form that a request gets.
+/// The encoding that a request gets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Choice {
+pub enum EncodingChoice {
     /// Unencoded.
     Identity,
     /// In this coding.
     Coded(Coding),
-    /// The request refuses every available form (RFC 9110 §15.5.7).
+    /// The request rejects every available encoding (RFC 9110 §15.5.7).
     NotAcceptable,
 }
 
-/// Chooses between the unencoded form and the codings on `offer`, given in the site's order of
-/// preference. The greatest weight of the request wins, then the site's order. The unencoded form
-/// comes last, unless the request gives it a greater weight.
-pub fn choose(accepted: Accepted, offer: impl IntoIterator<Item = Coding>) -> Choice {
+/// Chooses between identity and the codings in `offer`, which is in the site's order of preference.
+/// The request's greatest weight wins, then the site's order. Identity comes last, unless the
+/// request gives it a greater weight.
+pub fn choose_encoding(accepted: AcceptEncoding, offer: impl IntoIterator<Item = Coding>) -> EncodingChoice {
     let mut best: Option<(Coding, Weight)> = None;
     for coding in offer {
         let weight = accepted.weight(coding);
@@ -225,10 +225,10 @@ pub fn choose(accepted: Accepted, offer: impl IntoIterator<Item = Coding>) -> Ch
     }
     let identity = accepted.identity.or(accepted.any);
     match best {
-        Some((_, weight)) if identity.is_some_and(|identity| identity > weight) => Choice::Identity,
-        Some((coding, _)) => Choice::Coded(coding),
-        None if accepted.accepts_identity() => Choice::Identity,
-        None => Choice::NotAcceptable,
+        Some((_, weight)) if identity.is_some_and(|identity| identity > weight) => EncodingChoice::Identity,
+        Some((coding, _)) => EncodingChoice::Coded(coding),
+        None if accepted.accepts_identity() => EncodingChoice::Identity,
+        None => EncodingChoice::NotAcceptable,
     }
 }
 
@@ -236,14 +236,14 @@ pub fn choose(accepted: Accepted, offer: impl IntoIterator<Item = Coding>) -> Ch
 mod tests {
     use proptest::prelude::*;
 
-    use super::Choice::{Coded, Identity, NotAcceptable};
+    use super::EncodingChoice::{Coded, Identity, NotAcceptable};
     use super::Coding::{Br, Gzip, Zstd};
     use super::*;
     use crate::fixtures::headers;
 
-    fn accepted(field: Option<&str>) -> Accepted {
+    fn accepted(field: Option<&str>) -> AcceptEncoding {
         let line = field.map(|field| format!("Accept-Encoding: {field}")).unwrap_or_default();
-        Accepted::of(&headers(&line))
+        AcceptEncoding::from_headers(&headers(&line))
     }
 
     #[test]
@@ -293,7 +293,7 @@ mod tests {
             (Some("gzip\nAccept-Encoding: br;q=0.2"), all, Coded(Gzip)), // over several lines
         ];
         for (field, offer, want) in rows {
-            let choice = choose(accepted(field), offer.iter().copied());
+            let choice = choose_encoding(accepted(field), offer.iter().copied());
             assert_eq!(choice, want, "{field:?} of {offer:?}");
         }
     }
@@ -314,9 +314,9 @@ mod tests {
         ];
         for (field, want) in rows {
             let request = headers(&format!("Accept-Encoding: {field}"));
-            assert_eq!(is_usual(&request), want, "{field:?}");
+            assert_eq!(has_only_known_codings(&request), want, "{field:?}");
         }
-        assert!(is_usual(&HeaderMap::new()));
+        assert!(has_only_known_codings(&HeaderMap::new()));
     }
 
     #[test]
@@ -331,7 +331,7 @@ mod tests {
             ("", "Content-Encoding: gzip", false), // other clients without the field do not decode it
         ];
         for (request, response, want) in rows {
-            let got = is_told_apart(&headers(request), &headers(response));
+            let got = has_keyed_codings(&headers(request), &headers(response));
             assert_eq!(got, want, "{request:?} {response:?}");
         }
     }
@@ -363,7 +363,7 @@ mod tests {
             let refused = |coding: Coding| refuses(coding.index()).or(refuses(4)).unwrap_or(true);
             let no_identity = refuses(3).or(refuses(4)).unwrap_or(false);
             let left = offer.iter().any(|coding| !refused(*coding));
-            match choose(accepted(Some(&field)), offer.iter().copied()) {
+            match choose_encoding(accepted(Some(&field)), offer.iter().copied()) {
                 Coded(coding) => {
                     prop_assert!(offer.contains(&coding), "{field:?}: {coding:?} is not there");
                     prop_assert!(!refused(coding), "{field:?}: {coding:?} is refused");
@@ -378,7 +378,7 @@ mod tests {
         fn reads_arbitrary_bytes(bytes in proptest::collection::vec(0x20..0x7f_u8, 0..60)) {
             let mut request = HeaderMap::new();
             request.insert(ACCEPT_ENCODING, http::HeaderValue::from_bytes(&bytes).unwrap());
-            let choice = choose(Accepted::of(&request), [Zstd]);
+            let choice = choose_encoding(AcceptEncoding::from_headers(&request), [Zstd]);
             prop_assert!(!matches!(choice, Coded(Gzip | Br)));
         }
     }

@@ -1,9 +1,9 @@
-//! Dates in the three forms of RFC 9110 §5.6.7, in any case (§4.2), and nothing else.
+//! HTTP dates in the three formats of RFC 9110 §5.6.7, parsed case-insensitively (§4.2).
 //!
 //! # Invariants
-//! - A zone other than GMT or a number out of range is no date.
+//! - A zone other than GMT or a number out of range is invalid.
 //! - The name of the day is ignored, even if it is wrong.
-//! - A two-digit year is the one that is at most 50 years ahead of the time it is read at.
+//! - A two-digit year resolves to at most 50 years after the time of parsing.
 
 use std::cell::Cell;
 use std::io::Write;
@@ -15,17 +15,17 @@ use http::HeaderValue;
 const YEAR: Duration = Duration::from_secs(31_556_952);
 
 /// The last second of the year 9999, the limit of an HTTP-date.
-const LAST: Duration = Duration::from_secs(253_402_300_799);
+const MAX_DATE: Duration = Duration::from_secs(253_402_300_799);
 
 /// Days from the last of February in the year 0 to the first of January 1970.
 const DAYS_TO_1970: u64 = 719_469;
 
-/// The length of the preferred form.
-pub const PREFERRED: usize = 29;
+/// The length of an IMF-fixdate, the preferred format.
+pub const FIXDATE_LEN: usize = 29;
 
 thread_local! {
     /// The date that was formatted last, and its text. Most responses in a row have the same.
-    static LATEST: Cell<Option<(SystemTime, [u8; PREFERRED])>> = const { Cell::new(None) };
+    static LATEST: Cell<Option<(SystemTime, [u8; FIXDATE_LEN])>> = const { Cell::new(None) };
 }
 
 /// Reads a date without a clock: two-digit years become 1970 to 2069.
@@ -41,48 +41,48 @@ pub fn parse_at(value: &[u8], now: SystemTime) -> Option<SystemTime> {
     let name = value.iter().take_while(|byte| byte.is_ascii_alphabetic()).count();
     let rest = value.get(name..).filter(|_| name > 0)?;
     match rest.split_first()? {
-        (b',', rest) => with_comma(rest, now),
-        (b' ', rest) => asctime(rest),
+        (b',', rest) => parse_after_comma(rest, now),
+        (b' ', rest) => parse_asctime(rest),
         _ => None,
     }
 }
 
 /// The rest of `Sun, 06 Nov 1994 08:49:37 GMT` or of `Sunday, 06-Nov-94 08:49:37 GMT`.
-fn with_comma(mut rest: &[u8], now: SystemTime) -> Option<SystemTime> {
+fn parse_after_comma(mut rest: &[u8], now: SystemTime) -> Option<SystemTime> {
     let rest = &mut rest;
-    let [b' ', tens, ones, separator] = take(rest)? else { return None };
-    let (day, month) = (number([tens, ones])?, month(take(rest)?)?);
-    (take(rest)? == [separator]).then_some(())?;
-    let leading = number(take(rest)?)?;
+    let [b' ', tens, ones, separator] = take_array(rest)? else { return None };
+    let (day, month) = (parse_digits([tens, ones])?, parse_month(take_array(rest)?)?);
+    (take_array(rest)? == [separator]).then_some(())?;
+    let leading = parse_digits(take_array(rest)?)?;
     let year = match separator {
-        b' ' => Some(leading * 100 + number(take(rest)?)?),
+        b' ' => Some(leading * 100 + parse_digits(take_array(rest)?)?),
         b'-' => None,
         _ => return None,
     };
-    let [b' '] = take(rest)? else { return None };
-    let second = second_of_day(take(rest)?)?;
+    let [b' '] = take_array(rest)? else { return None };
+    let second = parse_time(take_array(rest)?)?;
     rest.eq_ignore_ascii_case(b" GMT").then_some(())?;
-    let date = |year| instant(year, month, day, second);
+    let date = |year| build_time(year, month, day, second);
     match year {
         Some(year) => date(year),
-        None => nearest(leading, date, now),
+        None => resolve_century(leading, date, now),
     }
 }
 
 /// The rest of `Sun Nov  6 08:49:37 1994`.
-fn asctime(mut rest: &[u8]) -> Option<SystemTime> {
+fn parse_asctime(mut rest: &[u8]) -> Option<SystemTime> {
     let rest = &mut rest;
-    let month = month(take(rest)?)?;
-    let [b' ', tens, ones, b' '] = take(rest)? else { return None };
-    let day = number([if tens == b' ' { b'0' } else { tens }, ones])?;
-    let second = second_of_day(take(rest)?)?;
-    let [b' '] = take(rest)? else { return None };
-    let year = number(take(rest)?)? * 100 + number(take(rest)?)?;
-    rest.is_empty().then(|| instant(year, month, day, second))?
+    let month = parse_month(take_array(rest)?)?;
+    let [b' ', tens, ones, b' '] = take_array(rest)? else { return None };
+    let day = parse_digits([if tens == b' ' { b'0' } else { tens }, ones])?;
+    let second = parse_time(take_array(rest)?)?;
+    let [b' '] = take_array(rest)? else { return None };
+    let year = parse_digits(take_array(rest)?)? * 100 + parse_digits(take_array(rest)?)?;
+    rest.is_empty().then(|| build_time(year, month, day, second))?
 }
 
 /// The date in the latest century that does not put it more than 50 years ahead.
-fn nearest(
+fn resolve_century(
     year: u64,
     date: impl Fn(u64) -> Option<SystemTime>,
     now: SystemTime,
@@ -94,19 +94,19 @@ fn nearest(
     centuries.filter_map(|century| date(century + year)).find(|date| *date <= latest)
 }
 
-fn take<const N: usize>(rest: &mut &[u8]) -> Option<[u8; N]> {
-    let (taken, behind) = rest.split_first_chunk()?;
-    *rest = behind;
+fn take_array<const N: usize>(rest: &mut &[u8]) -> Option<[u8; N]> {
+    let (taken, tail) = rest.split_first_chunk()?;
+    *rest = tail;
     Some(*taken)
 }
 
-fn number([tens, ones]: [u8; 2]) -> Option<u64> {
+fn parse_digits([tens, ones]: [u8; 2]) -> Option<u64> {
     let is_number = tens.is_ascii_digit() && ones.is_ascii_digit();
     is_number.then(|| u64::from(tens - b'0') * 10 + u64::from(ones - b'0'))
 }
 
 /// Counted from 0.
-fn month(text: [u8; 3]) -> Option<u64> {
+fn parse_month(text: [u8; 3]) -> Option<u64> {
     const MONTHS: [&[u8; 3]; 12] = [
         b"jan", b"feb", b"mar", b"apr", b"may", b"jun", b"jul", b"aug", b"sep", b"oct", b"nov",
         b"dec",
@@ -116,13 +116,13 @@ fn month(text: [u8; 3]) -> Option<u64> {
 }
 
 /// `08:49:37`.
-fn second_of_day([h, hour, b1, m, minute, b2, s, second]: [u8; 8]) -> Option<u64> {
-    let (hour, minute, second) = (number([h, hour])?, number([m, minute])?, number([s, second])?);
+fn parse_time([h, hour, b1, m, minute, b2, s, second]: [u8; 8]) -> Option<u64> {
+    let (hour, minute, second) = (parse_digits([h, hour])?, parse_digits([m, minute])?, parse_digits([s, second])?);
     let is_time = [b1, b2] == *b"::" && hour < 24 && minute < 60 && second < 60;
     is_time.then_some((hour * 60 + minute) * 60 + second)
 }
 
-fn instant(year: u64, month: u64, day: u64, second: u64) -> Option<SystemTime> {
+fn build_time(year: u64, month: u64, day: u64, second: u64) -> Option<SystemTime> {
     let is_leap = year.is_multiple_of(4) && (!year.is_multiple_of(100) || year.is_multiple_of(400));
     let length = match month {
         1 => 28 + u64::from(is_leap),
@@ -139,41 +139,42 @@ fn instant(year: u64, month: u64, day: u64, second: u64) -> Option<SystemTime> {
 
 /// Whether `value` is what [`format()`] makes of `time`.
 pub(crate) fn is_formatted(value: &[u8], time: SystemTime) -> bool {
-    written(time) == value
+    format_bytes(time) == value
 }
 
-fn written(time: SystemTime) -> [u8; PREFERRED] {
-    if let Some((_, text)) = LATEST.get().filter(|(known, _)| *known == time) {
+fn format_bytes(time: SystemTime) -> [u8; FIXDATE_LEN] {
+    if let Some((_, text)) = LATEST.get().filter(|(cached, _)| *cached == time) {
         return text;
     }
-    let date = httpdate::HttpDate::from(in_range(time));
-    let mut text = [0; PREFERRED];
+    let date = httpdate::HttpDate::from(clamp_time(time));
+    let mut text = [0; FIXDATE_LEN];
     // Each such date has this length.
     drop(write!(text.as_mut_slice(), "{date}"));
     LATEST.set(Some((date.into(), text))); // in whole seconds, as it would be parsed
     text
 }
 
-/// The seconds since 1970 from which [`preferred`] makes the same `value` again, if there are any.
-pub fn seconds(value: &[u8]) -> Option<u64> {
-    let time = Some(value).filter(|value| value.len() == PREFERRED).and_then(parse)?;
+/// Converts a date to Unix seconds, if [`format_unix_seconds`] would reproduce exactly `value` from
+/// them.
+pub fn to_unix_seconds(value: &[u8]) -> Option<u64> {
+    let time = Some(value).filter(|value| value.len() == FIXDATE_LEN).and_then(parse)?;
     let since = time.duration_since(UNIX_EPOCH).ok()?;
     is_formatted(value, time).then_some(since.as_secs())
 }
 
-/// The date so many seconds after 1970 in the preferred form; not later than the year 9999.
-pub fn preferred(seconds: u64) -> [u8; PREFERRED] {
-    written(UNIX_EPOCH + Duration::from_secs(seconds).min(LAST))
+/// Formats Unix seconds as an IMF-fixdate, capped at the year 9999.
+pub fn format_unix_seconds(seconds: u64) -> [u8; FIXDATE_LEN] {
+    format_bytes(UNIX_EPOCH + Duration::from_secs(seconds).min(MAX_DATE))
 }
 
-/// The preferred form, IMF-fixdate. Times out of range become the nearest valid date.
+/// Formats an IMF-fixdate. Times out of range become the nearest valid date.
 pub(crate) fn format(time: SystemTime) -> HeaderValue {
-    HeaderValue::from_bytes(&written(time))
+    HeaderValue::from_bytes(&format_bytes(time))
         .unwrap_or_else(|_| HeaderValue::from_static("Thu, 01 Jan 1970 00:00:00 GMT"))
 }
 
-fn in_range(time: SystemTime) -> SystemTime {
-    UNIX_EPOCH + time.duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO).min(LAST)
+fn clamp_time(time: SystemTime) -> SystemTime {
+    UNIX_EPOCH + time.duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO).min(MAX_DATE)
 }
 
 #[cfg(test)]
@@ -259,8 +260,8 @@ mod tests {
         let rows = [
             (UNIX_EPOCH, "Thu, 01 Jan 1970 00:00:00 GMT"),
             (UNIX_EPOCH - Duration::from_secs(1), "Thu, 01 Jan 1970 00:00:00 GMT"),
-            (UNIX_EPOCH + LAST, "Fri, 31 Dec 9999 23:59:59 GMT"),
-            (UNIX_EPOCH + LAST + YEAR, "Fri, 31 Dec 9999 23:59:59 GMT"),
+            (UNIX_EPOCH + MAX_DATE, "Fri, 31 Dec 9999 23:59:59 GMT"),
+            (UNIX_EPOCH + MAX_DATE + YEAR, "Fri, 31 Dec 9999 23:59:59 GMT"),
         ];
         for (time, want) in rows {
             assert_eq!(format(time), want);
@@ -270,7 +271,7 @@ mod tests {
     proptest! {
         #[test]
         fn reads_dates_that_httpdate_writes(
-            seconds in 0..LAST.as_secs(), at in 0..29_usize, other in any::<u8>(),
+            seconds in 0..MAX_DATE.as_secs(), at in 0..29_usize, other in any::<u8>(),
         ) {
             let time = UNIX_EPOCH + Duration::from_secs(seconds);
             let mut text = httpdate::fmt_http_date(time).into_bytes();

@@ -1,7 +1,6 @@
-//! What to do with one request (§4).
+//! Decides whether to serve a request from the cache or forward it (§4).
 //!
-//! Neither looks up nor sends anything: the caller passes what the store holds for the key, and
-//! carries out the decision.
+//! Does no I/O: the caller passes the result of the cache lookup, and carries out the decision.
 //!
 //! # Invariants
 //! - No response is served after its lifetime plus the longest stale use that [`crate::reusable`]
@@ -22,12 +21,12 @@ use crate::reusable;
 use crate::stored::StoredHead;
 use crate::time::Now;
 
-/// What the store holds for a request. `S` is the caller's stored response.
+/// The result of a cache lookup. `S` is the caller's stored response.
 #[derive(Clone, Debug)]
 pub enum Lookup<S> {
     /// Nothing under the key.
     UriMiss,
-    /// Some variants, but none that [`reusable::select`] chooses.
+    /// Some variants, but none that [`reusable::select_variant`] chooses.
     VaryMiss,
     /// The variant to use.
     Found(S),
@@ -36,7 +35,7 @@ pub enum Lookup<S> {
 /// What to do. `S` is returned only where it may be used.
 #[derive(Clone, Debug)]
 pub enum Decision<S> {
-    /// Answer from the store.
+    /// Serve from the cache.
     Serve {
         /// The stored response.
         stored: S,
@@ -47,26 +46,26 @@ pub enum Decision<S> {
         /// What to fetch in the background (RFC 5861 §3).
         revalidate: Option<Forward<S>>,
     },
-    /// Ask upstream.
+    /// Send the request upstream.
     Forward(Forward<S>),
     /// 504: the client accepts only a stored response (`only-if-cached`, §5.2.1.7).
     Unsatisfiable,
 }
 
-/// How to ask upstream.
+/// How to send a request upstream.
 #[derive(Clone, Debug)]
 pub struct Forward<S> {
     /// Why the stored response does not suffice.
-    pub why: Fwd,
+    pub reason: Fwd,
     /// The stored response to validate, if it has validators.
     pub validate: Option<S>,
-    /// The stored response that [`crate::fallback`] may allow if the exchange fails.
+    /// The stored response that [`crate::fallback`] may allow if the fetch fails.
     pub stale: Option<S>,
-    /// The answer may be stored, and the exchange shared with other requests.
+    /// The response may be stored, and the fetch shared with other requests.
     pub store: bool,
 }
 
-/// Why a request went forward (RFC 9211 §2.2).
+/// Why a request was forwarded (RFC 9211 §2.2).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Fwd {
     /// The site does not cache this request.
@@ -83,7 +82,7 @@ pub enum Fwd {
     Request,
     /// The stored response is stale, or needs validation.
     Stale,
-    /// The stored part does not hold the requested range.
+    /// The stored part does not contain the requested range.
     Partial,
 }
 
@@ -103,53 +102,53 @@ impl Fwd {
     }
 }
 
-/// Decides what to do with `request`, given what the store holds.
+/// Decides what to do with `request`, given the result of the cache lookup.
 pub fn decide<F, S: AsRef<StoredHead<F>> + Clone>(
     request: &RequestView<'_>,
     lookup: Lookup<S>,
     policy: &Policy,
     now: Now,
 ) -> Decision<S> {
-    decide_by(reuse, request, lookup, policy, now)
+    decide_with(check_reuse, request, lookup, policy, now)
 }
 
 /// Like [`decide`], for a cache that may have missed purges: every stored response is validated
 /// before use.
-pub fn decide_doubting<F, S: AsRef<StoredHead<F>> + Clone>(
+pub fn decide_with_validation<F, S: AsRef<StoredHead<F>> + Clone>(
     request: &RequestView<'_>,
     lookup: Lookup<S>,
     policy: &Policy,
     now: Now,
 ) -> Decision<S> {
-    decide_by(doubt, request, lookup, policy, now)
+    decide_with(require_validation, request, lookup, policy, now)
 }
 
-fn decide_by<F, S: AsRef<StoredHead<F>> + Clone>(
+fn decide_with<F, S: AsRef<StoredHead<F>> + Clone>(
     judge: impl FnOnce(&StoredHead<F>, &RequestDirectives, &Policy, Now) -> Reuse,
     request: &RequestView<'_>,
     lookup: Lookup<S>,
     policy: &Policy,
     now: Now,
 ) -> Decision<S> {
-    let wishes = Wishes::of(request, policy);
+    let client = ClientDirectives::new(request, policy);
     let is_get = *request.method == Method::GET;
-    let store = is_get && !wishes.received.no_store; // only a GET brings a body to store
+    let store = is_get && !client.obeyed.no_store; // only a GET returns a body to store
     if !is_get && *request.method != Method::HEAD {
-        return wishes.forward(Forward { why: Fwd::Method, validate: None, stale: None, store });
+        return client.forward(Forward { reason: Fwd::Method, validate: None, stale: None, store });
     }
     let stored = match lookup {
         Lookup::Found(stored) => stored,
         Lookup::UriMiss => {
-            return wishes.forward(Forward {
-                why: Fwd::UriMiss,
+            return client.forward(Forward {
+                reason: Fwd::UriMiss,
                 validate: None,
                 stale: None,
                 store,
             });
         }
         Lookup::VaryMiss => {
-            return wishes.forward(Forward {
-                why: Fwd::VaryMiss,
+            return client.forward(Forward {
+                reason: Fwd::VaryMiss,
                 validate: None,
                 stale: None,
                 store,
@@ -157,52 +156,51 @@ fn decide_by<F, S: AsRef<StoredHead<F>> + Clone>(
         }
     };
     let head = stored.as_ref();
-    // How long a response without a lifetime is fresh is a guess: a client that wants to know may ask.
-    let is_guess = head.lifetime_from == LifetimeSource::Heuristic;
-    let received = if is_guess { wishes.of_guesses } else { wishes.received };
-    let reuse = judge(head, &received, policy, now);
-    let forward = |why| Forward {
-        why,
+    // A heuristic lifetime is only a guess, so a client may request revalidation.
+    let is_heuristic = head.lifetime_source == LifetimeSource::Heuristic;
+    let directives = if is_heuristic { client.for_heuristic } else { client.obeyed };
+    let reuse = judge(head, &directives, policy, now);
+    let forward = |reason| Forward {
+        reason,
         validate: (!head.validators.is_empty()).then(|| stored.clone()),
-        stale: ((!head.no_cache || head.has_last_resort()) && !wishes.received.no_cache)
+        stale: ((!head.no_cache || head.has_last_resort()) && !client.obeyed.no_cache)
             .then(|| stored.clone()),
         store,
     };
     let revalidate = match reuse {
         Reuse::Yes => None,
         Reuse::WhileRevalidate => Some(forward(Fwd::Stale)),
-        Reuse::No(_) if head.is_last_resort_only() => return wishes.forward(forward(Fwd::UriMiss)),
-        Reuse::No(why) => return wishes.forward(forward(why)),
+        Reuse::No(_) if head.is_last_resort_only() => return client.forward(forward(Fwd::UriMiss)),
+        Reuse::No(reason) => return client.forward(forward(reason)),
     };
     let age = head.current_age(now);
     let ttl = head.ttl_at(age);
     Decision::Serve { age, ttl, revalidate, stored }
 }
 
-/// Directives of the client.
 #[derive(Default)]
-struct Wishes {
-    /// Those that the site obeys.
-    received: RequestDirectives,
-    /// What it obeys where the lifetime of a response is a guess.
-    of_guesses: RequestDirectives,
+struct ClientDirectives {
+    /// The directives that the site obeys.
+    obeyed: RequestDirectives,
+    /// The directives that it obeys for responses with a heuristic lifetime.
+    for_heuristic: RequestDirectives,
     /// Always obeyed.
     only_if_cached: bool,
 }
 
-impl Wishes {
-    fn of(request: &RequestView<'_>, policy: &Policy) -> Self {
+impl ClientDirectives {
+    fn new(request: &RequestView<'_>, policy: &Policy) -> Self {
         if !policy.honour_client_directives && !has_header(request.headers, &CACHE_CONTROL) {
             return Self::default();
         }
-        let said = RequestDirectives::of(request.headers);
-        let only_if_cached = said.only_if_cached;
+        let parsed = RequestDirectives::from_headers(request.headers);
+        let only_if_cached = parsed.only_if_cached;
         if policy.honour_client_directives {
-            return Self { received: said, of_guesses: said, only_if_cached };
+            return Self { obeyed: parsed, for_heuristic: parsed, only_if_cached };
         }
-        let RequestDirectives { no_cache, max_age, .. } = said;
-        let of_guesses = RequestDirectives { no_cache, max_age, ..RequestDirectives::default() };
-        Self { of_guesses, only_if_cached, ..Self::default() }
+        let RequestDirectives { no_cache, max_age, .. } = parsed;
+        let for_heuristic = RequestDirectives { no_cache, max_age, ..RequestDirectives::default() };
+        Self { for_heuristic, only_if_cached, ..Self::default() }
     }
 
     fn forward<S>(&self, forward: Forward<S>) -> Decision<S> {
@@ -217,44 +215,44 @@ enum Reuse {
 }
 
 /// Requires validation even of fresh responses.
-fn doubt<F>(
+fn require_validation<F>(
     head: &StoredHead<F>,
-    received: &RequestDirectives,
+    directives: &RequestDirectives,
     policy: &Policy,
     now: Now,
 ) -> Reuse {
-    match reuse(head, received, policy, now) {
+    match check_reuse(head, directives, policy, now) {
         Reuse::Yes | Reuse::WhileRevalidate => Reuse::No(Fwd::Stale),
-        Reuse::No(why) => Reuse::No(why),
+        Reuse::No(reason) => Reuse::No(reason),
     }
 }
 
-fn reuse<F>(
+fn check_reuse<F>(
     head: &StoredHead<F>,
-    received: &RequestDirectives,
+    directives: &RequestDirectives,
     policy: &Policy,
     now: Now,
 ) -> Reuse {
-    if received.no_cache {
+    if directives.no_cache {
         return Reuse::No(Fwd::Request);
     }
     let age = head.current_age(now);
     if reusable::may_serve_fresh_at(head, age) {
         // RFC 8246 §2: an immutable response is not validated, unless `no-cache` demands it.
-        let too_old = received.max_age.is_some_and(|limit| age > limit) && !head.immutable;
+        let too_old = directives.max_age.is_some_and(|limit| age > limit) && !head.immutable;
         let left = head.lifetime.get().saturating_sub(age);
-        let too_short = received.min_fresh.is_some_and(|needed| left < needed);
+        let too_short = directives.min_fresh.is_some_and(|needed| left < needed);
         return if too_old || too_short { Reuse::No(Fwd::Request) } else { Reuse::Yes };
     }
     // §5.2.1.1: a client that sends max-age or min-fresh accepts stale responses only with
     // max-stale.
-    let too_old = received.max_age.is_some_and(|limit| age > limit);
-    let max_stale = received.max_stale.filter(|_| !too_old && received.min_fresh.is_none());
+    let too_old = directives.max_age.is_some_and(|limit| age > limit);
+    let max_stale = directives.max_stale.filter(|_| !too_old && directives.min_fresh.is_none());
     if max_stale.is_some_and(|limit| reusable::may_serve_max_stale(head, limit, policy, now)) {
         return Reuse::Yes;
     }
-    let picky = received.max_age.is_some() || received.min_fresh.is_some();
-    if !picky && reusable::may_serve_while_revalidate(head, policy, now) {
+    let needs_fresh = directives.max_age.is_some() || directives.min_fresh.is_some();
+    if !needs_fresh && reusable::may_serve_while_revalidate(head, policy, now) {
         return Reuse::WhileRevalidate;
     }
     Reuse::No(Fwd::Stale)
@@ -278,7 +276,7 @@ mod tests {
             let mark = |set: bool, mark| if set { mark } else { "" };
             let (validate, stale) = (forward.validate.is_some(), forward.stale.is_some());
             let marks = [mark(validate, "v"), mark(stale, "s"), mark(forward.store, "+")];
-            format!("{} {}", forward.why.token(), marks.concat())
+            format!("{} {}", forward.reason.token(), marks.concat())
         };
         match decision {
             Decision::Serve { revalidate: None, .. } => "serve".into(),
@@ -356,13 +354,13 @@ mod tests {
         for (request, response, second, want) in rows {
             let fields = headers(request);
             let view = RequestView { method: &Method::GET, headers: &fields };
-            let decision = decide_doubting(&view, found(response, &policy), &policy, at(second));
+            let decision = decide_with_validation(&view, found(response, &policy), &policy, at(second));
             assert_eq!(words(&decision), want, "{request:?} {response:?} at {second}");
         }
         let fields = HeaderMap::new();
         let view = RequestView { method: &Method::HEAD, headers: &fields };
         let lookup = found("Cache-Control: max-age=60", &policy);
-        assert_eq!(words(&decide_doubting(&view, lookup, &policy, at(0))), "stale s");
+        assert_eq!(words(&decide_with_validation(&view, lookup, &policy, at(0))), "stale s");
     }
 
     #[test]

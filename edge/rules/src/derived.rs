@@ -2,12 +2,13 @@
 //! the result.
 //!
 //! # Invariants
-//! - Each form of a response has its own strong validator (RFC 9110 §8.8.3): a derived tag holds
-//!   the coding and a digest of the coded bytes, so that two edges never give different bodies the
-//!   same tag.
-//! - A derived head has no field that describes only the unencoded content.
+//! - Each encoding of a response has its own strong validator (RFC 9110 §8.8.3): a derived tag
+//!   contains the coding and a digest of the encoded bytes, so that two edges never give different
+//!   bodies the same tag.
+//! - A derived head has no header that describes only the unencoded content.
 //! - Validation uses the stored head, and a client's derived tag is forwarded as its original
-//!   ([`in_own_tags`]). Only the `If-Match` of a range stays, so that it fails at the origin.
+//!   ([`restore_origin_tags`]). Only the `If-Match` of a range stays, so that it fails at the
+//!   origin.
 //! - A derived tag ends in a checksum of the rest. This distinguishes it from an origin's tag that
 //!   looks similar, even without the stored response.
 
@@ -21,23 +22,23 @@ use http::header::{
 use http::{Method, StatusCode};
 use memchr::memchr;
 
-use crate::coding::{Accepted, Coding, codings_of};
+use crate::coding::{AcceptEncoding, Coding, content_codings};
 use crate::dictionary::DCZ;
-use crate::directive::{Known, directives};
+use crate::directive::{DirectiveName, parse_directives};
 use crate::exchange::RequestView;
 use crate::list;
 use crate::stored::StoredHead;
 use crate::validate::{EntityTag, Tag, Tags, any_tag};
 
-/// Fields in which an origin may forbid transformations.
-const FORBIDDING: [HeaderName; 3] = [
+/// Headers in which an origin may forbid transformations.
+const NO_TRANSFORM_HEADERS: [HeaderName; 3] = [
     CACHE_CONTROL,
     HeaderName::from_static("cdn-cache-control"),
     HeaderName::from_static("surrogate-control"),
 ];
 
-/// Fields with a digest of the content or the representation (RFC 9530, RFC 3230, RFC 1864).
-const DIGESTS: [HeaderName; 4] = [
+/// Headers with a digest of the content or the representation (RFC 9530, RFC 3230, RFC 1864).
+const DIGEST_HEADERS: [HeaderName; 4] = [
     HeaderName::from_static("content-digest"),
     HeaderName::from_static("repr-digest"),
     HeaderName::from_static("digest"),
@@ -46,44 +47,45 @@ const DIGESTS: [HeaderName; 4] = [
 
 /// The media type of a response: its type and subtype in lower case.
 pub fn media_type(headers: &HeaderMap) -> Option<Cow<'_, str>> {
-    let said = list::only(headers, &CONTENT_TYPE)?.as_bytes();
-    let media_type = said.get(..memchr(b';', said).unwrap_or(said.len()))?.trim_ascii();
+    let value = list::single_value(headers, &CONTENT_TYPE)?.as_bytes();
+    let media_type = value.get(..memchr(b';', value).unwrap_or(value.len()))?.trim_ascii();
     let text = str::from_utf8(media_type).ok()?;
     let has_capitals = media_type.iter().fold(false, |has, byte| has | byte.is_ascii_uppercase());
     Some(if has_capitals { text.to_ascii_lowercase().into() } else { text.into() })
 }
 
-/// Whether a response of this [`media_type`] may be coded. Coded, partial and streamed responses
-/// may not, nor those that forbid it.
+/// Whether a response of this [`media_type`] may be compressed. Encoded, partial and streamed
+/// responses may not, nor those with `no-transform`.
 pub fn is_transformable(status: StatusCode, headers: &HeaderMap, media_type: &str) -> bool {
     status == StatusCode::OK
-        && codings_of(headers).next().is_none()
+        && content_codings(headers).next().is_none()
         && !headers.contains_key(CONTENT_RANGE)
-        && !FORBIDDING.iter().any(|name| forbids_transformation(headers, name))
+        && !NO_TRANSFORM_HEADERS.iter().any(|name| forbids_transformation(headers, name))
         && media_type != "text/event-stream"
         && !media_type.starts_with("multipart/")
 }
 
-/// Whether a field of a message has the directive `no-transform` (RFC 9111 §5.2.1.6, §5.2.2.6).
+/// Whether a header has the directive `no-transform` (RFC 9111 §5.2.1.6, §5.2.2.6).
 pub fn forbids_transformation(headers: &HeaderMap, name: &HeaderName) -> bool {
-    let mut said = directives(headers.get_all(name).iter());
-    said.any(|directive| directive.known == Some(Known::NoTransform))
+    let mut parsed = parse_directives(headers.get_all(name).iter());
+    parsed.any(|directive| directive.kind == Some(DirectiveName::NoTransform))
 }
 
-/// Adds `Vary: Accept-Encoding` unless it is there. Every form of a compressible response needs it,
-/// the unencoded one too.
+/// Adds `Vary: Accept-Encoding` unless it is present. Every encoding of a compressible response
+/// needs it, including identity.
 pub fn vary_by_coding(headers: &mut HeaderMap) {
     add_vary(headers, b"Accept-Encoding");
 }
 
-/// The same for every form of a response that may have deltas (RFC 9842 §6.2).
+/// Adds `Vary: Available-Dictionary`, for every encoding of a response that may have deltas (RFC
+/// 9842 §6.2).
 pub fn vary_by_dictionary(headers: &mut HeaderMap) {
     add_vary(headers, b"Available-Dictionary");
 }
 
 fn add_vary(headers: &mut HeaderMap, name: &[u8]) {
     let mut names: Vec<u8> = Vec::new();
-    for member in headers.get_all(VARY).iter().flat_map(|line| list::members(line.as_bytes())) {
+    for member in headers.get_all(VARY).iter().flat_map(|line| list::split_members(line.as_bytes())) {
         if member.text == b"*" || member.text.eq_ignore_ascii_case(name) {
             return;
         }
@@ -99,7 +101,7 @@ fn add_vary(headers: &mut HeaderMap, name: &[u8]) {
 }
 
 /// The head of `base` in `coding`, with its own `tag` and the length of the coded content.
-pub fn derived(
+pub fn derive_encoded(
     base: &StoredHead,
     coding: Coding,
     tag: Option<EntityTag>,
@@ -108,8 +110,8 @@ pub fn derived(
     derive_head(base, coding.token(), tag, length)
 }
 
-/// The head of a delta of `base` whose bytes have this digest. Its tag is never taken for that of another form: a
-/// cache would then reuse the delta for a client with another dictionary.
+/// The head of a delta of `base` whose bytes have this digest. Its tag never matches that of
+/// another encoding: a cache would then reuse the delta for a client with another dictionary.
 pub fn derive_delta(base: &StoredHead, digest: u64, length: u64) -> StoredHead {
     let tag = base.validators.etag.as_ref().map(|tag| derive_tag(tag, DCZ, digest));
     let mut head = derive_head(base, DCZ, tag, length);
@@ -124,140 +126,140 @@ fn derive_head(
     length: u64,
 ) -> StoredHead {
     let mut head = base.clone();
-    let fields = &mut head.headers;
-    for name in DIGESTS {
-        fields.remove(name);
+    let headers = &mut head.headers;
+    for name in DIGEST_HEADERS {
+        headers.remove(name);
     }
-    fields.insert(CONTENT_ENCODING, HeaderValue::from_static(coding));
-    fields.insert(CONTENT_LENGTH, HeaderValue::from(length));
-    // An unreadable tag would otherwise identify two forms.
-    fields.remove(ETAG);
+    headers.insert(CONTENT_ENCODING, HeaderValue::from_static(coding));
+    headers.insert(CONTENT_LENGTH, HeaderValue::from(length));
+    // An invalid tag would otherwise identify two encodings.
+    headers.remove(ETAG);
     if let Some(tag) = &tag {
-        fields.insert(ETAG, tag.to_value());
+        headers.insert(ETAG, tag.to_value());
     }
     head.validators.etag = tag;
     head
 }
 
 /// Hexadecimal digits of the digest.
-const DIGEST: usize = 16;
+const DIGEST_LEN: usize = 16;
 /// Hexadecimal digits of the checksum.
-const SUM: usize = 8;
+const CHECKSUM_LEN: usize = 8;
 
-/// The tag for the form of `base` in `coding` whose bytes have this digest. It is strong if that of
-/// `base` is.
-pub fn derived_tag(base: &EntityTag, coding: Coding, digest: u64) -> EntityTag {
+/// The tag for `base` in `coding`, whose bytes have this digest. It is strong if `base` is.
+pub fn derive_encoded_tag(base: &EntityTag, coding: Coding, digest: u64) -> EntityTag {
     derive_tag(base, coding.token(), digest)
 }
 
 fn derive_tag(base: &EntityTag, coding: &str, digest: u64) -> EntityTag {
     let mut opaque = base.opaque.to_vec();
-    opaque.extend_from_slice(format!("-{coding}-{digest:0DIGEST$x}").as_bytes());
-    let sum = sum(&opaque);
-    opaque.extend_from_slice(sum.as_bytes());
+    opaque.extend_from_slice(format!("-{coding}-{digest:0DIGEST_LEN$x}").as_bytes());
+    let hash = checksum(&opaque);
+    opaque.extend_from_slice(hash.as_bytes());
     EntityTag { weak: base.weak, opaque: opaque.into() }
 }
 
 /// The checksum at the end of a derived tag: FNV-1a of the rest.
-fn sum(text: &[u8]) -> String {
-    let step = |sum: u32, byte: &u8| (sum ^ u32::from(*byte)).wrapping_mul(0x0100_0193);
-    format!("{:0SUM$x}", text.iter().fold(0x811c_9dc5, step))
+fn checksum(text: &[u8]) -> String {
+    let step = |hash: u32, byte: &u8| (hash ^ u32::from(*byte)).wrapping_mul(0x0100_0193);
+    format!("{:0CHECKSUM_LEN$x}", text.iter().fold(0x811c_9dc5, step))
 }
 
 /// The original tag, if this one is derived.
-fn base(opaque: &[u8]) -> Option<&[u8]> {
-    let (form, reported) = opaque.split_at_checked(opaque.len().checked_sub(SUM)?)?;
-    let (named, digest) = form.split_at_checked(form.len().checked_sub(DIGEST)?)?;
+fn original_tag(opaque: &[u8]) -> Option<&[u8]> {
+    let (prefix, suffix) = opaque.split_at_checked(opaque.len().checked_sub(CHECKSUM_LEN)?)?;
+    let (named, digest) = prefix.split_at_checked(prefix.len().checked_sub(DIGEST_LEN)?)?;
     let named = named.strip_suffix(b"-")?;
-    let of = |coding: Coding| named.strip_suffix(coding.token().as_bytes())?.strip_suffix(b"-");
-    let base = Coding::ALL.into_iter().find_map(of)?;
-    (is_hex(digest) && reported == sum(form).as_bytes()).then_some(base)
+    let strip_coding = |coding: Coding| named.strip_suffix(coding.token().as_bytes())?.strip_suffix(b"-");
+    let base = Coding::ALL.into_iter().find_map(strip_coding)?;
+    (is_hex(digest) && suffix == checksum(prefix).as_bytes()).then_some(base)
 }
 
 fn is_hex(text: &[u8]) -> bool {
     text.iter().all(|byte| byte.is_ascii_digit() || (b'a'..=b'f').contains(byte))
 }
 
-/// The coding of a tag that is derived from `base`. A tag without a checksum counts too, as `base`
-/// is known.
+/// The coding of a tag that is derived from `base`. A tag without a checksum is accepted too,
+/// because `base` is known.
 fn derived_coding(base: &EntityTag, opaque: &[u8]) -> Option<Coding> {
     let rest = opaque.strip_prefix(&*base.opaque)?.strip_prefix(b"-")?;
     let at = rest.iter().position(|byte| *byte == b'-')?;
     let (name, digest) = (rest.get(..at)?, rest.get(at + 1..)?);
-    let coding = Coding::named(name).filter(|coding| coding.token().as_bytes() == name)?;
-    ([DIGEST, DIGEST + SUM].contains(&digest.len()) && is_hex(digest)).then_some(coding)
+    let coding = Coding::from_name(name).filter(|coding| coding.token().as_bytes() == name)?;
+    ([DIGEST_LEN, DIGEST_LEN + CHECKSUM_LEN].contains(&digest.len()) && is_hex(digest)).then_some(coding)
 }
 
-/// Whether a field of a request names a derived tag.
-pub fn names_derived(request: &HeaderMap, name: &HeaderName) -> bool {
+/// Whether a request header contains a derived tag.
+pub fn has_derived_tag(request: &HeaderMap, name: &HeaderName) -> bool {
     let mut tags = request.get_all(name).iter().flat_map(|line| Tags(line.as_bytes()));
-    tags.any(|(_, tag)| tag.is_some_and(|tag| base(tag.opaque).is_some()))
+    tags.any(|(_, tag)| tag.is_some_and(|tag| original_tag(tag.opaque).is_some()))
 }
 
-/// The list with each derived tag replaced by its original, without duplicates. `None` if there is
-/// no derived tag and the field can be forwarded unchanged.
-pub fn in_own_tags(request: &HeaderMap, name: &HeaderName) -> Option<HeaderValue> {
-    if !names_derived(request, name) {
+/// The tag list with each derived tag replaced by its original, without duplicates. `None` if there
+/// is no derived tag, so that the header can be forwarded unchanged.
+pub fn restore_origin_tags(request: &HeaderMap, name: &HeaderName) -> Option<HeaderValue> {
+    if !has_derived_tag(request, name) {
         return None;
     }
-    let own = |(text, tag): (&[u8], Option<Tag<'_>>)| {
-        let base = tag.and_then(|tag| Some((tag.weak, base(tag.opaque)?)));
+    let restore = |(text, tag): (&[u8], Option<Tag<'_>>)| {
+        let base = tag.and_then(|tag| Some((tag.weak, original_tag(tag.opaque)?)));
         base.map_or_else(
             || text.to_vec(),
             |(weak, base)| [if weak { b"W/\"" } else { &b"\""[..] }, base, b"\""].concat(),
         )
     };
-    let mut known = HashSet::new();
+    let mut seen = HashSet::new();
     let mut list = Vec::new();
-    for member in request.get_all(name).iter().flat_map(|line| Tags(line.as_bytes())).map(own) {
-        if !known.contains(&member) {
+    for member in request.get_all(name).iter().flat_map(|line| Tags(line.as_bytes())).map(restore) {
+        if !seen.contains(&member) {
             list.extend_from_slice(if list.is_empty() { b"" } else { b", " });
             list.extend_from_slice(&member);
-            known.insert(member);
+            seen.insert(member);
         }
     }
     HeaderValue::from_maybe_shared(list).ok()
 }
 
-/// The client's own tag for the response that upstream's 304 calls `own`; `None` if both are the
-/// same.
-pub fn known_as(request: &HeaderMap, own: &EntityTag) -> Option<EntityTag> {
-    let mut known = None;
-    let is_own = any_tag(request, &IF_NONE_MATCH, |tag| {
-        if base(tag.opaque) == Some(&*own.opaque) && known.is_none() {
-            known = Some(EntityTag { weak: tag.weak, opaque: tag.opaque.into() });
+/// The client's derived tag for the tag in upstream's 304. `None` if the client sent the origin's
+/// tag itself.
+pub fn find_client_tag(request: &HeaderMap, origin_tag: &EntityTag) -> Option<EntityTag> {
+    let mut client_tag = None;
+    let has_origin_tag = any_tag(request, &IF_NONE_MATCH, |tag| {
+        if original_tag(tag.opaque) == Some(&*origin_tag.opaque) && client_tag.is_none() {
+            client_tag = Some(EntityTag { weak: tag.weak, opaque: tag.opaque.into() });
         }
-        *tag.opaque == *own.opaque
+        *tag.opaque == *origin_tag.opaque
     });
-    known.filter(|_| !is_own)
+    client_tag.filter(|_| !has_origin_tag)
 }
 
-/// The form of a stored response of which the client has a copy.
+/// The encoding of a stored response that the client has cached.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ClientCopy {
-    /// The unencoded form.
+    /// The unencoded response.
     Identity,
-    /// A coded form, made by this or another edge, with its tag as the client wrote it.
+    /// A response compressed by this or another edge, with its tag as the client sent it.
     Coded(Coding, EntityTag),
 }
 
-/// The form that `If-None-Match` names, if it belongs to the current `base` and the client still
-/// accepts it. Choosing this form allows a 304, even if the client would otherwise get another one.
+/// The encoding that `If-None-Match` names, if it belongs to the current `base` and the client
+/// still accepts it. Choosing it allows a 304, even if the client would otherwise get another
+/// encoding.
 ///
 /// The digest in the tag does not matter: all derived tags of `base` name the same content.
-pub fn client_copy<F>(
+pub fn find_client_copy<F>(
     request: &RequestView<'_>,
     base: &StoredHead<F>,
-    accepted: Accepted,
+    accepted: AcceptEncoding,
 ) -> Option<ClientCopy> {
-    let retrieves = *request.method == Method::GET || *request.method == Method::HEAD;
-    let ours = base.validators.etag.as_ref().filter(|_| retrieves)?;
+    let is_get_or_head = *request.method == Method::GET || *request.method == Method::HEAD;
+    let stored_tag = base.validators.etag.as_ref().filter(|_| is_get_or_head)?;
     let mut copy = None;
     any_tag(request.headers, &IF_NONE_MATCH, |tag| {
-        let found = if *tag.opaque == *ours.opaque {
+        let found = if *tag.opaque == *stored_tag.opaque {
             accepted.accepts_identity().then_some(ClientCopy::Identity)
         } else {
-            let coding = derived_coding(ours, tag.opaque);
+            let coding = derived_coding(stored_tag, tag.opaque);
             coding.filter(|coding| accepted.accepts(*coding)).map(|coding| {
                 ClientCopy::Coded(coding, EntityTag { weak: tag.weak, opaque: tag.opaque.into() })
             })
@@ -343,8 +345,8 @@ mod tests {
              Repr-Digest: z\nContent-Digest: z\nContent-Encoding: identity\nX-Kept: 1\nDate: @0
              Last-Modified: @-9",
         );
-        let tag = derived_tag(&tag("\"a\""), Coding::Br, 0xfe);
-        let head = derived(&base, Coding::Br, Some(tag.clone()), 7);
+        let tag = derive_encoded_tag(&tag("\"a\""), Coding::Br, 0xfe);
+        let head = derive_encoded(&base, Coding::Br, Some(tag.clone()), 7);
         let want = headers(
             "Cache-Control: max-age=60\nContent-Type: text/css\nContent-Length: 7\nX-Kept: 1
              ETag: \"a-br-00000000000000fe5b09de43\"\nContent-Encoding: br\nDate: @0\nLast-Modified: @-9",
@@ -352,7 +354,7 @@ mod tests {
         assert_eq!(head.headers, want);
         assert_eq!(head.validators, Validators { etag: Some(tag), ..base.validators.clone() });
         assert_eq!((head.lifetime, head.arrived), (base.lifetime, base.arrived));
-        let untagged = derived(&stored("ETag: \"a\"\nETag: \"b\""), Coding::Gzip, None, 7);
+        let untagged = derive_encoded(&stored("ETag: \"a\"\nETag: \"b\""), Coding::Gzip, None, 7);
         assert!(!untagged.headers.contains_key(ETAG));
     }
 
@@ -360,7 +362,7 @@ mod tests {
     fn derived_tags_match_only_their_base() {
         for base in [tag("\"a\""), tag("W/\"a-gzip\""), tag("\"\"")] {
             for coding in Coding::ALL {
-                let derived = derived_tag(&base, coding, 0x0123_4567_89ab_cdef);
+                let derived = derive_encoded_tag(&base, coding, 0x0123_4567_89ab_cdef);
                 assert_eq!(derived.weak, base.weak);
                 assert!(!derived.weak_eq(&base));
                 assert_eq!(derived_coding(&base, &derived.opaque), Some(coding));
@@ -377,14 +379,14 @@ mod tests {
     /// The field `If-Match` as upstream gets it.
     fn sent(list: &str) -> Option<String> {
         let fields = headers(&format!("If-Match: {list}"));
-        let value = in_own_tags(&fields, &http::header::IF_MATCH)?;
+        let value = restore_origin_tags(&fields, &http::header::IF_MATCH)?;
         Some(value.to_str().unwrap().to_owned())
     }
 
     #[test]
     fn restores_original_tags_in_lists() {
         let form = |base: &str, coding| {
-            let tag = derived_tag(&tag(base), coding, 0xfe).to_value();
+            let tag = derive_encoded_tag(&tag(base), coding, 0xfe).to_value();
             tag.to_str().unwrap().to_owned()
         };
         for coding in Coding::ALL {
@@ -409,7 +411,7 @@ mod tests {
 
     #[test]
     fn leaves_similar_origin_tags_unchanged() {
-        let derived = derived_tag(&tag("\"a\""), Coding::Gzip, 0xfe);
+        let derived = derive_encoded_tag(&tag("\"a\""), Coding::Gzip, 0xfe);
         let text = derived.to_value().to_str().unwrap().to_owned();
         let other = text.replace("\"a-", "\"b-");
         let lists = [
@@ -429,7 +431,7 @@ mod tests {
     #[test]
     fn a_304_names_the_clients_own_tag() {
         let own = tag("\"a\"");
-        let [gzip, br] = [Coding::Gzip, Coding::Br].map(|coding| derived_tag(&own, coding, 1));
+        let [gzip, br] = [Coding::Gzip, Coding::Br].map(|coding| derive_encoded_tag(&own, coding, 1));
         let [gzip_, br_] = [&gzip, &br].map(|tag| tag.to_value().to_str().unwrap().to_owned());
         let rows = [
             (gzip_.clone(), Some(&gzip)),
@@ -440,8 +442,8 @@ mod tests {
         ];
         for (list, want) in rows {
             let request = headers(&format!("If-None-Match: {list}"));
-            assert_eq!(known_as(&request, &own).as_ref(), want, "{list}");
-            assert_eq!(known_as(&request, &tag("\"b\"")), None, "{list}");
+            assert_eq!(find_client_tag(&request, &own).as_ref(), want, "{list}");
+            assert_eq!(find_client_tag(&request, &tag("\"b\"")), None, "{list}");
         }
     }
 
@@ -469,15 +471,15 @@ mod tests {
             let fields = headers(&text);
             let view = RequestView { method: &Method::GET, headers: &fields };
             assert_eq!(
-                client_copy(&view, &base, Accepted::of(&fields)),
+                find_client_copy(&view, &base, AcceptEncoding::from_headers(&fields)),
                 want,
                 "{none_match} {accept}"
             );
         }
         let fields = headers(&format!("If-None-Match: {gzip}\nAccept-Encoding: gzip"));
         let view = RequestView { method: &Method::GET, headers: &fields };
-        assert_eq!(client_copy(&view, &stored(""), Accepted::of(&fields)), None);
+        assert_eq!(find_client_copy(&view, &stored(""), AcceptEncoding::from_headers(&fields)), None);
         let put = RequestView { method: &Method::PUT, headers: &fields };
-        assert_eq!(client_copy(&put, &base, Accepted::of(&fields)), None);
+        assert_eq!(find_client_copy(&put, &base, AcceptEncoding::from_headers(&fields)), None);
     }
 }

@@ -3,15 +3,15 @@
 
 use http::header::{ACCESS_CONTROL_ALLOW_ORIGIN, HeaderMap, HeaderName, HeaderValue, ORIGIN};
 
-use crate::coding::{codings_of, lists};
+use crate::coding::{content_codings, accepts_by_name};
 use crate::list;
-use crate::structured::{self, Bare, Member};
+use crate::structured::{self, BareItem, Member};
 
 /// Marks a response as a dictionary for the URLs that match a pattern.
 pub const USE_AS_DICTIONARY: HeaderName = HeaderName::from_static("use-as-dictionary");
 /// The SHA-256 of the client's dictionary.
 pub const AVAILABLE_DICTIONARY: HeaderName = HeaderName::from_static("available-dictionary");
-/// The `id` that came with it.
+/// The `id` that the client received with its dictionary.
 pub const DICTIONARY_ID: HeaderName = HeaderName::from_static("dictionary-id");
 /// The content coding of a Zstandard delta.
 pub const DCZ: &str = "dcz";
@@ -20,31 +20,31 @@ pub const DCZ: &str = "dcz";
 const MAX_ID: usize = 1_024;
 
 /// Whether a request header describes the client's dictionary.
-pub fn names_dictionary(name: &HeaderName) -> bool {
+pub fn is_dictionary_header(name: &HeaderName) -> bool {
     *name == AVAILABLE_DICTIONARY || *name == DICTIONARY_ID
 }
 
 /// Whether `Accept-Encoding` names `dcz`; `*` is not enough.
 pub fn accepts_delta(request: &HeaderMap) -> bool {
-    lists(request, DCZ)
+    accepts_by_name(request, DCZ)
 }
 
 /// Whether a response can only be decoded with a dictionary.
 pub(crate) fn is_delta(response: &HeaderMap) -> bool {
-    codings_of(response)
+    content_codings(response)
         .any(|name| [b"dcz", b"dcb"].iter().any(|one| name.eq_ignore_ascii_case(*one)))
 }
 
 /// The Base64 text of `Available-Dictionary`.
 pub fn read_hash(request: &HeaderMap) -> Option<&[u8]> {
-    let value = list::only(request, &AVAILABLE_DICTIONARY)?.as_bytes();
+    let value = list::single_value(request, &AVAILABLE_DICTIONARY)?.as_bytes();
     value.trim_ascii().strip_prefix(b":")?.strip_suffix(b":")
 }
 
 /// The value of `Dictionary-ID`.
 pub fn read_id(request: &HeaderMap) -> Option<String> {
-    match structured::list(request.get_all(DICTIONARY_ID).iter())?.as_slice() {
-        [Member::Item(Bare::String(id))] if id.len() <= MAX_ID => Some(id.clone()),
+    match structured::parse_list(request.get_all(DICTIONARY_ID).iter())?.as_slice() {
+        [Member::Item(BareItem::String(id))] if id.len() <= MAX_ID => Some(id.clone()),
         _ => None,
     }
 }
@@ -55,9 +55,9 @@ pub fn read_pattern(response: &HeaderMap) -> Option<String> {
 }
 
 fn read_member(response: &HeaderMap, key: &str) -> Option<String> {
-    let members = structured::dictionary(response.get_all(USE_AS_DICTIONARY).iter(), |_, _| {})?;
-    let (_, member) = members.into_iter().find(|(known, _)| known == key)?;
-    if let Member::Item(Bare::String(text)) = member { Some(text) } else { None }
+    let members = structured::parse_dictionary(response.get_all(USE_AS_DICTIONARY).iter(), |_, _| {})?;
+    let (_, member) = members.into_iter().find(|(name, _)| name == key)?;
+    if let Member::Item(BareItem::String(text)) = member { Some(text) } else { None }
 }
 
 /// Marks a response as a dictionary for the paths that consist of `parts`, with any text between them.
@@ -69,7 +69,8 @@ pub fn set_pattern(response: &mut HeaderMap, parts: &[String]) {
     }
 }
 
-/// Gives a dictionary an `id`, unless it has one. `false`: the response is no dictionary.
+/// Gives a dictionary an `id`, unless it has one. Returns `false` if the response is not a
+/// dictionary.
 pub fn add_id(response: &mut HeaderMap, id: &str) -> bool {
     if read_pattern(response).is_none() {
         return false;
@@ -121,8 +122,8 @@ pub fn is_readable(request: &HeaderMap, response: &HeaderMap) -> bool {
     let read = |name: &str| request.get(name).map(HeaderValue::as_bytes);
     match (read("sec-fetch-site"), read("sec-fetch-mode")) {
         (None | Some(b"same-origin"), _) | (_, None | Some(b"navigate" | b"same-origin")) => true,
-        (_, Some(b"cors")) => list::only(response, &ACCESS_CONTROL_ALLOW_ORIGIN)
-            .zip(list::only(request, &ORIGIN))
+        (_, Some(b"cors")) => list::single_value(response, &ACCESS_CONTROL_ALLOW_ORIGIN)
+            .zip(list::single_value(request, &ORIGIN))
             .is_some_and(|(allowed, origin)| allowed == "*" || allowed == origin),
         _ => false,
     }

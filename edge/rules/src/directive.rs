@@ -1,22 +1,22 @@
-//! Syntax of directives in `Cache-Control` and similar fields (§5.2), even malformed ones.
+//! Parses the directives of `Cache-Control` and similar headers (§5.2), even malformed ones.
 //!
 //! # Invariants
-//! - A malformed member, such as `public no-store`, counts as one directive per word, without
-//!   arguments: a prohibition counts wherever it is.
+//! - A malformed member, such as `public no-store`, is read as one directive per word, without
+//!   arguments, so that a prohibition applies wherever it is.
 //! - Quoted text of an extension is not a directive.
-//! - Reading takes time linear in the length of the field, and does not allocate unless an argument
-//!   has escapes.
+//! - Parsing takes time linear in the length of the header, and does not allocate unless an
+//!   argument has escapes.
 
 use std::borrow::Cow;
 use std::time::Duration;
 
 use http::HeaderValue;
 
-use crate::list::{self, Member, delta_seconds, is_tchar};
+use crate::list::{self, Member, parse_delta_seconds, is_tchar};
 
-/// Directives that some rule uses.
+/// The directives that this crate recognises.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Known {
+pub(crate) enum DirectiveName {
     MaxAge,
     SMaxage,
     StaleWhileRevalidate,
@@ -35,7 +35,7 @@ pub(crate) enum Known {
     OnlyIfCached,
 }
 
-impl Known {
+impl DirectiveName {
     pub(crate) const ALL: [(&'static str, Self); 16] = [
         ("max-age", Self::MaxAge),
         ("s-maxage", Self::SMaxage),
@@ -55,17 +55,16 @@ impl Known {
         ("only-if-cached", Self::OnlyIfCached),
     ];
 
-    fn named(name: &[u8]) -> Option<Self> {
+    fn from_name(name: &[u8]) -> Option<Self> {
         let mut all = Self::ALL.iter();
-        all.find(|(known, _)| name.eq_ignore_ascii_case(known.as_bytes())).map(|(_, known)| *known)
+        all.find(|(entry, _)| name.eq_ignore_ascii_case(entry.as_bytes())).map(|(_, entry)| *entry)
     }
 }
 
-/// One directive.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Directive<'a> {
     pub(crate) name: &'a [u8],
-    pub(crate) known: Option<Known>,
+    pub(crate) kind: Option<DirectiveName>,
     pub(crate) argument: Argument<'a>,
 }
 
@@ -76,25 +75,25 @@ pub(crate) enum Argument<'a> {
     Token(&'a [u8]),
     Quoted(Cow<'a, [u8]>),
     /// Unreadable, or part of a malformed member.
-    Broken,
+    Invalid,
 }
 
-/// Directives of all lines of a field.
-pub(crate) fn directives<'a>(
+/// The directives in all lines of a header.
+pub(crate) fn parse_directives<'a>(
     lines: impl Iterator<Item = &'a HeaderValue>,
 ) -> impl Iterator<Item = Directive<'a>> {
-    lines.flat_map(|line| list::members(line.as_bytes())).flat_map(of_member)
+    lines.flat_map(|line| list::split_members(line.as_bytes())).flat_map(parse_member)
 }
 
 /// The directive of a member, or each word of a malformed one.
-pub(crate) fn of_member(member: Member<'_>) -> impl Iterator<Item = Directive<'_>> {
-    let whole = Some(Directive::of(member.text)).filter(|whole| member.closed && whole.is_sound());
-    let words = Words { rest: if whole.is_some() { b"" } else { member.text } };
-    whole.into_iter().chain(words)
+pub(crate) fn parse_member(member: Member<'_>) -> impl Iterator<Item = Directive<'_>> {
+    let parsed = Some(Directive::parse(member.text)).filter(|parsed| member.closed && parsed.is_valid());
+    let words = Words { rest: if parsed.is_some() { b"" } else { member.text } };
+    parsed.into_iter().chain(words)
 }
 
 impl<'a> Directive<'a> {
-    fn of(text: &'a [u8]) -> Self {
+    fn parse(text: &'a [u8]) -> Self {
         let end = text.iter().position(|byte| !is_tchar(*byte)).unwrap_or(text.len());
         let (name, rest) = text.split_at_checked(end).unwrap_or((text, b""));
         let argument = match rest {
@@ -103,36 +102,36 @@ impl<'a> Directive<'a> {
             [b'=', token @ ..] if !token.is_empty() && token.iter().all(|byte| is_tchar(*byte)) => {
                 Argument::Token(token)
             }
-            _ => Argument::Broken,
+            _ => Argument::Invalid,
         };
-        Self { name, known: Known::named(name), argument }
+        Self { name, kind: DirectiveName::from_name(name), argument }
     }
 
     /// Whether it is well formed and its argument has a valid form.
-    fn is_sound(&self) -> bool {
+    fn is_valid(&self) -> bool {
         let is_bare = matches!(self.argument, Argument::None);
-        match self.known {
+        match self.kind {
             // Shells and templates leave apostrophes around values; no extension has one in its
             // name.
-            None => !matches!(self.argument, Argument::Broken) && !self.name.contains(&b'\''),
+            None => !matches!(self.argument, Argument::Invalid) && !self.name.contains(&b'\''),
             Some(
-                Known::MaxAge
-                | Known::SMaxage
-                | Known::StaleWhileRevalidate
-                | Known::StaleIfError
-                | Known::MinFresh,
+                DirectiveName::MaxAge
+                | DirectiveName::SMaxage
+                | DirectiveName::StaleWhileRevalidate
+                | DirectiveName::StaleIfError
+                | DirectiveName::MinFresh,
             ) => self.argument.seconds().is_some(),
-            Some(Known::MaxStale) => is_bare || self.argument.seconds().is_some(),
-            Some(Known::NoCache | Known::Private) => is_bare || self.argument.is_list_of_names(),
+            Some(DirectiveName::MaxStale) => is_bare || self.argument.seconds().is_some(),
+            Some(DirectiveName::NoCache | DirectiveName::Private) => is_bare || self.argument.is_list_of_names(),
             Some(
-                Known::NoStore
-                | Known::Public
-                | Known::MustRevalidate
-                | Known::ProxyRevalidate
-                | Known::MustUnderstand
-                | Known::NoTransform
-                | Known::Immutable
-                | Known::OnlyIfCached,
+                DirectiveName::NoStore
+                | DirectiveName::Public
+                | DirectiveName::MustRevalidate
+                | DirectiveName::ProxyRevalidate
+                | DirectiveName::MustUnderstand
+                | DirectiveName::NoTransform
+                | DirectiveName::Immutable
+                | DirectiveName::OnlyIfCached,
             ) => is_bare,
         }
     }
@@ -141,13 +140,13 @@ impl<'a> Directive<'a> {
 impl Argument<'_> {
     pub(crate) fn seconds(&self) -> Option<Duration> {
         match self {
-            Self::Token(text) => delta_seconds(text),
-            Self::Quoted(text) => delta_seconds(text), // §5.2: both forms are accepted
-            Self::None | Self::Broken => None,
+            Self::Token(text) => parse_delta_seconds(text),
+            Self::Quoted(text) => parse_delta_seconds(text), // §5.2: both forms are accepted
+            Self::None | Self::Invalid => None,
         }
     }
 
-    /// The form of a list of fields in §5.2.2.4.
+    /// Whether it is a quoted list of header names (§5.2.2.4).
     fn is_list_of_names(&self) -> bool {
         let Self::Quoted(text) = self else { return false };
         let mut names = text.split(|byte| *byte == b',').map(<[u8]>::trim_ascii);
@@ -170,12 +169,12 @@ impl<'a> Iterator for Words<'a> {
             let text = self.rest.get(start..)?;
             let end = text.iter().position(|byte| !is_letter(byte)).unwrap_or(text.len());
             let (name, rest) = text.split_at_checked(end)?;
-            let known = Known::named(name);
-            match behind_quotes(rest).filter(|_| known.is_none()) {
-                Some(behind) => self.rest = behind,
+            let kind = DirectiveName::from_name(name);
+            match skip_quoted(rest).filter(|_| kind.is_none()) {
+                Some(after) => self.rest = after,
                 None => {
                     self.rest = rest;
-                    return Some(Directive { name, known, argument: Argument::Broken });
+                    return Some(Directive { name, kind, argument: Argument::Invalid });
                 }
             }
         }
@@ -183,7 +182,7 @@ impl<'a> Iterator for Words<'a> {
 }
 
 /// The text after the quoted argument at the start of `text`, if the quotes close and end a word.
-fn behind_quotes(text: &[u8]) -> Option<&[u8]> {
+fn skip_quoted(text: &[u8]) -> Option<&[u8]> {
     let quoted = text.strip_prefix(b"=\"")?;
     let mut escaped = false;
     let end = quoted.iter().position(|byte| {
@@ -191,8 +190,8 @@ fn behind_quotes(text: &[u8]) -> Option<&[u8]> {
         escaped = *byte == b'\\' && !escaped;
         ends
     })?;
-    let behind = quoted.get(end + 1..)?;
-    behind.first().is_none_or(|byte| b" \t,;".contains(byte)).then_some(behind)
+    let after = quoted.get(end + 1..)?;
+    after.first().is_none_or(|byte| b" \t,;".contains(byte)).then_some(after)
 }
 
 /// The text of a quoted string (RFC 9110 §5.6.4) between its quotes.
@@ -206,9 +205,9 @@ fn unescape(quoted: &[u8]) -> Argument<'_> {
         match byte {
             b'\\' => match bytes.next() {
                 Some(escaped) => text.push(*escaped),
-                None => return Argument::Broken,
+                None => return Argument::Invalid,
             },
-            b'"' => return Argument::Broken,
+            b'"' => return Argument::Invalid,
             _ => text.push(*byte),
         }
     }
@@ -223,10 +222,10 @@ mod tests {
     fn read(line: &str) -> Vec<String> {
         let line = HeaderValue::from_str(line).unwrap();
         let reported = |directive: Directive<'_>| {
-            let mark = if directive.argument == Argument::Broken { "!" } else { "" };
+            let mark = if directive.argument == Argument::Invalid { "!" } else { "" };
             format!("{}{mark}", str::from_utf8(directive.name).unwrap())
         };
-        directives([&line].into_iter()).map(reported).collect()
+        parse_directives([&line].into_iter()).map(reported).collect()
     }
 
     #[test]

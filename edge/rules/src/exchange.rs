@@ -1,35 +1,35 @@
-//! Views of the two messages of an exchange with upstream, and when it took place.
+//! Views of an upstream request and its response, and their timestamps.
 
 use http::{HeaderMap, Method, StatusCode};
 
 use crate::time::Now;
 
-/// What the rules see of a request.
+/// The parts of a request that the caching rules need.
 #[derive(Clone, Copy, Debug)]
 pub struct RequestView<'a> {
     /// Its method.
     pub method: &'a Method,
-    /// The client's header fields: `Vary` selects by them.
+    /// The client's headers, which `Vary` selects by.
     pub headers: &'a HeaderMap,
 }
 
-/// What the rules see of a response: the head from upstream, unchanged.
+/// The unchanged head of an upstream response.
 #[derive(Clone, Copy, Debug)]
 pub struct ResponseView<'a> {
     /// Its status.
     pub status: StatusCode,
-    /// Its header fields.
+    /// Its headers.
     pub headers: &'a HeaderMap,
 }
 
 /// When a request was sent and when the head of its response arrived (§4.2.3).
 #[derive(Clone, Copy, Debug)]
-pub struct Exchange {
+pub struct ExchangeTimes {
     /// `request_time`: before the first byte of the request was sent.
     pub sent: Now,
     /// `response_time`: once the response's head was read.
     pub received: Now,
-    /// No cache on the way can have kept the response without `Age`. An old `Date` then only shows that
-    /// the clock of the origin is behind (§4.2.3).
-    pub is_age_sure: bool,
+    /// No intermediate cache can have stored the response without adding `Age`. An old `Date` then
+    /// only means that the origin's clock is behind (§4.2.3).
+    pub is_age_reliable: bool,
 }

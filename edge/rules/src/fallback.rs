@@ -1,30 +1,34 @@
-//! The one decision whether a cached response may replace a failure (RFC 5861 §4, RFC 9111 §4.2.4).
+//! Decides whether a cached response may be served instead of a failure (RFC 5861 §4, RFC 9111
+//! §4.2.4).
 
 use std::time::Duration;
 
 use crate::policy::Policy;
 use crate::reusable::may_serve_fresh;
 use crate::stored::StoredHead;
-use crate::time::{Now, Span};
+use crate::time::{Now, CompactDuration};
 
 /// Why a client gets no response from upstream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Failure {
-    /// It takes longer than a client with an alternative waits. It has not failed, so no last resort applies.
+pub enum FallbackCause {
+    /// Upstream is slower than a client with a stale alternative waits. It has not failed, so no
+    /// last resort applies.
     Slow,
-    /// It answered with a 5xx.
+    /// Upstream responded with a 5xx.
     ServerError,
-    /// It did not answer.
+    /// Upstream did not respond.
     Disconnected,
-    /// It has failed, and the cached response is a public variant that the request does not select.
-    OfOtherVariant,
-    /// The response would be an error, and the cached one is the site's page for that, which has no max age.
+    /// Upstream has failed, and the cached response is a public variant that the request does not
+    /// select.
+    OtherVariant,
+    /// The response would be an error, and the cached one is the site's error page, which has no
+    /// max age.
     NeedsErrorPage,
 }
 
 /// What the site allows for one request at this moment.
 #[derive(Clone, Copy)]
-pub struct Conditions<'a> {
+pub struct FallbackConditions<'a> {
     /// Purges may be missing, so being fresh is not enough: the response must allow stale use.
     pub may_miss_purges: bool,
     /// Returns the `last_resort` of the current rules.
@@ -33,38 +37,38 @@ pub struct Conditions<'a> {
 
 /// Why a cached response may be served in place of a failure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Permit {
+pub enum FallbackPermit {
     /// HTTP allows it.
     Stale,
-    /// Only [`crate::last_resort`] does, so no other cache may keep it.
+    /// Only [`crate::last_resort`] allows it, so no other cache may store it.
     LastResort,
 }
 
-/// Decides whether `head` may be served in place of `failure`.
+/// Decides whether `head` may be served in place of `cause`.
 pub fn permit_fallback<F>(
     head: &StoredHead<F>,
-    failure: Failure,
-    conditions: Conditions<'_>,
+    cause: FallbackCause,
+    conditions: FallbackConditions<'_>,
     policy: &Policy,
     now: Now,
-) -> Option<Permit> {
+) -> Option<FallbackPermit> {
     let is_within = |limit: Duration| !limit.is_zero() && !head.time_left(limit, now).is_zero();
-    let may_be_stale = |limit: Span| {
-        // A client may have asked for the revalidation of a fresh response.
+    let may_be_stale = |limit: CompactDuration| {
+        // A client may have requested the revalidation of a fresh response.
         let is_fresh = may_serve_fresh(head, now) && !conditions.may_miss_purges;
         is_fresh || !head.no_cache && is_within(limit.get().min(policy.stale_max))
     };
-    let is_allowed = match failure {
-        Failure::Slow | Failure::ServerError => may_be_stale(head.stale_if_error),
-        Failure::Disconnected => may_be_stale(head.stale_if_error.max(head.stale_if_disconnected)),
-        Failure::OfOtherVariant => false,
-        Failure::NeedsErrorPage => true,
+    let is_allowed = match cause {
+        FallbackCause::Slow | FallbackCause::ServerError => may_be_stale(head.stale_if_error),
+        FallbackCause::Disconnected => may_be_stale(head.stale_if_error.max(head.stale_if_disconnected)),
+        FallbackCause::OtherVariant => false,
+        FallbackCause::NeedsErrorPage => true,
     };
     if is_allowed {
-        return Some(Permit::Stale);
+        return Some(FallbackPermit::Stale);
     }
-    let is_copy = failure != Failure::Slow && head.has_last_resort();
-    (is_copy && is_within((conditions.last_resort)())).then_some(Permit::LastResort)
+    let is_copy = cause != FallbackCause::Slow && head.has_last_resort();
+    (is_copy && is_within((conditions.last_resort)())).then_some(FallbackPermit::LastResort)
 }
 
 #[cfg(test)]
@@ -74,8 +78,8 @@ mod tests {
 
     #[test]
     fn responses_cover_failures_within_their_limits() {
-        use Failure::{Disconnected, OfOtherVariant, ServerError, Slow};
-        let (stale, copy) = (Some(Permit::Stale), Some(Permit::LastResort));
+        use FallbackCause::{Disconnected, OtherVariant, ServerError, Slow};
+        let (stale, copy) = (Some(FallbackPermit::Stale), Some(FallbackPermit::LastResort));
         let rows = [
             // Cache-Control, failure, purges may be missing, last_resort, second; permit
             ("max-age=10, stale-if-error=5", ServerError, false, 0, 14, stale),
@@ -89,8 +93,8 @@ mod tests {
             ("max-age=10, must-revalidate", Disconnected, false, 5, 14, copy),
             ("max-age=10, must-revalidate", Disconnected, false, 5, 15, None),
             ("max-age=10, must-revalidate", Slow, false, 5, 14, None),
-            ("max-age=10", OfOtherVariant, false, 0, 1, None),
-            ("max-age=10", OfOtherVariant, false, 5, 1, copy),
+            ("max-age=10", OtherVariant, false, 0, 1, None),
+            ("max-age=10", OtherVariant, false, 5, 1, copy),
             ("no-cache, max-age=10, stale-if-error=5", ServerError, false, 0, 1, None),
             ("no-cache, max-age=10", ServerError, false, 5, 4, copy),
             ("no-cache, max-age=10", ServerError, false, 5, 5, None),
@@ -100,7 +104,7 @@ mod tests {
             let response = format!("Cache-Control: {directives}\nETag: \"a\"");
             let mut head = store(&response, &policy).unwrap();
             head.last_resort = secs(1).into();
-            let conditions = Conditions { may_miss_purges, last_resort: &|| secs(last_resort) };
+            let conditions = FallbackConditions { may_miss_purges, last_resort: &|| secs(last_resort) };
             let permit = permit_fallback(&head, failure, conditions, &policy, at(second));
             assert_eq!(permit, want, "{row:?}");
         }

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use http::StatusCode;
 use http::header::{HeaderMap, HeaderName, HeaderValue};
 
-use crate::exchange::{Exchange, ResponseView};
+use crate::exchange::{ExchangeTimes, ResponseView};
 use crate::identity::Identity;
 use crate::policy::Policy;
 use crate::storable::NotStorable;
@@ -34,8 +34,8 @@ pub(crate) fn wall(seconds: i64) -> SystemTime {
 }
 
 /// An exchange that takes no time.
-pub(crate) fn exchange_at(seconds: u64) -> Exchange {
-    Exchange { sent: at(seconds), received: at(seconds), is_age_sure: false }
+pub(crate) fn exchange_at(seconds: u64) -> ExchangeTimes {
+    ExchangeTimes { sent: at(seconds), received: at(seconds), is_age_reliable: false }
 }
 
 /// Fields, one a line; a value `@N` is the date N seconds after the start.
@@ -87,7 +87,7 @@ pub(crate) fn update_with(
     request: &HeaderMap,
     not_modified: &HeaderMap,
     policy: &Policy,
-    times: &Exchange,
+    times: &ExchangeTimes,
 ) -> Result<StoredHead, NotStorable> {
     let update = Update::merge(old, request, not_modified, policy.language);
     build_head(request, Source::Update(&update), &update.view(), policy, times)
@@ -99,7 +99,7 @@ pub(crate) fn build_head(
     source: Source<'_>,
     response: &ResponseView<'_>,
     policy: &Policy,
-    times: &Exchange,
+    times: &ExchangeTimes,
 ) -> Result<StoredHead, NotStorable> {
     let identity = &Identity::default();
     let request =

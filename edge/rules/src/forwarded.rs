@@ -1,15 +1,15 @@
-//! Fields that name the client of a request to the next node: `Forwarded` (RFC 7239) and the older
-//! `X-Forwarded-*`.
+//! Headers that identify the client of a request to the next node: `Forwarded` (RFC 7239) and the
+//! older `X-Forwarded-*`.
 //!
 //! Members from previous nodes are kept only if the caller trusts them. If the list gets too long,
-//! the oldest go first: any client can write those.
+//! the oldest are dropped first: any client can forge those.
 
 use std::io::Write as _;
 use std::net::{IpAddr, Ipv4Addr};
 
 use crate::list;
 
-/// Length limit of a field, with the members of previous nodes.
+/// Max length of a header, including the members of previous nodes.
 pub const MAX_LENGTH: usize = 2048;
 
 /// What a node reports about the client of a request.
@@ -25,84 +25,84 @@ pub struct Hop<'a> {
 
 impl Hop<'_> {
     /// Writes the element of `Forwarded` (RFC 7239 §4).
-    pub fn write_element(&self, into: &mut Vec<u8>) {
-        into.extend_from_slice(b"for=");
+    pub fn write_element(&self, out: &mut Vec<u8>) {
+        out.extend_from_slice(b"for=");
         if self.address.to_canonical().is_ipv4() {
-            self.write_address(into);
+            self.write_address(out);
         } else {
-            into.extend_from_slice(b"\"[");
-            self.write_address(into);
-            into.extend_from_slice(b"]\"");
+            out.extend_from_slice(b"\"[");
+            self.write_address(out);
+            out.extend_from_slice(b"]\"");
         }
-        into.extend_from_slice(b";proto=");
-        into.extend_from_slice(self.proto.as_bytes());
+        out.extend_from_slice(b";proto=");
+        out.extend_from_slice(self.proto.as_bytes());
         if let Some(host) = self.host {
-            into.extend_from_slice(b";host=");
-            write_value(into, host.as_bytes());
+            out.extend_from_slice(b";host=");
+            write_value(out, host.as_bytes());
         }
     }
 
     /// Writes the member of `X-Forwarded-For`.
-    pub fn write_address(&self, into: &mut Vec<u8>) {
+    pub fn write_address(&self, out: &mut Vec<u8>) {
         match self.address.to_canonical() {
-            IpAddr::V4(address) => write_dotted(into, address),
-            IpAddr::V6(address) => drop(write!(into, "{address}")), // cannot fail
+            IpAddr::V4(address) => write_ipv4(out, address),
+            IpAddr::V6(address) => drop(write!(out, "{address}")), // cannot fail
         }
     }
 }
 
 /// Same text as `Display` in a tenth of the time: each forwarded request needs it twice.
-fn write_dotted(into: &mut Vec<u8>, address: Ipv4Addr) {
+fn write_ipv4(out: &mut Vec<u8>, address: Ipv4Addr) {
     for octet in address.octets() {
-        for (unit, least) in [(100, 100), (10, 10), (1, 0)] {
-            if octet >= least {
-                into.push(b'0' + octet / unit % 10);
+        for (unit, min) in [(100, 100), (10, 10), (1, 0)] {
+            if octet >= min {
+                out.push(b'0' + octet / unit % 10);
             }
         }
-        into.push(b'.');
+        out.push(b'.');
     }
-    into.pop();
+    out.pop();
 }
 
 /// A token unchanged, and anything else quoted (RFC 7239 §4, RFC 9110 §5.6.4).
-fn write_value(into: &mut Vec<u8>, value: &[u8]) {
+fn write_value(out: &mut Vec<u8>, value: &[u8]) {
     if !value.is_empty() && value.iter().all(|byte| list::is_tchar(*byte)) {
-        return into.extend_from_slice(value);
+        return out.extend_from_slice(value);
     }
-    into.push(b'"');
+    out.push(b'"');
     for byte in value {
         if matches!(byte, b'"' | b'\\') {
-            into.push(b'\\');
+            out.push(b'\\');
         }
-        into.push(*byte);
+        out.push(*byte);
     }
-    into.push(b'"');
+    out.push(b'"');
 }
 
 /// Writes the members of all `lines`, and then this node's. Drops the oldest members if the list would
 /// exceed [`MAX_LENGTH`]. Lines with an open quote are left out.
 pub fn write_list<'a>(
-    into: &mut Vec<u8>,
+    out: &mut Vec<u8>,
     lines: impl Iterator<Item = &'a [u8]>,
     write_own: impl FnOnce(&mut Vec<u8>),
 ) {
-    let start = into.len();
-    for line in lines.filter(|line| list::members(line).all(|member| member.closed)) {
-        for member in list::members(line).filter(|member| !member.text.is_empty()) {
-            into.extend_from_slice(member.text);
-            into.extend_from_slice(b", ");
+    let start = out.len();
+    for line in lines.filter(|line| list::split_members(line).all(|member| member.closed)) {
+        for member in list::split_members(line).filter(|member| !member.text.is_empty()) {
+            out.extend_from_slice(member.text);
+            out.extend_from_slice(b", ");
         }
     }
-    write_own(into);
-    let mut members = list::members(into.get(start..).unwrap_or_default());
-    let mut kept = start;
-    while kept + MAX_LENGTH < into.len()
+    write_own(out);
+    let mut members = list::split_members(out.get(start..).unwrap_or_default());
+    let mut keep_from = start;
+    while keep_from + MAX_LENGTH < out.len()
         && let Some(oldest) = members.next()
     {
-        kept += oldest.text.len() + 2;
+        keep_from += oldest.text.len() + 2;
     }
-    if kept > start {
-        into.drain(start..kept.min(into.len()));
+    if keep_from > start {
+        out.drain(start..keep_from.min(out.len()));
     }
 }
 
@@ -142,7 +142,7 @@ mod tests {
     fn writes_addresses_like_display() {
         for octet in 0..=255 {
             let address = Ipv4Addr::new(octet, 0, 99, 100);
-            assert_eq!(collect_text(|into| write_dotted(into, address)), address.to_string());
+            assert_eq!(collect_text(|into| write_ipv4(into, address)), address.to_string());
         }
     }
 

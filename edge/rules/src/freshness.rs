@@ -1,11 +1,11 @@
 //! Freshness lifetime (§4.2.1), heuristic freshness (§4.2.2), and a site's defaults.
 //!
-//! Answers "for how long", never "is it fresh now": that comparison is [`crate::reusable`]'s.
+//! Only computes the lifetime; [`crate::reusable`] decides whether a response is fresh now.
 //!
 //! # Invariants
-//! - An unreadable lifetime counts as "already stale", never as "not stated".
-//! - A stated lifetime excludes heuristics and defaults. The site's lifetime for a status applies
-//!   where there is no basis for a heuristic, before the default.
+//! - An invalid lifetime means "already stale", never "not stated".
+//! - An explicit lifetime excludes heuristics and defaults. The site's lifetime for a status
+//!   applies where there is no basis for a heuristic, before the default.
 
 use std::time::{Duration, SystemTime};
 
@@ -16,7 +16,7 @@ use crate::date;
 use crate::exchange::ResponseView;
 use crate::list;
 use crate::policy::Policy;
-use crate::targeted::{Governing, Source};
+use crate::targeted::{EffectiveDirectives, DirectiveSource};
 use crate::time::MAX_DELTA;
 
 /// A freshness lifetime and its source.
@@ -25,7 +25,7 @@ pub struct Lifetime {
     /// How long, counted from age zero; at most 2^31 seconds.
     pub length: Duration,
     /// Its source.
-    pub from: LifetimeSource,
+    pub source: LifetimeSource,
 }
 
 /// Where a freshness lifetime comes from.
@@ -41,16 +41,16 @@ pub enum LifetimeSource {
     SMaxage,
     /// `max-age`.
     MaxAge,
-    /// `Expires` less `Date`.
+    /// `Expires` minus `Date`.
     Expires,
     /// A share of the time since `Last-Modified` (§4.2.2).
     Heuristic,
-    /// The site's lifetime for such a status.
+    /// The site's negative caching TTL for the status.
     Negative,
     /// The site's default.
     Default,
     /// No lifetime is stated: it is zero.
-    Unsaid,
+    Unspecified,
 }
 
 impl LifetimeSource {
@@ -63,7 +63,7 @@ impl LifetimeSource {
             | Self::SMaxage
             | Self::MaxAge
             | Self::Expires => true,
-            Self::Heuristic | Self::Negative | Self::Default | Self::Unsaid => false,
+            Self::Heuristic | Self::Negative | Self::Default | Self::Unspecified => false,
         }
     }
 
@@ -79,89 +79,89 @@ impl LifetimeSource {
             Self::Heuristic => "heuristic",
             Self::Negative => "negative",
             Self::Default => "default",
-            Self::Unsaid => "none",
+            Self::Unspecified => "none",
         }
     }
 }
 
-/// The freshness lifetime of `response` in this cache. A rule's lifetime counts from arrival, any
-/// other from age zero. `date` is its `date_value`, `received` its arrival by wall clock.
-pub fn lifetime(
+/// The freshness lifetime of `response` in this cache. A rule's lifetime starts at arrival, any
+/// other at age zero. `date` is its `date_value`, `received` its arrival by wall clock.
+pub fn compute_lifetime(
     response: &ResponseView<'_>,
-    governing: &Governing,
+    effective: &EffectiveDirectives,
     policy: &Policy,
     date: SystemTime,
     received: SystemTime,
 ) -> Lifetime {
-    if let Some(length) = policy.ruled.lifetime {
-        return Lifetime { length: length.min(MAX_DELTA), from: LifetimeSource::Rule };
+    if let Some(length) = policy.overrides.lifetime {
+        return Lifetime { length: length.min(MAX_DELTA), source: LifetimeSource::Rule };
     }
-    if let Some(stated) = stated(response, governing, date, received) {
-        return Lifetime { length: stated.length.min(MAX_DELTA), ..stated };
+    if let Some(explicit) = explicit_lifetime(response, effective, date, received) {
+        return Lifetime { length: explicit.length.min(MAX_DELTA), ..explicit };
     }
     let negative = policy.negative.lifetime(response.status);
     // With Last-Modified it is a real resource, not an ad hoc error page: §4.2.2 applies.
     if let Some(length) = negative.filter(|_| !response.headers.contains_key(LAST_MODIFIED)) {
-        return Lifetime { length: length.min(MAX_DELTA), from: LifetimeSource::Negative };
+        return Lifetime { length: length.min(MAX_DELTA), source: LifetimeSource::Negative };
     }
-    let unsaid = Lifetime { length: Duration::ZERO, from: LifetimeSource::Unsaid };
-    if !is_heuristically_cacheable(response.status) && !governing.directives.public {
-        return unsaid; // §4.2.2
+    let unspecified = Lifetime { length: Duration::ZERO, source: LifetimeSource::Unspecified };
+    if !is_heuristically_cacheable(response.status) && !effective.directives.public {
+        return unspecified; // §4.2.2
     }
-    if let Some(length) = heuristic(response, policy, date, received) {
-        return Lifetime { length, from: LifetimeSource::Heuristic };
+    if let Some(length) = heuristic_lifetime(response, policy, date, received) {
+        return Lifetime { length, source: LifetimeSource::Heuristic };
     }
     match policy.default_lifetime {
-        Some(length) => Lifetime { length: length.min(MAX_DELTA), from: LifetimeSource::Default },
-        None => unsaid,
+        Some(length) => Lifetime { length: length.min(MAX_DELTA), source: LifetimeSource::Default },
+        None => unspecified,
     }
 }
 
 /// §4.2.1.
-fn stated(
+fn explicit_lifetime(
     response: &ResponseView<'_>,
-    governing: &Governing,
+    effective: &EffectiveDirectives,
     date: SystemTime,
     received: SystemTime,
 ) -> Option<Lifetime> {
-    let said = &governing.directives;
-    let (length, directive) = match (said.s_maxage, said.max_age) {
+    let directives = &effective.directives;
+    let (length, directive) = match (directives.s_maxage, directives.max_age) {
         (Some(length), _) => (length, LifetimeSource::SMaxage),
         (None, Some(length)) => (length, LifetimeSource::MaxAge),
         (None, None) => {
-            let counts = governing.source == Source::CacheControl;
-            let length = expires(response, date, received).filter(|_| counts)?;
-            return Some(Lifetime { length, from: LifetimeSource::Expires });
+            let applies = effective.source == DirectiveSource::CacheControl;
+            let length = expires_lifetime(response, date, received).filter(|_| applies)?;
+            return Some(Lifetime { length, source: LifetimeSource::Expires });
         }
     };
-    let from = match governing.source {
-        Source::Targeted => LifetimeSource::Targeted,
-        Source::Surrogate => LifetimeSource::Surrogate,
-        Source::CacheControl => directive,
+    let source = match effective.source {
+        DirectiveSource::Targeted => LifetimeSource::Targeted,
+        DirectiveSource::Surrogate => LifetimeSource::Surrogate,
+        DirectiveSource::CacheControl => directive,
     };
-    Some(Lifetime { length, from })
+    Some(Lifetime { length, source })
 }
 
-/// `Expires` less `Date`. Repeated or unreadable, it has expired (§4.2.1, §5.3).
-fn expires(
+/// `Expires` minus `Date`. A repeated or invalid `Expires` means already expired (§4.2.1, §5.3).
+fn expires_lifetime(
     response: &ResponseView<'_>,
     date: SystemTime,
     received: SystemTime,
 ) -> Option<Duration> {
     response.headers.get(EXPIRES)?;
-    let line = list::only(response.headers, &EXPIRES);
+    let line = list::single_value(response.headers, &EXPIRES);
     let expires = line.and_then(|line| date::parse_at(line.as_bytes(), received));
     Some(expires.and_then(|time| time.duration_since(date).ok()).unwrap_or(Duration::ZERO))
 }
 
 /// §4.2.2; `None` without a basis for a guess.
-fn heuristic(
+fn heuristic_lifetime(
     response: &ResponseView<'_>,
     policy: &Policy,
     date: SystemTime,
     received: SystemTime,
 ) -> Option<Duration> {
-    let line = list::only(response.headers, &LAST_MODIFIED)?;
+    let line = list::single_value(response.headers, &LAST_MODIFIED)?;
     let modified = date::parse_at(line.as_bytes(), received)?;
     let unchanged = date.duration_since(modified).unwrap_or(Duration::ZERO);
     let share = policy.heuristic_fraction.clamp(0.0, 1.0);
@@ -177,15 +177,15 @@ pub fn is_heuristically_cacheable(status: StatusCode) -> bool {
 mod tests {
     use super::*;
     use crate::fixtures::{headers, secs, wall};
-    use crate::policy::Negative;
+    use crate::policy::NegativeTtls;
 
     fn lifetime_of(status: u16, response: &str, policy: &Policy) -> (u64, LifetimeSource) {
         let headers = headers(response);
         let response =
             ResponseView { status: StatusCode::from_u16(status).unwrap(), headers: &headers };
-        let governing = Governing::of(&headers, policy);
-        let Lifetime { length, from } = lifetime(&response, &governing, policy, wall(0), wall(0));
-        (length.as_secs(), from)
+        let governing = EffectiveDirectives::from_headers(&headers, policy);
+        let Lifetime { length, source } = compute_lifetime(&response, &governing, policy, wall(0), wall(0));
+        (length.as_secs(), source)
     }
 
     #[test]
@@ -207,7 +207,7 @@ mod tests {
             ("Cache-Control: max-age=x\nExpires: @4", (0, LifetimeSource::MaxAge)),
             ("Cache-Control: public\nExpires: @4", (4, LifetimeSource::Expires)),
             // RFC 9213 §2.1: Expires is replaced as well, in both directions.
-            ("CDN-Cache-Control: public\nExpires: @4", (0, LifetimeSource::Unsaid)),
+            ("CDN-Cache-Control: public\nExpires: @4", (0, LifetimeSource::Unspecified)),
             ("CDN-Cache-Control: max-age=7\nExpires: @-4", (7, LifetimeSource::Targeted)),
         ];
         for (response, want) in rows {
@@ -248,8 +248,8 @@ mod tests {
             ("Last-Modified: @-36010", 120, LifetimeSource::Heuristic), // capped
             ("Last-Modified: @0", 0, LifetimeSource::Heuristic),
             ("Last-Modified: @50", 0, LifetimeSource::Heuristic), // modified in the future
-            ("Last-Modified: long ago", 0, LifetimeSource::Unsaid),
-            ("ETag: \"a\"", 0, LifetimeSource::Unsaid),
+            ("Last-Modified: long ago", 0, LifetimeSource::Unspecified),
+            ("ETag: \"a\"", 0, LifetimeSource::Unspecified),
             ("Last-Modified: @-1000\nCache-Control: foo", 100, LifetimeSource::Heuristic),
             ("Last-Modified: @-1000\nCache-Control: max-age=1", 1, LifetimeSource::MaxAge),
         ];
@@ -259,10 +259,10 @@ mod tests {
         let old = "Last-Modified: @-100000000";
         assert_eq!(lifetime_of(200, old, &Policy::rfc()).0, day);
         let off = Policy { heuristic_fraction: 0.0, ..Policy::cdn() };
-        assert_eq!(lifetime_of(200, old, &off), (0, LifetimeSource::Unsaid));
+        assert_eq!(lifetime_of(200, old, &off), (0, LifetimeSource::Unspecified));
         for odd in [f64::NAN, -1.0, f64::NEG_INFINITY] {
             let odd = Policy { heuristic_fraction: odd, ..Policy::cdn() };
-            assert_eq!(lifetime_of(200, old, &odd), (0, LifetimeSource::Unsaid));
+            assert_eq!(lifetime_of(200, old, &odd), (0, LifetimeSource::Unspecified));
         }
     }
 
@@ -285,12 +285,12 @@ mod tests {
     fn default_lifetime_comes_last() {
         let policy = Policy { default_lifetime: Some(secs(30)), ..Policy::cdn() };
         assert_eq!(lifetime_of(404, "", &policy), (3, LifetimeSource::Negative));
-        let policy = Policy { negative: Negative::default(), ..policy };
+        let policy = Policy { negative: NegativeTtls::default(), ..policy };
         let rows = [
             (200, "", (30, LifetimeSource::Default)),
             (404, "", (30, LifetimeSource::Default)),
-            (500, "", (0, LifetimeSource::Unsaid)),
-            (302, "", (0, LifetimeSource::Unsaid)),
+            (500, "", (0, LifetimeSource::Unspecified)),
+            (302, "", (0, LifetimeSource::Unspecified)),
             (200, "Last-Modified: @-1000", (100, LifetimeSource::Heuristic)),
             (200, "Cache-Control: max-age=0", (0, LifetimeSource::MaxAge)),
         ];
@@ -304,7 +304,7 @@ mod tests {
         let (cdn, modified) = (Policy::cdn(), "Last-Modified: @-1000");
         let rows = [
             (599, "", (1, LifetimeSource::Negative)),
-            (599, modified, (0, LifetimeSource::Unsaid)),
+            (599, modified, (0, LifetimeSource::Unspecified)),
             (404, "ETag: \"a\"", (3, LifetimeSource::Negative)),
             (404, modified, (100, LifetimeSource::Heuristic)),
         ];

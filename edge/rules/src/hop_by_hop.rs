@@ -1,27 +1,27 @@
-//! Header fields that are not forwarded (RFC 9110 §7.6.1), and `Max-Forwards` (§7.6.2).
+//! Headers that are not forwarded (RFC 9110 §7.6.1), and `Max-Forwards` (§7.6.2).
 
 use http::header::{CONNECTION, HeaderMap, HeaderName, MAX_FORWARDS};
 
 use crate::list;
 
-/// Removes connection-specific fields, those that `Connection` names, and those of proxy
+/// Removes connection-specific headers, those that `Connection` names, and those of proxy
 /// authentication. The caller then sets what the next hop needs (`Host`, `Content-Length`, this
-/// node's own fields). `Trailer` stays, because trailers are forwarded (RFC 9110 §6.6.2).
+/// node's own headers). `Trailer` stays, because trailers are forwarded (RFC 9110 §6.6.2).
 pub fn remove_hop_by_hop(headers: &mut HeaderMap) {
-    let mut ending: Vec<HeaderName> = headers.keys().filter(is_hop_by_hop).cloned().collect();
-    if ending.is_empty() {
+    let mut to_remove: Vec<HeaderName> = headers.keys().filter(is_hop_by_hop).cloned().collect();
+    if to_remove.is_empty() {
         return;
     }
     for line in headers.get_all(CONNECTION) {
-        let names = list::members(line.as_bytes());
-        ending.extend(names.filter_map(|member| HeaderName::from_bytes(member.text).ok()));
+        let names = list::split_members(line.as_bytes());
+        to_remove.extend(names.filter_map(|member| HeaderName::from_bytes(member.text).ok()));
     }
-    for name in ending {
+    for name in to_remove {
         headers.remove(name);
     }
 }
 
-/// Whether a field is never forwarded, whatever `Connection` says.
+/// Whether a header is never forwarded, regardless of `Connection`.
 #[inline]
 pub fn is_hop_by_hop(name: &(impl AsRef<str> + ?Sized)) -> bool {
     matches!(
@@ -41,7 +41,7 @@ pub fn is_hop_by_hop(name: &(impl AsRef<str> + ?Sized)) -> bool {
 
 /// `Max-Forwards` (RFC 9110 §7.6.2), if it is one number. It applies to `OPTIONS` and `TRACE`.
 pub fn max_forwards(headers: &HeaderMap) -> Option<u64> {
-    list::decimal(list::only(headers, &MAX_FORWARDS)?.as_bytes())
+    list::parse_decimal(list::single_value(headers, &MAX_FORWARDS)?.as_bytes())
 }
 
 #[cfg(test)]

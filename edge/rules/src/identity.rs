@@ -99,7 +99,7 @@ impl Identity {
     }
 
     /// Why a response that may be personal is not cached. `None`: the request is anonymous.
-    pub(crate) fn find_refusal(&self) -> Option<NotStorable> {
+    pub(crate) fn find_rejection(&self) -> Option<NotStorable> {
         if self.unkeyed.contains(&COOKIE) {
             Some(NotStorable::Cookie)
         } else if self.unkeyed.contains(&AUTHORIZATION) {

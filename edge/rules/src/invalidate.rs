@@ -1,4 +1,4 @@
-//! What an unsafe request invalidates (§4.4), and when its answer may be stored for GET (RFC 9110
+//! What an unsafe request invalidates (§4.4), and when its response may be stored for GET (RFC 9110
 //! §9.3.3).
 
 use http::header::{CONTENT_ENCODING, CONTENT_LOCATION, HeaderMap, LOCATION};
@@ -7,8 +7,8 @@ use http::{Method, StatusCode, Uri};
 use crate::exchange::ResponseView;
 use crate::list;
 
-/// Whether an answer with `status` to `method` invalidates stored responses: the method is not
-/// known to be safe, and the answer is no error.
+/// Whether a response with `status` to `method` invalidates stored responses: the method is not
+/// known to be safe, and the status is not an error.
 pub fn invalidates(method: &Method, status: StatusCode) -> bool {
     !is_safe(method) && (status.is_success() || status.is_redirection())
 }
@@ -23,10 +23,10 @@ fn is_safe(method: &Method) -> bool {
 
 /// The URIs to invalidate: the target, and those in `Location` and `Content-Location` with the same
 /// origin. Without scheme and authority in `target`, only the target itself.
-pub fn invalidated(target: &Uri, response: &HeaderMap) -> Vec<Uri> {
+pub fn invalidated_uris(target: &Uri, response: &HeaderMap) -> Vec<Uri> {
     let mut uris = vec![target.clone()];
     for name in [LOCATION, CONTENT_LOCATION] {
-        let reference = list::only(response, &name).and_then(|line| line.to_str().ok());
+        let reference = list::single_value(response, &name).and_then(|line| line.to_str().ok());
         let resolved = reference.and_then(|reference| resolve(target, reference));
         if let Some(uri) = resolved.filter(|uri| is_same_origin(uri, target))
             && !uris.contains(&uri)
@@ -37,23 +37,23 @@ pub fn invalidated(target: &Uri, response: &HeaderMap) -> Vec<Uri> {
     uris
 }
 
-/// Whether the answer to a POST says that a GET of `target` would get the same (RFC 9110 §9.3.3).
-/// It may then be stored for GET if it states a lifetime.
+/// Whether the response to a POST declares that a GET of `target` would return the same (RFC 9110
+/// §9.3.3). It may then be stored for GET if it has an explicit lifetime.
 ///
 /// Only for status 200, as other statuses describe the POST itself, and only in codings that `Vary`
 /// distinguishes.
-pub fn stands_for_get(target: &Uri, response: &ResponseView<'_>) -> bool {
-    let here = list::only(response.headers, &CONTENT_LOCATION).and_then(|line| line.to_str().ok());
-    let here = here.and_then(|reference| resolve(target, reference));
-    let is_here = here.is_some_and(|uri| {
+pub fn is_cacheable_as_get(target: &Uri, response: &ResponseView<'_>) -> bool {
+    let location = list::single_value(response.headers, &CONTENT_LOCATION).and_then(|line| line.to_str().ok());
+    let location = location.and_then(|reference| resolve(target, reference));
+    let is_target = location.is_some_and(|uri| {
         is_same_origin(&uri, target) && uri.path() == target.path() && uri.query() == target.query()
     });
     let coding = response.headers.get(CONTENT_ENCODING);
-    let told_apart = coding.is_none_or(|coding| {
+    let is_keyed = coding.is_none_or(|coding| {
         let known = [&b"gzip"[..], b"br", b"zstd", b"identity"];
         known.iter().any(|known| coding.as_bytes().eq_ignore_ascii_case(known))
     });
-    response.status == StatusCode::OK && is_here && told_apart
+    response.status == StatusCode::OK && is_target && is_keyed
 }
 
 /// Scheme, host and port are equal (RFC 9110 §4.3.1).
@@ -74,7 +74,7 @@ fn port(uri: &Uri) -> Option<u16> {
     })
 }
 
-/// Resolves a reference against `base` (RFC 3986 §5.2). `None` if the result is no URI.
+/// Resolves a reference against `base` (RFC 3986 §5.2). `None` if the result is not a valid URI.
 fn resolve(base: &Uri, reference: &str) -> Option<Uri> {
     let reference = reference.split('#').next().unwrap_or_default().trim();
     let (scheme, authority) = (base.scheme_str()?, base.authority()?);
@@ -88,14 +88,14 @@ fn resolve(base: &Uri, reference: &str) -> Option<Uri> {
             Some(b'/') => reference.to_owned(),
             Some(b'?') => format!("{}{reference}", base.path()),
             Some(_) => {
-                let folder = base.path().rsplit_once('/').map_or("", |(folder, _)| folder);
-                format!("{folder}/{reference}")
+                let dir = base.path().rsplit_once('/').map_or("", |(dir, _)| dir);
+                format!("{dir}/{reference}")
             }
         };
         format!("{scheme}://{authority}{path}")
     };
     let parsed: Uri = absolute.parse().ok()?;
-    let path = without_dot_segments(parsed.path());
+    let path = remove_dot_segments(parsed.path());
     let path = match parsed.query() {
         Some(query) => format!("{path}?{query}"),
         None => path,
@@ -114,24 +114,24 @@ fn has_scheme(reference: &str) -> bool {
 }
 
 /// RFC 3986 §5.2.4, for a path that starts with `/`.
-fn without_dot_segments(path: &str) -> String {
-    let mut kept: Vec<&str> = Vec::new();
+fn remove_dot_segments(path: &str) -> String {
+    let mut resolved: Vec<&str> = Vec::new();
     let mut segments = path.strip_prefix('/').unwrap_or(path).split('/').peekable();
     while let Some(segment) = segments.next() {
         let last = segments.peek().is_none();
         match segment {
             "." | ".." => {
                 if segment == ".." {
-                    kept.pop();
+                    resolved.pop();
                 }
                 if last {
-                    kept.push("");
+                    resolved.push("");
                 }
             }
-            _ => kept.push(segment),
+            _ => resolved.push(segment),
         }
     }
-    format!("/{}", kept.join("/"))
+    format!("/{}", resolved.join("/"))
 }
 
 #[cfg(test)]
@@ -193,7 +193,7 @@ mod tests {
             ("Location: http://exa mple/", &[]),
         ];
         for (response, more) in rows {
-            let got = invalidated(&target, &headers(response));
+            let got = invalidated_uris(&target, &headers(response));
             let got = got.iter().map(Uri::to_string).collect::<Vec<_>>();
             assert_eq!(got.first().map(String::as_str), Some("http://example.org/a/b?q"));
             assert_eq!(got[1..], *more, "{response:?}");
@@ -223,7 +223,7 @@ mod tests {
         for (status, response, want) in rows {
             let (status, headers) = (StatusCode::from_u16(status).unwrap(), headers(response));
             let view = ResponseView { status, headers: &headers };
-            assert_eq!(stands_for_get(&target, &view), want, "{status} {response:?}");
+            assert_eq!(is_cacheable_as_get(&target, &view), want, "{status} {response:?}");
         }
     }
 }

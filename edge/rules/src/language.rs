@@ -1,10 +1,10 @@
-//! `Accept-Language` (RFC 9110 §12.5.4): whether two requests ask for the same, and which of a
-//! site's languages fits a request best (RFC 4647 §3.4).
+//! `Accept-Language` (RFC 9110 §12.5.4): whether two requests are equivalent, and which of a site's
+//! languages matches a request best (RFC 4647 §3.4).
 //!
 //! # Invariants
 //! - Case, whitespace, line breaks and the spelling of a weight are ignored; ranges are compared in
 //!   the order of their weights.
-//! - Comparing a request with what was stored does not allocate.
+//! - Comparing a request with a stored value does not allocate.
 //! - Any value that is not a list of at most [`MAX_RANGES`] weighted ranges is compared as text.
 
 use http::HeaderMap;
@@ -12,18 +12,18 @@ use http::header::{ACCEPT_LANGUAGE, CONTENT_LANGUAGE};
 
 use crate::list;
 
-/// Ranges read from one request; browsers send about 5. A longer field is compared as text.
+/// Max ranges parsed from one request; browsers send about 5. A longer header is compared as text.
 pub const MAX_RANGES: usize = 32;
 
 /// How a site distinguishes requests by `Accept-Language`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Reading {
-    /// The order of ranges with equal weight counts. RFC 9110 §12.5.4 does not allow to rely on it,
-    /// but many origins do.
-    pub order: bool,
-    /// A response with `Content-Language` also answers requests that prefer that language: the
+pub struct LanguagePolicy {
+    /// The order of ranges with equal weight matters. RFC 9110 §12.5.4 does not allow relying on
+    /// it, but many origins do.
+    pub order_matters: bool,
+    /// A response with `Content-Language` also matches requests that prefer that language: the
     /// origin has it, and would choose it again.
-    pub content: bool,
+    pub match_content: bool,
 }
 
 /// A language range and its weight in thousandths.
@@ -33,19 +33,19 @@ struct Range<'a> {
     weight: u16,
 }
 
-/// The ranges of one request, the heaviest first, without heap memory.
+/// The ranges of one request by descending weight, without heap memory.
 struct Ranges<'a> {
     all: [Range<'a>; MAX_RANGES],
     count: usize,
 }
 
 impl<'a> Ranges<'a> {
-    /// `None` if the field is not such a list.
-    fn of(request: &'a HeaderMap, reading: Reading) -> Option<Self> {
+    /// `None` if the header is not such a list.
+    fn parse(request: &'a HeaderMap, policy: LanguagePolicy) -> Option<Self> {
         let mut ranges = Self { all: [Range { text: b"", weight: 0 }; MAX_RANGES], count: 0 };
         for line in request.get_all(ACCEPT_LANGUAGE) {
-            for member in list::members(line.as_bytes()).filter(|member| !member.text.is_empty()) {
-                *ranges.all.get_mut(ranges.count)? = range(member.text)?;
+            for member in list::split_members(line.as_bytes()).filter(|member| !member.text.is_empty()) {
+                *ranges.all.get_mut(ranges.count)? = parse_range(member.text)?;
                 ranges.count += 1;
             }
         }
@@ -55,7 +55,7 @@ impl<'a> Ranges<'a> {
             let mut at = end;
             while let Some([before, here]) =
                 at.checked_sub(1).and_then(|one| sorted.get_mut(one..=at))
-                && reading.comes_first(here, before)
+                && policy.comes_first(here, before)
             {
                 std::mem::swap(before, here);
                 at -= 1;
@@ -69,7 +69,7 @@ impl<'a> Ranges<'a> {
     }
 
     /// The range that outweighs all others.
-    fn favourite(&self) -> Option<&'a [u8]> {
+    fn preferred(&self) -> Option<&'a [u8]> {
         match self.all() {
             [first, second, ..] if first.weight == second.weight => None,
             [first, ..] if first.weight > 0 && first.text != b"*" => Some(first.text),
@@ -78,10 +78,10 @@ impl<'a> Ranges<'a> {
     }
 }
 
-impl Reading {
+impl LanguagePolicy {
     fn comes_first(self, one: &Range<'_>, other: &Range<'_>) -> bool {
         one.weight > other.weight
-            || (one.weight == other.weight && !self.order && lower(one.text).lt(lower(other.text)))
+            || (one.weight == other.weight && !self.order_matters && lower(one.text).lt(lower(other.text)))
     }
 }
 
@@ -90,10 +90,10 @@ fn lower(text: &[u8]) -> impl Iterator<Item = u8> + '_ {
 }
 
 /// `de-CH;q=0.8`.
-fn range(member: &[u8]) -> Option<Range<'_>> {
+fn parse_range(member: &[u8]) -> Option<Range<'_>> {
     let mut parts = member.split(|byte| *byte == b';').map(<[u8]>::trim_ascii);
     let text = parts.next().filter(|text| *text == b"*" || is_tag(text))?;
-    let weight = parts.next().map_or(Some(1000), weight)?;
+    let weight = parts.next().map_or(Some(1000), parse_weight)?;
     parts.next().is_none().then_some(Range { text, weight })
 }
 
@@ -106,18 +106,18 @@ fn is_tag(text: &[u8]) -> bool {
 }
 
 /// `q=0.25`, in thousandths (RFC 9110 §12.4.2).
-pub(crate) fn weight(parameter: &[u8]) -> Option<u16> {
+pub(crate) fn parse_weight(parameter: &[u8]) -> Option<u16> {
     let [b'q' | b'Q', b'=', value @ ..] = parameter else { return None };
-    let (whole, fraction) = match value {
-        [whole] => (whole, &[][..]),
-        [whole, b'.', fraction @ ..] if fraction.len() <= 3 => (whole, fraction),
+    let (integer, fraction) = match value {
+        [integer] => (integer, &[][..]),
+        [integer, b'.', fraction @ ..] if fraction.len() <= 3 => (integer, fraction),
         _ => return None,
     };
     let thousandths =
         [100, 10, 1].into_iter().zip(fraction).try_fold(0, |sum, (unit, digit)| {
             digit.is_ascii_digit().then(|| sum + unit * u16::from(digit - b'0'))
         })?;
-    match whole {
+    match integer {
         b'0' => Some(thousandths),
         b'1' if thousandths == 0 => Some(1000),
         _ => None,
@@ -127,16 +127,16 @@ pub(crate) fn weight(parameter: &[u8]) -> Option<u16> {
 /// `Accept-Language` of the stored response's request, and the language of the response.
 #[derive(Clone, Debug)]
 pub(crate) struct Languages {
-    reading: Reading,
-    presented: Presented,
-    /// The only language of the content, if the site asks for it.
+    policy: LanguagePolicy,
+    value: RequestValue,
+    /// The only language of the content, if the site matches by it.
     content: Option<Box<[u8]>>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Presented {
+enum RequestValue {
     Absent,
-    /// Sorted as [`Reading`] says, in lower case.
+    /// In lower case, sorted according to the [`LanguagePolicy`].
     Ranges(Box<[(Box<[u8]>, u16)]>),
     /// Canonical text of any other value.
     Text(Box<[u8]>),
@@ -145,7 +145,7 @@ enum Presented {
 /// Compares only the request's side: the language of the response does not select.
 impl PartialEq for Languages {
     fn eq(&self, other: &Self) -> bool {
-        self.reading == other.reading && self.presented == other.presented
+        self.policy == other.policy && self.value == other.value
     }
 }
 
@@ -153,114 +153,114 @@ impl Eq for Languages {}
 
 impl Languages {
     /// Heap memory, in bytes.
-    pub(crate) fn weight(&self) -> usize {
-        let presented = match &self.presented {
-            Presented::Absent => 0,
-            Presented::Text(text) => text.len(),
-            Presented::Ranges(ranges) => {
+    pub(crate) fn memory_size(&self) -> usize {
+        let value = match &self.value {
+            RequestValue::Absent => 0,
+            RequestValue::Text(text) => text.len(),
+            RequestValue::Ranges(ranges) => {
                 size_of_val(&**ranges) + ranges.iter().map(|(text, _)| text.len()).sum::<usize>()
             }
         };
-        presented + self.content.as_ref().map_or(0, |content| content.len())
+        value + self.content.as_ref().map_or(0, |content| content.len())
     }
 
-    pub(crate) fn of(request: &HeaderMap, response: &HeaderMap, reading: Reading) -> Self {
-        let presented = match Ranges::of(request, reading) {
-            _ if !request.contains_key(ACCEPT_LANGUAGE) => Presented::Absent,
+    pub(crate) fn new(request: &HeaderMap, response: &HeaderMap, policy: LanguagePolicy) -> Self {
+        let value = match Ranges::parse(request, policy) {
+            _ if !request.contains_key(ACCEPT_LANGUAGE) => RequestValue::Absent,
             Some(ranges) => {
                 let owned = |range: &Range<'_>| (lower(range.text).collect(), range.weight);
-                Presented::Ranges(ranges.all().iter().map(owned).collect())
+                RequestValue::Ranges(ranges.all().iter().map(owned).collect())
             }
-            None => Presented::Text(text(request).collect()),
+            None => RequestValue::Text(canonical_text(request).collect()),
         };
-        let content = list::only(response, &CONTENT_LANGUAGE).filter(|_| reading.content);
+        let content = list::single_value(response, &CONTENT_LANGUAGE).filter(|_| policy.match_content);
         let content = content.map(|line| line.as_bytes().trim_ascii()).filter(|tag| is_tag(tag));
-        Self { reading, presented, content: content.map(Into::into) }
+        Self { policy, value, content: content.map(Into::into) }
     }
 
-    /// `Accept-Language` of a request for the same, if the original request had one.
-    pub(crate) fn presented(&self) -> Option<Vec<u8>> {
-        match &self.presented {
-            Presented::Absent => None,
-            Presented::Text(text) => Some(text.strip_suffix(b",").unwrap_or(text).to_vec()),
-            Presented::Ranges(ranges) => {
-                let written = ranges.iter().map(|(text, weight)| match weight {
+    /// An `Accept-Language` equivalent to that of the original request, if it had one.
+    pub(crate) fn request_value(&self) -> Option<Vec<u8>> {
+        match &self.value {
+            RequestValue::Absent => None,
+            RequestValue::Text(text) => Some(text.strip_suffix(b",").unwrap_or(text).to_vec()),
+            RequestValue::Ranges(ranges) => {
+                let members = ranges.iter().map(|(text, weight)| match weight {
                     1000.. => text.to_vec(),
                     weight => [text, format!(";q=0.{weight:03}").as_bytes()].concat(),
                 });
-                Some(written.collect::<Vec<_>>().join(&b", "[..]))
+                Some(members.collect::<Vec<_>>().join(&b", "[..]))
             }
         }
     }
 
-    /// The language of the response, if that selects.
+    /// The language of the response, if it is used for matching.
     pub(crate) fn content(&self) -> Option<&[u8]> {
         self.content.as_deref()
     }
 
     pub(crate) fn matches(&self, request: &HeaderMap) -> bool {
         if !request.contains_key(ACCEPT_LANGUAGE) {
-            return self.presented == Presented::Absent;
+            return self.value == RequestValue::Absent;
         }
-        let Some(ranges) = Ranges::of(request, self.reading) else {
-            return match &self.presented {
-                Presented::Text(stored) => text(request).eq(stored.iter().copied()),
-                Presented::Absent | Presented::Ranges(_) => false,
+        let Some(ranges) = Ranges::parse(request, self.policy) else {
+            return match &self.value {
+                RequestValue::Text(stored) => canonical_text(request).eq(stored.iter().copied()),
+                RequestValue::Absent | RequestValue::Ranges(_) => false,
             };
         };
-        let same = match &self.presented {
-            Presented::Ranges(stored) => {
+        let same = match &self.value {
+            RequestValue::Ranges(stored) => {
                 let equals = |(range, (text, weight)): (&Range<'_>, &(Box<[u8]>, u16))| {
                     range.weight == *weight && range.text.eq_ignore_ascii_case(text)
                 };
                 stored.len() == ranges.count && ranges.all().iter().zip(stored).all(equals)
             }
-            Presented::Absent | Presented::Text(_) => false,
+            RequestValue::Absent | RequestValue::Text(_) => false,
         };
-        let favourite = || ranges.favourite();
+        let preferred = || ranges.preferred();
         same || self
             .content
             .as_deref()
-            .is_some_and(|content| favourite().is_some_and(|tag| tag.eq_ignore_ascii_case(content)))
+            .is_some_and(|content| preferred().is_some_and(|tag| tag.eq_ignore_ascii_case(content)))
     }
 }
 
 /// Combines lines, removes whitespace around commas, and converts to lower case.
-fn text(request: &HeaderMap) -> impl Iterator<Item = u8> + '_ {
+fn canonical_text(request: &HeaderMap) -> impl Iterator<Item = u8> + '_ {
     let lines = request.get_all(ACCEPT_LANGUAGE).iter();
-    let members = lines.flat_map(|line| list::members(line.as_bytes()));
+    let members = lines.flat_map(|line| list::split_members(line.as_bytes()));
     members.flat_map(|member| member.text.iter().map(u8::to_ascii_lowercase).chain([b',']))
 }
 
 /// The site's language that fits `request` best, by lookup (RFC 4647 §3.4); `None` if no range
 /// matches, or there is none.
-pub fn lookup<'t>(
+pub fn lookup_language<'t>(
     request: &HeaderMap,
     mut site: impl Iterator<Item = &'t str> + Clone,
 ) -> Option<usize> {
-    let reading = Reading { order: true, content: false };
-    let ranges = Ranges::of(request, reading)?;
-    let refused = |tag: &str| {
+    let policy = LanguagePolicy { order_matters: true, match_content: false };
+    let ranges = Ranges::parse(request, policy)?;
+    let rejected = |tag: &str| {
         let mut named = ranges.all().iter().filter(|range| range.weight == 0);
         named.any(|range| range.text.eq_ignore_ascii_case(tag.as_bytes()))
     };
     for range in ranges.all().iter().filter(|range| range.weight > 0 && range.text != b"*") {
         let mut wanted = Some(range.text);
         while let Some(text) = wanted {
-            let same = |tag: &str| tag.as_bytes().eq_ignore_ascii_case(text) && !refused(tag);
+            let same = |tag: &str| tag.as_bytes().eq_ignore_ascii_case(text) && !rejected(tag);
             if let Some(found) = site.clone().position(same) {
                 return Some(found);
             }
-            wanted = shortened(text);
+            wanted = strip_subtag(text);
         }
     }
-    // `*` covers every language that is not named: the first one that is not refused.
+    // `*` covers every language that is not named: use the first that is not rejected.
     let any = ranges.all().iter().any(|range| range.weight > 0 && range.text == b"*");
-    if any { site.position(|tag| !refused(tag)) } else { None }
+    if any { site.position(|tag| !rejected(tag)) } else { None }
 }
 
 /// Removes the last subtag, and then a single letter at the end.
-fn shortened(text: &[u8]) -> Option<&[u8]> {
+fn strip_subtag(text: &[u8]) -> Option<&[u8]> {
     let end = text.iter().rposition(|byte| *byte == b'-')?;
     let text = text.get(..end)?;
     match text {
@@ -274,15 +274,15 @@ mod tests {
     use super::*;
     use crate::fixtures::headers;
 
-    const BY_WEIGHT: Reading = Reading { order: false, content: true };
-    const BY_ORDER: Reading = Reading { order: true, content: false };
+    const BY_WEIGHT: LanguagePolicy = LanguagePolicy { order_matters: false, match_content: true };
+    const BY_ORDER: LanguagePolicy = LanguagePolicy { order_matters: true, match_content: false };
 
-    fn matches(reading: Reading, first: &str, response: &str, next: &str) -> bool {
+    fn matches(reading: LanguagePolicy, first: &str, response: &str, next: &str) -> bool {
         let request = |value: &str| match value {
             "-" => HeaderMap::new(),
             value => headers(&format!("Accept-Language: {value}")),
         };
-        Languages::of(&request(first), &headers(response), reading).matches(&request(next))
+        Languages::new(&request(first), &headers(response), reading).matches(&request(next))
     }
 
     #[test]
@@ -381,10 +381,10 @@ mod tests {
         ];
         for (field, want) in rows {
             let request = headers(&format!("Accept-Language: {field}"));
-            let found = lookup(&request, site.into_iter()).map(|at| site[at]);
+            let found = lookup_language(&request, site.into_iter()).map(|at| site[at]);
             assert_eq!(found, want, "{field}");
         }
-        assert_eq!(lookup(&HeaderMap::new(), site.into_iter()), None);
+        assert_eq!(lookup_language(&HeaderMap::new(), site.into_iter()), None);
     }
 
     #[test]
@@ -407,7 +407,7 @@ mod tests {
             ("x=1", None),
         ];
         for (parameter, want) in rows {
-            assert_eq!(weight(parameter.as_bytes()), want, "{parameter}");
+            assert_eq!(parse_weight(parameter.as_bytes()), want, "{parameter}");
         }
     }
 }

@@ -5,12 +5,12 @@ use std::time::Duration;
 use http::StatusCode;
 
 use crate::stored::StoredHead;
-use crate::time::{Now, Span};
+use crate::time::{Now, CompactDuration};
 
 impl<F> StoredHead<F> {
     /// Whether it was accepted as a last-resort copy.
     pub fn has_last_resort(&self) -> bool {
-        self.last_resort != Span::default()
+        self.last_resort != CompactDuration::default()
     }
 
     /// Whether it has no other use: it needs validation, but has no validator.
@@ -25,7 +25,7 @@ impl<F> StoredHead<F> {
     }
 }
 
-/// Whether a response with this status can be a copy.
-pub fn is_kept_status(status: StatusCode) -> bool {
+/// Whether a response with this status can be a last-resort copy.
+pub fn is_last_resort_status(status: StatusCode) -> bool {
     matches!(status, StatusCode::OK | StatusCode::MOVED_PERMANENTLY)
 }

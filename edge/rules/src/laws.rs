@@ -9,19 +9,19 @@ use proptest::option;
 use proptest::prelude::*;
 use proptest::sample::{select, subsequence};
 
-use crate::cache_control::{CacheControl, Reach};
+use crate::cache_control::{CacheControl, DirectiveScope};
 use crate::cache_status::CacheStatus;
 use crate::decide::{Decision, Fwd, Lookup, decide};
-use crate::exchange::{Exchange, RequestView, ResponseView};
+use crate::exchange::{ExchangeTimes, RequestView, ResponseView};
 use crate::fixtures::{START, at, build_head, secs, update_with, wall};
 use crate::freshness::LifetimeSource;
 use crate::policy::Policy;
-use crate::ranges::{Ranges, ranges};
+use crate::ranges::{RangeSelection, select_ranges};
 use crate::storable::NotStorable;
 use crate::stored::StoredHead;
-use crate::structured::{Bare, Parser};
+use crate::structured::{BareItem, Parser};
 use crate::time::Now;
-use crate::validate::{EntityTag, Validators, precondition, precondition_at_cache};
+use crate::validate::{EntityTag, Validators, precondition_at_origin, precondition_at_cache};
 use crate::vary::Vary;
 use crate::verdict::Source;
 use crate::{date, groups, hop_by_hop, invalidate};
@@ -176,7 +176,7 @@ fn stored(
     policy: &Policy,
     delay: u64,
 ) -> Result<StoredHead, NotStorable> {
-    let times = Exchange { sent: at(10 - delay), received: at(10), is_age_sure: false };
+    let times = ExchangeTimes { sent: at(10 - delay), received: at(10), is_age_reliable: false };
     build_head(request, Source::Get, &ResponseView { status, headers: response }, policy, &times)
 }
 
@@ -196,18 +196,18 @@ proptest! {
         let policy = Policy { honour_client_directives: true, ..Policy::cdn() };
         let request = RequestView { method: &method, headers: &fields };
         if let Ok(head) = stored(&fields, status, &fields, &policy, 1) {
-            let times = Exchange { sent: at(10), received: at(11), is_age_sure: false };
+            let times = ExchangeTimes { sent: at(10), received: at(11), is_age_reliable: false };
             let freshened = update_with(&head, &fields, &fields, &policy, &times).unwrap_or(head.clone());
-            drop(head.validators.conditions().collect::<HeaderMap>());
+            drop(head.validators.conditional_headers().collect::<HeaderMap>());
             prop_assert!(head.current_age(at(12)) >= head.initial_age.get());
             prop_assert!(freshened.lifetime.get() <= secs(1 << 31));
         }
-        let validators = Validators::of(&fields);
-        let at_origin = precondition(&method, &fields, &validators);
-        prop_assert_eq!(at_origin, precondition(&method, &fields, &validators));
+        let validators = Validators::from_headers(&fields);
+        let at_origin = precondition_at_origin(&method, &fields, &validators);
+        prop_assert_eq!(at_origin, precondition_at_origin(&method, &fields, &validators));
         precondition_at_cache(&method, &fields, &validators);
-        ranges(&method, &fields, &validators, 1000, 8);
-        prop_assert!(!invalidate::invalidated(&Uri::from_static("http://a/b"), &fields).is_empty());
+        select_ranges(&method, &fields, &validators, 1000, 8);
+        prop_assert!(!invalidate::invalidated_uris(&Uri::from_static("http://a/b"), &fields).is_empty());
         hop_by_hop::remove_hop_by_hop(&mut fields.clone());
         let missed = decide(&request, Lookup::<StoredHead>::UriMiss, &policy, at(0));
         let served = matches!(missed, Decision::Serve { .. });
@@ -238,7 +238,7 @@ proptest! {
     ) {
         let Ok(mut head) = stored(&first, status, &response, &policy, 0) else { return Ok(()) };
         if freshen {
-            let times = Exchange { sent: at(10), received: at(10), is_age_sure: false };
+            let times = ExchangeTimes { sent: at(10), received: at(10), is_age_reliable: false };
             head = update_with(&head, &first, &not_modified, &policy, &times).unwrap_or(head);
         }
         let now = at(second);
@@ -269,13 +269,13 @@ proptest! {
         let Ok(head) = stored(&HeaderMap::new(), StatusCode::OK, &response, &policy, 0)
         else { return Ok(()) };
         // Clients may doubt a guess.
-        prop_assume!(head.lifetime_from != LifetimeSource::Heuristic);
+        prop_assume!(head.lifetime_source != LifetimeSource::Heuristic);
         let outcome = |request: &HeaderMap| {
             let view = RequestView { method: &Method::GET, headers: request };
             match decide(&view, Lookup::Found(&head), &policy, at(second)) {
                 Decision::Serve { revalidate, .. } => Some(revalidate.is_some()),
                 Decision::Forward(forward) => {
-                    assert!(forward.store && forward.why == Fwd::Stale);
+                    assert!(forward.store && forward.reason == Fwd::Stale);
                     None
                 }
                 Decision::Unsatisfiable => None,
@@ -333,8 +333,8 @@ proptest! {
             let text = line.join(&format!("{padding},{padding}"));
             spaced.append("foo", HeaderValue::from_str(&text).unwrap());
         }
-        prop_assert!(Vary::of(&plain, &vary, Policy::cdn().language).unwrap().matches(&spaced));
-        prop_assert!(Vary::of(&spaced, &vary, Policy::cdn().language).unwrap().matches(&plain));
+        prop_assert!(Vary::from_headers(&plain, &vary, Policy::cdn().language).unwrap().matches(&spaced));
+        prop_assert!(Vary::from_headers(&spaced, &vary, Policy::cdn().language).unwrap().matches(&plain));
     }
 
     #[test]
@@ -345,10 +345,10 @@ proptest! {
     ) {
         let mut request = HeaderMap::new();
         request.insert("range", range);
-        let mut parts = match ranges(&Method::GET, &request, &Validators::default(), length, max) {
-            Ranges::Whole | Ranges::Unsatisfiable => vec![],
-            Ranges::One(range) => vec![range],
-            Ranges::Several(parts) => {
+        let mut parts = match select_ranges(&Method::GET, &request, &Validators::default(), length, max) {
+            RangeSelection::Full | RangeSelection::Unsatisfiable => vec![],
+            RangeSelection::Single(range) => vec![range],
+            RangeSelection::Multiple(parts) => {
                 prop_assert!(parts.len() >= 2);
                 parts
             }
@@ -399,16 +399,16 @@ proptest! {
         };
         let written = status.to_string();
         let mut parser = Parser { rest: written.as_bytes() };
-        let text = |bare: &Bare| match bare {
-            Bare::String(text) | Bare::Token(text) => Some(text.clone()),
-            Bare::Integer(_) | Bare::Boolean(_) | Bare::Other => None,
+        let text = |bare: &BareItem| match bare {
+            BareItem::String(text) | BareItem::Token(text) => Some(text.clone()),
+            BareItem::Integer(_) | BareItem::Boolean(_) | BareItem::Other => None,
         };
-        let name = parser.bare().as_ref().and_then(text);
-        let parameters = parser.parameters().unwrap();
+        let name = parser.parse_bare_item().as_ref().and_then(text);
+        let parameters = parser.parse_parameters().unwrap();
         prop_assert!(parser.rest.is_empty());
         let find = |name| parameters.iter().find(|(key, _)| key == name).map(|(_, value)| value);
         let number = |name| match find(name) {
-            Some(Bare::Integer(number)) => Some(*number),
+            Some(BareItem::Integer(number)) => Some(*number),
             Some(_) | None => None,
         };
         prop_assert_eq!(name.as_deref(), Some(cache.as_str()));
@@ -461,11 +461,11 @@ proptest! {
             written.extend(seconds.map(|seconds| format!("{name}={quote}{seconds}{quote}")));
         }
         for (name, reach) in [("no-cache", no_cache), ("private", private)] {
-            let names = reach.fields().iter().map(HeaderName::as_str).collect::<Vec<_>>();
+            let names = reach.headers().iter().map(HeaderName::as_str).collect::<Vec<_>>();
             match reach {
-                Reach::Nothing => {}
-                Reach::Everything => written.push(name.to_owned()),
-                Reach::Fields(_) => written.push(format!("{name}=\"{}\"", names.join(", "))),
+                DirectiveScope::Absent => {}
+                DirectiveScope::Response => written.push(name.to_owned()),
+                DirectiveScope::Headers(_) => written.push(format!("{name}=\"{}\"", names.join(", "))),
             }
         }
         let mut response = HeaderMap::new();
@@ -475,7 +475,7 @@ proptest! {
             let line = if upper { line.to_ascii_uppercase() } else { line };
             response.append("cache-control", HeaderValue::from_str(&line).unwrap());
         }
-        prop_assert_eq!(CacheControl::of(&response), said);
+        prop_assert_eq!(CacheControl::from_headers(&response), said);
     }
 
     #[test]
@@ -489,7 +489,7 @@ proptest! {
             let line = HeaderValue::from_str(&line.join(",\t")).unwrap();
             response.append(groups::CACHE_GROUPS, line);
         }
-        prop_assert_eq!(groups::groups(&response, &groups::CACHE_GROUPS), names);
+        prop_assert_eq!(groups::parse_groups(&response, &groups::CACHE_GROUPS), names);
     }
 
     #[test]
@@ -517,7 +517,7 @@ proptest! {
         }
         let vary = crate::fixtures::headers("Vary: Accept-Language");
         for (policy, other) in [(Policy::cdn(), &sorted), (Policy::rfc(), &turned)] {
-            let stored = Vary::of(&spelled(&ranges, ""), &vary, policy.language).unwrap();
+            let stored = Vary::from_headers(&spelled(&ranges, ""), &vary, policy.language).unwrap();
             prop_assert!(stored.matches(&spelled(other, " ")));
             let mut changed = other.clone();
             changed[0].1 = if changed[0].1 == 0 { 1 } else { changed[0].1 - 1 };
@@ -538,8 +538,8 @@ const FLAGS: [&str; 7] = [
     "immutable",
 ];
 
-fn reach() -> impl Strategy<Value = Reach> {
+fn reach() -> impl Strategy<Value = DirectiveScope> {
     let fields = subsequence(vec!["set-cookie", "x-a", "b"], 1..=3)
-        .prop_map(|names| Reach::Fields(names.into_iter().map(HeaderName::from_static).collect()));
-    prop_oneof![Just(Reach::Nothing), Just(Reach::Everything), fields]
+        .prop_map(|names| DirectiveScope::Headers(names.into_iter().map(HeaderName::from_static).collect()));
+    prop_oneof![Just(DirectiveScope::Absent), Just(DirectiveScope::Response), fields]
 }

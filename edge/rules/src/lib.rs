@@ -1,38 +1,38 @@
-//! What HTTP demands of a shared cache, as pure functions of header fields, policy and time.
+//! The HTTP rules for a shared cache, as pure functions of headers, policy and time.
 //!
-//! | module | answers |
+//! | module | covers |
 //! | --- | --- |
-//! | [`decide`] | what to do with one request: serve, forward, refuse |
-//! | [`verdict`] | whether a response is cached, and what becomes of older ones |
+//! | [`decide`] | what to do with one request: serve, forward, reject |
+//! | [`verdict`] | whether a response is cached, and its effect on older ones |
 //! | [`fallback`] | whether a cached response may replace a failure |
 //! | [`identity`] | the credentials of a request |
 //! | [`update`] | a cached head merged with a 304 |
-//! | [`stored`] | what the rules keep of a stored response; its age |
-//! | [`terms`] | what of that many responses have in common |
-//! | [`kept`] | what of it outlives a restart |
+//! | [`stored`] | the head of a stored response, and its age |
+//! | [`cache_meta`] | the metadata that many stored responses share |
+//! | [`persisted`] | the on-disk form of a head |
 //! | [`storable`] | may this response be stored (RFC 9111 §3), and if not, why |
 //! | [`reusable`] | may this stored response be used now, fresh or stale (§4, RFC 5861) |
-//! | [`last_resort`] | responses that are kept for an outage, although §4.2.4 forbids their use |
-//! | [`freshness`], [`age`] | for how long (§4.2.1-2), how old (§4.2.3) |
-//! | [`cache_control`], [`targeted`] | directives, and which field governs (RFC 9213) |
-//! | [`vary`], [`language`], [`accept`] | which of several stored responses (§4.1) |
+//! | [`last_resort`] | responses that are cached for an outage, although §4.2.4 forbids their use |
+//! | [`freshness`], [`age`] | freshness lifetime (§4.2.1-2) and age (§4.2.3) |
+//! | [`cache_control`], [`targeted`] | directives, and which header takes precedence (RFC 9213) |
+//! | [`vary`], [`language`], [`accept`] | variant selection (§4.1) |
 //! | [`coding`] | which content coding a request gets (RFC 9110 §12.5.3) |
 //! | [`derived`] | whether an edge may compress a response, and the head of the result |
 //! | [`dictionary`] | which response a client has, and whether it may get a delta of it (RFC 9842) |
-//! | [`date`] | dates of all fields (RFC 9110 §5.6.7) |
+//! | [`date`] | HTTP dates (RFC 9110 §5.6.7) |
 //! | [`validate`] | validators, preconditions, 304 (§4.3, RFC 9110 §13) |
-//! | [`ranges`] | which bytes (RFC 9110 §14) |
+//! | [`ranges`] | range requests (RFC 9110 §14) |
 //! | [`partial`] | parts of a representation, and which may be combined (§3.4) |
 //! | [`invalidate`], [`groups`] | what an unsafe request invalidates (§4.4, RFC 9875) |
-//! | [`amend`] | how site rules change fields for clients |
-//! | [`hop_by_hop`], [`trailers`] | fields that are not forwarded (RFC 9110 §7.6.1, §6.5.1) |
+//! | [`header_edits`] | how site rules edit headers for clients |
+//! | [`hop_by_hop`], [`trailers`] | headers that are not forwarded (RFC 9110 §7.6.1, §6.5.1) |
 //! | [`authority`], [`target`] | syntax of hosts; normalised targets (RFC 3986 §6.2) |
 //! | [`forwarded`], [`cdn_loop`] | the client and the nodes of a request (RFC 7239, RFC 8586) |
 //! | [`cache_status`], [`proxy_status`] | reports of outcomes (RFC 9211) and errors (RFC 9209) |
-//! | [`policy`], [`time`], [`exchange`] | what callers pass in |
+//! | [`policy`], [`time`], [`exchange`] | inputs from callers |
 //! | [`lookup`] | quick checks for headers that are usually absent |
 //!
-//! Absent on purpose: clocks, sockets, tasks, bodies, keys. "§" alone means RFC 9111.
+//! This crate has no clocks, sockets, tasks, bodies or cache keys. "§" alone means RFC 9111.
 
 #![warn(clippy::wildcard_enum_match_arm)]
 
@@ -43,10 +43,10 @@ pub mod verdict;
 pub mod identity;
 pub mod update;
 
-pub mod kept;
+pub mod persisted;
 
 pub mod stored;
-pub mod terms;
+pub mod cache_meta;
 
 pub mod reusable;
 pub mod storable;
@@ -74,7 +74,7 @@ pub mod ranges;
 pub mod groups;
 pub mod invalidate;
 
-pub mod amend;
+pub mod header_edits;
 
 pub mod hop_by_hop;
 pub mod trailers;

@@ -1,6 +1,6 @@
-//! Members of comma-separated field values (RFC 9110 §5.6.1), over all lines of a field.
+//! Members of comma-separated header values (RFC 9110 §5.6.1), over all lines of a header.
 //!
-//! Entity-tags are not read here: their quotes have no escapes.
+//! Entity-tags are not parsed here: their quotes have no escapes.
 
 use http::{HeaderMap, HeaderName, HeaderValue};
 
@@ -18,7 +18,7 @@ pub(crate) struct Members<'a> {
 }
 
 /// Splits one line at its commas outside quoted strings.
-pub(crate) fn members(line: &[u8]) -> Members<'_> {
+pub(crate) fn split_members(line: &[u8]) -> Members<'_> {
     Members { rest: Some(line) }
 }
 
@@ -45,21 +45,21 @@ impl<'a> Iterator for Members<'a> {
     }
 }
 
-/// The only line of a field; `None` if it is absent or repeated.
-pub(crate) fn only<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Option<&'a HeaderValue> {
+/// The only line of a header; `None` if it is absent or repeated.
+pub(crate) fn single_value<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Option<&'a HeaderValue> {
     let mut lines = headers.get_all(name).iter();
     let first = lines.next()?;
     lines.next().is_none().then_some(first)
 }
 
 /// Delta-seconds (§1.2.2): digits and nothing else, saturating at 2^31.
-pub(crate) fn delta_seconds(text: &[u8]) -> Option<std::time::Duration> {
-    let seconds = decimal(text)?.min(crate::time::MAX_SECONDS);
+pub(crate) fn parse_delta_seconds(text: &[u8]) -> Option<std::time::Duration> {
+    let seconds = parse_decimal(text)?.min(crate::time::MAX_SECONDS);
     Some(std::time::Duration::from_secs(seconds))
 }
 
 /// Digits and nothing else, saturating.
-pub(crate) fn decimal(text: &[u8]) -> Option<u64> {
+pub(crate) fn parse_decimal(text: &[u8]) -> Option<u64> {
     if text.is_empty() || !text.iter().all(u8::is_ascii_digit) {
         return None;
     }
@@ -92,7 +92,7 @@ mod tests {
             (r"a\,b", &[r"a\", "b"], true), // no escapes outside quotes
         ];
         for (line, want, closed) in rows {
-            let got = members(line.as_bytes()).collect::<Vec<_>>();
+            let got = split_members(line.as_bytes()).collect::<Vec<_>>();
             let texts = got.iter().map(|m| str::from_utf8(m.text).unwrap()).collect::<Vec<_>>();
             assert_eq!(texts, want, "{line:?}");
             assert_eq!(got.iter().all(|member| member.closed), closed, "{line:?}");
@@ -116,7 +116,7 @@ mod tests {
             (" 1", None),
         ];
         for (text, want) in rows {
-            assert_eq!(delta_seconds(text.as_bytes()).map(|d| d.as_secs()), want, "{text:?}");
+            assert_eq!(parse_delta_seconds(text.as_bytes()).map(|d| d.as_secs()), want, "{text:?}");
         }
     }
 }

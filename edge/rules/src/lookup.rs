@@ -5,7 +5,7 @@ use http::{HeaderMap, HeaderName, HeaderValue};
 /// Like `contains_key`. Comparing with a dozen names is cheaper than hashing one.
 #[inline]
 pub fn has_header(headers: &HeaderMap, name: &HeaderName) -> bool {
-    headers.keys().any(|known| known == name)
+    headers.keys().any(|key| key == name)
 }
 
 /// Like `get_all`.

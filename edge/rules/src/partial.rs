@@ -1,75 +1,75 @@
 //! Partial responses (206): their `Content-Range`, which parts may be combined (§3.4, RFC 9110
-//! §15.3.7.3), and which bytes of a representation several parts hold.
+//! §15.3.7.3), and which bytes of a representation several parts contain.
 //!
 //! Does not decide whether a response may be stored or reused: a part is stored under the head of
-//! its complete response ([`whole_fields`]), and that head is judged like any other.
+//! its complete response ([`complete_headers`]), and that head is judged like any other.
 //!
 //! # Invariants
 //! - A `Content-Range` that contradicts itself is ignored.
-//! - Parts are combined only if a strong validator proves that they are of one representation.
+//! - Parts are combined only if a strong validator proves that they belong to one representation.
 //! - [`Parts`] are in ascending order, neither overlap nor touch, and stay within the limits for
 //!   their number and bytes.
 
 use http::header::{CONTENT_LENGTH, CONTENT_RANGE, CONTENT_TYPE, HeaderMap, HeaderValue};
 
 use crate::date;
-use crate::list::{self, decimal};
+use crate::list::{self, parse_decimal};
 use crate::ranges::ByteRange;
 use crate::validate::Validators;
 
-/// Longer representations are refused, so that adding positions cannot overflow.
+/// Longer representations are rejected, so that adding positions cannot overflow.
 const MAX_LENGTH: u64 = 1 << 62;
 
 /// `Content-Range` of a single part (RFC 9110 §14.4), with the complete length known.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ContentRange {
-    /// Which bytes.
+    /// The bytes of this part.
     pub range: ByteRange,
-    /// Of how many in all; more than `range.last`.
+    /// The length of the representation; greater than `range.last`.
     pub complete_length: u64,
 }
 
 impl ContentRange {
-    /// Reads the field. `None` if it is absent, repeated, in another unit, without a complete
-    /// length, or contradicts itself (RFC 9110 §14.4: such a part must not be combined); also for
-    /// several parts at once, whose ranges are in the content.
-    pub fn of(response: &HeaderMap) -> Option<Self> {
-        let multipart = list::only(response, &CONTENT_TYPE).is_some_and(|value| {
+    /// Parses the header. `None` if it is absent, repeated, in another unit, without a complete
+    /// length, or contradicts itself (RFC 9110 §14.4: such a part must not be combined); also for a
+    /// multipart response, whose ranges are in the content.
+    pub fn from_headers(response: &HeaderMap) -> Option<Self> {
+        let multipart = list::single_value(response, &CONTENT_TYPE).is_some_and(|value| {
             let start = value.as_bytes().get(..b"multipart/byteranges".len());
             start.is_some_and(|start| start.eq_ignore_ascii_case(b"multipart/byteranges"))
         });
         if multipart {
             return None;
         }
-        let (unit, rest) = list::only(response, &CONTENT_RANGE)?.as_bytes().split_at_checked(6)?;
+        let (unit, rest) = list::single_value(response, &CONTENT_RANGE)?.as_bytes().split_at_checked(6)?;
         unit.eq_ignore_ascii_case(b"bytes ").then_some(())?;
         let slash = rest.iter().position(|byte| *byte == b'/')?;
         let (range, complete) = rest.split_at_checked(slash)?;
         let dash = range.iter().position(|byte| *byte == b'-')?;
         let (first, last) = range.split_at_checked(dash)?;
-        let (first, last) = (decimal(first)?, decimal(last.get(1..)?)?);
-        let complete_length = decimal(complete.get(1..)?)?;
-        let sound = first <= last && last < complete_length && complete_length <= MAX_LENGTH;
-        sound.then_some(Self { range: ByteRange { first, last }, complete_length })
+        let (first, last) = (parse_decimal(first)?, parse_decimal(last.get(1..)?)?);
+        let complete_length = parse_decimal(complete.get(1..)?)?;
+        let is_valid = first <= last && last < complete_length && complete_length <= MAX_LENGTH;
+        is_valid.then_some(Self { range: ByteRange { first, last }, complete_length })
     }
 
-    /// The field's value.
+    /// The header value.
     pub fn to_value(self) -> HeaderValue {
         self.range.content_range(self.complete_length)
     }
 
     /// Whether it covers the complete representation.
-    pub fn is_whole(self) -> bool {
+    pub fn is_complete(self) -> bool {
         self.range.length() == self.complete_length
     }
 }
 
-/// The fields of the 200 response to which this 206 belongs.
-pub fn whole_fields(part: &HeaderMap, complete_length: u64) -> HeaderMap {
-    let mut fields = part.clone();
-    fields.remove(CONTENT_RANGE);
-    fields.insert(CONTENT_LENGTH, HeaderValue::from(complete_length));
-    fields
+/// The headers of the 200 response to which this 206 belongs.
+pub fn complete_headers(part: &HeaderMap, complete_length: u64) -> HeaderMap {
+    let mut headers = part.clone();
+    headers.remove(CONTENT_RANGE);
+    headers.insert(CONTENT_LENGTH, HeaderValue::from(complete_length));
+    headers
 }
 
 /// Whether parts with these validators certainly belong to one representation: the same strong
@@ -100,18 +100,17 @@ pub fn if_range(validators: &Validators) -> Option<HeaderValue> {
     }
 }
 
-/// Bytes that can be cut and joined.
-pub trait Content: Clone {
+/// Bytes that can be sliced and concatenated.
+pub trait PartContent: Clone {
     /// The bytes in `range`, counted from the first.
     #[must_use]
-    fn cut(&self, range: ByteRange) -> Self;
+    fn slice_range(&self, range: ByteRange) -> Self;
 
     /// These bytes, followed by `next`.
     #[must_use]
-    fn then(self, next: Self) -> Self;
+    fn followed_by(self, next: Self) -> Self;
 }
 
-/// One part.
 #[derive(Clone, Debug)]
 struct Part<B> {
     range: ByteRange,
@@ -120,10 +119,10 @@ struct Part<B> {
 
 /// Limits for the stored parts of one representation.
 #[derive(Clone, Copy, Debug)]
-pub struct Limits {
-    /// Parts.
+pub struct PartLimits {
+    /// Max number of parts.
     pub parts: usize,
-    /// Bytes of all parts.
+    /// Max bytes of all parts.
     pub bytes: u64,
 }
 
@@ -131,14 +130,14 @@ pub struct Limits {
 #[derive(Clone, Debug)]
 pub struct Parts<B> {
     complete_length: u64,
-    held: Vec<Part<B>>,
+    parts: Vec<Part<B>>,
 }
 
-impl<B: Content> Parts<B> {
-    /// A first part: `content` is the bytes `of.range`.
-    pub fn new(of: ContentRange, content: B) -> Self {
-        let part = Part { range: of.range, content };
-        Self { complete_length: of.complete_length, held: vec![part] }
+impl<B: PartContent> Parts<B> {
+    /// Starts with one part, whose `content` is the bytes of the given range.
+    pub fn new(content_range: ContentRange, content: B) -> Self {
+        let part = Part { range: content_range.range, content };
+        Self { complete_length: content_range.complete_length, parts: vec![part] }
     }
 
     /// Length of the complete representation.
@@ -148,12 +147,12 @@ impl<B: Content> Parts<B> {
 
     /// Number of parts.
     pub fn count(&self) -> usize {
-        self.held.len()
+        self.parts.len()
     }
 
     /// Ranges of the parts.
     pub fn ranges(&self) -> impl Iterator<Item = ByteRange> {
-        self.held.iter().map(|part| part.range)
+        self.parts.iter().map(|part| part.range)
     }
 
     /// Bytes of all parts.
@@ -164,37 +163,37 @@ impl<B: Content> Parts<B> {
     /// Adds a part of the same representation, as checked by [`may_combine`]. Past a limit, the
     /// smallest parts are dropped, as they are cheapest to fetch again; the new one stays.
     #[must_use]
-    pub fn with(&self, of: ContentRange, content: B, limits: Limits) -> Self {
-        let mut new = Part { range: of.range, content: content.clone() };
-        let mut apart = Vec::with_capacity(self.held.len() + 1);
-        for held in &self.held {
-            let is_before = held.range.last.saturating_add(1) < new.range.first;
-            let is_behind = held.range.first > new.range.last.saturating_add(1);
-            if is_before || is_behind {
-                apart.push(held.clone());
+    pub fn with_part(&self, content_range: ContentRange, content: B, limits: PartLimits) -> Self {
+        let mut new = Part { range: content_range.range, content: content.clone() };
+        let mut separate = Vec::with_capacity(self.parts.len() + 1);
+        for parts in &self.parts {
+            let is_before = parts.range.last.saturating_add(1) < new.range.first;
+            let is_after = parts.range.first > new.range.last.saturating_add(1);
+            if is_before || is_after {
+                separate.push(parts.clone());
             } else {
-                new = new.joined(held);
+                new = new.merge(parts);
             }
         }
         if new.range.length() > limits.bytes {
-            new = Part { range: of.range, content };
+            new = Part { range: content_range.range, content };
         }
-        let mut bytes = apart.iter().map(|part| part.range.length()).sum::<u64>();
-        while apart.len() + 1 > limits.parts || bytes + new.range.length() > limits.bytes {
-            let smallest = apart.iter().enumerate().min_by_key(|(_, part)| part.range.length());
+        let mut bytes = separate.iter().map(|part| part.range.length()).sum::<u64>();
+        while separate.len() + 1 > limits.parts || bytes + new.range.length() > limits.bytes {
+            let smallest = separate.iter().enumerate().min_by_key(|(_, part)| part.range.length());
             let Some((at, _)) = smallest else { break };
-            bytes -= apart.remove(at).range.length();
+            bytes -= separate.remove(at).range.length();
         }
-        apart.push(new);
-        apart.sort_unstable_by_key(|part| part.range);
-        Self { complete_length: self.complete_length, held: apart }
+        separate.push(new);
+        separate.sort_unstable_by_key(|part| part.range);
+        Self { complete_length: self.complete_length, parts: separate }
     }
 
-    /// The part that holds all of `range`, and where in it.
-    pub fn cover(&self, range: ByteRange) -> Option<(&B, ByteRange)> {
+    /// The part that contains all of `range`, and the range relative to that part.
+    pub fn find_covering(&self, range: ByteRange) -> Option<(&B, ByteRange)> {
         let covers =
             |part: &&Part<B>| part.range.first <= range.first && range.last <= part.range.last;
-        self.held.iter().find(covers).map(|part| {
+        self.parts.iter().find(covers).map(|part| {
             let within = |at: u64| at - part.range.first;
             let range = ByteRange { first: within(range.first), last: within(range.last) };
             (&part.content, range)
@@ -202,26 +201,26 @@ impl<B: Content> Parts<B> {
     }
 
     /// The complete representation, if all of it is stored.
-    pub fn whole(&self) -> Option<&B> {
+    pub fn complete_content(&self) -> Option<&B> {
         let last = self.complete_length.checked_sub(1)?;
-        self.cover(ByteRange { first: 0, last }).map(|(content, _)| content)
+        self.find_covering(ByteRange { first: 0, last }).map(|(content, _)| content)
     }
 }
 
-impl<B: Content> Part<B> {
-    /// Extended by the bytes of `held`, which touches or overlaps it.
-    fn joined(mut self, held: &Self) -> Self {
+impl<B: PartContent> Part<B> {
+    /// Extends this part by the bytes of another that touches or overlaps it.
+    fn merge(mut self, stored: &Self) -> Self {
         let within = |first: u64, last: u64| {
-            let from = held.range.first;
-            held.content.cut(ByteRange { first: first - from, last: last - from })
+            let from = stored.range.first;
+            stored.content.slice_range(ByteRange { first: first - from, last: last - from })
         };
-        if held.range.first < self.range.first {
-            self.content = within(held.range.first, self.range.first - 1).then(self.content);
-            self.range.first = held.range.first;
+        if stored.range.first < self.range.first {
+            self.content = within(stored.range.first, self.range.first - 1).followed_by(self.content);
+            self.range.first = stored.range.first;
         }
-        if held.range.last > self.range.last {
-            self.content = self.content.then(within(self.range.last + 1, held.range.last));
-            self.range.last = held.range.last;
+        if stored.range.last > self.range.last {
+            self.content = self.content.followed_by(within(self.range.last + 1, stored.range.last));
+            self.range.last = stored.range.last;
         }
         self
     }
@@ -259,7 +258,7 @@ mod tests {
         ];
         for (fields, want) in rows {
             let want = want.map(|(first, last, all)| content_range(first, last, all));
-            assert_eq!(ContentRange::of(&headers(fields)), want, "{fields:?}");
+            assert_eq!(ContentRange::from_headers(&headers(fields)), want, "{fields:?}");
         }
     }
 
@@ -279,23 +278,23 @@ mod tests {
             ("ETag: W/\"a\"\nLast-Modified: @-9\nDate: @0", "Last-Modified: @-9\nDate: @0", false),
         ];
         for (one, other, want) in rows {
-            let [one, other] = [one, other].map(|fields| Validators::of(&headers(fields)));
+            let [one, other] = [one, other].map(|fields| Validators::from_headers(&headers(fields)));
             assert_eq!(may_combine(&one, &other), want, "{one:?} {other:?}");
             assert_eq!(may_combine(&other, &one), want, "{one:?} {other:?}");
             if want {
                 assert!(if_range(&one).is_some() && if_range(&other).is_some());
             }
         }
-        assert_eq!(if_range(&Validators::of(&headers("ETag: W/\"a\"\nLast-Modified: @-9"))), None);
+        assert_eq!(if_range(&Validators::from_headers(&headers("ETag: W/\"a\"\nLast-Modified: @-9"))), None);
     }
 
-    impl Content for String {
-        fn cut(&self, range: ByteRange) -> Self {
+    impl PartContent for String {
+        fn slice_range(&self, range: ByteRange) -> Self {
             let [first, last] = [range.first, range.last].map(|at| usize::try_from(at).unwrap());
             self[first..=last].to_owned()
         }
 
-        fn then(self, next: Self) -> Self {
+        fn followed_by(self, next: Self) -> Self {
             self + &next
         }
     }
@@ -305,9 +304,9 @@ mod tests {
         let digits = "0123456789".repeat(10);
         let part = |first: u64, last: u64| {
             let of = content_range(first, last, 100);
-            (of, digits.cut(of.range))
+            (of, digits.slice_range(of.range))
         };
-        let limits = Limits { parts: 3, bytes: 50 };
+        let limits = PartLimits { parts: 3, bytes: 50 };
         let (of, content) = part(10, 19);
         let mut parts = Parts::new(of, content);
         type Held = &'static [(u64, u64)];
@@ -323,22 +322,22 @@ mod tests {
         ];
         for ((first, last), want) in rows {
             let (of, content) = part(first, last);
-            parts = parts.with(of, content, limits);
+            parts = parts.with_part(of, content, limits);
             let ranges: Vec<_> = parts.ranges().map(|range| (range.first, range.last)).collect();
             assert_eq!(ranges, want, "{first}-{last}");
             for range in parts.ranges() {
-                let (content, within) = parts.cover(range).unwrap();
-                assert_eq!(content.cut(within), digits.cut(range));
+                let (content, within) = parts.find_covering(range).unwrap();
+                assert_eq!(content.slice_range(within), digits.slice_range(range));
             }
         }
-        assert!(parts.whole().is_none());
+        assert!(parts.complete_content().is_none());
         let (of, content) = part(60, 99);
-        assert!(parts.with(of, content, Limits { parts: 1, bytes: 100 }).whole().is_some());
+        assert!(parts.with_part(of, content, PartLimits { parts: 1, bytes: 100 }).complete_content().is_some());
     }
 
     #[test]
     fn complete_response_of_a_part_has_its_fields() {
         let fields = headers("ETag: \"a\"\nContent-Range: bytes 0-4/10\nContent-Length: 5");
-        assert_eq!(whole_fields(&fields, 10), headers("ETag: \"a\"\nContent-Length: 10"));
+        assert_eq!(complete_headers(&fields, 10), headers("ETag: \"a\"\nContent-Length: 10"));
     }
 }

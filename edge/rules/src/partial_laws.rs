@@ -5,19 +5,19 @@ use http::HeaderMap;
 use proptest::collection::vec;
 use proptest::prelude::*;
 
-use crate::partial::{Content, ContentRange, Limits, Parts, may_combine};
-use crate::ranges::{ByteRange, Spec, asked};
+use crate::partial::{PartContent, ContentRange, PartLimits, Parts, may_combine};
+use crate::ranges::{ByteRange, RangeSpec, requested_ranges};
 use crate::validate::{EntityTag, Validators};
 
-const LIMITS: Limits = Limits { parts: 4, bytes: 60 };
+const LIMITS: PartLimits = PartLimits { parts: 4, bytes: 60 };
 
-impl Content for Vec<u8> {
-    fn cut(&self, range: ByteRange) -> Self {
+impl PartContent for Vec<u8> {
+    fn slice_range(&self, range: ByteRange) -> Self {
         let [first, last] = [range.first, range.last].map(|at| usize::try_from(at).unwrap());
         self[first..=last].to_vec()
     }
 
-    fn then(mut self, next: Self) -> Self {
+    fn followed_by(mut self, next: Self) -> Self {
         self.extend(next);
         self
     }
@@ -81,14 +81,14 @@ fn stored_one_by_one(
         let (bytes, validators) = (version.bytes(), version.validators());
         let range = ByteRange { first, last };
         let of = ContentRange { range, complete_length: bytes.len() as u64 };
-        let content = bytes.cut(range);
+        let content = bytes.slice_range(range);
         let parts = match stored {
             Some(old)
-                if !of.is_whole()
+                if !of.is_complete()
                     && old.parts.complete_length() == of.complete_length
                     && combines(&old.validators, &validators) =>
             {
-                old.parts.with(of, content, LIMITS)
+                old.parts.with_part(of, content, LIMITS)
             }
             Some(_) | None => Parts::new(of, content),
         };
@@ -99,18 +99,18 @@ fn stored_one_by_one(
         let versions: Vec<Vec<u8>> = (0..4).map(|n| Version(n).bytes()).collect();
         for held in parts.ranges() {
             for range in [held, ByteRange { first: held.first, last: held.first }] {
-                let (content, within) = parts.cover(range).ok_or("what is held is not found")?;
-                let got = content.cut(within);
+                let (content, within) = parts.find_covering(range).ok_or("what is held is not found")?;
+                let got = content.slice_range(within);
                 let of_one = versions
                     .iter()
-                    .any(|version| range.last < version.len() as u64 && version.cut(range) == got);
+                    .any(|version| range.last < version.len() as u64 && version.slice_range(range) == got);
                 if !of_one {
                     return Err(format!("{range:?} is of no one version: {got:?}"));
                 }
             }
         }
-        let new = parts.cover(of.range).map(|(content, within)| content.cut(within));
-        if new != Some(bytes.cut(of.range)) {
+        let new = parts.find_covering(of.range).map(|(content, within)| content.slice_range(within));
+        if new != Some(bytes.slice_range(of.range)) {
             return Err("the newest answer is not what is served".to_owned());
         }
         stored = Some(Stored { validators, parts });
@@ -130,14 +130,14 @@ proptest! {
         let written = ContentRange { range, complete_length: range.last + rest };
         let mut fields = HeaderMap::new();
         fields.insert("content-range", written.to_value());
-        prop_assert_eq!(ContentRange::of(&fields), Some(written));
+        prop_assert_eq!(ContentRange::from_headers(&fields), Some(written));
     }
 
     #[test]
     fn content_ranges_are_consistent_or_absent(value in "(bytes )?[0-9*/ -]{0,12}") {
         let mut fields = HeaderMap::new();
         fields.insert("content-range", value.parse().unwrap());
-        if let Some(read) = ContentRange::of(&fields) {
+        if let Some(read) = ContentRange::from_headers(&fields) {
             prop_assert!(read.range.first <= read.range.last);
             prop_assert!(read.range.last < read.complete_length);
         }
@@ -147,18 +147,18 @@ proptest! {
     fn byte_ranges_round_trip(
         specs in vec((0..3_u8, any::<u32>(), any::<u32>()), 1..8),
     ) {
-        let specs: Vec<Spec> = specs.into_iter().map(|(kind, one, more)| {
+        let specs: Vec<RangeSpec> = specs.into_iter().map(|(kind, one, more)| {
             let (one, more) = (u64::from(one), u64::from(more));
             match kind {
-                0 => Spec::From(one),
-                1 => Spec::Between(one, one + more),
-                _ => Spec::Suffix(one),
+                0 => RangeSpec::From(one),
+                1 => RangeSpec::Between(one, one + more),
+                _ => RangeSpec::Suffix(one),
             }
         }).collect();
         let text: Vec<String> = specs.iter().map(ToString::to_string).collect();
         let mut fields = HeaderMap::new();
         fields.insert("range", format!("bytes={}", text.join(", ")).parse().unwrap());
-        prop_assert_eq!(asked(&fields, 8), specs);
+        prop_assert_eq!(requested_ranges(&fields, 8), specs);
     }
 }
 

@@ -1,18 +1,18 @@
-//! What a site decides where the standards leave a choice.
+//! A site's caching policy, where the standards leave a choice.
 //!
-//! Both profiles are only sets of defaults; no rule asks for the profile.
+//! The two profiles are only sets of defaults; no logic depends on the profile.
 
 use std::time::Duration;
 
 use http::StatusCode;
 
-use crate::language::Reading;
+use crate::language::LanguagePolicy;
 
 const SECOND: Duration = Duration::from_secs(1);
 const TWO_MINUTES: Duration = Duration::from_secs(120);
 const DAY: Duration = Duration::from_secs(86_400);
 
-/// The choices of one site.
+/// The caching policy of one site.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Policy {
     /// Share of the time since `Last-Modified` for which a response without a stated lifetime stays
@@ -28,44 +28,45 @@ pub struct Policy {
     /// Stores responses that state a TTL even if the request had credentials outside the cache key.
     pub store_with_identity: bool,
     /// Stores errors that a single request caused, such as 400 and 431, if they state a lifetime.
-    /// One client's fields then decide what all clients get.
-    pub store_provoked_errors: bool,
+    /// One client's headers then decide what all clients get.
+    pub store_request_errors: bool,
     /// Obeys `Cache-Control` and `Pragma` of requests. `only-if-cached` is always obeyed.
     pub honour_client_directives: bool,
     /// How long after its lifetime a response may replace an error, if it does not say so itself
     /// (RFC 5861 §4).
     pub stale_if_error: Duration,
     /// The same if upstream cannot be reached (§4.2.4 "disconnected"); the longer of the two
-    /// counts.
+    /// applies.
     pub stale_if_disconnected: Duration,
     /// Cap on every stale use.
     pub stale_max: Duration,
     /// Obeys a response's own `stale-while-revalidate` and `stale-if-error` despite `s-maxage`,
     /// which alone forbids stale use in shared caches (§5.2.2.10).
-    pub stale_beside_s_maxage: bool,
+    pub stale_despite_s_maxage: bool,
     /// Obeys `Surrogate-Control`, below `CDN-Cache-Control` and above `Cache-Control`.
     pub surrogate_control: bool,
     /// Obeys `CDN-Cache-Control` (RFC 9213).
     pub targeted: bool,
-    /// Stores the answer to a POST for later GETs, if it names its own target and a lifetime (RFC
+    /// Stores the response to a POST for later GETs, if it names its own target and a lifetime (RFC
     /// 9110 §9.3.3).
     pub store_post: bool,
     /// How `Accept-Language` distinguishes requests.
-    pub language: Reading,
+    pub language: LanguagePolicy,
     /// Lifetimes of responses that state none, by their status.
-    pub negative: Negative,
+    pub negative: NegativeTtls,
     /// Settings of site rules that replace the response's own.
-    pub ruled: Ruled,
+    pub overrides: RuleOverrides,
 }
 
-/// Lifetimes by status for responses that state none, so that errors are not fetched again at once.
+/// Negative caching: TTLs by status for responses without a lifetime, so that errors are not
+/// refetched immediately.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Negative {
-    /// First and last status, and lifetime. The narrowest matching range counts.
+pub struct NegativeTtls {
+    /// First and last status, and lifetime. The narrowest matching range wins.
     ranges: Vec<(u16, u16, Duration)>,
 }
 
-impl Negative {
+impl NegativeTtls {
     /// Takes ranges of statuses, both ends included, with a lifetime each.
     pub fn new(ranges: impl IntoIterator<Item = (u16, u16, Duration)>) -> Self {
         let mut ranges: Vec<_> = ranges.into_iter().collect();
@@ -81,9 +82,9 @@ impl Negative {
     }
 }
 
-/// What site rules decide about one response, whatever it says itself.
+/// Settings of site rules that override the directives of one response.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Ruled {
+pub struct RuleOverrides {
     /// Do not store it.
     pub bypass: bool,
     /// How long it is fresh, counted from its arrival.
@@ -96,7 +97,7 @@ pub struct Ruled {
     pub stale_if_error: Option<Duration>,
     /// How long after its lifetime it is kept for [`crate::last_resort`].
     pub last_resort: Option<Duration>,
-    /// Keep it in memory alone, never on a disk.
+    /// Cache it only in memory, never on disk.
     pub memory_only: bool,
 }
 
@@ -105,27 +106,27 @@ impl Policy {
     pub fn cdn() -> Self {
         Self {
             heuristic_fraction: 0.1,    // what §4.2.2 names as typical
-            heuristic_max: TWO_MINUTES, // soon an index and the files that it names match again
+            heuristic_max: TWO_MINUTES, // so that an index and the files it names soon match again
             default_lifetime: None,     // responses without a lifetime are always validated
             store_set_cookie: false, // sharing one user's session with others is the worst failure
             store_with_identity: true,
-            store_provoked_errors: false, // one client's bad request must not replace a page for all
+            store_request_errors: false, // one client's bad request must not replace a page for all
             honour_client_directives: false, // a reload should not load the origin
             stale_if_error: DAY,          // covers an outage of one night
             stale_if_disconnected: DAY,
             stale_max: 7 * DAY, // after a week users no longer expect the old page
-            stale_beside_s_maxage: true, // an origin that sends both means both
+            stale_despite_s_maxage: true, // an origin that sends both means both
             surrogate_control: true,
             targeted: true,
             store_post: false, // users who post do not expect to publish
             // Frameworks break ties by order, and often send a wrong Content-Language.
-            language: Reading { order: true, content: false },
-            negative: Negative::new([
+            language: LanguagePolicy { order_matters: true, match_content: false },
+            negative: NegativeTtls::new([
                 (404, 404, 3 * SECOND), // missing files are requested in bursts
                 (410, 410, 3 * SECOND),
                 (500, 599, SECOND), // one request a second suffices to notice a recovery
             ]),
-            ruled: Ruled::default(),
+            overrides: RuleOverrides::default(),
         }
     }
 
@@ -134,15 +135,15 @@ impl Policy {
         Self {
             heuristic_max: DAY,
             store_set_cookie: true,
-            store_provoked_errors: true,
+            store_request_errors: true,
             stale_if_error: Duration::ZERO, // a 5xx is passed on unless the response says otherwise
             stale_if_disconnected: 7 * DAY, // §4.2.4 allows it without a limit
-            stale_beside_s_maxage: false,   // §4.2.4: s-maxage prohibits it
+            stale_despite_s_maxage: false,   // §4.2.4: s-maxage prohibits it
             surrogate_control: false,       // not a standard
             store_post: true,
             // RFC 9110 §12.5.4: the order is unreliable, weights are not.
-            language: Reading { order: false, content: true },
-            negative: Negative::default(), // §3 requires a reason in the response
+            language: LanguagePolicy { order_matters: false, match_content: true },
+            negative: NegativeTtls::default(), // §3 requires the response itself to allow caching
             ..Self::cdn()
         }
     }
@@ -157,7 +158,7 @@ mod tests {
 
     #[test]
     fn narrowest_status_range_wins() {
-        let negative = Negative::new([
+        let negative = NegativeTtls::new([
             (500, 599, SECOND),
             (503, 503, Duration::ZERO),
             (400, 499, 2 * SECOND),
@@ -170,12 +171,12 @@ mod tests {
         }
     }
 
-    fn ruled(ruled: Ruled) -> Policy {
-        Policy { ruled, ..Policy::cdn() }
+    fn ruled(overrides: RuleOverrides) -> Policy {
+        Policy { overrides, ..Policy::cdn() }
     }
 
     fn for_a_minute() -> Policy {
-        ruled(Ruled { lifetime: Some(secs(60)), ..Ruled::default() })
+        ruled(RuleOverrides { lifetime: Some(secs(60)), ..RuleOverrides::default() })
     }
 
     #[test]
@@ -191,7 +192,7 @@ mod tests {
         ];
         for response in rows {
             let head = store(response, &for_a_minute()).unwrap();
-            let got = (head.lifetime.get(), head.lifetime_from);
+            let got = (head.lifetime.get(), head.lifetime_source);
             assert_eq!(got, (secs(60), LifetimeSource::Rule), "{response}");
         }
         // It counts from the arrival, whatever the response's age.
@@ -204,7 +205,7 @@ mod tests {
     #[test]
     fn only_lift_restrictions_allows_storing_private_responses() {
         let lifted = Policy {
-            ruled: Ruled { lift_restrictions: true, ..for_a_minute().ruled },
+            overrides: RuleOverrides { lift_restrictions: true, ..for_a_minute().overrides },
             ..Policy::cdn()
         };
         let rows = [
@@ -232,11 +233,11 @@ mod tests {
 
     #[test]
     fn rule_stale_limits_override_only_the_response() {
-        let policy = ruled(Ruled {
+        let policy = ruled(RuleOverrides {
             lifetime: Some(secs(60)),
             stale_while_revalidate: Some(secs(5)),
             stale_if_error: Some(secs(7)),
-            ..Ruled::default()
+            ..RuleOverrides::default()
         });
         let rows = [
             ("Cache-Control: stale-while-revalidate=50, stale-if-error=70", [5, 7]),
@@ -256,7 +257,7 @@ mod tests {
 
     #[test]
     fn bypass_rules_prevent_storing_and_reuse() {
-        let bypass = ruled(Ruled { bypass: true, ..Ruled::default() });
+        let bypass = ruled(RuleOverrides { bypass: true, ..RuleOverrides::default() });
         let refused = store("Cache-Control: max-age=60", &bypass).map(drop);
         assert_eq!(refused, Err(NotStorable::Rule));
         let head = store("Cache-Control: max-age=60\nETag: \"a\"", &Policy::cdn()).unwrap();

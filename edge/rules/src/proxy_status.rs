@@ -58,7 +58,7 @@ pub struct ProxyStatus<'a> {
     pub next_hop: Option<&'a str>,
     /// The next hop's status, if the client gets another one.
     pub received_status: Option<StatusCode>,
-    /// Of `http_request_error`: the status sent to the client.
+    /// For `http_request_error`: the status sent to the client.
     pub status_code: Option<StatusCode>,
     /// Further details, visible to clients.
     pub details: Option<&'a str>,
@@ -91,7 +91,7 @@ impl fmt::Display for ProxyStatus<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::structured::{Bare, Parser};
+    use crate::structured::{BareItem, Parser};
 
     #[test]
     fn writes_members_as_in_rfc_9209() {
@@ -148,18 +148,18 @@ mod tests {
             }
             .to_string();
             let mut parser = Parser { rest: written.as_bytes() };
-            let text = |bare: &Bare| match bare {
-                Bare::String(text) | Bare::Token(text) => Some(text.clone()),
-                Bare::Integer(_) | Bare::Boolean(_) | Bare::Other => None,
+            let text = |bare: &BareItem| match bare {
+                BareItem::String(text) | BareItem::Token(text) => Some(text.clone()),
+                BareItem::Integer(_) | BareItem::Boolean(_) | BareItem::Other => None,
             };
-            proptest::prop_assert_eq!(parser.bare().as_ref().and_then(text), Some(proxy));
-            let parameters = parser.parameters().unwrap();
+            proptest::prop_assert_eq!(parser.parse_bare_item().as_ref().and_then(text), Some(proxy));
+            let parameters = parser.parse_parameters().unwrap();
             proptest::prop_assert!(parser.rest.is_empty(), "{}", written);
             let find =
                 |name| parameters.iter().find(|(key, _)| key == name).map(|(_, value)| value);
-            let number = |code: u16| Bare::Integer(i64::from(code));
-            proptest::prop_assert_eq!(find("error"), Some(&Bare::Token(error.to_owned())));
-            proptest::prop_assert_eq!(find("details"), Some(&Bare::String(details)));
+            let number = |code: u16| BareItem::Integer(i64::from(code));
+            proptest::prop_assert_eq!(find("error"), Some(&BareItem::Token(error.to_owned())));
+            proptest::prop_assert_eq!(find("details"), Some(&BareItem::String(details)));
             proptest::prop_assert_eq!(find("next-hop").and_then(text), next_hop);
             proptest::prop_assert_eq!(find("status-code"), Some(&number(code)));
             let received = received.map(number);

@@ -1,11 +1,11 @@
-//! Which bytes a request asks for (RFC 9110 §14), and how to send several ranges (§14.6 there).
+//! Range requests (RFC 9110 §14), and multipart responses for several ranges (§14.6 there).
 //!
-//! Callers check preconditions first, and ask only if the answer would otherwise be 200.
+//! Callers check preconditions first, and use this only if the response would otherwise be 200.
 //!
 //! # Invariants
 //! - Every range returned lies within the representation; several do not overlap.
-//! - Malformed, conditional on another representation, in another unit, or too many: the answer is
-//!   the complete representation (RFC 9110 §14.2).
+//! - If the ranges are malformed, conditional on another representation, in another unit, or too
+//!   many, the complete representation is sent (RFC 9110 §14.2).
 
 use std::fmt;
 
@@ -13,7 +13,7 @@ use http::Method;
 use http::header::{HeaderMap, HeaderValue, IF_RANGE, RANGE};
 
 use crate::date;
-use crate::list::{self, decimal};
+use crate::list::{self, parse_decimal};
 use crate::validate::{EntityTag, Validators};
 
 /// Approximate size of a part's head: smaller gaps are sent along (RFC 9110 §15.3.7.2).
@@ -32,7 +32,7 @@ pub struct ByteRange {
 }
 
 impl ByteRange {
-    /// How many bytes.
+    /// The number of bytes.
     pub fn length(self) -> u64 {
         self.last.saturating_sub(self.first).saturating_add(1)
     }
@@ -52,51 +52,51 @@ fn content_range(text: &str) -> HeaderValue {
     HeaderValue::from_str(text).unwrap_or_else(|_| HeaderValue::from_static("bytes */*"))
 }
 
-/// What to send.
+/// Which bytes of a representation to send.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Ranges {
+pub enum RangeSelection {
     /// The complete representation, with 200.
-    Whole,
+    Full,
     /// One part, with 206 and `Content-Range`.
-    One(ByteRange),
+    Single(ByteRange),
     /// Two or more parts, with 206 and [`Multipart`].
-    Several(Vec<ByteRange>),
+    Multiple(Vec<ByteRange>),
     /// 416.
     Unsatisfiable,
 }
 
-/// The ranges that `request` asks for. More than `max_ranges` are answered with the complete
-/// representation.
-pub fn ranges(
+/// Selects the ranges to send for `request`. With more than `max_ranges`, the complete
+/// representation is sent.
+pub fn select_ranges(
     method: &Method,
     request: &HeaderMap,
     validators: &Validators,
     complete_length: u64,
     max_ranges: usize,
-) -> Ranges {
-    if *method != Method::GET || !request.contains_key(RANGE) || !if_range(request, validators) {
-        return Ranges::Whole;
+) -> RangeSelection {
+    if *method != Method::GET || !request.contains_key(RANGE) || !matches_if_range(request, validators) {
+        return RangeSelection::Full;
     }
-    let specs = list::only(request, &RANGE).and_then(|line| specs(line.as_bytes(), max_ranges));
-    let Some(specs) = specs else { return Ranges::Whole };
-    let some_suffix = |spec: &Spec| matches!(spec, Spec::Suffix(1..));
-    if complete_length == 0 && specs.iter().any(some_suffix) {
-        return Ranges::Whole; // satisfiable but empty: Content-Range cannot express that
+    let specs = list::single_value(request, &RANGE).and_then(|line| parse_specs(line.as_bytes(), max_ranges));
+    let Some(specs) = specs else { return RangeSelection::Full };
+    let is_suffix = |spec: &RangeSpec| matches!(spec, RangeSpec::Suffix(1..));
+    if complete_length == 0 && specs.iter().any(is_suffix) {
+        return RangeSelection::Full; // satisfiable but empty: Content-Range cannot express that
     }
-    let satisfied = specs.iter().filter_map(|spec| spec.of(complete_length)).collect::<Vec<_>>();
+    let satisfied = specs.iter().filter_map(|spec| spec.resolve(complete_length)).collect::<Vec<_>>();
     match satisfied[..] {
-        [] => Ranges::Unsatisfiable,
-        [one] => Ranges::One(one),
-        _ => several(satisfied),
+        [] => RangeSelection::Unsatisfiable,
+        [one] => RangeSelection::Single(one),
+        _ => coalesce_ranges(satisfied),
     }
 }
 
 /// Whether `If-Range` is absent or names this representation (RFC 9110 §13.1.5).
-fn if_range(request: &HeaderMap, validators: &Validators) -> bool {
+fn matches_if_range(request: &HeaderMap, validators: &Validators) -> bool {
     if !request.contains_key(IF_RANGE) {
         return true;
     }
-    let Some(line) = list::only(request, &IF_RANGE).map(HeaderValue::as_bytes) else {
+    let Some(line) = list::single_value(request, &IF_RANGE).map(HeaderValue::as_bytes) else {
         return false;
     };
     match EntityTag::parse(line) {
@@ -107,7 +107,7 @@ fn if_range(request: &HeaderMap, validators: &Validators) -> bool {
 
 /// One member of a byte range set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Spec {
+pub enum RangeSpec {
     /// From a position to the end.
     From(u64),
     /// Between two positions, both included, in ascending order.
@@ -116,7 +116,7 @@ pub enum Spec {
     Suffix(u64),
 }
 
-impl fmt::Display for Spec {
+impl fmt::Display for RangeSpec {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::From(first) => write!(f, "{first}-"),
@@ -126,16 +126,16 @@ impl fmt::Display for Spec {
     }
 }
 
-/// The ranges that a GET asks for, before the representation is known. Empty if the answer will be
-/// the complete representation in any case.
-pub fn asked(request: &HeaderMap, max_ranges: usize) -> Vec<Spec> {
-    let line = list::only(request, &RANGE);
-    line.and_then(|line| specs(line.as_bytes(), max_ranges)).unwrap_or_default()
+/// The ranges in a GET, before the representation is known. Empty if the complete representation
+/// will be sent in any case.
+pub fn requested_ranges(request: &HeaderMap, max_ranges: usize) -> Vec<RangeSpec> {
+    let line = list::single_value(request, &RANGE);
+    line.and_then(|line| parse_specs(line.as_bytes(), max_ranges)).unwrap_or_default()
 }
 
 /// The range set; `None` if the unit is not bytes, or it is malformed, empty or too long.
-fn specs(field: &[u8], max_ranges: usize) -> Option<Vec<Spec>> {
-    let (unit, set) = field.split_at_checked(b"bytes=".len())?;
+fn parse_specs(value: &[u8], max_ranges: usize) -> Option<Vec<RangeSpec>> {
+    let (unit, set) = value.split_at_checked(b"bytes=".len())?;
     unit.eq_ignore_ascii_case(b"bytes=").then_some(())?;
     let mut specs = Vec::new();
     for text in set.split(|byte| *byte == b',').map(<[u8]>::trim_ascii) {
@@ -143,28 +143,28 @@ fn specs(field: &[u8], max_ranges: usize) -> Option<Vec<Spec>> {
             continue; // RFC 9110 §5.6.1.2
         }
         (specs.len() < max_ranges).then_some(())?;
-        specs.push(spec(text)?);
+        specs.push(parse_spec(text)?);
     }
     (!specs.is_empty()).then_some(specs)
 }
 
-fn spec(text: &[u8]) -> Option<Spec> {
+fn parse_spec(text: &[u8]) -> Option<RangeSpec> {
     let dash = text.iter().position(|byte| *byte == b'-')?;
     let (first, rest) = text.split_at_checked(dash)?;
     let last = rest.get(1..)?;
     match (first, last) {
-        (b"", last) => decimal(last).map(Spec::Suffix),
-        (first, b"") => decimal(first).map(Spec::From),
+        (b"", last) => parse_decimal(last).map(RangeSpec::Suffix),
+        (first, b"") => parse_decimal(first).map(RangeSpec::From),
         (first, last) => {
-            let (first, last) = (decimal(first)?, decimal(last)?);
-            (first <= last).then_some(Spec::Between(first, last))
+            let (first, last) = (parse_decimal(first)?, parse_decimal(last)?);
+            (first <= last).then_some(RangeSpec::Between(first, last))
         }
     }
 }
 
-impl Spec {
-    /// The available bytes of it; `None` if it is not satisfiable (RFC 9110 §14.1.2).
-    pub fn of(self, complete_length: u64) -> Option<ByteRange> {
+impl RangeSpec {
+    /// Resolves it against the complete length; `None` if it is not satisfiable (RFC 9110 §14.1.2).
+    pub fn resolve(self, complete_length: u64) -> Option<ByteRange> {
         let end = complete_length.checked_sub(1)?;
         let range = match self {
             Self::From(first) => ByteRange { first, last: end },
@@ -178,29 +178,29 @@ impl Spec {
 }
 
 /// Keeps the client's order, unless ranges touch: then they are merged, in ascending order.
-fn several(asked: Vec<ByteRange>) -> Ranges {
-    let mut ascending = asked.clone();
+fn coalesce_ranges(requested: Vec<ByteRange>) -> RangeSelection {
+    let mut ascending = requested.clone();
     ascending.sort_unstable();
     let mut overlaps = 0;
     let mut merged: Vec<ByteRange> = Vec::with_capacity(ascending.len());
     for range in ascending {
         match merged.last_mut() {
-            Some(before) if range.first <= before.last.saturating_add(PART_OVERHEAD) => {
-                overlaps += usize::from(range.first <= before.last);
-                before.last = before.last.max(range.last);
+            Some(previous) if range.first <= previous.last.saturating_add(PART_OVERHEAD) => {
+                overlaps += usize::from(range.first <= previous.last);
+                previous.last = previous.last.max(range.last);
             }
             Some(_) | None => merged.push(range),
         }
     }
     match merged[..] {
-        _ if overlaps > MAX_OVERLAPS => Ranges::Whole,
-        [one] => Ranges::One(one),
-        _ if merged.len() == asked.len() => Ranges::Several(asked),
-        _ => Ranges::Several(merged),
+        _ if overlaps > MAX_OVERLAPS => RangeSelection::Full,
+        [one] => RangeSelection::Single(one),
+        _ if merged.len() == requested.len() => RangeSelection::Multiple(requested),
+        _ => RangeSelection::Multiple(merged),
     }
 }
 
-/// The body of a 206 with several parts (RFC 9110 §14.6), produced piece by piece.
+/// The body of a 206 with several parts (RFC 9110 §14.6), produced incrementally.
 #[derive(Clone, Debug)]
 pub struct Multipart {
     boundary: String,
@@ -209,9 +209,9 @@ pub struct Multipart {
     complete_length: u64,
 }
 
-/// One piece of a multipart body.
+/// One segment of a multipart body.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Piece {
+pub enum BodySegment {
     /// Text before a part.
     Head(String),
     /// These bytes of the representation.
@@ -245,23 +245,23 @@ impl Multipart {
 
     /// `Content-Length` of the response.
     pub fn content_length(&self) -> u64 {
-        let lengths = self.pieces().map(|piece| match piece {
-            Piece::Head(text) | Piece::Tail(text) => u64::try_from(text.len()).unwrap_or(u64::MAX),
-            Piece::Body(range) => range.length(),
+        let lengths = self.segments().map(|segment| match segment {
+            BodySegment::Head(text) | BodySegment::Tail(text) => u64::try_from(text.len()).unwrap_or(u64::MAX),
+            BodySegment::Body(range) => range.length(),
         });
         lengths.fold(0, u64::saturating_add)
     }
 
-    /// The body.
-    pub fn pieces(&self) -> impl Iterator<Item = Piece> {
+    /// The segments of the body, in order.
+    pub fn segments(&self) -> impl Iterator<Item = BodySegment> {
         let parts =
             self.ranges.iter().enumerate().flat_map(|(at, range)| {
-                [Piece::Head(self.head(at == 0, *range)), Piece::Body(*range)]
+                [BodySegment::Head(self.format_part_head(at == 0, *range)), BodySegment::Body(*range)]
             });
-        parts.chain([Piece::Tail(format!("\r\n--{}--\r\n", self.boundary))])
+        parts.chain([BodySegment::Tail(format!("\r\n--{}--\r\n", self.boundary))])
     }
 
-    fn head(&self, is_first: bool, range: ByteRange) -> String {
+    fn format_part_head(&self, is_first: bool, range: ByteRange) -> String {
         let (start, boundary) = (if is_first { "" } else { "\r\n" }, &self.boundary);
         let content_type = self.content_type.as_deref().map(|t| format!("Content-Type: {t}\r\n"));
         let (content_type, ByteRange { first, last }) = (content_type.unwrap_or_default(), range);
@@ -278,16 +278,16 @@ mod tests {
     use super::*;
     use crate::fixtures::headers;
 
-    fn one(first: u64, last: u64) -> Ranges {
-        Ranges::One(ByteRange { first, last })
+    fn one(first: u64, last: u64) -> RangeSelection {
+        RangeSelection::Single(ByteRange { first, last })
     }
 
-    fn some(ranges: &[(u64, u64)]) -> Ranges {
-        Ranges::Several(ranges.iter().map(|&(first, last)| ByteRange { first, last }).collect())
+    fn some(ranges: &[(u64, u64)]) -> RangeSelection {
+        RangeSelection::Multiple(ranges.iter().map(|&(first, last)| ByteRange { first, last }).collect())
     }
 
-    fn answered(request: &str, length: u64) -> Ranges {
-        ranges(&Method::GET, &headers(request), &Validators::default(), length, 8)
+    fn answered(request: &str, length: u64) -> RangeSelection {
+        select_ranges(&Method::GET, &headers(request), &Validators::default(), length, 8)
     }
 
     #[test]
@@ -302,10 +302,10 @@ mod tests {
             ("bytes=-5000", one(0, 999)),
             ("BYTES=1-2", one(1, 2)),
             ("bytes=1-2 ,", one(1, 2)),
-            ("bytes=1000-", Ranges::Unsatisfiable),
-            ("bytes=1000-2000", Ranges::Unsatisfiable),
-            ("bytes=-0", Ranges::Unsatisfiable),
-            ("bytes=99999999999999999999999-", Ranges::Unsatisfiable),
+            ("bytes=1000-", RangeSelection::Unsatisfiable),
+            ("bytes=1000-2000", RangeSelection::Unsatisfiable),
+            ("bytes=-0", RangeSelection::Unsatisfiable),
+            ("bytes=99999999999999999999999-", RangeSelection::Unsatisfiable),
             ("bytes=0-99999999999999999999999", one(0, 999)),
             ("bytes=2000-, 1-2", one(1, 2)),
             ("bytes=0-1, 500-501", some(&[(0, 1), (500, 501)])),
@@ -338,21 +338,21 @@ mod tests {
             "",
             "bytes=1-2\nRange: bytes=3-4",
         ] {
-            assert_eq!(answered(&format!("Range: {range}"), 1000), Ranges::Whole, "{range:?}");
+            assert_eq!(answered(&format!("Range: {range}"), 1000), RangeSelection::Full, "{range:?}");
         }
         let range = headers("Range: bytes=1-2");
         for method in [Method::HEAD, Method::POST] {
-            let answer = ranges(&method, &range, &Validators::default(), 1000, 8);
-            assert_eq!(answer, Ranges::Whole, "{method}"); // RFC 9110 §14.2
+            let answer = select_ranges(&method, &range, &Validators::default(), 1000, 8);
+            assert_eq!(answer, RangeSelection::Full, "{method}"); // RFC 9110 §14.2
         }
-        assert_eq!(answered("", 1000), Ranges::Whole);
+        assert_eq!(answered("", 1000), RangeSelection::Full);
     }
 
     #[test]
     fn only_suffixes_of_empty_content_are_satisfiable() {
-        assert_eq!(answered("Range: bytes=0-", 0), Ranges::Unsatisfiable);
-        assert_eq!(answered("Range: bytes=-0", 0), Ranges::Unsatisfiable);
-        assert_eq!(answered("Range: bytes=-5", 0), Ranges::Whole);
+        assert_eq!(answered("Range: bytes=0-", 0), RangeSelection::Unsatisfiable);
+        assert_eq!(answered("Range: bytes=-0", 0), RangeSelection::Unsatisfiable);
+        assert_eq!(answered("Range: bytes=-5", 0), RangeSelection::Full);
     }
 
     #[test]
@@ -364,8 +364,8 @@ mod tests {
             ("bytes=0-10, 91-100", some(&[(0, 10), (91, 100)])),
             ("bytes=500-600, 0-10, 5-20", some(&[(0, 20), (500, 600)])), // merged: ascending
             ("bytes=0-9, 1-9, 2-9", one(0, 9)),
-            ("bytes=0-9, 1-9, 2-9, 3-9", Ranges::Whole), // three overlap
-            ("bytes=0-, 0-, 0-, 0-, 0-", Ranges::Whole),
+            ("bytes=0-9, 1-9, 2-9, 3-9", RangeSelection::Full), // three overlap
+            ("bytes=0-, 0-, 0-, 0-, 0-", RangeSelection::Full),
         ];
         for (range, want) in rows {
             assert_eq!(answered(&format!("Range: {range}"), 1000), want, "{range:?}");
@@ -374,8 +374,8 @@ mod tests {
             let specs = (0..count).map(|at| format!("{0}-{0}", at * 100)).collect::<Vec<_>>();
             answered(&format!("Range: bytes={}", specs.join(",")), 10_000)
         };
-        assert!(matches!(spread(8), Ranges::Several(ranges) if ranges.len() == 8));
-        assert_eq!(spread(9), Ranges::Whole);
+        assert!(matches!(spread(8), RangeSelection::Multiple(ranges) if ranges.len() == 8));
+        assert_eq!(spread(9), RangeSelection::Full);
     }
 
     #[test]
@@ -398,9 +398,9 @@ mod tests {
         ];
         for (stored, condition, holds) in rows {
             let request = headers(&format!("Range: bytes=1-2\n{condition}"));
-            let validators = Validators::of(&headers(stored));
-            let want = if holds { one(1, 2) } else { Ranges::Whole };
-            let got = ranges(&Method::GET, &request, &validators, 1000, 8);
+            let validators = Validators::from_headers(&headers(stored));
+            let want = if holds { one(1, 2) } else { RangeSelection::Full };
+            let got = select_ranges(&Method::GET, &request, &validators, 1000, 8);
             assert_eq!(got, want, "{stored:?} {condition:?}");
         }
     }
@@ -411,10 +411,10 @@ mod tests {
         let html = HeaderValue::from_static("text/html");
         let multipart = Multipart::new("x-Y1", Some(&html), parts.clone(), 10);
         let content = b"0123456789";
-        let body = multipart.pieces().fold(Vec::new(), |mut body, piece| {
+        let body = multipart.segments().fold(Vec::new(), |mut body, piece| {
             match piece {
-                Piece::Head(text) | Piece::Tail(text) => body.extend_from_slice(text.as_bytes()),
-                Piece::Body(ByteRange { first, last }) => {
+                BodySegment::Head(text) | BodySegment::Tail(text) => body.extend_from_slice(text.as_bytes()),
+                BodySegment::Body(ByteRange { first, last }) => {
                     let [first, last] = [first, last].map(|at| usize::try_from(at).unwrap());
                     body.extend_from_slice(&content[first..=last]);
                 }
@@ -428,8 +428,8 @@ mod tests {
         assert_eq!(multipart.content_length(), u64::try_from(want.len()).unwrap());
         assert_eq!(multipart.content_type(), "multipart/byteranges; boundary=xY1");
         let untyped = Multipart::new("b", None, parts, 10);
-        let head = Piece::Head("--b\r\nContent-Range: bytes 2-3/10\r\n\r\n".into());
-        assert_eq!(untyped.pieces().next(), Some(head));
+        let head = BodySegment::Head("--b\r\nContent-Range: bytes 2-3/10\r\n\r\n".into());
+        assert_eq!(untyped.segments().next(), Some(head));
     }
 
     #[test]

@@ -17,14 +17,14 @@ use crate::time::{HttpDate, Now};
 
 /// Selects among the stored responses of one key (§4.1): of those that match, one with `Vary`
 /// before one without, then the latest by `Date`, then by arrival.
-pub fn select<F, S: AsRef<StoredHead<F>>>(variants: &[S], request: &HeaderMap) -> Option<usize> {
+pub fn select_variant<F, S: AsRef<StoredHead<F>>>(variants: &[S], request: &HeaderMap) -> Option<usize> {
     let matching =
         variants.iter().enumerate().filter(|(_, stored)| stored.as_ref().vary.matches(request));
     matching.max_by_key(|(_, stored)| rank(stored.as_ref())).map(|(at, _)| at)
 }
 
-/// Whether `old` would still be selected for `request`, although `new` is the newer answer.
-pub fn hides<F>(old: &StoredHead<F>, new: &StoredHead<F>, request: &HeaderMap) -> bool {
+/// Whether `old` would still be selected for `request`, although `new` is the newer response.
+pub fn shadows<F>(old: &StoredHead<F>, new: &StoredHead<F>, request: &HeaderMap) -> bool {
     rank(old) > rank(new) && old.vary.matches(request)
 }
 
@@ -70,11 +70,11 @@ fn is_stale_within<F>(stored: &StoredHead<F>, limit: Duration, now: Now) -> bool
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fallback::{Conditions, Failure, permit_fallback};
+    use crate::fallback::{FallbackConditions, FallbackCause, permit_fallback};
     use crate::fixtures::{at, exchange_at, headers, secs, store, store_for};
 
-    fn covers(failure: Failure, stored: &StoredHead, policy: &Policy, now: Now) -> bool {
-        let conditions = Conditions { may_miss_purges: false, last_resort: &Duration::default };
+    fn covers(failure: FallbackCause, stored: &StoredHead, policy: &Policy, now: Now) -> bool {
+        let conditions = FallbackConditions { may_miss_purges: false, last_resort: &Duration::default };
         permit_fallback(stored, failure, conditions, policy, now).is_some()
     }
 
@@ -91,7 +91,7 @@ mod tests {
         let stored = stored.unwrap();
         assert!(is_fresh(&stored, at(0)));
         assert!(!may_serve_fresh(&stored, at(0)));
-        assert!(!covers(Failure::Disconnected, &stored, &Policy::cdn(), at(0)));
+        assert!(!covers(FallbackCause::Disconnected, &stored, &Policy::cdn(), at(0)));
     }
 
     #[test]
@@ -111,8 +111,8 @@ mod tests {
         for (second, revalidating, on_error) in rows {
             let now = at(second);
             assert_eq!(may_serve_while_revalidate(&stored, &policy, now), revalidating, "{second}");
-            assert_eq!(covers(Failure::ServerError, &stored, &policy, now), on_error, "{second}");
-            assert_eq!(covers(Failure::Disconnected, &stored, &policy, now), on_error, "{second}");
+            assert_eq!(covers(FallbackCause::ServerError, &stored, &policy, now), on_error, "{second}");
+            assert_eq!(covers(FallbackCause::Disconnected, &stored, &policy, now), on_error, "{second}");
         }
     }
 
@@ -129,11 +129,11 @@ mod tests {
         ];
         for (policy, response, on_error, disconnected) in rows {
             let stored = store(response, &policy).unwrap();
-            let doubted = Conditions { may_miss_purges: true, last_resort: &Duration::default };
+            let doubted = FallbackConditions { may_miss_purges: true, last_resort: &Duration::default };
             let covers =
                 |failure| permit_fallback(&stored, failure, doubted, &policy, at(0)).is_some();
-            assert_eq!(covers(Failure::ServerError), on_error, "{response}");
-            assert_eq!(covers(Failure::Disconnected), disconnected, "{response}");
+            assert_eq!(covers(FallbackCause::ServerError), on_error, "{response}");
+            assert_eq!(covers(FallbackCause::Disconnected), disconnected, "{response}");
         }
     }
 
@@ -142,12 +142,12 @@ mod tests {
         let stored = |policy: &Policy| store("Cache-Control: max-age=60", policy).unwrap();
         let (cdn, rfc) = (Policy::cdn(), Policy::rfc());
         let hour_later = at(3_660);
-        assert!(covers(Failure::ServerError, &stored(&cdn), &cdn, hour_later));
-        assert!(!covers(Failure::ServerError, &stored(&rfc), &rfc, hour_later));
-        assert!(covers(Failure::Disconnected, &stored(&cdn), &cdn, hour_later));
-        assert!(covers(Failure::Disconnected, &stored(&rfc), &rfc, hour_later));
+        assert!(covers(FallbackCause::ServerError, &stored(&cdn), &cdn, hour_later));
+        assert!(!covers(FallbackCause::ServerError, &stored(&rfc), &rfc, hour_later));
+        assert!(covers(FallbackCause::Disconnected, &stored(&cdn), &cdn, hour_later));
+        assert!(covers(FallbackCause::Disconnected, &stored(&rfc), &rfc, hour_later));
         let after_stale_max = at(60 + 7 * 86_400);
-        assert!(!covers(Failure::Disconnected, &stored(&rfc), &rfc, after_stale_max));
+        assert!(!covers(FallbackCause::Disconnected, &stored(&rfc), &rfc, after_stale_max));
     }
 
     #[test]
@@ -179,12 +179,12 @@ mod tests {
         ];
         let rows = [("", 1), ("Origin: a", 0), ("Origin: b", 2), ("Origin: c", 1)];
         for (request, want) in rows {
-            assert_eq!(select(&variants, &headers(request)), Some(want), "{request:?}");
+            assert_eq!(select_variant(&variants, &headers(request)), Some(want), "{request:?}");
         }
         let [of_a, plain, _] = &variants;
-        assert!(hides(of_a, plain, &headers("Origin: a")));
-        assert!(!hides(of_a, plain, &headers("")));
-        assert!(!hides(plain, of_a, &headers("Origin: a")));
+        assert!(shadows(of_a, plain, &headers("Origin: a")));
+        assert!(!shadows(of_a, plain, &headers("")));
+        assert!(!shadows(plain, of_a, &headers("Origin: a")));
     }
 
     #[test]
@@ -207,14 +207,14 @@ mod tests {
             ("Foo: 2\nBar: 9", Some(1)),
         ];
         for (request, want) in rows {
-            assert_eq!(select(&variants, &headers(request)), want, "{request:?}");
+            assert_eq!(select_variant(&variants, &headers(request)), want, "{request:?}");
         }
         // Equal dates: the later arrival wins. An older date stays older, however late it arrives.
         let date = variants[2].validators.date;
         (variants[0].validators.date, variants[0].arrived) = (date, late.received.mono);
-        assert_eq!(select(&variants, &headers("Foo: 1\nBar: 9")), Some(0));
+        assert_eq!(select_variant(&variants, &headers("Foo: 1\nBar: 9")), Some(0));
         variants[0].validators.date = date.map(|date| (date.get() - secs(1)).into());
-        assert_eq!(select(&variants, &headers("Foo: 1\nBar: 9")), Some(2));
-        assert_eq!(select::<_, StoredHead>(&[], &HeaderMap::new()), None);
+        assert_eq!(select_variant(&variants, &headers("Foo: 1\nBar: 9")), Some(2));
+        assert_eq!(select_variant::<_, StoredHead>(&[], &HeaderMap::new()), None);
     }
 }

@@ -10,7 +10,7 @@ use proptest::prelude::*;
 use proptest::sample::{select, subsequence};
 
 use crate::decide::{Decision, Lookup, decide};
-use crate::exchange::{Exchange, RequestView, ResponseView};
+use crate::exchange::{ExchangeTimes, RequestView, ResponseView};
 use crate::fixtures::{at, build_head};
 use crate::policy::Policy;
 use crate::reusable;
@@ -79,7 +79,7 @@ fn leaks(
         let (now, request) = (at(second), step.request());
         let view = RequestView { method: &Method::GET, headers: &request };
         let heads: Vec<&StoredHead> = stored.iter().map(|(head, _)| head).collect();
-        let chosen = reusable::select(&heads, &request);
+        let chosen = reusable::select_variant(&heads, &request);
         let lookup = match chosen {
             Some(chosen) => Lookup::Found(heads[chosen]),
             None => Lookup::VaryMiss,
@@ -95,10 +95,10 @@ fn leaks(
         }
         let response = received(&step.response);
         let response = ResponseView { status: step.status, headers: &response };
-        let times = Exchange { sent: now, received: now, is_age_sure: false };
+        let times = ExchangeTimes { sent: now, received: now, is_age_reliable: false };
         if let Ok(head) = build_head(&request, Source::Get, &response, policy, &times) {
             stored
-                .retain(|(old, _)| old.vary != head.vary && !reusable::hides(old, &head, &request));
+                .retain(|(old, _)| old.vary != head.vary && !reusable::shadows(old, &head, &request));
             stored.push((head, number));
         }
     }

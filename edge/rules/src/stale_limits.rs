@@ -13,37 +13,37 @@ pub(crate) struct StaleLimits {
 }
 
 impl StaleLimits {
-    pub(crate) fn of(is_failure: bool, said: &CacheControl, policy: &Policy) -> Self {
-        let unsaid = |limit| if is_failure { Duration::ZERO } else { limit };
+    pub(crate) fn new(is_failure: bool, directives: &CacheControl, policy: &Policy) -> Self {
+        let default = |limit| if is_failure { Duration::ZERO } else { limit };
         let forbidden =
-            said.no_cache.is_everything() || said.must_revalidate || said.proxy_revalidate;
-        let beside_s_maxage = said.s_maxage.is_some();
-        let ruled = &policy.ruled;
-        let limit = |ruled: Option<Duration>, stated: Option<Duration>, unsaid: Duration| {
-            let limit = match stated {
+            directives.no_cache.is_unqualified() || directives.must_revalidate || directives.proxy_revalidate;
+        let has_s_maxage = directives.s_maxage.is_some();
+        let overrides = &policy.overrides;
+        let limit = |overrides: Option<Duration>, explicit: Option<Duration>, default: Duration| {
+            let limit = match explicit {
                 _ if forbidden => Duration::ZERO,
-                _ if ruled.is_some() => ruled.unwrap_or_default(),
-                Some(stated) if !beside_s_maxage || policy.stale_beside_s_maxage => stated,
-                None if !beside_s_maxage => unsaid,
+                _ if overrides.is_some() => overrides.unwrap_or_default(),
+                Some(explicit) if !has_s_maxage || policy.stale_despite_s_maxage => explicit,
+                None if !has_s_maxage => default,
                 Some(_) | None => Duration::ZERO,
             };
             limit.min(policy.stale_max)
         };
         Self {
             while_revalidate: limit(
-                ruled.stale_while_revalidate,
-                said.stale_while_revalidate,
+                overrides.stale_while_revalidate,
+                directives.stale_while_revalidate,
                 Duration::ZERO,
             ),
             if_error: limit(
-                ruled.stale_if_error,
-                said.stale_if_error,
-                unsaid(policy.stale_if_error),
+                overrides.stale_if_error,
+                directives.stale_if_error,
+                default(policy.stale_if_error),
             ),
             if_disconnected: limit(
-                ruled.stale_if_error,
-                said.stale_if_error,
-                unsaid(policy.stale_if_disconnected.max(policy.stale_if_error)),
+                overrides.stale_if_error,
+                directives.stale_if_error,
+                default(policy.stale_if_disconnected.max(policy.stale_if_error)),
             ),
         }
     }

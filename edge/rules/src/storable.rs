@@ -1,6 +1,6 @@
 //! Whether a response may be stored (§3), and if not, why.
 //!
-//! For a shared cache that stores complete responses to GET, and answers HEAD from them.
+//! For a shared cache that stores complete responses to GET, and serves HEAD from them.
 
 use std::fmt;
 
@@ -40,7 +40,7 @@ pub enum NotStorable {
     /// A coding that the cache key does not distinguish.
     Coding,
     /// An error that a single request caused, where the site does not store these.
-    Provoked,
+    RequestError,
     /// `Set-Cookie`, where the site does not store it.
     SetCookie,
     /// `Vary: *`: no request would ever match.
@@ -69,7 +69,7 @@ impl NotStorable {
             Self::Cookie => "cookie",
             Self::IdentityHeader => "identity-header",
             Self::Coding => "coding",
-            Self::Provoked => "provoked",
+            Self::RequestError => "provoked",
             Self::SetCookie => "set-cookie",
             Self::VaryAny => "vary-any",
             Self::VaryByEdge => "vary-by-edge",
@@ -87,19 +87,19 @@ impl fmt::Display for NotStorable {
 
 impl std::error::Error for NotStorable {}
 
-/// Checks what forbids storing `response`, except its lifetime. `said` holds the governing
-/// directives, and `authorized` says whether §3.5 applies.
-pub(crate) fn permitted(
+/// Checks everything that forbids storing `response`, except its lifetime. `directives` are the
+/// effective directives, and `authorized` is whether §3.5 applies.
+pub(crate) fn check_storable(
     request: &HeaderMap,
     authorized: bool,
     response: &ResponseView<'_>,
-    said: &CacheControl,
+    directives: &CacheControl,
     policy: &Policy,
 ) -> Result<(), NotStorable> {
-    if policy.ruled.bypass {
+    if policy.overrides.bypass {
         return Err(NotStorable::Rule);
     }
-    if policy.honour_client_directives && RequestDirectives::of(request).no_store {
+    if policy.honour_client_directives && RequestDirectives::from_headers(request).no_store {
         return Err(NotStorable::RequestNoStore);
     }
     match response.status {
@@ -109,16 +109,16 @@ pub(crate) fn permitted(
             return Err(NotStorable::Status);
         }
         status
-            if is_provoked(status)
-                && !policy.store_provoked_errors
+            if is_request_error(status)
+                && !policy.store_request_errors
                 && policy.negative.lifetime(status).is_none() =>
         {
-            return Err(NotStorable::Provoked);
+            return Err(NotStorable::RequestError);
         }
         _ => {}
     }
-    check_directives(said, response.status, authorized)?;
-    let sets_cookie = has_header(response.headers, &SET_COOKIE) && !is_withheld(&SET_COOKIE, said);
+    check_directives(directives, response.status, authorized)?;
+    let sets_cookie = has_header(response.headers, &SET_COOKIE) && !is_withheld(&SET_COOKIE, directives);
     if sets_cookie && !policy.store_set_cookie {
         return Err(NotStorable::SetCookie);
     }
@@ -127,33 +127,33 @@ pub(crate) fn permitted(
 
 /// Checks the directives; `authorized` says whether the request had `Authorization`.
 pub(crate) fn check_directives(
-    said: &CacheControl,
+    directives: &CacheControl,
     status: StatusCode,
     authorized: bool,
 ) -> Result<(), NotStorable> {
     let understood = is_understood(status);
     match () {
-        () if said.must_understand && !understood => Err(NotStorable::MustUnderstand),
+        () if directives.must_understand && !understood => Err(NotStorable::MustUnderstand),
         // §5.2.2.3: a cache that implements the status ignores the no-store meant for others.
-        () if said.no_store && !said.must_understand => Err(NotStorable::NoStore),
-        () if said.private.is_everything() => Err(NotStorable::Private),
-        () if authorized && !said.shareable => Err(NotStorable::Authorization),
+        () if directives.no_store && !directives.must_understand => Err(NotStorable::NoStore),
+        () if directives.private.is_unqualified() => Err(NotStorable::Private),
+        () if authorized && !directives.shareable => Err(NotStorable::Authorization),
         () => Ok(()),
     }
 }
 
-/// Whether the error depends on the fields, body or speed of a single request. Errors about the
+/// Whether the error depends on the headers, body or speed of a single request. Errors about the
 /// target (404, 410, 414), the method (405, 501) or permissions (401, 403) do not.
-fn is_provoked(status: StatusCode) -> bool {
+fn is_request_error(status: StatusCode) -> bool {
     matches!(
         status.as_u16(),
         400 | 408 | 411..=413 | 415..=417 | 421 | 422 | 425 | 426 | 428 | 429 | 431
     )
 }
 
-/// Whether `no-cache="..."` or `private="..."` names the field, which is then not stored.
-fn is_withheld(name: &HeaderName, said: &CacheControl) -> bool {
-    said.no_cache.fields().contains(name) || said.private.fields().contains(name)
+/// Whether `no-cache="..."` or `private="..."` names the header, which is then not stored.
+fn is_withheld(name: &HeaderName, directives: &CacheControl) -> bool {
+    directives.no_cache.headers().contains(name) || directives.private.headers().contains(name)
 }
 
 /// Final statuses of RFC 9110 §15 and later RFCs whose caching requirements are implemented.
@@ -169,7 +169,7 @@ fn is_understood(status: StatusCode) -> bool {
 mod tests {
     use super::*;
     use crate::fixtures::{store, store_for};
-    use crate::policy::Negative;
+    use crate::policy::NegativeTtls;
     use crate::stored::StoredHead;
 
     fn why(outcome: Result<StoredHead, NotStorable>) -> Result<(), NotStorable> {
@@ -219,7 +219,7 @@ mod tests {
     fn cdn_profile_does_not_store_provoked_errors() {
         for status in [400, 408, 411, 413, 415, 416, 417, 421, 426, 428, 429, 431] {
             let outcome = store_for("", status, "Cache-Control: max-age=60", &Policy::cdn());
-            assert_eq!(why(outcome), Err(NotStorable::Provoked), "{status}");
+            assert_eq!(why(outcome), Err(NotStorable::RequestError), "{status}");
             let outcome = store_for("", status, "Cache-Control: max-age=60", &Policy::rfc());
             assert_eq!(why(outcome), Ok(()), "{status}: RFC 9111 §3 allows it");
         }
@@ -248,7 +248,7 @@ mod tests {
         ];
         for (status, stated, modified, public) in rows {
             for policy in [Policy::cdn(), Policy::rfc()] {
-                let policy = Policy { negative: Negative::default(), ..policy };
+                let policy = Policy { negative: NegativeTtls::default(), ..policy };
                 let outcome = |response| why(store_for("", status, response, &policy));
                 assert_eq!(outcome("Cache-Control: max-age=60"), stated, "{status}");
                 assert_eq!(outcome("Last-Modified: @-600"), modified, "{status}");

@@ -1,8 +1,9 @@
-//! What the rules keep of a stored response, computed once on arrival. No body.
+//! The head of a stored response, with its caching metadata computed once on arrival. No body.
 //!
 //! # Invariants
 //! - Every lifetime and limit here is final: nothing is parsed again on the hit path.
-//! - Age counts on the monotonic clock from `arrived`; it never falls while the head is stored.
+//! - Age is measured on the monotonic clock from `arrived`; it never decreases while the head is
+//!   stored.
 //! - Where stale use is forbidden, all three `stale_*` limits are zero.
 
 use std::ops::{Deref, DerefMut};
@@ -12,10 +13,10 @@ use std::time::{Duration, Instant, SystemTime};
 use http::header::{AGE, DATE, HeaderMap, SET_COOKIE};
 
 use crate::age;
-use crate::amend::Amendment;
+use crate::header_edits::RuleEdits;
 use crate::cache_control::CacheControl;
 use crate::date;
-use crate::exchange::{Exchange, RequestView, ResponseView};
+use crate::exchange::{ExchangeTimes, RequestView, ResponseView};
 use crate::freshness::{self, LifetimeSource};
 use crate::hop_by_hop::{is_hop_by_hop, remove_hop_by_hop};
 use crate::list;
@@ -23,45 +24,45 @@ use crate::lookup::has_header;
 use crate::policy::Policy;
 use crate::stale_limits::StaleLimits;
 use crate::storable::NotStorable;
-use crate::targeted::Governing;
-use crate::terms::Terms;
-use crate::time::{Now, Span};
+use crate::targeted::EffectiveDirectives;
+use crate::cache_meta::CacheMeta;
+use crate::time::{Now, CompactDuration};
 use crate::validate::{self, Precondition, Validators};
 use crate::vary::Vary;
 
-/// The head of a stored response, with everything derived from it. It reads like its [`Terms`]; they
-/// are copied when they change.
+/// The head of a stored response, with everything derived from it. It dereferences to its
+/// [`CacheMeta`], which is copied on write.
 #[derive(Clone, Debug)]
 pub struct StoredHead<F = HeaderMap> {
-    /// Header fields to send: without hop-by-hop fields, `Age`, and fields that `no-cache` or
+    /// The headers to send: without hop-by-hop headers, `Age`, and headers that `no-cache` or
     /// `private` names; always with a `Date`.
     pub headers: F,
     /// Its validators, and when it was made (`date_value`).
     pub validators: Validators,
     /// Its freshness lifetime.
-    pub lifetime: Span,
+    pub lifetime: CompactDuration,
     /// Its age when it arrived (`corrected_initial_age`).
-    pub initial_age: Span,
+    pub initial_age: CompactDuration,
     /// When it arrived, on the monotonic clock.
     pub arrived: Instant,
-    /// What it may have in common with others.
-    pub terms: Arc<Terms>,
+    /// Metadata that it may share with other responses.
+    pub meta: Arc<CacheMeta>,
 }
 
 /// A head that has no copy of its headers if they are stored as they were received.
 pub(crate) type DraftHead = StoredHead<Option<HeaderMap>>;
 
 impl<F> Deref for StoredHead<F> {
-    type Target = Terms;
+    type Target = CacheMeta;
 
-    fn deref(&self) -> &Terms {
-        &self.terms
+    fn deref(&self) -> &CacheMeta {
+        &self.meta
     }
 }
 
 impl<F> DerefMut for StoredHead<F> {
-    fn deref_mut(&mut self) -> &mut Terms {
-        Arc::make_mut(&mut self.terms)
+    fn deref_mut(&mut self) -> &mut CacheMeta {
+        Arc::make_mut(&mut self.meta)
     }
 }
 
@@ -78,8 +79,8 @@ impl<F> StoredHead<F> {
         self.initial_age.get().saturating_add(resident)
     }
 
-    /// The lifetime less the age for `Cache-Status`: rounded away from zero to whole seconds, so
-    /// that only fresh responses have a positive one.
+    /// The lifetime minus the age, for `Cache-Status`: rounded away from zero to whole seconds, so
+    /// that it is positive only for fresh responses.
     pub fn ttl(&self, now: Now) -> i64 {
         self.ttl_at(self.current_age(now))
     }
@@ -88,8 +89,8 @@ impl<F> StoredHead<F> {
     pub fn ttl_at(&self, age: Duration) -> i64 {
         let lifetime = self.lifetime.get();
         match lifetime.checked_sub(age) {
-            Some(left) => whole_seconds_up(left),
-            None => -whole_seconds_up(age.saturating_sub(lifetime)),
+            Some(left) => ceil_seconds(left),
+            None => -ceil_seconds(age.saturating_sub(lifetime)),
         }
     }
 
@@ -101,30 +102,30 @@ impl<F> StoredHead<F> {
         validate::precondition_at_cache(request.method, request.headers, &self.validators)
     }
 
-    /// The same head with its fields converted by `keep`.
-    pub fn keeping<G>(&self, keep: impl FnOnce(&F) -> G) -> StoredHead<G> {
+    /// Clones the head, with its headers converted by `convert`.
+    pub fn clone_with_headers<G>(&self, convert: impl FnOnce(&F) -> G) -> StoredHead<G> {
         StoredHead {
-            headers: keep(&self.headers),
+            headers: convert(&self.headers),
             validators: self.validators.clone(),
             lifetime: self.lifetime,
             initial_age: self.initial_age,
             arrived: self.arrived,
-            terms: Arc::clone(&self.terms),
+            meta: Arc::clone(&self.meta),
         }
     }
 
-    /// Like [`Self::keeping`], without a copy.
+    /// Like [`Self::clone_with_headers`], without a copy.
     pub fn map_headers<G>(self, convert: impl FnOnce(F) -> G) -> StoredHead<G> {
-        let Self { headers, validators, lifetime, initial_age, arrived, terms } = self;
-        StoredHead { headers: convert(headers), validators, lifetime, initial_age, arrived, terms }
+        let Self { headers, validators, lifetime, initial_age, arrived, meta } = self;
+        StoredHead { headers: convert(headers), validators, lifetime, initial_age, arrived, meta }
     }
 
     /// Requires validation before every use.
-    pub fn bind_to_validation(&mut self) {
+    pub fn require_validation(&mut self) {
         self.no_cache = true;
-        self.stale_while_revalidate = Span::default();
-        self.stale_if_error = Span::default();
-        self.stale_if_disconnected = Span::default();
+        self.stale_while_revalidate = CompactDuration::default();
+        self.stale_if_error = CompactDuration::default();
+        self.stale_if_disconnected = CompactDuration::default();
     }
 }
 
@@ -137,17 +138,17 @@ impl DraftHead {
     /// Computes lifetime, age and limits of a response that may be stored.
     pub(crate) fn from_response(
         response: &ResponseView<'_>,
-        governing: &Governing,
-        from: Provenance,
+        effective: &EffectiveDirectives,
+        request: RequestInfo,
         policy: &Policy,
-        times: &Exchange,
+        times: &ExchangeTimes,
     ) -> Self {
-        let said = &governing.directives;
+        let directives = &effective.directives;
         let received = times.received.wall;
         let date = age::date_value(response.headers, received);
-        let lifetime = freshness::lifetime(response, governing, policy, date, received);
+        let lifetime = freshness::compute_lifetime(response, effective, policy, date, received);
         let initial_age = age::initial_age(response.headers, date, times);
-        let before = match lifetime.from {
+        let extra_lifetime = match lifetime.source {
             LifetimeSource::Rule => initial_age, // whatever its age on arrival
             LifetimeSource::Targeted
             | LifetimeSource::Surrogate
@@ -157,114 +158,114 @@ impl DraftHead {
             | LifetimeSource::Heuristic
             | LifetimeSource::Negative
             | LifetimeSource::Default
-            | LifetimeSource::Unsaid => Duration::ZERO,
+            | LifetimeSource::Unspecified => Duration::ZERO,
         };
         // A stale error is no better than a new one, unless the response says so.
         let is_failure =
-            response.status.is_server_error() || lifetime.from == LifetimeSource::Negative;
-        let stale = StaleLimits::of(is_failure, said, policy);
-        let changed = change_headers(response.headers, said, date);
+            response.status.is_server_error() || lifetime.source == LifetimeSource::Negative;
+        let stale = StaleLimits::new(is_failure, directives, policy);
+        let changed = headers_to_store(response.headers, directives, date);
         let headers = changed.as_ref().unwrap_or(response.headers);
-        let memory_only = policy.ruled.memory_only
-            || from.authorized
-            || from.vary.has_credential()
+        let memory_only = policy.overrides.memory_only
+            || request.authorized
+            || request.vary.has_credential()
             || has_header(headers, &SET_COOKIE);
-        let terms = Terms {
+        let meta = CacheMeta {
             status: response.status,
-            vary: from.vary,
-            lifetime_from: lifetime.from,
-            authorized: from.authorized,
-            must_revalidate: requires_revalidation(said),
-            no_cache: said.no_cache.is_everything(),
-            immutable: said.immutable,
+            vary: request.vary,
+            lifetime_source: lifetime.source,
+            authorized: request.authorized,
+            must_revalidate: requires_revalidation(directives),
+            no_cache: directives.no_cache.is_unqualified(),
+            immutable: directives.immutable,
             stale_while_revalidate: stale.while_revalidate.into(),
             stale_if_error: stale.if_error.into(),
             stale_if_disconnected: stale.if_disconnected.into(),
-            last_resort: Span::default(),
-            amended: None,
+            last_resort: CompactDuration::default(),
+            edits: None,
             memory_only,
         };
         Self {
-            validators: Validators::dated(headers, Some(date)),
+            validators: Validators::with_date(headers, Some(date)),
             headers: changed,
-            lifetime: lifetime.length.saturating_add(before).into(),
+            lifetime: lifetime.length.saturating_add(extra_lifetime).into(),
             initial_age: initial_age.into(),
             arrived: times.received.mono,
-            terms: Arc::new(terms),
+            meta: Arc::new(meta),
         }
     }
 
-    /// Whether any later request could use it.
-    pub(crate) fn check_reusable(&self, said: &CacheControl) -> Result<(), NotStorable> {
+    /// Checks that some later request could use it.
+    pub(crate) fn check_reusable(&self, directives: &CacheControl) -> Result<(), NotStorable> {
         let cacheable = freshness::is_heuristically_cacheable(self.status);
         let has_reason =
-            self.lifetime_from.is_explicit() || self.lifetime_from == LifetimeSource::Negative;
-        if !has_reason && !cacheable && !said.public {
+            self.lifetime_source.is_explicit() || self.lifetime_source == LifetimeSource::Negative;
+        if !has_reason && !cacheable && !directives.public {
             return Err(NotStorable::Status); // §3, last item
         }
         if !self.validators.is_empty() {
             return Ok(());
         }
-        if self.lifetime_from == LifetimeSource::Unsaid {
+        if self.lifetime_source == LifetimeSource::Unspecified {
             return Err(NotStorable::NoLifetime);
         }
         let longest_stale =
             self.stale_while_revalidate.max(self.stale_if_error).max(self.stale_if_disconnected);
-        let usable = !self.no_cache && self.lifetime.max(longest_stale) > Span::default();
+        let usable = !self.no_cache && self.lifetime.max(longest_stale) > CompactDuration::default();
         if usable { Ok(()) } else { Err(NotStorable::NoValidator) }
     }
 }
 
 impl StoredHead {
     /// Applies the changes of site rules.
-    pub fn amend(&mut self, amendment: &Amendment) {
-        self.unamend();
-        let amended = amendment.apply(&mut self.headers, self.initial_age.get());
-        self.amended = Some(Box::new(amended));
+    pub fn apply_edits(&mut self, edits: &RuleEdits) {
+        self.undo_edits();
+        let applied = edits.apply(&mut self.headers, self.initial_age.get());
+        self.edits = Some(Box::new(applied));
     }
 
     /// Undoes the changes of site rules.
-    pub fn unamend(&mut self) {
-        if self.amended.is_none() {
-            return; // the terms stay shared
+    pub fn undo_edits(&mut self) {
+        if self.edits.is_none() {
+            return; // avoids copying the shared metadata
         }
-        if let Some(amended) = self.amended.take() {
-            amended.undo(&mut self.headers);
+        if let Some(applied) = self.edits.take() {
+            applied.undo(&mut self.headers);
         }
     }
 
-    /// The fields without the changes of site rules.
+    /// The headers without the edits of site rules.
     pub fn original_headers(&self) -> HeaderMap {
-        let mut fields = self.headers.clone();
-        if let Some(amended) = &self.amended {
-            amended.undo(&mut fields);
+        let mut headers = self.headers.clone();
+        if let Some(applied) = &self.edits {
+            applied.undo(&mut headers);
         }
-        fields
+        headers
     }
 }
 
-/// What a stored response keeps of its request.
-pub(crate) struct Provenance {
+/// The properties of its request that a stored response needs.
+pub(crate) struct RequestInfo {
     pub(crate) vary: Vary,
     pub(crate) authorized: bool,
 }
 
 /// §4.2.4, §5.2.2.10: what prohibits stale use in a shared cache.
-fn requires_revalidation(said: &CacheControl) -> bool {
-    said.must_revalidate || said.proxy_revalidate || said.s_maxage.is_some()
+fn requires_revalidation(directives: &CacheControl) -> bool {
+    directives.must_revalidate || directives.proxy_revalidate || directives.s_maxage.is_some()
 }
 
 /// §3.1: the headers that are stored. `None`: all of `response`, and no others.
-fn change_headers(
+fn headers_to_store(
     response: &HeaderMap,
-    said: &CacheControl,
+    directives: &CacheControl,
     date: SystemTime,
 ) -> Option<HeaderMap> {
     let has_date = |headers: &HeaderMap| {
-        list::only(headers, &DATE).is_some_and(|line| date::is_formatted(line.as_bytes(), date))
+        list::single_value(headers, &DATE).is_some_and(|line| date::is_formatted(line.as_bytes(), date))
     };
-    let mut withheld = said.no_cache.fields().iter().chain(said.private.fields()).peekable();
-    if withheld.peek().is_none()
+    let mut excluded = directives.no_cache.headers().iter().chain(directives.private.headers()).peekable();
+    if excluded.peek().is_none()
         && !response.keys().any(|name| *name == AGE || is_hop_by_hop(name))
         && has_date(response)
     {
@@ -273,7 +274,7 @@ fn change_headers(
     let mut headers = response.clone();
     remove_hop_by_hop(&mut headers);
     headers.remove(AGE);
-    for name in withheld {
+    for name in excluded {
         headers.remove(name);
     }
     // RFC 9110 §6.6.1: a cache adds the time of arrival to a response without a readable Date.
@@ -283,7 +284,7 @@ fn change_headers(
     Some(headers)
 }
 
-fn whole_seconds_up(duration: Duration) -> i64 {
+fn ceil_seconds(duration: Duration) -> i64 {
     let seconds = duration.as_secs() + u64::from(duration.subsec_nanos() > 0);
     i64::try_from(seconds).unwrap_or(i64::MAX)
 }

@@ -1,37 +1,38 @@
 //! Normalises paths and queries, so that equivalent ones have one spelling (RFC 3986 §6.2.2).
 //!
 //! Cache keys and upstream requests both use this spelling. Two targets with one key therefore look
-//! the same to the origin, and no client can store one target's answer under another.
+//! the same to the origin, and no client can cache one target's response under another.
 //!
 //! - Percent-encodings of unreserved characters are decoded, others are written in upper case;
-//!   non-ASCII text is encoded (RFC 3987 §3.1), and so is `"`, which some routes to an edge escape already.
+//!   non-ASCII text is encoded (RFC 3987 §3.1), and so is `"`, which some routes to an edge escape
+//!   already.
 //! - `.` and `..` segments are resolved, even if they were encoded.
-//! - Everything else is kept: encoded and plain reserved characters, empty segments, an empty
+//! - Everything else is unchanged: encoded and plain reserved characters, empty segments, an empty
 //!   query, and incomplete encodings.
 
 use std::fmt::Write as _;
 
 use memchr::{memchr_iter, memchr2};
 
-/// Appends `path` with `query` to `into`.
-pub fn write_target(into: &mut String, path: &str, query: Option<&str>) {
-    write_path(into, path);
+/// Appends `path` with `query` to `out`.
+pub fn write_target(out: &mut String, path: &str, query: Option<&str>) {
+    write_path(out, path);
     if let Some(query) = query {
-        into.push('?');
-        normalise(into, query);
+        out.push('?');
+        normalise(out, query);
     }
 }
 
-/// Appends `path` to `into`, which need not be empty.
-pub fn write_path(into: &mut String, path: &str) {
-    let start = into.len();
-    normalise(into, path);
-    let written = into.get(start..).unwrap_or_default();
+/// Appends `path` to `out`, which need not be empty.
+pub fn write_path(out: &mut String, path: &str) {
+    let start = out.len();
+    normalise(out, path);
+    let written = out.get(start..).unwrap_or_default();
     if has_dot_at_segment(written)
-        && let Some(resolved) = resolved(written)
+        && let Some(resolved) = remove_dot_segments(written)
     {
-        into.truncate(start);
-        into.push_str(&resolved);
+        out.truncate(start);
+        out.push_str(&resolved);
     }
 }
 
@@ -42,31 +43,31 @@ fn has_dot_at_segment(path: &str) -> bool {
 }
 
 /// `path` without dot segments (RFC 3986 §5.2.4); `None` if it has none.
-fn resolved(path: &str) -> Option<String> {
+fn remove_dot_segments(path: &str) -> Option<String> {
     let segments = path.strip_prefix('/')?;
     if !segments.split('/').any(|segment| matches!(segment, "." | "..")) {
         return None;
     }
-    let mut kept: Vec<&str> = Vec::new();
-    let mut ends_open = false;
+    let mut stack: Vec<&str> = Vec::new();
+    let mut ends_in_slash = false;
     for segment in segments.split('/') {
-        ends_open = matches!(segment, "." | "..");
+        ends_in_slash = matches!(segment, "." | "..");
         match segment {
             "." => {}
             ".." => {
-                kept.pop();
+                stack.pop();
             }
-            _ => kept.push(segment),
+            _ => stack.push(segment),
         }
     }
-    if ends_open {
-        kept.push("");
+    if ends_in_slash {
+        stack.push("");
     }
-    Some(format!("/{}", kept.join("/")))
+    Some(format!("/{}", stack.join("/")))
 }
 
 /// Appends `text` with normalised percent-encodings (RFC 3986 §6.2.2.1-2).
-pub fn normalise(into: &mut String, text: &str) {
+pub fn normalise(out: &mut String, text: &str) {
     let mut rest = text;
     // Position of a percent sign that begins no encoding: decoding the characters after it must not
     // turn it into one.
@@ -74,41 +75,41 @@ pub fn normalise(into: &mut String, text: &str) {
     while let Some(at) = memchr2(b'%', b'"', rest.as_bytes())
         && let (Some(before), Some(after)) = (rest.get(..at), rest.get(at + 1..))
     {
-        push(into, before);
-        let is_clear = stray.is_none_or(|at| into.len() - at > 2);
-        match after.get(..2).and_then(encoded) {
+        push_escaped(out, before);
+        let may_decode = stray.is_none_or(|at| out.len() - at > 2);
+        match after.get(..2).and_then(decode_hex) {
             _ if rest.as_bytes().get(at) == Some(&b'"') => {
-                into.push_str("%22");
+                out.push_str("%22");
                 rest = after;
             }
-            Some(byte) if is_clear && is_unreserved(byte) => {
-                into.push(char::from(byte));
+            Some(byte) if may_decode && is_unreserved(byte) => {
+                out.push(char::from(byte));
                 rest = after.get(2..).unwrap_or_default();
             }
             Some(byte) => {
                 // Writing to a String cannot fail.
-                let _written = write!(into, "%{byte:02X}");
+                let _written = write!(out, "%{byte:02X}");
                 rest = after.get(2..).unwrap_or_default();
             }
             None => {
-                stray = Some(into.len());
-                into.push('%');
+                stray = Some(out.len());
+                out.push('%');
                 rest = after;
             }
         }
     }
-    push(into, rest);
+    push_escaped(out, rest);
 }
 
-fn push(into: &mut String, text: &str) {
+fn push_escaped(out: &mut String, text: &str) {
     if text.is_ascii() {
-        return into.push_str(text);
+        return out.push_str(text);
     }
     for byte in text.bytes() {
         if byte.is_ascii() {
-            into.push(char::from(byte));
+            out.push(char::from(byte));
         } else {
-            let _written = write!(into, "%{byte:02X}");
+            let _written = write!(out, "%{byte:02X}");
         }
     }
 }
@@ -118,7 +119,7 @@ const fn is_unreserved(byte: u8) -> bool {
 }
 
 /// The byte that two hexadecimal digits stand for.
-fn encoded(hex: &str) -> Option<u8> {
+fn decode_hex(hex: &str) -> Option<u8> {
     // `from_str_radix` would accept a sign.
     let digits = hex.bytes().all(|byte| byte.is_ascii_hexdigit());
     digits.then(|| u8::from_str_radix(hex, 16).ok()).flatten()

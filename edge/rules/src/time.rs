@@ -2,39 +2,39 @@
 //!
 //! # Invariants
 //! - Wall-clock time is used only for a response's age on arrival. After that only monotonic time
-//!   counts, so that clock steps do not age the store.
+//!   is used, so that clock steps do not age the cache.
 
 use std::num::NonZeroU64;
 use std::time::{Duration, Instant, SystemTime};
 
-/// One moment on both clocks.
+/// The current time on both clocks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Now {
-    /// Time of day, comparable with `Date` and `Expires`.
+    /// Wall-clock time, comparable with `Date` and `Expires`.
     pub wall: SystemTime,
-    /// Time that never goes back.
+    /// Monotonic time.
     pub mono: Instant,
 }
 
 /// A duration in half of a [`Duration`]'s memory, with nanoseconds and up to five centuries,
 /// because stored responses have many.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Span(u64);
+pub struct CompactDuration(u64);
 
-impl Span {
+impl CompactDuration {
     /// As a duration.
     pub const fn get(self) -> Duration {
         Duration::from_nanos(self.0)
     }
 }
 
-impl From<Duration> for Span {
+impl From<Duration> for CompactDuration {
     fn from(duration: Duration) -> Self {
         Self(u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX))
     }
 }
 
-impl PartialEq<Duration> for Span {
+impl PartialEq<Duration> for CompactDuration {
     fn eq(&self, other: &Duration) -> bool {
         self.get() == *other
     }
@@ -45,7 +45,7 @@ impl PartialEq<Duration> for Span {
 pub struct HttpDate(NonZeroU64); // seconds since 1970, plus one
 
 impl HttpDate {
-    /// As a time of day.
+    /// As a wall-clock time.
     pub fn get(self) -> SystemTime {
         SystemTime::UNIX_EPOCH + Duration::from_secs(self.0.get() - 1)
     }
@@ -58,7 +58,7 @@ impl From<SystemTime> for HttpDate {
     }
 }
 
-/// Greatest delta-seconds; larger values count as this one (§1.2.2).
+/// Max delta-seconds; larger values are capped (§1.2.2).
 pub const MAX_SECONDS: u64 = 1 << 31;
 
 /// [`MAX_SECONDS`] as a duration.

@@ -51,7 +51,7 @@ const FORBIDDEN: [HeaderName; 36] = [
 ];
 
 /// Prefixes of such fields.
-const FORBIDDEN_STARTS: [&str; 9] = [
+const FORBIDDEN_PREFIXES: [&str; 9] = [
     "if-",
     "proxy-",
     "x-forwarded-",
@@ -67,7 +67,7 @@ const FORBIDDEN_STARTS: [&str; 9] = [
 pub fn remove_forbidden(trailers: &mut HeaderMap) {
     let is_forbidden = |name: &HeaderName| {
         FORBIDDEN.contains(name)
-            || FORBIDDEN_STARTS.iter().any(|start| name.as_str().starts_with(start))
+            || FORBIDDEN_PREFIXES.iter().any(|prefix| name.as_str().starts_with(prefix))
     };
     let forbidden: Vec<_> = trailers.keys().filter(|name| is_forbidden(name)).cloned().collect();
     for name in forbidden {

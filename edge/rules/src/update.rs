@@ -7,12 +7,12 @@ use http::header::{
     CACHE_CONTROL, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_RANGE, DATE, EXPIRES, HeaderMap, VARY,
 };
 
-use crate::exchange::{Exchange, ResponseView};
+use crate::exchange::{ExchangeTimes, ResponseView};
 use crate::hop_by_hop::remove_hop_by_hop;
-use crate::language::Reading;
+use crate::language::LanguagePolicy;
 use crate::policy::Policy;
-use crate::stored::{DraftHead, Provenance, StoredHead};
-use crate::targeted::{CDN_CACHE_CONTROL, Governing, SURROGATE_CONTROL};
+use crate::stored::{DraftHead, RequestInfo, StoredHead};
+use crate::targeted::{CDN_CACHE_CONTROL, EffectiveDirectives, SURROGATE_CONTROL};
 use crate::vary::{Vary, VaryAny};
 
 /// A cached head with the headers of a newer response.
@@ -33,7 +33,7 @@ impl Update {
         old: &StoredHead,
         request: &HeaderMap,
         newer: &HeaderMap,
-        language: Reading,
+        language: LanguagePolicy,
     ) -> Self {
         let mut changes = newer.clone();
         remove_hop_by_hop(&mut changes);
@@ -42,8 +42,8 @@ impl Update {
         }
         let mut vary = Ok(old.vary.clone());
         if changes.contains_key(VARY) {
-            let selection = Vary::of(request, &changes, language);
-            match selection.map(|selection| selection.by_coding(request, &old.headers)) {
+            let selection = Vary::from_headers(request, &changes, language);
+            match selection.map(|selection| selection.with_content_coding(request, &old.headers)) {
                 // The cached header may also name what the edge has added.
                 Ok(same) if same.names().eq(old.vary.names()) => drop(changes.remove(VARY)),
                 other => vary = other,
@@ -58,7 +58,7 @@ impl Update {
             headers.remove(name);
         }
         for (name, value) in &changes {
-            // Fails only if the map is full, which the limit on heads prevents.
+            // Fails only if the map is full, which the size limit on response heads prevents.
             drop(headers.try_append(name, value.clone()));
         }
         Self {
@@ -79,10 +79,10 @@ impl Update {
 
 impl StoredHead {
     /// The head for the one client whose [`Update`] may not be cached. The origin has confirmed the old body to it.
-    pub fn for_one_client(response: &ResponseView<'_>, policy: &Policy, times: &Exchange) -> Self {
-        let governing = Governing::of(response.headers, policy);
-        let from = Provenance { vary: Vary::default(), authorized: false };
-        let draft = DraftHead::from_response(response, &governing, from, policy, times);
+    pub fn for_one_client(response: &ResponseView<'_>, policy: &Policy, times: &ExchangeTimes) -> Self {
+        let effective = EffectiveDirectives::from_headers(response.headers, policy);
+        let request = RequestInfo { vary: Vary::default(), authorized: false };
+        let draft = DraftHead::from_response(response, &effective, request, policy, times);
         draft.finish(|| response.headers.clone())
     }
 }

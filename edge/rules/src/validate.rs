@@ -1,7 +1,7 @@
-//! Validators (RFC 9110 §8.8), preconditions (RFC 9110 §13), and the fields of a 304.
+//! Validators (RFC 9110 §8.8), preconditions (RFC 9110 §13), and the headers of a 304.
 //!
 //! # Invariants
-//! - An unreadable tag or date is ignored and matches nothing.
+//! - An invalid tag or date is ignored and matches nothing.
 //! - An origin evaluates all conditions. A cache evaluates `If-None-Match` and `If-Modified-Since`
 //!   (§4.3.2), and the other two only for a range, which the client joins to bytes that it has.
 
@@ -37,7 +37,7 @@ impl EntityTag {
 
     /// Reads exactly one tag.
     pub fn parse(text: &[u8]) -> Option<Self> {
-        let (tag, rest) = Tag::first(text)?;
+        let (tag, rest) = Tag::parse_first(text)?;
         rest.is_empty().then(|| Self { weak: tag.weak, opaque: tag.opaque.into() })
     }
 
@@ -51,18 +51,18 @@ impl EntityTag {
         self.opaque == other.opaque
     }
 
-    /// The field's value.
+    /// The header value.
     pub fn to_value(&self) -> HeaderValue {
         let mut text = Vec::with_capacity(self.opaque.len() + 4);
         text.extend_from_slice(if self.weak { b"W/\"" } else { b"\"" });
         text.extend_from_slice(&self.opaque);
         text.push(b'"');
-        // Fails only for tags built from bytes that no field may hold.
+        // Fails only for tags built from bytes that are invalid in a header.
         HeaderValue::from_maybe_shared(text).unwrap_or_else(|_| HeaderValue::from_static("W/\"\""))
     }
 }
 
-/// A tag that borrows from a field.
+/// A tag that borrows from a header.
 #[derive(Clone, Copy)]
 pub(crate) struct Tag<'a> {
     pub(crate) weak: bool,
@@ -70,7 +70,7 @@ pub(crate) struct Tag<'a> {
 }
 
 impl<'a> Tag<'a> {
-    fn first(text: &'a [u8]) -> Option<(Self, &'a [u8])> {
+    fn parse_first(text: &'a [u8]) -> Option<(Self, &'a [u8])> {
         let (weak, quoted) = match text.strip_prefix(b"W/") {
             Some(quoted) => (true, quoted),
             None => (false, text),
@@ -78,8 +78,8 @@ impl<'a> Tag<'a> {
         let opened = quoted.strip_prefix(b"\"")?;
         let end = opened.iter().position(|byte| *byte == b'"')?;
         let (opaque, closing) = opened.split_at_checked(end)?;
-        let sound = opaque.iter().all(|byte| is_etagc(*byte));
-        sound.then_some((Self { weak, opaque }, closing.get(1..)?))
+        let is_valid = opaque.iter().all(|byte| is_etagc(*byte));
+        is_valid.then_some((Self { weak, opaque }, closing.get(1..)?))
     }
 }
 
@@ -87,7 +87,7 @@ fn is_etagc(byte: u8) -> bool {
     byte == 0x21 || (0x23..=0x7e).contains(&byte) || byte >= 0x80
 }
 
-/// What later requests compare a representation by.
+/// The validators of a representation, for conditional requests.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Validators {
     /// `ETag`.
@@ -100,20 +100,20 @@ pub struct Validators {
     pub date: Option<HttpDate>,
 }
 
-fn time(response: &HeaderMap, name: &HeaderName) -> Option<SystemTime> {
-    list::only(response, name).and_then(|line| date::parse(line.as_bytes()))
+fn parse_date_header(response: &HeaderMap, name: &HeaderName) -> Option<SystemTime> {
+    list::single_value(response, name).and_then(|line| date::parse(line.as_bytes()))
 }
 
 impl Validators {
-    /// Reads them from a response's fields, ignoring repeated or malformed ones.
-    pub fn of(response: &HeaderMap) -> Self {
-        Self::dated(response, time(response, &DATE))
+    /// Reads them from a response's headers, ignoring repeated or malformed ones.
+    pub fn from_headers(response: &HeaderMap) -> Self {
+        Self::with_date(response, parse_date_header(response, &DATE))
     }
 
-    /// Like [`Self::of`], with a known date.
-    pub(crate) fn dated(response: &HeaderMap, date: Option<SystemTime>) -> Self {
-        let etag = list::only(response, &ETAG).and_then(|line| EntityTag::parse(line.as_bytes()));
-        let last_modified = time(response, &LAST_MODIFIED).map(HttpDate::from);
+    /// Like [`Self::from_headers`], with a known date.
+    pub(crate) fn with_date(response: &HeaderMap, date: Option<SystemTime>) -> Self {
+        let etag = list::single_value(response, &ETAG).and_then(|line| EntityTag::parse(line.as_bytes()));
+        let last_modified = parse_date_header(response, &LAST_MODIFIED).map(HttpDate::from);
         Self { etag, last_modified, date: date.map(HttpDate::from) }
     }
 
@@ -122,21 +122,21 @@ impl Validators {
         self.etag.is_none() && self.last_modified.is_none()
     }
 
-    /// Fields that make an upstream request conditional on these validators (§4.3.1). They replace
+    /// Headers that make an upstream request conditional on these validators (§4.3.1). They replace
     /// the client's own conditions, which are about the client's copy.
-    pub fn conditions(&self) -> impl Iterator<Item = (HeaderName, HeaderValue)> {
+    pub fn conditional_headers(&self) -> impl Iterator<Item = (HeaderName, HeaderValue)> {
         let tag = self.etag.as_ref().map(|etag| (IF_NONE_MATCH, etag.to_value()));
         let time = self.last_modified;
         tag.into_iter().chain(time.map(|time| (IF_MODIFIED_SINCE, date::format(time.get()))))
     }
 
     /// Whether a 304 to a request with these validators confirms this representation (§4.3.4). If
-    /// not, the stored response must not be freshened: drop it and ask again without conditions.
+    /// not, the stored response must not be freshened: drop it and retry without conditions.
     ///
     /// Tags are compared weakly: the request had only one tag, and servers that compress on the fly
     /// sometimes weaken it.
-    pub fn confirmed_by(&self, not_modified: &HeaderMap) -> bool {
-        let theirs = Self::of(not_modified);
+    pub fn is_confirmed_by(&self, not_modified: &HeaderMap) -> bool {
+        let theirs = Self::from_headers(not_modified);
         match (&self.etag, &theirs.etag) {
             (Some(ours), Some(theirs)) => ours.weak_eq(theirs),
             (None, Some(_)) => false,
@@ -150,7 +150,7 @@ impl Validators {
     /// Whether a 200 to HEAD describes the same representation (§4.3.5): its tag, date and length,
     /// where present, are equal.
     pub fn matches_head(&self, response: &HeaderMap, length: u64) -> bool {
-        let theirs = Self::of(response);
+        let theirs = Self::from_headers(response);
         let same_tag = match (&self.etag, &theirs.etag) {
             (Some(ours), Some(theirs)) => ours.weak_eq(theirs),
             (None, Some(_)) => false,
@@ -158,9 +158,9 @@ impl Validators {
         };
         let same_date = !response.contains_key(LAST_MODIFIED)
             || (theirs.last_modified.is_some() && self.last_modified == theirs.last_modified);
-        let said = list::only(response, &header::CONTENT_LENGTH);
+        let declared = list::single_value(response, &header::CONTENT_LENGTH);
         let same_length = !response.contains_key(header::CONTENT_LENGTH)
-            || said.and_then(|said| list::decimal(said.as_bytes())) == Some(length);
+            || declared.and_then(|declared| list::parse_decimal(declared.as_bytes())) == Some(length);
         same_tag && same_date && same_length
     }
 
@@ -173,7 +173,7 @@ impl Validators {
 /// The result of a request's conditions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Precondition {
-    /// Answer as if there were no conditions.
+    /// Respond as if there were no conditions.
     Proceed,
     /// 304.
     NotModified,
@@ -182,12 +182,12 @@ pub enum Precondition {
 }
 
 /// Evaluates conditions like an origin, in the order of RFC 9110 §13.2.2. Call it only if the
-/// answer would otherwise be 2xx (RFC 9110 §13.2.1).
-pub fn precondition(method: &Method, request: &HeaderMap, validators: &Validators) -> Precondition {
+/// response would otherwise be 2xx (RFC 9110 §13.2.1).
+pub fn precondition_at_origin(method: &Method, request: &HeaderMap, validators: &Validators) -> Precondition {
     if has_changed(request, validators) {
         return Precondition::Failed;
     }
-    none_match(method, request, validators, validators.last_modified)
+    check_not_modified(method, request, validators, validators.last_modified)
 }
 
 /// Steps 1 and 2 of RFC 9110 §13.2.2.
@@ -213,8 +213,8 @@ pub fn fails_range_condition(
     validators: &Validators,
 ) -> bool {
     // Some origins send tags without quotes. Their clients could otherwise never resume.
-    let malformed = list::only(response, &ETAG).filter(|_| validators.etag.is_none());
-    let is_named = malformed.zip(list::only(request, &IF_MATCH)).is_some_and(|(ours, theirs)| {
+    let malformed = list::single_value(response, &ETAG).filter(|_| validators.etag.is_none());
+    let is_named = malformed.zip(list::single_value(request, &IF_MATCH)).is_some_and(|(ours, theirs)| {
         !ours.as_bytes().starts_with(b"W/") && ours.as_bytes() == strip_quotes(theirs.as_bytes())
     });
     !is_named && has_changed(request, validators)
@@ -237,21 +237,21 @@ pub fn precondition_at_cache(
     request: &HeaderMap,
     validators: &Validators,
 ) -> Precondition {
-    none_match(method, request, validators, validators.last_modified.or(validators.date))
+    check_not_modified(method, request, validators, validators.last_modified.or(validators.date))
 }
 
 /// Steps 3 and 4 of RFC 9110 §13.2.2.
-fn none_match(
+fn check_not_modified(
     method: &Method,
     request: &HeaderMap,
     validators: &Validators,
     modified: Option<HttpDate>,
 ) -> Precondition {
-    let retrieves = *method == Method::GET || *method == Method::HEAD;
+    let is_get_or_head = *method == Method::GET || *method == Method::HEAD;
     if request.contains_key(IF_NONE_MATCH) {
         return match any_tag(request, &IF_NONE_MATCH, |tag| weak_match(validators, tag)) {
             false => Precondition::Proceed,
-            true if retrieves => Precondition::NotModified,
+            true if is_get_or_head => Precondition::NotModified,
             true => Precondition::Failed,
         };
     }
@@ -259,7 +259,7 @@ fn none_match(
         return Precondition::Proceed;
     };
     match modified {
-        Some(modified) if retrieves && modified <= since => Precondition::NotModified,
+        Some(modified) if is_get_or_head && modified <= since => Precondition::NotModified,
         Some(_) | None => Precondition::Proceed,
     }
 }
@@ -270,7 +270,7 @@ fn condition_date(
     name: &HeaderName,
     validators: &Validators,
 ) -> Option<HttpDate> {
-    let line = list::only(request, name)?.as_bytes();
+    let line = list::single_value(request, name)?.as_bytes();
     let time = match validators.date.or(validators.last_modified) {
         Some(near) => date::parse_at(line, near.get()),
         None => date::parse(line),
@@ -308,23 +308,23 @@ impl<'a> Iterator for Tags<'a> {
     fn next(&mut self) -> Option<Self::Item> {
         let begin = self.0.iter().position(|byte| !b", \t".contains(byte))?;
         let rest = self.0.get(begin..)?;
-        let (tag, behind) = match Tag::first(rest) {
-            Some((tag, behind)) => (Some(tag), behind),
+        let (tag, after) = match Tag::parse_first(rest) {
+            Some((tag, after)) => (Some(tag), after),
             None => {
                 let comma = rest.iter().position(|byte| *byte == b',');
                 (None, comma.and_then(|at| rest.get(at..)).unwrap_or_default())
             }
         };
-        self.0 = behind;
-        let text = rest.get(..rest.len() - behind.len())?;
+        self.0 = after;
+        let text = rest.get(..rest.len() - after.len())?;
         Some((text.trim_ascii_end(), tag))
     }
 }
 
-/// The fields of a 304 for a stored response (RFC 9110 §15.4.5), without those that describe the
+/// The headers of a 304 for a stored response (RFC 9110 §15.4.5), without those that describe the
 /// omitted body. `Last-Modified` stays if there is no `ETag`.
-pub fn not_modified_fields(stored: &HeaderMap) -> HeaderMap {
-    let mut fields = stored.clone();
+pub fn not_modified_headers(stored: &HeaderMap) -> HeaderMap {
+    let mut headers = stored.clone();
     for name in [
         header::CONTENT_TYPE,
         header::CONTENT_ENCODING,
@@ -337,12 +337,12 @@ pub fn not_modified_fields(stored: &HeaderMap) -> HeaderMap {
         HeaderName::from_static("digest"),
         header::ACCEPT_RANGES,
     ] {
-        fields.remove(name);
+        headers.remove(name);
     }
-    if fields.contains_key(ETAG) {
-        fields.remove(LAST_MODIFIED);
+    if headers.contains_key(ETAG) {
+        headers.remove(LAST_MODIFIED);
     }
-    fields
+    headers
 }
 
 #[cfg(test)]
@@ -353,7 +353,7 @@ mod tests {
     use crate::fixtures::{headers, wall};
 
     fn validators(text: &str) -> Validators {
-        Validators::of(&headers(text))
+        Validators::from_headers(&headers(text))
     }
 
     #[test]
@@ -438,9 +438,9 @@ mod tests {
         ];
         for (request, get, put) in rows {
             let request = headers(request);
-            assert_eq!(precondition(&Method::GET, &request, &ours), get, "GET {request:?}");
-            assert_eq!(precondition(&Method::HEAD, &request, &ours), get, "HEAD {request:?}");
-            assert_eq!(precondition(&Method::PUT, &request, &ours), put, "PUT {request:?}");
+            assert_eq!(precondition_at_origin(&Method::GET, &request, &ours), get, "GET {request:?}");
+            assert_eq!(precondition_at_origin(&Method::HEAD, &request, &ours), get, "HEAD {request:?}");
+            assert_eq!(precondition_at_origin(&Method::PUT, &request, &ours), put, "PUT {request:?}");
         }
     }
 
@@ -448,7 +448,7 @@ mod tests {
     fn dates_compare_in_whole_seconds() {
         let modified = wall(-100) + Duration::from_millis(900);
         let ours = Validators { last_modified: Some(modified.into()), ..Validators::default() };
-        let asked = |text| precondition(&Method::GET, &headers(text), &ours);
+        let asked = |text| precondition_at_origin(&Method::GET, &headers(text), &ours);
         assert_eq!(asked("If-Modified-Since: @-100"), Precondition::NotModified);
         assert_eq!(asked("If-Unmodified-Since: @-100"), Precondition::Proceed);
     }
@@ -471,7 +471,7 @@ mod tests {
             assert_eq!(got, want, "{stored:?} {request:?}");
         }
         let origin =
-            precondition(&Method::GET, &headers("If-Modified-Since: @0"), &validators("Date: @0"));
+            precondition_at_origin(&Method::GET, &headers("If-Modified-Since: @0"), &validators("Date: @0"));
         assert_eq!(origin, Proceed, "RFC 9110 §13.1.3: no modification date, no condition");
     }
 
@@ -512,7 +512,7 @@ mod tests {
             ("", ""),
         ];
         for (response, request) in rows {
-            let conditions: HeaderMap = validators(response).conditions().collect();
+            let conditions: HeaderMap = validators(response).conditional_headers().collect();
             assert_eq!(conditions, headers(request), "{response}");
         }
     }
@@ -537,7 +537,7 @@ mod tests {
             ("ETag: \"a\"\nLast-Modified: @-9", "ETag: \"a\"\nLast-Modified: @-8", true),
         ];
         for (stored, not_modified, want) in rows {
-            let got = validators(stored).confirmed_by(&headers(not_modified));
+            let got = validators(stored).is_confirmed_by(&headers(not_modified));
             assert_eq!(got, want, "{stored:?} {not_modified:?}");
         }
     }
@@ -580,8 +580,8 @@ mod tests {
             "ETag: \"a\"\nDate: @0\nExpires: @9\nCache-Control: max-age=9
              Vary: Accept\nContent-Location: /a\nContent-Security-Policy: x\nX-Any: y",
         );
-        assert_eq!(not_modified_fields(&stored), want);
+        assert_eq!(not_modified_headers(&stored), want);
         let untagged = headers("Last-Modified: @-9\nContent-Type: text/html");
-        assert_eq!(not_modified_fields(&untagged), headers("Last-Modified: @-9"));
+        assert_eq!(not_modified_headers(&untagged), headers("Last-Modified: @-9"));
     }
 }

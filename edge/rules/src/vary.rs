@@ -1,27 +1,28 @@
-//! Which requests a stored response answers (§4.1).
+//! `Vary`: which requests a stored response matches (§4.1).
 //!
 //! # Invariants
-//! - A field that the original request did not have must be absent from the next one, too.
-//! - Coded content never answers a request that refuses its coding, even without `Vary:
-//!   Accept-Encoding`.
+//! - A header that the original request did not have must be absent from the next one, too.
+//! - Encoded content never matches a request that rejects its coding, even without
+//!   `Vary: Accept-Encoding`.
 //! - [`Vary::matches`] does not allocate.
 //!
 //! # Deviations
 //! - `Accept-Encoding` is compared by the accepted codings among [`Codings`], without their
 //!   weights. §4.1 does not call that identical. It is correct because upstream sees only
-//!   [`Codings::token`], or because answers in other codings are not stored
-//!   ([`crate::coding::is_told_apart`]).
-//! - The headers that name a client's dictionary select only deltas: shared requests never have them.
+//!   [`Codings::token`], or because responses in other codings are not stored
+//!   ([`crate::coding::has_keyed_codings`]).
+//! - The headers that name a client's dictionary select only deltas: shared requests never have
+//!   them.
 
 use http::header::{
     ACCEPT_ENCODING, ACCEPT_LANGUAGE, CONTENT_ENCODING, CONTENT_LANGUAGE, HeaderMap, HeaderName,
     HeaderValue, VARY,
 };
 
-use crate::coding::{Accepted, Coding, accepts, codings_of};
-use crate::dictionary::{is_delta, names_dictionary};
+use crate::coding::{AcceptEncoding, Coding, accepts, content_codings};
+use crate::dictionary::{is_delta, is_dictionary_header};
 use crate::identity::{Identity, is_credential_header};
-use crate::language::{Languages, Reading};
+use crate::language::{Languages, LanguagePolicy};
 use crate::list;
 use crate::lookup::list_lines;
 
@@ -29,23 +30,23 @@ use crate::lookup::list_lines;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct VaryAny;
 
-/// The selecting fields of a response, with their values in its request.
+/// The selecting headers of a response, with their values in its request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Vary {
-    fields: Box<[(HeaderName, Presented)]>,
+    headers: Box<[(HeaderName, SelectingValue)]>,
 }
 
-/// A request's value of one selecting field.
+/// A request's value of one selecting header.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Presented {
+enum SelectingValue {
     Absent,
     Codings(Codings),
     /// The coding of the content, if `Vary` does not name `Accept-Encoding`.
     Coded {
         codings: Box<[Box<[u8]>]>,
-        /// What the request accepted, if not this coding: upstream sends it to similar requests
-        /// anyway.
-        refused_by: Option<Codings>,
+        /// The codings that the request accepted, if it did not accept this one: upstream sends it
+        /// to similar requests anyway.
+        rejected_by: Option<Codings>,
     },
     Languages(Languages),
     /// The canonical text.
@@ -53,96 +54,96 @@ enum Presented {
 }
 
 impl Vary {
-    /// Reads `Vary` of `response`, and keeps the request's values of the fields that it names.
-    pub fn of(
+    /// Parses `Vary` of `response`, and copies the request's values of the headers that it names.
+    pub fn from_headers(
         request: &HeaderMap,
         response: &HeaderMap,
-        reading: Reading,
+        policy: LanguagePolicy,
     ) -> Result<Self, VaryAny> {
-        let mut fields: Vec<(HeaderName, Presented)> = Vec::new();
-        for member in list_lines(response, &VARY).flat_map(|line| list::members(line.as_bytes())) {
+        let mut headers: Vec<(HeaderName, SelectingValue)> = Vec::new();
+        for member in list_lines(response, &VARY).flat_map(|line| list::split_members(line.as_bytes())) {
             if member.text.is_empty() {
                 continue;
             }
             // `HeaderName` accepts `*` as a name.
             let name = HeaderName::from_bytes(member.text).ok().filter(|name| name != "*");
             let name = name.ok_or(VaryAny)?;
-            if names_dictionary(&name) && !is_delta(response) {
+            if is_dictionary_header(&name) && !is_delta(response) {
                 continue;
             }
-            if !fields.iter().any(|(known, _)| *known == name) {
-                let presented = if name == ACCEPT_LANGUAGE {
-                    Presented::Languages(Languages::of(request, response, reading))
+            if !headers.iter().any(|(existing, _)| *existing == name) {
+                let stored = if name == ACCEPT_LANGUAGE {
+                    SelectingValue::Languages(Languages::new(request, response, policy))
                 } else {
-                    Presented::of(&name, request)
+                    SelectingValue::from_request(&name, request)
                 };
-                fields.push((name, presented));
+                headers.push((name, stored));
             }
         }
-        Ok(Self { fields: fields.into() }.by_coding(request, response))
+        Ok(Self { headers: headers.into() }.with_content_coding(request, response))
     }
 
     /// Also selects by `Accept-Encoding` if the content is coded but `Vary` does not name it: only
     /// requests that accept the codings match.
     #[must_use]
-    pub(crate) fn by_coding(self, request: &HeaderMap, response: &HeaderMap) -> Self {
-        let codings = codings_of(response).collect::<Vec<_>>();
+    pub(crate) fn with_content_coding(self, request: &HeaderMap, response: &HeaderMap) -> Self {
+        let codings = content_codings(response).collect::<Vec<_>>();
         if codings.is_empty() || self.names().any(|name| *name == ACCEPT_ENCODING) {
             return self;
         }
-        let is_refused = !codings.iter().all(|coding| accepts(request, coding));
-        let presented = Presented::Coded {
+        let is_rejected = !codings.iter().all(|coding| accepts(request, coding));
+        let stored = SelectingValue::Coded {
             codings: codings.into_iter().map(Into::into).collect(),
-            refused_by: is_refused.then(|| Codings::of(request)),
+            rejected_by: is_rejected.then(|| Codings::from_request(request)),
         };
-        let selecting = self.fields.into_iter().chain([(ACCEPT_ENCODING, presented)]);
-        Self { fields: selecting.collect() }
+        let selecting = self.headers.into_iter().chain([(ACCEPT_ENCODING, stored)]);
+        Self { headers: selecting.collect() }
     }
 
-    /// Whether `request` has the same value in every selecting field.
+    /// Whether `request` has the same value in every selecting header.
     pub fn matches(&self, request: &HeaderMap) -> bool {
-        self.fields.iter().all(|(name, presented)| presented.is_in(name, request))
+        self.headers.iter().all(|(name, stored)| stored.matches(name, request))
     }
 
-    /// Whether there are no selecting fields: any request matches.
+    /// Whether there are no selecting headers, so that any request matches.
     pub fn is_empty(&self) -> bool {
-        self.fields.is_empty()
+        self.headers.is_empty()
     }
 
     /// Whether a credential of one client selects the response.
     pub fn has_credential(&self) -> bool {
-        self.fields.iter().any(|(name, presented)| {
-            matches!(presented, Presented::Text(_)) && is_credential_header(name)
+        self.headers.iter().any(|(name, stored)| {
+            matches!(stored, SelectingValue::Text(_)) && is_credential_header(name)
         })
     }
 
-    /// The fields of a request and of its response from which [`Vary::of`] makes the same selection.
-    pub(crate) fn exchange(&self) -> (HeaderMap, HeaderMap) {
+    /// Request and response headers from which [`Vary::from_headers`] rebuilds the same selection.
+    pub(crate) fn to_headers(&self) -> (HeaderMap, HeaderMap) {
         let (mut request, mut response) = (HeaderMap::new(), HeaderMap::new());
-        let set = |fields: &mut HeaderMap, name: &HeaderName, value: Vec<u8>| {
+        let set = |headers: &mut HeaderMap, name: &HeaderName, value: Vec<u8>| {
             if let Ok(value) = HeaderValue::from_maybe_shared(value) {
-                fields.insert(name.clone(), value);
+                headers.insert(name.clone(), value);
             }
         };
-        for (name, presented) in &self.fields {
-            if !matches!(presented, Presented::Coded { .. }) {
+        for (name, stored) in &self.headers {
+            if !matches!(stored, SelectingValue::Coded { .. }) {
                 response.append(VARY, HeaderValue::from(name.clone()));
             }
-            let value = match presented {
-                Presented::Absent => None,
-                Presented::Codings(codings) => Some(codings.token().into()),
-                Presented::Coded { codings, refused_by } => {
+            let value = match stored {
+                SelectingValue::Absent => None,
+                SelectingValue::Codings(codings) => Some(codings.token().into()),
+                SelectingValue::Coded { codings, rejected_by } => {
                     let codings = codings.join(&b", "[..]);
                     set(&mut response, &CONTENT_ENCODING, codings.clone());
-                    Some(refused_by.map_or(codings, |accepted| accepted.token().into()))
+                    Some(rejected_by.map_or(codings, |accepted| accepted.token().into()))
                 }
-                Presented::Languages(languages) => {
+                SelectingValue::Languages(languages) => {
                     if let Some(language) = languages.content() {
                         set(&mut response, &CONTENT_LANGUAGE, language.to_vec());
                     }
-                    languages.presented()
+                    languages.request_value()
                 }
-                Presented::Text(text) => Some(text.strip_suffix(b",").unwrap_or(text).to_vec()),
+                SelectingValue::Text(text) => Some(text.strip_suffix(b",").unwrap_or(text).to_vec()),
             };
             if let Some(value) = value {
                 set(&mut request, name, value);
@@ -151,29 +152,29 @@ impl Vary {
         (request, response)
     }
 
-    /// Whether no value of the request selects but the codings that it accepts.
+    /// Whether the accepted codings are the only request value that it selects by.
     pub(crate) fn selects_by_coding_alone(&self) -> bool {
-        let is_value = |(_, presented): &(HeaderName, Presented)| {
-            matches!(presented, Presented::Languages(_) | Presented::Text(_))
+        let is_value = |(_, stored): &(HeaderName, SelectingValue)| {
+            matches!(stored, SelectingValue::Languages(_) | SelectingValue::Text(_))
         };
-        !self.fields.iter().any(is_value)
+        !self.headers.iter().any(is_value)
     }
 
     /// Heap memory, in bytes.
-    pub(crate) fn weight(&self) -> usize {
-        let heap = |(name, presented): &(HeaderName, Presented)| {
+    pub(crate) fn memory_size(&self) -> usize {
+        let heap = |(name, stored): &(HeaderName, SelectingValue)| {
             name.as_str().len()
-                + match presented {
-                    Presented::Absent | Presented::Codings(_) => 0,
-                    Presented::Coded { codings, .. } => {
+                + match stored {
+                    SelectingValue::Absent | SelectingValue::Codings(_) => 0,
+                    SelectingValue::Coded { codings, .. } => {
                         let text: usize = codings.iter().map(|coding| coding.len()).sum();
                         size_of_val(&**codings) + text
                     }
-                    Presented::Languages(languages) => languages.weight(),
-                    Presented::Text(text) => text.len(),
+                    SelectingValue::Languages(languages) => languages.memory_size(),
+                    SelectingValue::Text(text) => text.len(),
                 }
         };
-        size_of_val(&*self.fields) + self.fields.iter().map(heap).sum::<usize>()
+        size_of_val(&*self.headers) + self.headers.iter().map(heap).sum::<usize>()
     }
 
     /// Whether it selects by all credentials of `identity` that are not in the cache key.
@@ -181,49 +182,49 @@ impl Vary {
         identity.unkeyed().iter().all(|name| self.names().any(|selecting| selecting == name))
     }
 
-    /// The names of the selecting fields.
+    /// The names of the selecting headers.
     pub fn names(&self) -> impl Iterator<Item = &HeaderName> {
-        self.fields.iter().map(|(name, _)| name)
+        self.headers.iter().map(|(name, _)| name)
     }
 }
 
-impl Presented {
-    fn of(name: &HeaderName, request: &HeaderMap) -> Self {
+impl SelectingValue {
+    fn from_request(name: &HeaderName, request: &HeaderMap) -> Self {
         if *name == ACCEPT_ENCODING {
-            Self::Codings(Codings::of(request))
+            Self::Codings(Codings::from_request(request))
         } else if request.contains_key(name) {
-            Self::Text(canonical(name, request).collect())
+            Self::Text(canonical_value(name, request).collect())
         } else {
             Self::Absent
         }
     }
 
-    fn is_in(&self, name: &HeaderName, request: &HeaderMap) -> bool {
+    fn matches(&self, name: &HeaderName, request: &HeaderMap) -> bool {
         match self {
             Self::Absent => !request.contains_key(name),
-            Self::Codings(codings) => *codings == Codings::of(request),
-            Self::Coded { codings, refused_by } => {
+            Self::Codings(codings) => *codings == Codings::from_request(request),
+            Self::Coded { codings, rejected_by } => {
                 codings.iter().all(|coding| accepts(request, coding))
-                    || refused_by.is_some_and(|codings| codings == Codings::of(request))
+                    || rejected_by.is_some_and(|codings| codings == Codings::from_request(request))
             }
             Self::Languages(languages) => languages.matches(request),
-            // An absent field has no member, an empty one has one.
-            Self::Text(text) => canonical(name, request).eq(text.iter().copied()),
+            // An absent header has no member, an empty one has one.
+            Self::Text(text) => canonical_value(name, request).eq(text.iter().copied()),
         }
     }
 }
 
 /// Combines lines and removes whitespace around commas.
-fn canonical<'a>(name: &HeaderName, request: &'a HeaderMap) -> impl Iterator<Item = u8> + 'a {
+fn canonical_value<'a>(name: &HeaderName, request: &'a HeaderMap) -> impl Iterator<Item = u8> + 'a {
     let lines = request.get_all(name).iter();
-    let members = lines.flat_map(|line: &'a HeaderValue| list::members(line.as_bytes()));
+    let members = lines.flat_map(|line: &'a HeaderValue| list::split_members(line.as_bytes()));
     members.flat_map(|member| member.text.iter().copied().chain([b',']))
 }
 
-/// The content codings that a request accepts, among those that select.
+/// The content codings that a request accepts, among those that select variants.
 ///
 /// An absent or empty `Accept-Encoding` accepts none. RFC 9110 §12.5.3 would allow any, but clients
-/// without the field do not decode.
+/// without the header do not decode.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Codings {
     /// `gzip`, also as `x-gzip`.
@@ -232,14 +233,14 @@ pub struct Codings {
     pub br: bool,
     /// `zstd`.
     pub zstd: bool,
-    /// The unencoded form is refused (`identity;q=0`, or `*;q=0` without `identity`).
+    /// Identity is not acceptable (`identity;q=0`, or `*;q=0` without `identity`).
     pub no_identity: bool,
 }
 
 impl Codings {
     /// Reads `Accept-Encoding`. Unreadable codings are not accepted.
-    pub fn of(request: &HeaderMap) -> Self {
-        let accepted = Accepted::of(request);
+    pub fn from_request(request: &HeaderMap) -> Self {
+        let accepted = AcceptEncoding::from_headers(request);
         Self {
             gzip: accepted.accepts(Coding::Gzip),
             br: accepted.accepts(Coding::Br),
@@ -276,7 +277,7 @@ mod tests {
     use super::*;
     use crate::fixtures::headers;
 
-    const READING: Reading = Reading { order: true, content: false };
+    const READING: LanguagePolicy = LanguagePolicy { order_matters: true, match_content: false };
 
     #[test]
     fn matches_requests_with_equal_selecting_fields() {
@@ -321,7 +322,7 @@ mod tests {
         ];
         for (vary, first, next, want) in rows {
             let vary = headers(&format!("Vary: {vary}"));
-            let stored = Vary::of(&headers(first), &vary, READING).unwrap();
+            let stored = Vary::from_headers(&headers(first), &vary, READING).unwrap();
             assert_eq!(stored.matches(&headers(next)), want, "{vary:?}: {first:?}, {next:?}");
         }
     }
@@ -351,7 +352,7 @@ mod tests {
         ];
         let asking = |codings| headers(&format!("Accept-Encoding: {codings}"));
         for (response, first, next, want) in rows {
-            let stored = Vary::of(&asking(first), &headers(response), READING).unwrap();
+            let stored = Vary::from_headers(&asking(first), &headers(response), READING).unwrap();
             assert!(stored.matches(&asking(first)), "{response:?}: {first:?}");
             assert_eq!(stored.matches(&asking(next)), want, "{response:?}: {first:?}, {next:?}");
         }
@@ -361,10 +362,10 @@ mod tests {
     fn star_or_invalid_vary_never_matches() {
         for any in ["*", "*, Foo", "Foo, *", "Foo\nVary: *", " ,*", "\"Foo\"", "a b"] {
             let vary = headers(&format!("Vary: {any}"));
-            assert_eq!(Vary::of(&HeaderMap::new(), &vary, READING), Err(VaryAny), "{any:?}");
+            assert_eq!(Vary::from_headers(&HeaderMap::new(), &vary, READING), Err(VaryAny), "{any:?}");
         }
-        assert!(Vary::of(&HeaderMap::new(), &headers("Vary: ,"), READING).unwrap().is_empty());
-        let named = Vary::of(&HeaderMap::new(), &headers("Vary: Foo, foo, Bar"), READING).unwrap();
+        assert!(Vary::from_headers(&HeaderMap::new(), &headers("Vary: ,"), READING).unwrap().is_empty());
+        let named = Vary::from_headers(&HeaderMap::new(), &headers("Vary: Foo, foo, Bar"), READING).unwrap();
         assert_eq!(named.names().collect::<Vec<_>>(), ["foo", "bar"]);
     }
 
@@ -390,7 +391,7 @@ mod tests {
         ];
         for (field, want) in rows {
             let line = field.map(|field| format!("Accept-Encoding: {field}")).unwrap_or_default();
-            assert_eq!(Codings::of(&headers(&line)).token(), want, "{field:?}");
+            assert_eq!(Codings::from_request(&headers(&line)).token(), want, "{field:?}");
         }
     }
 
@@ -400,7 +401,7 @@ mod tests {
             let [gzip, br, zstd, no_identity] = [1, 2, 4, 8].map(|bit| bits & bit != 0);
             let codings = Codings { gzip, br, zstd, no_identity };
             let line = format!("Accept-Encoding: {}", codings.token());
-            assert_eq!(Codings::of(&headers(&line)), codings);
+            assert_eq!(Codings::from_request(&headers(&line)), codings);
         }
     }
 }

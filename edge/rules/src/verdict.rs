@@ -1,6 +1,6 @@
-//! The one verdict on a response: whether it may be cached, and what it means for older responses of its URL.
+//! Judges a response: whether it may be cached, and what it means for older responses of its URL.
 //!
-//! Only [`judge`] makes a [`Storable`], and the cache accepts nothing else.
+//! Only [`judge`] creates a [`Storable`], and the cache accepts nothing else.
 
 mod effect;
 #[cfg(test)]
@@ -12,20 +12,20 @@ use http::HeaderMap;
 use http::header::{AUTHORIZATION, SET_COOKIE, VARY};
 
 use crate::cache_control::CacheControl;
-use crate::coding::is_told_apart;
-use crate::exchange::{Exchange, ResponseView};
+use crate::coding::has_keyed_codings;
+use crate::exchange::{ExchangeTimes, ResponseView};
 use crate::freshness::LifetimeSource;
 use crate::identity::Identity;
 use crate::last_resort;
 use crate::lookup::{has_header, list_lines};
 use crate::policy::Policy;
 use crate::storable::{self, NotStorable};
-use crate::stored::{DraftHead, Provenance, StoredHead};
-use crate::targeted::Governing;
+use crate::stored::{DraftHead, RequestInfo, StoredHead};
+use crate::targeted::EffectiveDirectives;
 use crate::update::Update;
 use crate::vary::{Vary, VaryAny};
 
-pub use self::effect::{Effect, Finding};
+pub use self::effect::{CacheEffect, UrlFinding};
 
 /// Request headers that the edge writes itself, so a client's values cannot select a response that varies by them.
 const WRITTEN_BY_EDGE: [&str; 11] = [
@@ -42,12 +42,12 @@ const WRITTEN_BY_EDGE: [&str; 11] = [
     "x-real-ip",
 ];
 
-/// The request that a response answers.
+/// The request that a response belongs to.
 #[derive(Clone, Copy, Debug)]
 pub struct Request<'a> {
     /// Its headers after the site's rules.
     pub headers: &'a HeaderMap,
-    /// Who sent it.
+    /// The credentials of its client.
     pub identity: &'a Identity,
     /// The origin got the client's own `Accept-Encoding`, not the normalised one.
     pub keeps_codings: bool,
@@ -58,11 +58,12 @@ pub struct Request<'a> {
 /// Where a response comes from.
 #[derive(Clone, Copy, Debug)]
 pub enum Source<'a> {
-    /// A GET for the cache, or an upload. Pass a part of a body as a 200 with the headers of the whole.
+    /// A GET for the cache, or an upload. Pass a partial body as a 200 with the headers of the
+    /// complete response.
     Get,
     /// A 304, a matching response to HEAD or a further part, merged into a cached head.
     Update(&'a Update),
-    /// A POST whose response stands for a GET (RFC 9110 §9.3.3).
+    /// A POST whose response is valid for a GET (RFC 9110 §9.3.3).
     Post,
     /// A GET or HEAD that was forwarded unchanged for one client. It creates no entry.
     Pass,
@@ -117,10 +118,10 @@ impl Draft {
 pub struct Verdict {
     /// The head to cache and to share with waiting requests, or why the response is for its own client only.
     pub new: Result<Draft, NotStorable>,
-    /// A response that no request could reuse may still be kept for an outage.
+    /// A response that no request could reuse may still be cached for an outage.
     pub last_resort: Option<Box<Storable>>,
     /// What it means for the responses that are cached already.
-    pub old: Finding,
+    pub old: UrlFinding,
     /// The headers that `private="..."` and `no-cache="..."` name. Only the client of the request gets them.
     pub personal_headers: Option<Box<HeaderMap>>,
 }
@@ -131,20 +132,20 @@ pub fn judge(
     source: Source<'_>,
     response: &ResponseView<'_>,
     policy: &Policy,
-    times: &Exchange,
+    times: &ExchangeTimes,
 ) -> Verdict {
-    let governing = Governing::of(response.headers, policy);
-    let candidate = Candidate { request, source, response, governing: &governing, policy, times };
+    let effective = EffectiveDirectives::from_headers(response.headers, policy);
+    let candidate = Candidate { request, source, response, effective: &effective, policy, times };
     let mut last_resort = None;
     let new = candidate.build_head().and_then(|mut head| {
-        let Err(why) = head.check_reusable(&governing.directives) else {
+        let Err(why) = head.check_reusable(&effective.directives) else {
             return candidate.check_sharing(head);
         };
         if matches!(why, NotStorable::NoLifetime | NotStorable::NoValidator) {
-            head.bind_to_validation();
+            head.require_validation();
             match source {
                 Source::ErrorPage => return candidate.check_sharing(head),
-                Source::Get if policy.ruled.last_resort.is_some() => {
+                Source::Get if policy.overrides.last_resort.is_some() => {
                     let copy = candidate.check_sharing(head).ok();
                     let copy = copy.filter(|copy| copy.has_last_resort());
                     last_resort =
@@ -160,10 +161,10 @@ pub fn judge(
         Err(why)
     });
     Verdict {
-        old: Finding::classify(response, &governing.directives, new.is_ok(), times),
+        old: UrlFinding::classify(response, &effective.directives, new.is_ok(), times),
         new,
         last_resort,
-        personal_headers: collect_personal_headers(response.headers, &governing.directives),
+        personal_headers: collect_personal_headers(response.headers, &effective.directives),
     }
 }
 
@@ -171,15 +172,15 @@ struct Candidate<'a> {
     request: &'a Request<'a>,
     source: Source<'a>,
     response: &'a ResponseView<'a>,
-    governing: &'a Governing,
+    effective: &'a EffectiveDirectives,
     policy: &'a Policy,
-    times: &'a Exchange,
+    times: &'a ExchangeTimes,
 }
 
 impl Candidate<'_> {
     /// Applies the rules of HTTP (§3).
     fn build_head(&self) -> Result<DraftHead, NotStorable> {
-        let Self { request, response, governing, policy, times, .. } = *self;
+        let Self { request, response, effective, policy, times, .. } = *self;
         let update = match self.source {
             Source::Pass => return Err(NotStorable::Method),
             Source::Update(update) => Some(update),
@@ -188,33 +189,34 @@ impl Candidate<'_> {
         // An update keeps the encoding of the cached body.
         if request.keeps_codings
             && update.is_none()
-            && !is_told_apart(request.headers, response.headers)
+            && !has_keyed_codings(request.headers, response.headers)
         {
             return Err(NotStorable::Coding);
         }
         let authorized = update.is_some_and(|update| update.was_authorized)
             || has_header(request.headers, &AUTHORIZATION) && !request.has_site_authorization;
-        storable::permitted(request.headers, authorized, response, &governing.directives, policy)?;
+        storable::check_storable(request.headers, authorized, response, &effective.directives, policy)?;
         let vary = match update {
             Some(update) => update.vary.clone(),
-            None => Vary::of(request.headers, response.headers, policy.language),
+            None => Vary::from_headers(request.headers, response.headers, policy.language),
         };
         let vary = vary.map_err(|VaryAny| NotStorable::VaryAny)?;
-        let from = Provenance { vary, authorized };
-        Ok(DraftHead::from_response(response, governing, from, policy, times))
+        let info = RequestInfo { vary, authorized };
+        Ok(DraftHead::from_response(response, effective, info, policy, times))
     }
 
-    /// Applies what HTTP leaves open: applications send personal pages without any caching header.
+    /// Applies checks beyond HTTP, because applications send personal pages without any caching
+    /// header.
     fn check_sharing(&self, mut head: DraftHead) -> Result<Draft, NotStorable> {
         let Self { request, source, response, policy, times, .. } = *self;
-        if let Some(refusal) = request.identity.find_refusal()
+        if let Some(reason) = request.identity.find_rejection()
             && (!policy.store_with_identity || self.is_shared_by_default(&head))
         {
-            return Err(refusal);
+            return Err(reason);
         }
         let is_fresh = || !head.no_cache && head.ttl(times.received) > 0;
         let is_useful = match source {
-            Source::Post => head.lifetime_from.is_explicit() && is_fresh(),
+            Source::Post => head.lifetime_source.is_explicit() && is_fresh(),
             Source::CacheApi => is_fresh(), // it cannot be revalidated
             Source::Get | Source::Update(_) | Source::Pass | Source::ErrorPage => true,
         };
@@ -231,14 +233,14 @@ impl Candidate<'_> {
         Ok(Storable(head))
     }
 
-    /// Whether other clients would get the response although nothing in it says that they may.
+    /// Whether other clients would get the response although none of its headers allows that.
     fn is_shared_by_default(&self, head: &DraftHead) -> bool {
-        match head.lifetime_from {
+        match head.lifetime_source {
             LifetimeSource::Rule => false,
             LifetimeSource::Default | LifetimeSource::Negative => true,
             LifetimeSource::Heuristic => matches!(self.source, Source::CacheApi),
             // It is revalidated for each request, but may still replace an error.
-            LifetimeSource::Unsaid => {
+            LifetimeSource::Unspecified => {
                 !head.stale_if_error.max(head.stale_if_disconnected).get().is_zero()
                     && !head.vary.covers(self.request.identity)
             }
@@ -258,15 +260,15 @@ impl Candidate<'_> {
     /// Marks a public response as a last-resort copy, if a rule wants those.
     fn allow_last_resort(&self, head: &mut DraftHead) -> Result<(), NotStorable> {
         let Self { request: Request { identity, .. }, response, policy, .. } = *self;
-        let Some(limit) = policy.ruled.last_resort.filter(|limit| !limit.is_zero()) else {
+        let Some(limit) = policy.overrides.last_resort.filter(|limit| !limit.is_zero()) else {
             return Ok(());
         };
         // `Cache-Control` applies here even if a rule or `CDN-Cache-Control` overrides it for caching.
-        let directives = CacheControl::of(response.headers);
+        let directives = CacheControl::from_headers(response.headers);
         if matches!(self.source, Source::ErrorPage)
-            || !last_resort::is_kept_status(response.status)
+            || !last_resort::is_last_resort_status(response.status)
             || directives.no_store
-            || directives.private.is_everything()
+            || directives.private.is_unqualified()
             || has_header(response.headers, &SET_COOKIE)
             || head.authorized
             || identity.has_auth_user()
@@ -276,10 +278,10 @@ impl Candidate<'_> {
         let is_public = directives.public
             || directives.s_maxage.is_some()
             || matches!(self.source, Source::Update(update) if update.was_last_resort);
-        match identity.find_refusal().filter(|_| !is_public) {
+        match identity.find_rejection().filter(|_| !is_public) {
             None => head.last_resort = limit.into(),
             // It would replace the public copy, and never be a hit.
-            Some(refusal) if head.no_cache || head.lifetime.get().is_zero() => return Err(refusal),
+            Some(reason) if head.no_cache || head.lifetime.get().is_zero() => return Err(reason),
             Some(_) => {}
         }
         Ok(())
@@ -289,14 +291,14 @@ impl Candidate<'_> {
 fn varies_by_edge(response: &HeaderMap) -> bool {
     let lines = list_lines(response, &VARY).filter_map(|line| line.to_str().ok());
     let mut names = lines.flat_map(|line| line.split(','));
-    names.any(|name| WRITTEN_BY_EDGE.iter().any(|own| own.eq_ignore_ascii_case(name.trim())))
+    names.any(|name| WRITTEN_BY_EDGE.iter().any(|header| header.eq_ignore_ascii_case(name.trim())))
 }
 
 fn collect_personal_headers(
     response: &HeaderMap,
     directives: &CacheControl,
 ) -> Option<Box<HeaderMap>> {
-    let named = [directives.no_cache.fields(), directives.private.fields()];
+    let named = [directives.no_cache.headers(), directives.private.headers()];
     if named.iter().all(|names| names.is_empty()) {
         return None;
     }

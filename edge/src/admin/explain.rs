@@ -16,8 +16,8 @@ use meridian_control_wire::explain::{
 };
 use meridian_edge_rules::decide::{Decision, Forward, Lookup};
 use meridian_edge_rules::exchange::RequestView;
-use meridian_edge_rules::groups::{CACHE_GROUPS, groups};
-use meridian_edge_rules::time::{Now, Span};
+use meridian_edge_rules::groups::{CACHE_GROUPS, parse_groups};
+use meridian_edge_rules::time::{Now, CompactDuration};
 use serde_json::json;
 
 use crate::access_rules::describe::describe_layers;
@@ -151,7 +151,7 @@ fn predict_next_request(
         |decision: &str, forward: Option<&Forward<CacheObject>>, refreshes: bool| NextRequest {
             decision: decision.to_owned(),
             variant,
-            fwd: forward.filter(|_| !refreshes).map(|forward| forward.why.token().to_owned()),
+            fwd: forward.filter(|_| !refreshes).map(|forward| forward.reason.token().to_owned()),
             validates: forward.is_some_and(|forward| forward.validate.is_some())
                 && !is_signed(&probe.headers),
             refreshes,
@@ -189,9 +189,9 @@ fn explain_rules(site: &Site, client_rules: RuleSet, matched: RuleSet) -> Vec<Ma
 }
 
 fn applied_rules(site: &Site, stored: &CacheObject) -> Option<AppliedRules> {
-    stored.head().amended.as_ref().map(|amended| AppliedRules {
+    stored.head().edits.as_ref().map(|amended| AppliedRules {
         names: amended.rules.iter().map(ToString::to_string).collect(),
-        current: amended.set == site.rules.fingerprint(),
+        current: amended.rule_set == site.rules.fingerprint(),
     })
 }
 
@@ -209,7 +209,7 @@ fn explain_variant(
     let header_text =
         |name: &str| headers.get(name).and_then(|value| value.to_str().ok()).map(str::to_owned);
     let ttl = head.ttl(now);
-    let ends_in = |limit: Span| {
+    let ends_in = |limit: CompactDuration| {
         let limit = limit.get().min(site.policy.stale_max);
         if head.no_cache || stored.is_withdrawn() {
             0
@@ -235,7 +235,7 @@ fn explain_variant(
         vary: header_text("vary").unwrap_or_default(),
         fresh: ttl > 0,
         lifetime_seconds: head.lifetime.get().as_secs(),
-        lifetime_from: head.lifetime_from.token().to_owned(),
+        lifetime_from: head.lifetime_source.token().to_owned(),
         rules: applied_rules(site, stored),
         age_seconds: head.current_age(now).as_secs(),
         initial_age_seconds: initial_age,
@@ -323,7 +323,7 @@ fn list_matching_selectors(edge: &Edge, resource: &Resource<'_>, stored: &CacheO
     let site_tags = site_tags.filter(|selector| edge.epochs.newest_for_selector(*selector).latest() > 0);
     let tags = tags.iter().map(|tag| Selector::Tag(tag)).chain(site_tags);
     all.extend(tags.map(|selector| (selector, edge.epochs.newest_for_selector(selector))));
-    let groups = groups(&stored.head().headers.to_map(), &CACHE_GROUPS);
+    let groups = parse_groups(&stored.head().headers.to_map(), &CACHE_GROUPS);
     let Resource { site, host, .. } = *resource;
     let groups = groups.iter().map(|name| Selector::Group(Group { site, host, name }));
     all.extend(groups.map(|selector| (selector, edge.epochs.newest_for_selector(selector))));

@@ -17,9 +17,9 @@ use bytes::Bytes;
 use meridian_edge_disk::{FileRange, KeptBody};
 use meridian_edge_rules::coding::Coding;
 use meridian_edge_rules::groups::CACHE_GROUPS;
-use meridian_edge_rules::kept::KeptHead;
-use meridian_edge_rules::language::Reading;
-use meridian_edge_rules::partial::{ContentRange, Limits};
+use meridian_edge_rules::persisted::PersistedHead;
+use meridian_edge_rules::language::LanguagePolicy;
+use meridian_edge_rules::partial::{ContentRange, PartLimits};
 use meridian_edge_rules::ranges::ByteRange;
 use meridian_edge_rules::time::Now;
 use serde::{Deserialize, Deserializer, Serialize};
@@ -63,7 +63,7 @@ struct UrlRecord<'a> {
 
 #[derive(Debug, Serialize, Deserialize)]
 struct VariantRecord<'a> {
-    head: KeptHead,
+    head: PersistedHead,
     /// The headers for clients, as HTTP/1 lines.
     #[serde(borrow, deserialize_with = "borrow_bytes")]
     fields: Cow<'a, [u8]>,
@@ -129,7 +129,7 @@ fn encode_variant(
     bodies: &mut Vec<Vec<Bytes>>,
 ) -> Option<VariantRecord<'static>> {
     let head = stored.head();
-    let record = KeptHead::of(head).filter(|_| !stored.is_withdrawn())?;
+    let record = PersistedHead::from_head(head).filter(|_| !stored.is_withdrawn())?;
     let shape = match stored.body() {
         StoredBody::Parts(parts) => {
             bodies.extend(parts.ranges().map(|range| stored.body().slice(range).into()));
@@ -172,7 +172,7 @@ pub(super) struct RecordDecoder<'a> {
     pub(super) epochs: &'a Arc<Epochs>,
     /// The stamp of the record, mapped to this process's purge numbers.
     pub(super) stamp: u64,
-    pub(super) reading: Reading,
+    pub(super) reading: LanguagePolicy,
     pub(super) timestamp: Timestamp,
 }
 
@@ -214,7 +214,7 @@ impl RecordDecoder<'_> {
         } else {
             hash_labels(self.epochs, || self.key.resource(), &lines.surrogate(), &lines.to_map())
         };
-        let mut head = record.head.head(lines, self.reading, elapsed.unwrap_or_default(), now)?;
+        let mut head = record.head.restore(lines, self.reading, elapsed.unwrap_or_default(), now)?;
         if let Some(limit) = last_resort {
             head.last_resort = limit.into();
         }
@@ -256,7 +256,7 @@ impl RecordDecoder<'_> {
             BodyLayout::Sliced { .. } => return None,
             BodyLayout::Parts { length, ranges } => (*length, ranges),
         };
-        let limits = Limits { parts: ranges.len(), bytes: u64::MAX };
+        let limits = PartLimits { parts: ranges.len(), bytes: u64::MAX };
         let mut all: Option<StoredBody> = None;
         for (first, last) in ranges {
             let content_range = ContentRange {
@@ -386,7 +386,7 @@ pub(super) mod tests {
         forms.bodies().insert(Coding::Br, EncodedBody { body: coded, length: 2, digest: 9 });
         let (of, content) = part(10, 19);
         let (more, rest) = part(50, 59);
-        let limits = Limits { parts: 9, bytes: 1_000 };
+        let limits = PartLimits { parts: 9, bytes: 1_000 };
         let parts = StoredBody::from_part(of, content).with_part(more, rest, limits).unwrap();
         let sliced = StoredBody::Sliced { len: 1 << 30, size: 1 << 20 };
         [

@@ -20,7 +20,7 @@ use http::{HeaderName, StatusCode};
 use http_body::{Body as HttpBody, Frame, SizeHint};
 use meridian_edge_access::limit::in_flight::Places;
 use meridian_edge_function::stream::BodyStream;
-use meridian_edge_rules::ranges::{ByteRange, Piece};
+use meridian_edge_rules::ranges::{ByteRange, BodySegment};
 
 use crate::collapse::shared_body::SharedBodyReader;
 use crate::downstream::connection::RequestGuard;
@@ -89,7 +89,7 @@ pub(crate) trait Segments: fmt::Debug + Send {
 }
 
 /// Gets ranges of the same body from another source.
-pub(crate) type FallbackSource = Box<dyn FnOnce(Vec<Piece>) -> Box<dyn Segments> + Send>;
+pub(crate) type FallbackSource = Box<dyn FnOnce(Vec<BodySegment>) -> Box<dyn Segments> + Send>;
 
 #[derive(Debug)]
 pub(crate) enum Segment {

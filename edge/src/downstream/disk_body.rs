@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use meridian_edge_disk::FileRange;
-use meridian_edge_rules::ranges::{ByteRange, Piece};
+use meridian_edge_rules::ranges::{ByteRange, BodySegment};
 use tokio::sync::oneshot;
 use tokio::time::{Sleep, sleep};
 
@@ -39,7 +39,7 @@ const MAX_WAIT: Duration = Duration::from_secs(5);
 pub(crate) struct DiskSegments {
     /// `None`: the file has just been dropped.
     file: Option<Arc<FileRange>>,
-    segments: VecDeque<Piece>,
+    segments: VecDeque<BodySegment>,
     pending: Option<PendingRead>,
     fallback: Option<FallbackSource>,
 }
@@ -59,24 +59,24 @@ impl fmt::Debug for DiskSegments {
 }
 
 /// Total length of the segments.
-fn total_length(segments: &VecDeque<Piece>) -> u64 {
-    let length = |segment: &Piece| match segment {
-        Piece::Head(text) | Piece::Tail(text) => text.len() as u64,
-        Piece::Body(range) => range.length(),
+fn total_length(segments: &VecDeque<BodySegment>) -> u64 {
+    let length = |segment: &BodySegment| match segment {
+        BodySegment::Head(text) | BodySegment::Tail(text) => text.len() as u64,
+        BodySegment::Body(range) => range.length(),
     };
     segments.iter().map(length).sum()
 }
 
 impl DiskSegments {
     /// Reads these segments of `body`. Also returns their total length.
-    pub(crate) fn new(body: &DiskBody, segments: impl IntoIterator<Item = Piece>) -> (u64, Self) {
-        let segments: VecDeque<Piece> = segments.into_iter().collect();
+    pub(crate) fn new(body: &DiskBody, segments: impl IntoIterator<Item = BodySegment>) -> (u64, Self) {
+        let segments: VecDeque<BodySegment> = segments.into_iter().collect();
         (total_length(&segments), Self { file: body.file(), segments, pending: None, fallback: None })
     }
 
     /// Starts reading the next chunk, if the next segment is a body range.
     fn read_ahead(&mut self) {
-        let Some(Piece::Body(range)) = self.segments.front_mut() else { return };
+        let Some(BodySegment::Body(range)) = self.segments.front_mut() else { return };
         let last = range.last.min((range.first / READ_SIZE + 1) * READ_SIZE - 1);
         let part = ByteRange { first: range.first, last };
         if last < range.last {
@@ -97,8 +97,8 @@ impl DiskSegments {
         let fallback = self.fallback.take().ok_or(BodyError::Incomplete)?;
         let mut rest = std::mem::take(&mut self.segments);
         match rest.front_mut() {
-            Some(Piece::Body(next)) if next.first == part.last + 1 => next.first = part.first,
-            _ => rest.push_front(Piece::Body(part)),
+            Some(BodySegment::Body(next)) if next.first == part.last + 1 => next.first = part.first,
+            _ => rest.push_front(BodySegment::Body(part)),
         }
         Ok(Segment::Nested(total_length(&rest), fallback(rest.into())))
     }
@@ -107,8 +107,8 @@ impl DiskSegments {
 impl Segments for DiskSegments {
     fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Segment, BodyError>>> {
         if self.pending.is_none() {
-            if let Some(Piece::Head(_) | Piece::Tail(_)) = self.segments.front()
-                && let Some(Piece::Head(text) | Piece::Tail(text)) = self.segments.pop_front()
+            if let Some(BodySegment::Head(_) | BodySegment::Tail(_)) = self.segments.front()
+                && let Some(BodySegment::Head(text) | BodySegment::Tail(text)) = self.segments.pop_front()
             {
                 return Poll::Ready(Some(Ok(Segment::InMemory([Bytes::from(text)].into()))));
             }
@@ -137,14 +137,14 @@ impl Segments for DiskSegments {
 }
 
 /// A response body with these segments of `body`.
-pub(crate) fn disk_ranges_body(body: &DiskBody, segments: impl IntoIterator<Item = Piece>) -> Body {
+pub(crate) fn disk_ranges_body(body: &DiskBody, segments: impl IntoIterator<Item = BodySegment>) -> Body {
     let (length, parts) = DiskSegments::new(body, segments);
     Body::from_segments(length, Box::new(parts))
 }
 
 /// A response body with all of `body`.
 pub(crate) fn full_disk_body(body: &DiskBody) -> Body {
-    disk_ranges_body(body, [Piece::Body(body.full_range())])
+    disk_ranges_body(body, [BodySegment::Body(body.full_range())])
 }
 
 /// The unsent rest of a body that the kernel sends from its file.

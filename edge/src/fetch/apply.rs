@@ -1,9 +1,9 @@
 //! Judges an upstream response, and applies the verdict to what is cached already.
 
 use http::HeaderMap;
-use meridian_edge_rules::exchange::{Exchange, ResponseView};
+use meridian_edge_rules::exchange::{ExchangeTimes, ResponseView};
 use meridian_edge_rules::storable::NotStorable;
-use meridian_edge_rules::verdict::{Draft, Finding, Source, Storable, Verdict};
+use meridian_edge_rules::verdict::{Draft, UrlFinding, Source, Storable, Verdict};
 
 use crate::fetch::recheck::start_recheck;
 use crate::fetch::task::Fetch;
@@ -27,7 +27,7 @@ impl Fetch {
         &self,
         source: Source<'_>,
         response: &ResponseView<'_>,
-        times: &Exchange,
+        times: &ExchangeTimes,
     ) -> Verdict {
         self.context.site_request().judge(source, response, times)
     }
@@ -67,7 +67,7 @@ pub(crate) fn apply_uncached(
     source: Source<'_>,
     response: &ResponseView<'_>,
     fill: Option<ShieldFill>,
-    times: &Exchange,
+    times: &ExchangeTimes,
 ) {
     let verdict = context.site_request().judge(source, response, times);
     apply_finding(context, key, ticket, &verdict.old, fill, None);
@@ -79,7 +79,7 @@ pub(super) fn apply_finding(
     context: &RequestContext,
     key: &CacheKey,
     ticket: &Ticket,
-    finding: &Finding,
+    finding: &UrlFinding,
     fill: Option<ShieldFill>,
     replaced_for: Option<&HeaderMap>,
 ) {

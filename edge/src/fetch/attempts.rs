@@ -14,8 +14,8 @@ use http::response::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, Version, header};
 use meridian_control_node::traces::span::Span;
 use meridian_control_wire::cursor::Cursor;
-use meridian_edge_rules::derived::known_as;
-use meridian_edge_rules::exchange::Exchange;
+use meridian_edge_rules::derived::find_client_tag;
+use meridian_edge_rules::exchange::ExchangeTimes;
 use meridian_edge_rules::hop_by_hop::remove_hop_by_hop;
 use meridian_edge_rules::time::Now;
 use meridian_edge_rules::validate::Validators;
@@ -66,15 +66,15 @@ pub(crate) struct UpstreamResponse {
     pub(crate) upstream: Arc<Upstream>,
 }
 
-/// Extension of a response from an unknown proxy: see [`Exchange::is_age_sure`].
+/// Extension of a response from an unknown proxy: see [`ExchangeTimes::is_age_reliable`].
 #[derive(Debug, Clone, Copy)]
 struct UncertainAge;
 
 impl UpstreamResponse {
     /// The times of the exchange.
-    pub(crate) fn times(&self, sent: Now, received: Now) -> Exchange {
-        let is_age_sure = self.response.extensions().get::<UncertainAge>().is_none();
-        Exchange { sent, received, is_age_sure }
+    pub(crate) fn times(&self, sent: Now, received: Now) -> ExchangeTimes {
+        let is_age_reliable = self.response.extensions().get::<UncertainAge>().is_none();
+        ExchangeTimes { sent, received, is_age_reliable }
     }
 }
 
@@ -460,8 +460,8 @@ impl<'a> Attempts<'a> {
     fn restore_etag(&self, head: &mut Parts) {
         if head.status == StatusCode::NOT_MODIFIED
             && matches!(self.purpose, Purpose::Pass)
-            && let Some(tag) = Validators::of(&head.headers).etag
-            && let Some(client_tag) = known_as(&self.client.headers, &tag)
+            && let Some(tag) = Validators::from_headers(&head.headers).etag
+            && let Some(client_tag) = find_client_tag(&self.client.headers, &tag)
         {
             head.headers.insert(header::ETAG, client_tag.to_value());
         }

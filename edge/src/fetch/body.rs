@@ -10,7 +10,7 @@ use http::header;
 use http_body::{Body as _, Frame};
 use http_body_util::BodyExt;
 use meridian_control_node::http1::writer::has_content_length;
-use meridian_edge_rules::exchange::Exchange;
+use meridian_edge_rules::exchange::ExchangeTimes;
 use meridian_edge_rules::verdict::Storable;
 use tokio::time::timeout;
 use tracing::debug;
@@ -45,7 +45,7 @@ impl Fetch {
         upstream: &Upstream,
         mut head: Storable,
         body: UpstreamBody,
-        times: &Exchange,
+        times: &ExchangeTimes,
     ) {
         let Self { context: RequestContext { core, site, .. }, key, leader, .. } = self;
         core.edge.collapse.clear_uncacheable(key);
@@ -75,13 +75,13 @@ impl Fetch {
         upstream: &Upstream,
         mut head: Storable,
         mut body: UpstreamBody,
-        times: &Exchange,
+        times: &ExchangeTimes,
     ) {
         let Self { context: RequestContext { core, site, .. }, key, leader, .. } = self;
         let edge = &core.edge;
         // Without a TTL and a validator it is only kept in case of an outage; cameras and logs send `no-cache`.
         if let UpstreamBody::Arriving(transfer) = &mut body
-            && (head.ttl(times.received) > 0 || head.validators.conditions().next().is_some())
+            && (head.ttl(times.received) > 0 || head.validators.conditional_headers().next().is_some())
         {
             transfer.expect_end(upstream, &head.headers);
         }

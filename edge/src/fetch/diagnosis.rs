@@ -7,7 +7,7 @@ use std::sync::Arc;
 use http::{HeaderMap, Response, header};
 use meridian_control_wire::traffic::{Cause, OTHER_NAME, PARAMETER, SET_COOKIE, UNCHANGED};
 use meridian_edge_rules::decide::{Forward, Fwd};
-use meridian_edge_rules::exchange::{Exchange, ResponseView};
+use meridian_edge_rules::exchange::{ExchangeTimes, ResponseView};
 use meridian_edge_rules::storable::NotStorable;
 use meridian_edge_rules::stored::StoredHead;
 
@@ -32,7 +32,7 @@ const MAX_COOKIES: usize = 4;
 /// the new one is cached.
 pub(super) fn record_removal(context: &RequestContext, key: &CacheKey, forward: &Forward<CacheObject>) {
     let store = &context.core.edge.store;
-    let miss = match (forward.why, forward.validate.as_ref().or(forward.stale.as_ref())) {
+    let miss = match (forward.reason, forward.validate.as_ref().or(forward.stale.as_ref())) {
         (Fwd::UriMiss | Fwd::Miss, None) => match store.removal_cause(key.as_str()) {
             Some(RemovalCause::Evicted) => MissDetail::new(Cause::Evicted, ""),
             Some(RemovalCause::Purged) => MissDetail::new(Cause::Purged, ""),
@@ -99,7 +99,7 @@ pub(super) fn examine_unstored(
     key: &CacheKey,
     reason: NotStoredReason,
     response: &mut Response<UpstreamBody>,
-    times: &Exchange,
+    times: &ExchangeTimes,
 ) {
     let RequestContext { site, client, .. } = context;
     let is_anonymous = || context.identity().is_empty();

@@ -11,7 +11,7 @@ use http::{HeaderMap, Method, StatusCode};
 use meridian_edge_rules::decide::Decision;
 use meridian_edge_rules::exchange::RequestView;
 use meridian_edge_rules::partial::if_range;
-use meridian_edge_rules::ranges::Ranges;
+use meridian_edge_rules::ranges::RangeSelection;
 use meridian_edge_rules::validate::Precondition;
 use tokio::time::timeout;
 
@@ -184,8 +184,8 @@ pub(crate) fn find_unread_prefix(
     let StoredBody::Disk(body) = selected.body else { return None };
     let has_ranges = selected.allows_ranges && selected.head.status == StatusCode::OK;
     let part = match respond::requested_ranges(request, &selected.head, body.len()) {
-        Ranges::One(range) if has_ranges => range,
-        Ranges::Several(ranges) if has_ranges => *ranges.first()?,
+        RangeSelection::Single(range) if has_ranges => range,
+        RangeSelection::Multiple(ranges) if has_ranges => *ranges.first()?,
         _ => body.full_range(),
     };
     // As in `after_disk`.

@@ -4,7 +4,7 @@ use http::HeaderMap;
 use http::header::COOKIE;
 use meridian_edge_rules::decide::{Decision, Forward};
 use meridian_edge_rules::exchange::RequestView;
-use meridian_edge_rules::fallback::Failure;
+use meridian_edge_rules::fallback::FallbackCause;
 
 use crate::site::evaluate;
 use crate::site::fallback::Fallback;
@@ -17,11 +17,11 @@ pub(crate) fn find_fallback(
     context: &RequestContext,
     key: &CacheKey,
     forward: &Forward<CacheObject>,
-    failure: Failure,
+    failure: FallbackCause,
 ) -> Option<Fallback> {
     let RequestContext { site, client, .. } = context;
     find_own_variant(context, key, forward, failure).or_else(|| {
-        if failure == Failure::Slow
+        if failure == FallbackCause::Slow
             || !site.rules.has_last_resort(client.matched)
             || !client.headers.contains_key(COOKIE)
         {
@@ -29,7 +29,7 @@ pub(crate) fn find_fallback(
         }
         let mut anonymous = client.headers.clone();
         anonymous.remove(COOKIE);
-        check_fallback(context, &look_up(context, key, &anonymous)?, Failure::OfOtherVariant)
+        check_fallback(context, &look_up(context, key, &anonymous)?, FallbackCause::OtherVariant)
     })
 }
 
@@ -39,7 +39,7 @@ pub(crate) fn has_stale_fallback(
     key: &CacheKey,
     forward: &Forward<CacheObject>,
 ) -> bool {
-    let fallback = find_own_variant(context, key, forward, Failure::Disconnected);
+    let fallback = find_own_variant(context, key, forward, FallbackCause::Disconnected);
     fallback.is_some_and(|fallback| !fallback.is_last_resort())
 }
 
@@ -47,7 +47,7 @@ fn find_own_variant(
     context: &RequestContext,
     key: &CacheKey,
     forward: &Forward<CacheObject>,
-    failure: Failure,
+    failure: FallbackCause,
 ) -> Option<Fallback> {
     let found_before = forward.stale.as_ref()?;
     if context.client.ticket().is_void() {
@@ -69,7 +69,7 @@ fn look_up(context: &RequestContext, key: &CacheKey, headers: &HeaderMap) -> Opt
     }
 }
 
-fn check_fallback(context: &RequestContext, stored: &CacheObject, failure: Failure) -> Option<Fallback> {
+fn check_fallback(context: &RequestContext, stored: &CacheObject, failure: FallbackCause) -> Option<Fallback> {
     let RequestContext { core, site, client, .. } = context;
     Fallback::check(site, client.matched, &core.edge.store, stored, failure, core.now())
 }

@@ -12,7 +12,7 @@ use std::time::Duration;
 use http::{HeaderValue, Response, header};
 use http_body::Body as _;
 use meridian_edge_rules::cache_status::CacheStatus;
-use meridian_edge_rules::exchange::{Exchange, RequestView};
+use meridian_edge_rules::exchange::{ExchangeTimes, RequestView};
 use meridian_edge_rules::verdict::Storable;
 
 use crate::collapse::{LeaderGuard, FetchPurpose};
@@ -39,7 +39,7 @@ pub(super) fn take_copy(
     task: &Fetch,
     head: Storable,
     response: &mut Response<UpstreamBody>,
-    times: &Exchange,
+    times: &ExchangeTimes,
 ) {
     let Fetch { context, key, leader, .. } = task;
     let RequestContext { core, client, .. } = context;
@@ -67,7 +67,7 @@ pub(crate) fn store_when_read(
     leader: &LeaderGuard,
     mut head: Storable,
     body: &mut UpstreamBody,
-    times: &Exchange,
+    times: &ExchangeTimes,
 ) {
     let edge = &context.core.edge;
     let max = MAX_LAST_RESORT_SIZE.min(edge.settings().cache.max_body.get());

@@ -12,7 +12,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use http::header::{HeaderMap, HeaderValue, USER_AGENT};
 use http::{Response, StatusCode};
-use meridian_edge_rules::exchange::{Exchange, ResponseView};
+use meridian_edge_rules::exchange::{ExchangeTimes, ResponseView};
 use meridian_edge_rules::identity::is_credential_header;
 use meridian_edge_rules::verdict::Source;
 
@@ -113,7 +113,7 @@ async fn recheck(context: &RequestContext, key: &CacheKey, first: LeaderGuard) -
 fn is_public(
     context: &RequestContext,
     response: &Response<UpstreamBody>,
-    times: &Exchange,
+    times: &ExchangeTimes,
 ) -> bool {
     let view = ResponseView { status: response.status(), headers: response.headers() };
     let verdict = context.site_request().judge(Source::Get, &view, times);

@@ -10,8 +10,8 @@ use std::borrow::Cow;
 use http::header::{self, HeaderName};
 use http::{HeaderMap, HeaderValue, Method};
 use meridian_control_node::trailers::TE_PACKED;
-use meridian_edge_rules::derived::{in_own_tags, names_derived};
-use meridian_edge_rules::dictionary::names_dictionary;
+use meridian_edge_rules::derived::{restore_origin_tags, has_derived_tag};
+use meridian_edge_rules::dictionary::is_dictionary_header;
 use meridian_edge_rules::forwarded::{Hop, write_list};
 use meridian_edge_rules::hop_by_hop::max_forwards;
 use meridian_edge_rules::lookup::has_header;
@@ -122,14 +122,14 @@ pub(crate) fn build_request_head<'a>(
     }
     match purpose {
         Purpose::Pass | Purpose::Upgrade(_) | Purpose::Store => {}
-        Purpose::Validate(validators) => headers.extend(validators.conditions()),
+        Purpose::Validate(validators) => headers.extend(validators.conditional_headers()),
         Purpose::Part(range, condition) => {
             match condition {
                 Condition::Always => {}
                 Condition::IfUnchanged(validators, _) => {
                     headers.extend(if_range(validators).map(|same| (header::IF_RANGE, same)));
                 }
-                Condition::IfChanged(validators) => headers.extend(validators.conditions()),
+                Condition::IfChanged(validators) => headers.extend(validators.conditional_headers()),
             }
             headers.push(&header::RANGE, range);
         }
@@ -172,7 +172,7 @@ fn copy_headers(
     }
     if sets_codings {
         // In the same encodings that are used to judge `Vary`.
-        let codings = Codings::of(&client.headers).token();
+        let codings = Codings::from_request(&client.headers).token();
         headers.push_with("accept-encoding", |into| into.extend(codings.as_bytes()));
     }
 }
@@ -187,24 +187,24 @@ fn is_replaced_by_edge(name: &HeaderName) -> bool {
 /// Whether to omit a header for a shared response: it could change the response, or refers to the
 /// client's own copy.
 fn is_omitted_if_shared(name: &HeaderName) -> bool {
-    is_range_or_condition(name) || is_override(name.as_str()) || names_dictionary(name)
+    is_range_or_condition(name) || is_override(name.as_str()) || is_dictionary_header(name)
 }
 
 /// Replaces the tags of encodings that edges created by the origin's own tags. The origin has no
 /// ranges of these encodings, so a client that wants to continue one gets the whole response with
 /// `If-Range`, and 412 with `If-Match`.
 fn restore_origin_etags(headers: &mut RequestHeaderLines, method: &Method, client: &HeaderMap) {
-    let drops_range = names_derived(client, &header::IF_RANGE);
+    let drops_range = has_derived_tag(client, &header::IF_RANGE);
     if drops_range {
         headers.remove(&header::IF_RANGE);
         headers.remove(&header::RANGE);
     }
-    if let Some(tags) = in_own_tags(client, &header::IF_MATCH)
+    if let Some(tags) = restore_origin_tags(client, &header::IF_MATCH)
         && (drops_range || !has_range_condition(method, client))
     {
         headers.set(&header::IF_MATCH, &tags);
     }
-    if let Some(tags) = in_own_tags(client, &header::IF_NONE_MATCH) {
+    if let Some(tags) = restore_origin_tags(client, &header::IF_NONE_MATCH) {
         headers.set(&header::IF_NONE_MATCH, &tags);
     }
 }

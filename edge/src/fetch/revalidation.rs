@@ -2,7 +2,7 @@
 //! then judged like a full response.
 
 use http::{HeaderMap, Response};
-use meridian_edge_rules::exchange::Exchange;
+use meridian_edge_rules::exchange::ExchangeTimes;
 use meridian_edge_rules::stored::StoredHead;
 use meridian_edge_rules::update::Update;
 use meridian_edge_rules::validate::Validators;
@@ -35,7 +35,7 @@ pub(crate) fn merge_headers(
     newer: &HeaderMap,
 ) -> Update {
     let mut old = unpack_head(stored.head());
-    old.unamend();
+    old.undo_edits();
     old.headers.extend(stored.surrogate());
     Update::merge(&old, &context.client.headers, newer, context.site.policy.language)
 }
@@ -47,7 +47,7 @@ impl Fetch {
         stored: &CacheObject,
         headers: &HeaderMap,
         fill: Option<ShieldFill>,
-        times: &Exchange,
+        times: &ExchangeTimes,
     ) {
         let Self { context, key, forward, leader } = self;
         let RequestContext { core, client, .. } = context;
@@ -80,7 +80,7 @@ impl Fetch {
         let entry = renew_entry(context, key, head, stored, leader.flight.fill_stamp(), times);
         let renewed = core.edge.store.commit(leader.flight.ticket(), entry, &client.headers);
         core.edge.collapse.clear_uncacheable(key);
-        diagnosis::record_unchanged(context, forward.why);
+        diagnosis::record_unchanged(context, forward.reason);
         leader.flight.complete(FetchResult::Validated(renewed));
     }
 
@@ -90,11 +90,11 @@ impl Fetch {
         confirmed: &CacheObject,
         headers: &HeaderMap,
         fill: Option<ShieldFill>,
-        times: &Exchange,
+        times: &ExchangeTimes,
     ) {
         let Self { context, key, leader, .. } = self;
         let (store, request) = (&context.core.edge.store, &context.client.headers);
-        let Some(tag) = Validators::of(headers).etag else { return };
+        let Some(tag) = Validators::from_headers(headers).etag else { return };
         for other in store.list_usable(key, times.received) {
             let head = other.head();
             if head.vary == confirmed.head().vary
@@ -122,7 +122,7 @@ pub(crate) fn refresh_by_head<B>(
     key: &CacheKey,
     matched: RuleSet,
     response: &Response<B>,
-    times: &Exchange,
+    times: &ExchangeTimes,
 ) -> bool {
     let RequestContext { core, client, .. } = context;
     let (store, fill) = (&core.edge.store, ShieldFill::from_response(response));
@@ -159,7 +159,7 @@ fn renew_entry(
     mut head: Storable,
     old: &CacheObject,
     stamp: u64,
-    times: &Exchange,
+    times: &ExchangeTimes,
 ) -> NewEntry {
     let Renewal { surrogate, encodings, mark } =
         Renewal::prepare(context, key, &mut head, old, stamp, times);
@@ -181,7 +181,7 @@ impl Renewal {
         head: &mut StoredHead,
         old: &CacheObject,
         stamp: u64,
-        times: &Exchange,
+        times: &ExchangeTimes,
     ) -> Self {
         let RequestContext { core, site, .. } = context;
         let surrogate = prepare_head(site, head, times);

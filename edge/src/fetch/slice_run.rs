@@ -11,7 +11,7 @@ use http::header::{ACCEPT_RANGES, TRAILER};
 use http::{HeaderMap, HeaderValue, StatusCode};
 use http_body::Body as _;
 use http_body_util::BodyExt as _;
-use meridian_edge_rules::exchange::Exchange;
+use meridian_edge_rules::exchange::ExchangeTimes;
 use meridian_edge_rules::groups::CACHE_GROUPS;
 use meridian_edge_rules::partial::if_range;
 use meridian_edge_rules::stored::StoredHead;
@@ -93,7 +93,7 @@ impl Fetch {
         mut head: Storable,
         length: u64,
         first: SlicedBody,
-        times: &Exchange,
+        times: &ExchangeTimes,
     ) {
         let Self { context, key, leader, .. } = self;
         let RequestContext { core, site, client, .. } = context;

@@ -2,7 +2,7 @@
 
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use meridian_control_node::http1::writer::set_content_length;
-use meridian_edge_rules::exchange::Exchange;
+use meridian_edge_rules::exchange::ExchangeTimes;
 use meridian_edge_rules::lookup::has_header;
 use meridian_edge_rules::stored::StoredHead;
 use meridian_edge_rules::targeted::SURROGATE_CONTROL;
@@ -35,7 +35,7 @@ pub(super) fn list_surrogate_headers(
 }
 
 /// Prepares a head for caching, and returns its surrogate headers, which are not for clients.
-pub(crate) fn prepare_head(site: &Site, head: &mut StoredHead, times: &Exchange) -> HeaderMap {
+pub(crate) fn prepare_head(site: &Site, head: &mut StoredHead, times: &ExchangeTimes) -> HeaderMap {
     let mut surrogate = HeaderMap::new();
     let kinds = HeaderKinds::classify(&head.headers);
     for name in list_surrogate_headers(site, kinds) {

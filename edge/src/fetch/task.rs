@@ -6,7 +6,7 @@
 use http::header::{LAST_MODIFIED, RANGE};
 use http::{Method, Response, StatusCode};
 use meridian_edge_rules::decide::Forward;
-use meridian_edge_rules::exchange::Exchange;
+use meridian_edge_rules::exchange::ExchangeTimes;
 
 use crate::collapse::LeaderGuard;
 use crate::collapse::flight::FetchResult;
@@ -38,7 +38,7 @@ pub(crate) struct ReceivedHead<'t> {
     pub(crate) reply: UpstreamResponse,
     /// The stored response whose validators were sent.
     pub(crate) validated: Option<&'t CacheObject>,
-    pub(crate) times: Exchange,
+    pub(crate) times: ExchangeTimes,
 }
 
 impl Fetch {
@@ -76,7 +76,7 @@ impl Fetch {
         let mut reply = send(purpose(validated)).await;
         if let (Ok(UpstreamResponse { response, .. }), Some(stored)) = (&reply, validated)
             && response.status() == StatusCode::NOT_MODIFIED
-            && !stored.head().validators.confirmed_by(response.headers())
+            && !stored.head().validators.is_confirmed_by(response.headers())
         {
             validated = None;
             reply = send(purpose(None)).await;

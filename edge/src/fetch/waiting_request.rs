@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use http::{Response, StatusCode, header};
 use meridian_edge_rules::cache_status::CacheStatus;
 use meridian_edge_rules::decide::Forward;
-use meridian_edge_rules::fallback::Failure;
+use meridian_edge_rules::fallback::FallbackCause;
 use meridian_edge_rules::time::Now;
 use meridian_edge_rules::validate::has_range_condition;
 use tokio::time::{timeout, timeout_at};
@@ -105,7 +105,7 @@ impl Waiter<'_> {
     /// The result of `flight`. If the client's timeout expires first, returns a stale response or a
     /// timeout error. The fetch continues.
     pub(crate) async fn wait_for_result(&self, flight: &Flight) -> Result<FetchResult, Response<Body>> {
-        let has_stale = || self.find_fallback(Failure::Slow).is_some();
+        let has_stale = || self.find_fallback(FallbackCause::Slow).is_some();
         if let Some(stale_after) =
             self.context.site.resilience.serve_stale_after.filter(|_| has_stale())
         {
@@ -116,7 +116,7 @@ impl Waiter<'_> {
                 Some(None) => INCOMPLETE,
                 None => SLOW,
             };
-            if let Some(stale) = self.serve_fallback(Failure::Slow, None, Some(reason)) {
+            if let Some(stale) = self.serve_fallback(FallbackCause::Slow, None, Some(reason)) {
                 return Err(stale);
             }
         }
@@ -172,7 +172,7 @@ impl Waiter<'_> {
             if let Some(output) = self.with_stale_timeout(stale_after, since, sending.as_mut()).await {
                 return Ok(output);
             }
-            if let Some(stale) = self.serve_fallback(Failure::Slow, None, Some(SLOW)) {
+            if let Some(stale) = self.serve_fallback(FallbackCause::Slow, None, Some(SLOW)) {
                 return Err(stale);
             }
         }
@@ -183,7 +183,7 @@ impl Waiter<'_> {
     pub(crate) fn stale_for_error(&self, error: &FetchError) -> Option<Response<Body>> {
         let is_open = matches!(*error, FetchError::DestinationUnavailable { .. });
         let detail = if is_open { BREAKER_OPEN } else { error.token() };
-        self.serve_fallback(Failure::Disconnected, None, Some(detail))
+        self.serve_fallback(FallbackCause::Disconnected, None, Some(detail))
     }
 
     /// The stale response that may replace a response with this status.
@@ -191,7 +191,7 @@ impl Waiter<'_> {
         if !status.is_server_error() {
             return None;
         }
-        self.serve_fallback(Failure::ServerError, Some(status), None)
+        self.serve_fallback(FallbackCause::ServerError, Some(status), None)
     }
 
     /// The response for this request; `None` if the result is not for it.
@@ -332,7 +332,7 @@ impl Waiter<'_> {
 
     fn cache_status(&self) -> CacheStatus<'_> {
         CacheStatus {
-            fwd: Some(self.forward.why),
+            fwd: Some(self.forward.reason),
             collapsed: !self.is_leader,
             detail: self.lag_policy.detail(),
             ..self.context.site.cache_status(&self.context.core.edge.name, Some(self.key.as_str()))
@@ -342,7 +342,7 @@ impl Waiter<'_> {
     fn finish_response(&self, mut response: Response<Body>) -> Response<Body> {
         self.context.rewrite_shared_links(&mut response);
         let outcome =
-            if self.is_leader { Outcome::Forwarded(self.forward.why) } else { Outcome::Collapsed };
+            if self.is_leader { Outcome::Forwarded(self.forward.reason) } else { Outcome::Collapsed };
         self.context.count_response(outcome, response)
     }
 
@@ -377,14 +377,14 @@ impl Waiter<'_> {
     }
 
     /// The cached response that may replace `failure`, if it has all that the request needs.
-    fn find_fallback(&self, failure: Failure) -> Option<Fallback> {
+    fn find_fallback(&self, failure: FallbackCause) -> Option<Fallback> {
         let fallback = find_fallback(self.context, self.key, self.forward, failure)?;
         respond::can_satisfy(&self.context.view(), fallback.stored()).then_some(fallback)
     }
 
     fn serve_fallback(
         &self,
-        failure: Failure,
+        failure: FallbackCause,
         code: Option<StatusCode>,
         detail: Option<&str>,
     ) -> Option<Response<Body>> {

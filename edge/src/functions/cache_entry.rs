@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use http::header::{ACCEPT_ENCODING, AGE, HeaderMap};
 use meridian_edge_rules::hop_by_hop::remove_hop_by_hop;
-use meridian_edge_rules::policy::{Policy, Ruled};
+use meridian_edge_rules::policy::{Policy, RuleOverrides};
 use meridian_edge_rules::storable::NotStorable;
 
 use crate::upstream::shield_protocol::remove_internal;
@@ -42,7 +42,7 @@ pub(crate) fn build_entry_policy(site_policy: &Policy, bypass: bool) -> Policy {
         default_lifetime: site_policy.default_lifetime.or(Some(DEFAULT_TTL)),
         store_set_cookie: false,
         // The disk does not keep the tags that an entry inherits.
-        ruled: Ruled { bypass, memory_only: true, ..Ruled::default() },
+        overrides: RuleOverrides { bypass, memory_only: true, ..RuleOverrides::default() },
         ..site_policy.clone()
     }
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use http::{HeaderValue, Method, StatusCode};
 use meridian_control_wire::tag::canonical;
 use meridian_edge_function::call::Call;
-use meridian_edge_rules::policy::Ruled;
+use meridian_edge_rules::policy::RuleOverrides;
 use meridian_edge_rules::storable::NotStorable;
 use serde_json::{Map, Value};
 
@@ -108,7 +108,7 @@ impl CacheOptions {
     }
 
     /// Overrides the rules' settings for a response with this status.
-    pub(crate) fn apply(&self, status: StatusCode, overrides: &mut Ruled) {
+    pub(crate) fn apply(&self, status: StatusCode, overrides: &mut RuleOverrides) {
         overrides.memory_only |= self.has_own_credentials;
         match self.ttls.iter().find(|(range, _)| range.contains(&status.as_u16())) {
             Some((_, Some(ttl))) => overrides.lifetime = Some(*ttl),

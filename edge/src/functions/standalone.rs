@@ -7,7 +7,7 @@ use bytes::Bytes;
 use http::HeaderMap;
 use meridian_control_node::sys;
 use meridian_edge_function::call::{CacheAction, CacheCall, Call, CallBody, Reply};
-use meridian_edge_rules::exchange::{Exchange, ResponseView};
+use meridian_edge_rules::exchange::{ExchangeTimes, ResponseView};
 use meridian_edge_rules::identity::Identity;
 use meridian_edge_rules::policy::Policy;
 use meridian_edge_rules::stored::StoredHead;
@@ -78,7 +78,7 @@ fn build_entry_head(
         Request { headers: request, identity, keeps_codings: false, has_site_authorization: false };
     let headers = filter_entry_headers(reply.headers)?;
     let response = ResponseView { status: reply.status, headers: &headers };
-    let times = Exchange { sent: now, received: now, is_age_sure: false };
+    let times = ExchangeTimes { sent: now, received: now, is_age_reliable: false };
     let verdict = judge(&request, Source::CacheApi, &response, &policy, &times);
     let draft = verdict.new.map_err(|reason| explain_rejection(reason, &policy))?;
     Ok(draft.finish(|| headers).into_head())

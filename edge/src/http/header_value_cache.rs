@@ -13,7 +13,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use bytes::Bytes;
 use http::{HeaderValue, StatusCode};
 use meridian_edge_rules::cache_status::CacheStatus;
-use meridian_edge_rules::date::{PREFERRED, preferred};
+use meridian_edge_rules::date::{FIXDATE_LEN, format_unix_seconds};
 use meridian_edge_rules::decide::Fwd;
 
 /// Number of cached values; a new one replaces the old one in its slot.
@@ -60,7 +60,7 @@ impl ForwardStatus {
 
 thread_local! {
     /// Formatted dates, by Unix time.
-    static DATES: RefCell<[(u64, [u8; PREFERRED]); SLOTS]> =
+    static DATES: RefCell<[(u64, [u8; FIXDATE_LEN]); SLOTS]> =
         const { RefCell::new([(0, *b"Thu, 01 Jan 1970 00:00:00 GMT"); SLOTS]) };
     static AGES: RefCell<ValueCache> = const { RefCell::new(ValueCache::new()) };
     /// Values of `Cache-Status` for hits in memory and on disk, fetched responses and collapsed requests,
@@ -76,7 +76,7 @@ pub(crate) fn write_date(out: &mut Vec<u8>, seconds: u64) {
         let slot = usize::try_from(seconds).unwrap_or_default() % SLOTS;
         let (cached, text) = dates.get_mut(slot).expect("there are as many places as that");
         if *cached != seconds {
-            (*cached, *text) = (seconds, preferred(seconds));
+            (*cached, *text) = (seconds, format_unix_seconds(seconds));
         }
         out.extend_from_slice(text);
     });
@@ -84,7 +84,7 @@ pub(crate) fn write_date(out: &mut Vec<u8>, seconds: u64) {
 
 /// `Date`.
 pub(crate) fn date(now: SystemTime) -> HeaderValue {
-    let mut text = Vec::with_capacity(PREFERRED);
+    let mut text = Vec::with_capacity(FIXDATE_LEN);
     write_date(&mut text, now.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs());
     HeaderValue::from_maybe_shared(Bytes::from(text)).expect("a date is visible text")
 }
@@ -169,7 +169,7 @@ mod tests {
             assert_eq!(age(seconds), HeaderValue::from(seconds));
             let mut date = Vec::new();
             write_date(&mut date, seconds);
-            assert_eq!(date, preferred(seconds));
+            assert_eq!(date, format_unix_seconds(seconds));
         }
         for cache in ["fra-1", "nrt-1", "fra-1"] {
             let plain = CacheStatus { cache, hit: true, ttl: Some(5), ..CacheStatus::default() };

@@ -2,7 +2,7 @@
 //! if the edge has changed a header (AWS Signature V4, RFC 9421).
 
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
-use meridian_edge_rules::coding::is_usual;
+use meridian_edge_rules::coding::has_only_known_codings;
 use meridian_edge_rules::lookup::has_header;
 
 const SIGNATURE_INPUT: HeaderName = HeaderName::from_static("signature-input");
@@ -28,7 +28,7 @@ pub(crate) fn is_signed(request: &HeaderMap) -> bool {
 
 /// Whether `Accept-Encoding` must be forwarded unchanged, even though the response may be shared.
 pub(crate) fn must_keep_accept_encoding(request: &HeaderMap) -> bool {
-    has_credentials(request) && is_usual(request)
+    has_credentials(request) && has_only_known_codings(request)
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@ use std::str::from_utf8;
 
 use http::{HeaderMap, HeaderName, HeaderValue};
 use meridian_control_wire::tag::{NotATag, canonical};
-use meridian_edge_rules::groups::{CACHE_GROUPS, groups};
+use meridian_edge_rules::groups::{CACHE_GROUPS, parse_groups};
 
 use crate::purge::epochs::{Epochs, Tags};
 use crate::purge::selector::Resource;
@@ -30,7 +30,7 @@ pub(crate) fn hash_labels<'r>(
     surrogate: &HeaderMap,
     headers: &HeaderMap,
 ) -> Tags {
-    let groups = groups(headers, &CACHE_GROUPS);
+    let groups = parse_groups(headers, &CACHE_GROUPS);
     let is_legacy = |name: &HeaderName| LEGACY_TAG_HEADERS.contains(&name.as_str());
     if groups.is_empty() && surrogate.is_empty() && !headers.keys().any(is_legacy) {
         return Tags::default();

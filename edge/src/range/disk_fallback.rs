@@ -11,7 +11,7 @@ use http::{Method, Request, StatusCode};
 use meridian_control_node::client_body::ClientBody;
 use meridian_edge_rules::exchange::RequestView;
 use meridian_edge_rules::partial::if_range;
-use meridian_edge_rules::ranges::Piece;
+use meridian_edge_rules::ranges::BodySegment;
 
 use crate::downstream::body::FallbackSource;
 use crate::downstream::client_request::ClientRequest;
@@ -57,7 +57,7 @@ pub(crate) fn build_fallback(
     let withheld = WithheldHeaders::from_extensions(request.extensions());
     let context = RequestContext::new(core, site, ClientRequest::new(copy, state), withheld);
     let (key, stored) = (CacheKey::from(key), stored.clone());
-    Some(Box::new(move |rest: Vec<Piece>| {
+    Some(Box::new(move |rest: Vec<BodySegment>| {
         if let StoredBody::Disk(body) = stored.body() {
             body.mark_unavailable(); // a disk that hangs would hold up the next client, too
         }

@@ -13,10 +13,10 @@ use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Response, StatusCode};
 use http_body::Body as _;
 use meridian_edge_rules::decide::{Forward, Fwd};
-use meridian_edge_rules::exchange::{Exchange, ResponseView};
+use meridian_edge_rules::exchange::{ExchangeTimes, ResponseView};
 use meridian_edge_rules::groups;
-use meridian_edge_rules::partial::{ContentRange, Limits, may_combine, whole_fields};
-use meridian_edge_rules::ranges::Spec;
+use meridian_edge_rules::partial::{ContentRange, PartLimits, may_combine, complete_headers};
+use meridian_edge_rules::ranges::RangeSpec;
 use meridian_edge_rules::validate::has_range_condition;
 use meridian_edge_rules::verdict::{Source, Storable};
 use tracing::debug;
@@ -57,7 +57,7 @@ pub(crate) async fn serve(
     context: &RequestContext,
     key: &CacheKey,
     forward: &Forward<CacheObject>,
-    spec: Spec,
+    spec: RangeSpec,
 ) -> RangeOutcome {
     let flight_key = key.subkey(format_args!("bytes={spec}"));
     let required = context.core.edge.epochs.required_epoch();
@@ -76,14 +76,14 @@ struct RangeRequest<'a> {
     forward: Forward<CacheObject>,
     /// Purges that the response must take into account.
     required: RequiredEpoch,
-    spec: Spec,
+    spec: RangeSpec,
 }
 
 impl SharedFetch for RangeRequest<'_> {
     type Output = RangeOutcome;
 
     async fn lookup(&mut self) -> LookupResult<RangeOutcome> {
-        let (core, is_partial) = (&self.context.core, self.forward.why == Fwd::Partial);
+        let (core, is_partial) = (&self.context.core, self.forward.reason == Fwd::Partial);
         if !is_partial && core.edge.collapse.is_uncacheable(self.key, core.mono()) {
             return LookupResult::Hit(RangeOutcome::FetchFull);
         }
@@ -121,7 +121,7 @@ impl SharedFetch for RangeRequest<'_> {
 struct RangeFetch(Fetch);
 
 impl RangeFetch {
-    async fn run(self, spec: Spec) {
+    async fn run(self, spec: RangeSpec) {
         let Ok(range) = HeaderValue::from_str(&format!("bytes={spec}")) else { return };
         let received = self.0.send_request(|validated| {
             let condition = validated
@@ -145,13 +145,13 @@ impl RangeFetch {
         self.0.leader.flight.complete(FetchResult::Private);
     }
 
-    async fn receive_and_store(&self, reply: UpstreamResponse, times: &Exchange) {
+    async fn receive_and_store(&self, reply: UpstreamResponse, times: &ExchangeTimes) {
         let Fetch { context, key, .. } = &self.0;
         let RequestContext { core, .. } = context;
         let UpstreamResponse { response, upstream } = reply;
         let fill = ShieldFill::from_response(&response);
-        let Some(content_range) = ContentRange::of(response.headers()) else { return self.deliver_to_leader(response) };
-        let headers = whole_fields(response.headers(), content_range.complete_length);
+        let Some(content_range) = ContentRange::from_headers(response.headers()) else { return self.deliver_to_leader(response) };
+        let headers = complete_headers(response.headers(), content_range.complete_length);
         let view = ResponseView { status: StatusCode::OK, headers: &headers };
         let verdict = self.0.judge(Source::Get, &view, times);
         let head = match self.0.apply(verdict, fill) {
@@ -175,7 +175,7 @@ impl RangeFetch {
             return self.deliver_to_leader(response);
         }
         let body = response.into_body();
-        if content_range.is_whole() && body.size_hint().exact() == Some(content_range.complete_length) {
+        if content_range.is_complete() && body.size_hint().exact() == Some(content_range.complete_length) {
             self.0.store_body(&upstream, head, body, times).await;
             return;
         }
@@ -188,7 +188,7 @@ impl RangeFetch {
         mut head: Storable,
         headers: &HeaderMap,
         body: UpstreamBody,
-        times: &Exchange,
+        times: &ExchangeTimes,
         upstream: &Upstream,
     ) {
         let Fetch { context, key, leader, .. } = &self.0;
@@ -257,7 +257,7 @@ impl RangeFetch {
         headers: &HeaderMap,
         content_range: ContentRange,
         content: Rope,
-        times: &Exchange,
+        times: &ExchangeTimes,
     ) -> Option<MergeAction> {
         let Fetch { context, key, .. } = &self.0;
         let RequestContext { core, site, .. } = context;
@@ -269,7 +269,7 @@ impl RangeFetch {
             return (old.body().len() == content_range.complete_length).then_some(MergeAction::KeepOld);
         }
         let settings = core.edge.settings();
-        let limits = Limits {
+        let limits = PartLimits {
             parts: usize::from(settings.cache.max_parts.get()),
             bytes: settings.cache.max_body.get(),
         };
@@ -285,7 +285,7 @@ impl RangeFetch {
         // Keeps the tags and groups of all parts, for later parts and for other edges.
         let surrogate = tags::merge_tags(&prepare_head(site, &mut head, times), &old.surrogate())?;
         set_length(&mut head, content_range.complete_length);
-        groups::combine(&mut head.headers, &old.head().headers.to_map())?;
+        groups::merge_groups(&mut head.headers, &old.head().headers.to_map())?;
         let mark =
             PurgeMark::new(stamp, hash_labels(&edge.epochs, || key.resource(), &surrogate, &head.headers));
         head.lifetime = head.lifetime.min(new.head().lifetime); // a shield may have shortened it

@@ -12,7 +12,7 @@ use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, MaybeDone};
-use meridian_edge_rules::ranges::{ByteRange, Piece};
+use meridian_edge_rules::ranges::{ByteRange, BodySegment};
 use tokio::time::{Sleep, sleep};
 
 use crate::collapse::shared_body::SharedBodyReader;
@@ -34,7 +34,7 @@ struct ArrivingSlice {
 
 pub(super) struct SliceStream {
     source: Arc<SliceSource>,
-    plan: VecDeque<Piece>,
+    plan: VecDeque<BodySegment>,
     arriving: Option<ArrivingSlice>,
     /// The rest of the current range, after `arriving`.
     range: Option<ByteRange>,
@@ -54,7 +54,7 @@ impl fmt::Debug for SliceStream {
 
 impl SliceStream {
     /// `first` is the first slice, if it was already fetched.
-    pub(super) fn new(source: Arc<SliceSource>, plan: Vec<Piece>, first: Option<Slice>) -> Self {
+    pub(super) fn new(source: Arc<SliceSource>, plan: Vec<BodySegment>, first: Option<Slice>) -> Self {
         let next = first.map_or(MaybeDone::Gone, |first| MaybeDone::Done(Ok(first)));
         let plan = plan.into();
         Self { source, plan, arriving: None, range: None, next, timer: None, resumed: None }
@@ -123,13 +123,13 @@ impl SliceStream {
         let part = ByteRange { first: range.first - start, last: last - start };
         match slice {
             Slice::Stored(StoredBody::Disk(body)) => {
-                let (length, mut parts) = DiskSegments::new(&body, [Piece::Body(part)]);
+                let (length, mut parts) = DiskSegments::new(&body, [BodySegment::Body(part)]);
                 let source = Arc::clone(&self.source);
-                parts.set_fallback(Box::new(move |rest: Vec<Piece>| {
+                parts.set_fallback(Box::new(move |rest: Vec<BodySegment>| {
                     body.mark_unavailable(); // so that the slice is fetched again
                     let rest = rest.into_iter().map(|piece| match piece {
-                        Piece::Body(ByteRange { first, last }) => {
-                            Piece::Body(ByteRange { first: start + first, last: start + last })
+                        BodySegment::Body(ByteRange { first, last }) => {
+                            BodySegment::Body(ByteRange { first: start + first, last: start + last })
                         }
                         text => text,
                     });
@@ -153,11 +153,11 @@ impl Segments for SliceStream {
             if let Some(chunk) = ready!(self.poll_arriving(context))? {
                 return Poll::Ready(Some(Ok(Segment::InMemory([chunk].into()))));
             }
-            let range = match self.range.map(Piece::Body).or_else(|| self.plan.pop_front()) {
-                Some(Piece::Head(text) | Piece::Tail(text)) => {
+            let range = match self.range.map(BodySegment::Body).or_else(|| self.plan.pop_front()) {
+                Some(BodySegment::Head(text) | BodySegment::Tail(text)) => {
                     return Poll::Ready(Some(Ok(Segment::InMemory([Bytes::from(text)].into()))));
                 }
-                Some(Piece::Body(range)) => range,
+                Some(BodySegment::Body(range)) => range,
                 None => return Poll::Ready(None),
             };
             self.range = Some(range);

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use http::{HeaderValue, StatusCode};
 use http_body::Body as _;
 use meridian_edge_rules::exchange::ResponseView;
-use meridian_edge_rules::partial::{ContentRange, if_range, may_combine, whole_fields};
+use meridian_edge_rules::partial::{ContentRange, if_range, may_combine, complete_headers};
 use meridian_edge_rules::ranges::ByteRange;
 use meridian_edge_rules::verdict::{Source, Storable};
 
@@ -61,7 +61,7 @@ pub(super) async fn fetch_head(fetch: Fetch, slices: Range<u64>) {
     let (body, times) = (received.reply.response.into_body(), &received.times);
     match part {
         Some(SliceResponse { head, content, .. })
-            if content.is_whole() && !fetch.needs_slices(&head, content.complete_length) =>
+            if content.is_complete() && !fetch.needs_slices(&head, content.complete_length) =>
         {
             fetch.store_body(&received.reply.upstream, head, body, times).await;
         }
@@ -142,7 +142,7 @@ fn check_part(fetch: &Fetch, received: &mut ReceivedHead<'_>, first: u64, size: 
     let response = &mut received.reply.response;
     let (length, fill) = (response.body().size_hint().exact(), ShieldFill::from_response(response));
     let content = match response.status() {
-        StatusCode::PARTIAL_CONTENT => ContentRange::of(response.headers()).filter(|content| {
+        StatusCode::PARTIAL_CONTENT => ContentRange::from_headers(response.headers()).filter(|content| {
             content.range.first == first.saturating_mul(size)
                 && length.is_none_or(|length| length == content.range.length())
         })?,
@@ -160,7 +160,7 @@ fn check_part(fetch: &Fetch, received: &mut ReceivedHead<'_>, first: u64, size: 
     };
     let after = content.range.last + 1;
     let end = if after == content.complete_length { after.div_ceil(size) } else { after / size };
-    let headers = whole_fields(response.headers(), content.complete_length);
+    let headers = complete_headers(response.headers(), content.complete_length);
     if end <= first {
         return None;
     }

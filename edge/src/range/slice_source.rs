@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use meridian_edge_rules::decide::Lookup;
 use meridian_edge_rules::partial::may_combine;
-use meridian_edge_rules::ranges::{ByteRange, Spec, asked};
+use meridian_edge_rules::ranges::{ByteRange, RangeSpec, requested_ranges};
 use parking_lot::Mutex;
 use tokio::sync::oneshot::Receiver;
 use tokio::time::timeout;
@@ -68,8 +68,8 @@ pub(super) struct SliceSource {
 /// The max number of slices of `size` bytes in a client's first run.
 pub(super) fn choose_first_window(context: &RequestContext, size: u64) -> u64 {
     let max = count_max_run(context, size);
-    match asked(&context.client.headers, MAX_RANGES)[..] {
-        [Spec::From(_)] => FIRST_OPEN_RUN.min(max),
+    match requested_ranges(&context.client.headers, MAX_RANGES)[..] {
+        [RangeSpec::From(_)] => FIRST_OPEN_RUN.min(max),
         _ => max,
     }
 }

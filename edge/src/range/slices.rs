@@ -16,9 +16,9 @@ use http::{Response, StatusCode};
 use meridian_edge_rules::cache_status::CacheStatus;
 use meridian_edge_rules::decide::{Decision, Forward, Fwd, Lookup};
 use meridian_edge_rules::exchange::RequestView;
-use meridian_edge_rules::fallback::Failure;
+use meridian_edge_rules::fallback::FallbackCause;
 use meridian_edge_rules::partial::may_combine;
-use meridian_edge_rules::ranges::{ByteRange, Piece, Ranges, Spec, asked as asked_for};
+use meridian_edge_rules::ranges::{ByteRange, BodySegment, RangeSelection, RangeSpec, requested_ranges as asked_for};
 use meridian_edge_rules::validate::Precondition;
 
 use crate::collapse::flight::{FetchResult, WaiterGuard};
@@ -61,9 +61,9 @@ pub(crate) async fn serve(
     let request = SlicedRequest::new(context, key);
     let size = context.site.ranges.slice_size;
     let (first, last) = match asked_for(&context.client.headers, respond::MAX_RANGES).first() {
-        Some(Spec::Between(first, last)) => (first / size, last / size),
-        Some(Spec::From(first)) => (first / size, u64::MAX),
-        Some(Spec::Suffix(_)) => (0, 0),
+        Some(RangeSpec::Between(first, last)) => (first / size, last / size),
+        Some(RangeSpec::From(first)) => (first / size, u64::MAX),
+        Some(RangeSpec::Suffix(_)) => (0, 0),
         None => (0, u64::MAX),
     };
     let count = last.saturating_sub(first).min(choose_first_window(context, size) - 1) + 1;
@@ -96,7 +96,7 @@ pub(crate) async fn serve_fetched(
     {
         return None;
     }
-    let fetched = HeadFetchInfo { reason: forward.why, status: Some(status), is_leader };
+    let fetched = HeadFetchInfo { reason: forward.reason, status: Some(status), is_leader };
     let mut response =
         SlicedRequest { context, key, required }.respond(&object, Some(fetched)).await?;
     if is_leader {
@@ -254,7 +254,7 @@ impl SharedFetch for HeadFetch<'_> {
                 }
             }
         };
-        let fetched = HeadFetchInfo { reason: forward.why, status: None, is_leader };
+        let fetched = HeadFetchInfo { reason: forward.reason, status: None, is_leader };
         self.request.respond(fallback.stored(), Some(fetched)).await.map(RangeOutcome::done)
     }
 }
@@ -289,13 +289,13 @@ impl<'a> SlicedRequest<'a> {
         }
         let stale_after = self.context.site.resilience.serve_stale_after;
         if let Some(stale_after) = stale_after
-            && self.find_fallback(waiter.forward, Failure::Slow).is_some()
+            && self.find_fallback(waiter.forward, FallbackCause::Slow).is_some()
         {
             if let Some(result) = waiter.with_stale_timeout(stale_after, guard.started_at(), guard.wait_for_result()).await {
                 return WaitResult::Finished(result);
             }
             // Checked again: a purge or withdrawal may have come meanwhile.
-            if let Some(fallback) = self.find_fallback(waiter.forward, Failure::Slow) {
+            if let Some(fallback) = self.find_fallback(waiter.forward, FallbackCause::Slow) {
                 return WaitResult::Stale(fallback);
             }
         }
@@ -304,7 +304,7 @@ impl<'a> SlicedRequest<'a> {
     }
 
     /// The head of a stale object that may replace an error (RFC 5861 §4).
-    fn find_fallback(&self, forward: &Forward<CacheObject>, failure: Failure) -> Option<Fallback> {
+    fn find_fallback(&self, forward: &Forward<CacheObject>, failure: FallbackCause) -> Option<Fallback> {
         find_fallback(self.context, self.key, forward, failure)
             .filter(|fallback| is_sliced(fallback.stored()))
     }
@@ -355,10 +355,10 @@ impl<'a> SlicedRequest<'a> {
             None => hit_outcome(ttl),
         };
         let first = std::cell::Cell::new(first);
-        let assemble = |plan: Vec<Piece>| {
+        let assemble = |plan: Vec<BodySegment>| {
             let length = plan.iter().map(|piece| match piece {
-                Piece::Head(text) | Piece::Tail(text) => text.len() as u64,
-                Piece::Body(range) => range.length(),
+                BodySegment::Head(text) | BodySegment::Tail(text) => text.len() as u64,
+                BodySegment::Body(range) => range.length(),
             });
             let length = length.sum();
             let stream = SliceStream::new(Arc::clone(&source), plan, first.take());
@@ -385,10 +385,10 @@ impl<'a> SlicedRequest<'a> {
     }
 }
 
-fn find_failure(result: &FetchResult) -> Option<Failure> {
+fn find_failure(result: &FetchResult) -> Option<FallbackCause> {
     match result {
-        FetchResult::ServerError { .. } => Some(Failure::ServerError),
-        FetchResult::Failed(_) => Some(Failure::Disconnected),
+        FetchResult::ServerError { .. } => Some(FallbackCause::ServerError),
+        FetchResult::Failed(_) => Some(FallbackCause::Disconnected),
         FetchResult::ValidatedForLeader(_)
         | FetchResult::Shared(_)
         | FetchResult::Complete(_)
@@ -403,10 +403,10 @@ fn find_failure(result: &FetchResult) -> Option<Failure> {
 fn requested_ranges(request: &RequestView<'_>, stored: &CacheObject) -> Vec<ByteRange> {
     let length = stored.body().len();
     match respond::requested_ranges(request, stored.head(), length) {
-        Ranges::Whole => vec![ByteRange { first: 0, last: length.saturating_sub(1) }],
-        Ranges::One(range) => vec![range],
-        Ranges::Several(ranges) => ranges,
-        Ranges::Unsatisfiable => Vec::new(),
+        RangeSelection::Full => vec![ByteRange { first: 0, last: length.saturating_sub(1) }],
+        RangeSelection::Single(range) => vec![range],
+        RangeSelection::Multiple(ranges) => ranges,
+        RangeSelection::Unsatisfiable => Vec::new(),
     }
 }
 

@@ -14,9 +14,9 @@ use std::sync::Arc;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, header};
-use meridian_edge_rules::coding::Accepted;
+use meridian_edge_rules::coding::AcceptEncoding;
 use meridian_edge_rules::decide::{Decision, Lookup};
-use meridian_edge_rules::derived::{client_copy, derive_delta, forbids_transformation};
+use meridian_edge_rules::derived::{find_client_copy, derive_delta, forbids_transformation};
 use meridian_edge_rules::dictionary::{
     accepts_delta, is_readable, read_hash, read_id, read_pattern,
 };
@@ -102,7 +102,7 @@ fn wants_delta(lookup: &LookupResult<'_>, stored: &CacheObject) -> bool {
         && accepts_delta(request.headers)
         && !request.headers.contains_key(header::RANGE)
         && !forbids_transformation(request.headers, &header::CACHE_CONTROL)
-        && client_copy(&request, stored.head(), Accepted::of(request.headers)).is_none()
+        && find_client_copy(&request, stored.head(), AcceptEncoding::from_headers(request.headers)).is_none()
 }
 
 /// The delta of the response with these `bodies` and `headers`. Queues its creation if it is

@@ -6,7 +6,7 @@ use http::{Method, Response, StatusCode, header};
 use meridian_control_node::boxed::pin_in_place;
 use meridian_edge_rules::cache_status::CacheStatus;
 use meridian_edge_rules::decide::{Forward, Fwd};
-use meridian_edge_rules::fallback::Failure;
+use meridian_edge_rules::fallback::FallbackCause;
 use meridian_edge_rules::invalidate::invalidates;
 use meridian_edge_rules::storable::NotStorable;
 use parking_lot::Mutex;
@@ -153,7 +153,7 @@ pub(super) async fn rehearse_miss(
     key: &CacheKey,
     forward: Forward<CacheObject>,
 ) -> Response<Body> {
-    let has_parts = forward.why == Fwd::Partial
+    let has_parts = forward.reason == Fwd::Partial
         || forward.stale.as_ref().is_some_and(|old| !old.body().is_complete());
     if has_parts
         && let RangeOutcome::Done(response) = range::try_serve(context, key, &forward).await
@@ -228,7 +228,7 @@ impl<'a> FullFetch<'a> {
             };
             record_not_stored(self.context, reason);
         }
-        let (body, reason, waiter) = (RequestBody::Empty, self.forward.why, self.waiter(true));
+        let (body, reason, waiter) = (RequestBody::Empty, self.forward.reason, self.waiter(true));
         Box::pin(forward_request(self.context, body, Purpose::Pass, reason, Some(&waiter))).await
     }
 }
@@ -239,7 +239,7 @@ impl SharedFetch for FullFetch<'_> {
     async fn lookup(&mut self) -> LookupResult<Response<Body>> {
         if self.slices == SliceCheck::Due && range::is_sliced(self.context, self.key) {
             self.slices = SliceCheck::Done;
-            let forward = Forward { why: Fwd::Partial, ..self.forward.clone() };
+            let forward = Forward { reason: Fwd::Partial, ..self.forward.clone() };
             let outcome = Box::pin(range::try_serve(self.context, self.key, &forward)).await;
             if let RangeOutcome::Done(response) = outcome {
                 return LookupResult::Hit(*response);
@@ -258,7 +258,7 @@ impl SharedFetch for FullFetch<'_> {
     fn lookup_again(&mut self) -> LookupResult<Response<Body>> {
         let found = find_again(self.context, self.key, &mut self.forward);
         if matches!(found, LookupResult::Miss)
-            && self.forward.why == Fwd::Partial
+            && self.forward.reason == Fwd::Partial
             && self.slices != SliceCheck::Done
             && range::is_sliced(self.context, self.key)
         {
@@ -275,7 +275,7 @@ impl SharedFetch for FullFetch<'_> {
         let fetch = pin_in_place(|| fetch::run(task));
         // A client with a stale alternative also waits for the first bytes of the body.
         let may_serve_stale = site.resilience.serve_stale_after.is_some()
-            && find_fallback(self.context, self.key, &self.forward, Failure::Slow).is_some();
+            && find_fallback(self.context, self.key, &self.forward, FallbackCause::Slow).is_some();
         if self.may_inline && !may_serve_stale {
             *self.inline.get_mut() = Some(InlineFetch::new(fetch, &core.tasks));
         } else {

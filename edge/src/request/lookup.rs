@@ -163,7 +163,7 @@ fn follow_decision(
         }
         // Only a part of the body is cached.
         Decision::Serve { stored, revalidate, .. } => {
-            if RequestDirectives::of(view.headers).only_if_cached
+            if RequestDirectives::from_headers(view.headers).only_if_cached
                 && !slices::has_requested_slices(&core.edge, &view, &stored)
             {
                 return Step::Respond(ResponseFuture::ready(only_if_cached_error(core, site, &view)));
@@ -179,11 +179,11 @@ fn follow_decision(
             FetchPlan::Shared(key.into(), forward)
         }
         Decision::Forward(forward)
-            if forward.why != Fwd::Method && !site.rules.bypasses(state.matched) =>
+            if forward.reason != Fwd::Method && !site.rules.bypasses(state.matched) =>
         {
             FetchPlan::PassOrStale(key.into(), forward)
         }
-        Decision::Forward(forward) => return Step::Next(Phase::InterceptPurge(forward.why)),
+        Decision::Forward(forward) => return Step::Next(Phase::InterceptPurge(forward.reason)),
         Decision::Unsatisfiable => {
             return Step::Respond(ResponseFuture::ready(only_if_cached_error(core, site, &view)));
         }
@@ -270,7 +270,7 @@ fn withhold_headers(
 /// Whether memory has no response, so that the disk has to be checked.
 fn is_absent(decision: &Decision<CacheObject>) -> bool {
     match decision {
-        Decision::Forward(forward) => forward.why == Fwd::UriMiss,
+        Decision::Forward(forward) => forward.reason == Fwd::UriMiss,
         Decision::Unsatisfiable => true,
         Decision::Serve { .. } => false,
     }

@@ -9,10 +9,10 @@
 
 use http::{HeaderMap, Method, Response, StatusCode, Uri, header};
 use meridian_edge_rules::cache_status::CacheStatus;
-use meridian_edge_rules::coding::is_told_apart;
-use meridian_edge_rules::exchange::{Exchange, RequestView, ResponseView};
-use meridian_edge_rules::groups::{CACHE_GROUP_INVALIDATION, groups};
-use meridian_edge_rules::invalidate::{invalidated, invalidates, stands_for_get};
+use meridian_edge_rules::coding::has_keyed_codings;
+use meridian_edge_rules::exchange::{ExchangeTimes, RequestView, ResponseView};
+use meridian_edge_rules::groups::{CACHE_GROUP_INVALIDATION, parse_groups};
+use meridian_edge_rules::invalidate::{invalidated_uris, invalidates, is_cacheable_as_get};
 use meridian_edge_rules::time::Now;
 use meridian_edge_rules::verdict::{Source, Storable};
 
@@ -158,7 +158,7 @@ fn own_key(context: &RequestContext) -> (CacheKey, RuleSet) {
 fn invalidate(context: &RequestContext, targets: &[Uri], headers: &HeaderMap) -> u64 {
     let RequestContext { core, site, .. } = context;
     let mut keys = vec![own_key(context).0];
-    for uri in targets.iter().flat_map(|target| invalidated(target, headers)) {
+    for uri in targets.iter().flat_map(|target| invalidated_uris(target, headers)) {
         let (key, _) = build_get_key(context, &uri, None);
         if !keys.contains(&key) {
             keys.push(key);
@@ -167,7 +167,7 @@ fn invalidate(context: &RequestContext, targets: &[Uri], headers: &HeaderMap) ->
     if site.function.is_some() {
         keys.extend(keys.clone().iter().map(|key| widen_to_path(key.as_str()).as_str().into()));
     }
-    let groups = groups(headers, &CACHE_GROUP_INVALIDATION);
+    let groups = parse_groups(headers, &CACHE_GROUP_INVALIDATION);
     let host = keys.first().map_or("", |key| key.resource().host);
     let groups = groups.iter().map(|name| Selector::Group(Group { site: &site.name, host, name }));
     let urls = keys.iter().flat_map(|key| key.resource().split_targets()).map(Selector::Url);
@@ -198,15 +198,15 @@ fn build_post_entry(
     context: &RequestContext,
     targets: &[Uri],
     stamp: Stamp,
-    times: &Exchange,
+    times: &ExchangeTimes,
     reply: &UpstreamResponse,
 ) -> Option<PostEntry> {
     let RequestContext { core, site, client, .. } = context;
     let response = &reply.response;
     let headers = response.headers();
     let view = ResponseView { status: response.status(), headers };
-    if !targets.iter().any(|target| stands_for_get(target, &view))
-        || !is_told_apart(&client.headers, headers)
+    if !targets.iter().any(|target| is_cacheable_as_get(target, &view))
+        || !has_keyed_codings(&client.headers, headers)
     {
         return None;
     }
@@ -236,7 +236,7 @@ fn build_post_entry(
 pub(crate) struct CacheablePost {
     fetch: Fetch,
     head: Storable,
-    times: Exchange,
+    times: ExchangeTimes,
 }
 
 /// Serves it while it is being cached.
@@ -275,7 +275,7 @@ fn apply_to_variants(
     context: &RequestContext,
     key: &CacheKey,
     response: &Response<UpstreamBody>,
-    times: &Exchange,
+    times: &ExchangeTimes,
 ) {
     let RequestContext { core, site, client, .. } = context;
     if client.has_override() {

@@ -11,9 +11,9 @@
 
 use http::header::{IF_MATCH, IF_UNMODIFIED_SINCE, RANGE};
 use http::{HeaderMap, StatusCode};
-use meridian_edge_rules::coding::is_usual;
+use meridian_edge_rules::coding::has_only_known_codings;
 use meridian_edge_rules::decide::{Forward, Fwd};
-use meridian_edge_rules::exchange::{Exchange, ResponseView};
+use meridian_edge_rules::exchange::{ExchangeTimes, ResponseView};
 use meridian_edge_rules::verdict::Source;
 
 use crate::downstream::client_request::ClientRequest;
@@ -28,7 +28,7 @@ use crate::store::key::{CacheKey, strip_unkeyed};
 /// conditions.
 pub(crate) fn has_unkeyed_input(site: &Site, client: &ClientRequest) -> bool {
     client.has_override()
-        || !is_usual(&client.headers)
+        || !has_only_known_codings(&client.headers)
         || strip_unkeyed(&client.target, evaluate::query_policy(site, client.matched))
             .is_some_and(|keyed| keyed != client.target)
 }
@@ -43,7 +43,7 @@ pub(crate) fn must_pass_unchanged(
     // Only the origin can evaluate these (RFC 9111 §4.3.2). With a range they are about cached bytes.
     let has_precondition =
         client.headers.keys().any(|name| matches!(*name, IF_MATCH | IF_UNMODIFIED_SINCE));
-    if has_precondition && forward.why != Fwd::Partial && !client.headers.contains_key(RANGE) {
+    if has_precondition && forward.reason != Fwd::Partial && !client.headers.contains_key(RANGE) {
         return true;
     }
     if !client.has_credentials() || !(client.is_client_specific() || has_unkeyed_input(site, client)) {
@@ -54,7 +54,7 @@ pub(crate) fn must_pass_unchanged(
     }
     // A response that is known to be shareable is fetched for all clients. So clients that only
     // send conditional or range requests fill the store, too.
-    let is_shareable = forward.why != Fwd::UriMiss || core.edge.collapse.is_shareable(key, core.mono());
+    let is_shareable = forward.reason != Fwd::UriMiss || core.edge.collapse.is_shareable(key, core.mono());
     client.has_override() || !is_shareable
 }
 
@@ -67,7 +67,7 @@ pub(crate) fn record_shareability(
 ) {
     let core = &context.core;
     let now = core.now();
-    let times = Exchange { sent: now, received: now, is_age_sure: false };
+    let times = ExchangeTimes { sent: now, received: now, is_age_reliable: false };
     // A 206 and a 304 have the same caching headers as the complete response.
     let stands_for_200 = [StatusCode::PARTIAL_CONTENT, StatusCode::NOT_MODIFIED].contains(&status);
     let status = if stands_for_200 { StatusCode::OK } else { status };

@@ -103,7 +103,7 @@ pub(crate) const fn hit_outcome(ttl: i64) -> Outcome {
 /// How to fetch the missing part of a stored response. A response that would be refreshed in the
 /// background is validated now instead.
 pub(crate) fn forward_for_missing(revalidate: Option<Forward<CacheObject>>) -> Forward<CacheObject> {
-    revalidate.unwrap_or(Forward { why: Fwd::Partial, validate: None, stale: None, store: true })
+    revalidate.unwrap_or(Forward { reason: Fwd::Partial, validate: None, stale: None, store: true })
 }
 
 /// Repeats the cache lookup. Returns a response, or how to forward the request now.

@@ -9,9 +9,9 @@
 use std::borrow::Cow;
 
 use http::{HeaderMap, Method, StatusCode, header};
-use meridian_edge_rules::coding::{Accepted, Choice, Coding, choose};
+use meridian_edge_rules::coding::{AcceptEncoding, EncodingChoice, Coding, choose_encoding};
 use meridian_edge_rules::derived::{
-    ClientCopy, client_copy, derived, forbids_transformation, vary_by_coding, vary_by_dictionary,
+    ClientCopy, find_client_copy, derive_encoded, forbids_transformation, vary_by_coding, vary_by_dictionary,
 };
 use meridian_edge_rules::dictionary::{USE_AS_DICTIONARY, add_id, set_pattern};
 use meridian_edge_rules::exchange::RequestView;
@@ -77,8 +77,8 @@ pub(crate) fn select_arriving<'a, F: HeaderFormat>(
     if !has_encodings {
         return Some(identity);
     }
-    let accepted = Accepted::of(request.headers);
-    match client_copy(request, head, accepted) {
+    let accepted = AcceptEncoding::from_headers(request.headers);
+    match find_client_copy(request, head, accepted) {
         Some(ClientCopy::Identity) => Some(identity),
         Some(ClientCopy::Coded(coding, tag)) => Some(for_not_modified(head, coding, tag, ())),
         None if accepted.accepts_identity() => {
@@ -137,15 +137,15 @@ pub(crate) fn announce_dictionary(site: &Site, key: &CacheKey, headers: &mut Hea
 /// Creates the best encoding for requests like this one, after `stored` was stored.
 pub(crate) fn precompress(core: &Core, site: &Site, request: &HeaderMap, stored: Option<&CacheObject>) {
     if let (Some(encodings), Some(settings)) = (stored.and_then(CacheObject::encodings), &site.compression) {
-        queue_encoding(core, settings, encodings, choose(Accepted::of(request), allowed_codings(settings, request)));
+        queue_encoding(core, settings, encodings, choose_encoding(AcceptEncoding::from_headers(request), allowed_codings(settings, request)));
     }
 }
 
 /// Whether `request` would get an encoding of `stored` that does not exist yet.
 pub(crate) fn lacks_encoding(site: &Site, request: &HeaderMap, stored: &CacheObject) -> bool {
     let (Some(encodings), Some(settings)) = (stored.encodings(), &site.compression) else { return false };
-    let best = choose(Accepted::of(request), allowed_codings(settings, request));
-    matches!(best, Choice::Coded(coding) if encodings.bodies().get(coding).is_none())
+    let best = choose_encoding(AcceptEncoding::from_headers(request), allowed_codings(settings, request));
+    matches!(best, EncodingChoice::Coded(coding) if encodings.bodies().get(coding).is_none())
 }
 
 /// The representation that upstream sent.
@@ -160,7 +160,7 @@ fn for_not_modified<B, F: HeaderFormat>(
     tag: EntityTag,
     body: B,
 ) -> Representation<'_, B, F> {
-    let head = pack_head(&derived(&unpack_head(head), coding, Some(tag), 0));
+    let head = pack_head(&derive_encoded(&unpack_head(head), coding, Some(tag), 0));
     Representation { head: Cow::Owned(head), body, allows_ranges: false }
 }
 
@@ -177,8 +177,8 @@ fn select_encoding<'a>(
         let (head, body) = encodings.get(stored.head(), coding)?;
         Some(Representation { head: Cow::Borrowed(head), body, allows_ranges: true })
     };
-    let accepted = Accepted::of(headers);
-    match client_copy(request, stored.head(), accepted) {
+    let accepted = AcceptEncoding::from_headers(headers);
+    match find_client_copy(request, stored.head(), accepted) {
         Some(ClientCopy::Identity) => return Some(identity),
         Some(ClientCopy::Coded(coding, tag)) => {
             let same = |selected: &Representation<'_, _, _>| selected.head.validators.etag.as_ref() == Some(&tag);
@@ -208,12 +208,12 @@ fn select_encoding<'a>(
             return Some(identity);
         }
     }
-    queue_encoding(core, settings, encodings, choose(accepted, allowed_codings(settings, headers)));
+    queue_encoding(core, settings, encodings, choose_encoding(accepted, allowed_codings(settings, headers)));
     let available = allowed_codings(settings, headers).filter(|coding| encodings.bodies().get(*coding).is_some());
-    let selected = match choose(accepted, available) {
-        Choice::Identity => identity,
-        Choice::Coded(coding) => coded(coding).unwrap_or(identity),
-        Choice::NotAcceptable => return None,
+    let selected = match choose_encoding(accepted, available) {
+        EncodingChoice::Identity => identity,
+        EncodingChoice::Coded(coding) => coded(coding).unwrap_or(identity),
+        EncodingChoice::NotAcceptable => return None,
     };
     Some(Representation { allows_ranges: !has_date_if_range(headers), ..selected })
 }
@@ -224,8 +224,8 @@ fn allowed_codings(settings: &CompressionSettings, request: &HeaderMap) -> impl 
     settings.codings.iter().copied().filter(move |_| !forbidden)
 }
 
-fn queue_encoding(core: &Core, settings: &CompressionSettings, encodings: &Encodings<StoredBody>, choice: Choice) {
-    if let Choice::Coded(coding) = choice
+fn queue_encoding(core: &Core, settings: &CompressionSettings, encodings: &Encodings<StoredBody>, choice: EncodingChoice) {
+    if let EncodingChoice::Coded(coding) = choice
         && encodings.bodies().get(coding).is_none()
     {
         core.edge.compressor.schedule(encodings.bodies(), coding, settings.levels);

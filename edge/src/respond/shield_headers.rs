@@ -69,7 +69,7 @@ fn add_older_stamp(core: &Core, stamp: u64, headers: &mut HeaderMap) {
 
 /// The lifetime and its source. The other edge applies the rules for clients itself.
 fn add_lifetime(head: &StoredHead<impl HeaderFormat>, status: StatusCode, headers: &mut HeaderMap) {
-    if head.amended.is_some() && !is_range_error(status) {
+    if head.edits.is_some() && !is_range_error(status) {
         let original = unpack_head(head).original_headers();
         for name in [header::CACHE_CONTROL, header::EXPIRES] {
             headers.remove(&name);

@@ -2,7 +2,7 @@
 
 use http::{HeaderMap, HeaderValue, Method, Response, header};
 use http_body::Body as _;
-use meridian_edge_rules::coding::{Accepted, Coding};
+use meridian_edge_rules::coding::{AcceptEncoding, Coding};
 use meridian_edge_rules::derived::forbids_transformation;
 use meridian_edge_rules::validate::{EntityTag, Validators};
 
@@ -19,7 +19,7 @@ pub(crate) fn compress(
 ) {
     let Some(settings) = &site.compression else { return };
     let is_wanted = method != Method::HEAD
-        && Accepted::of(request).accepts(Coding::Gzip)
+        && AcceptEncoding::from_headers(request).accepts(Coding::Gzip)
         && !forbids_transformation(request, &header::CACHE_CONTROL)
         && !response.body().is_end_stream()
         && settings.applies_to(
@@ -33,7 +33,7 @@ pub(crate) fn compress(
     response.body_mut().compress(stream);
     let headers = response.headers_mut();
     // The bytes depend on how the body arrives, so they have no strong validator and no ranges.
-    if let Some(tag) = Validators::of(headers).etag {
+    if let Some(tag) = Validators::from_headers(headers).etag {
         headers.insert(header::ETAG, EntityTag { weak: true, ..tag }.to_value());
     }
     for name in [

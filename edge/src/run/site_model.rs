@@ -7,7 +7,7 @@ use std::time::Duration;
 use http::header::{CACHE_CONTROL, ETAG, HOST};
 use http::{HeaderMap, HeaderValue, Method, StatusCode, Uri};
 use meridian_config::edge::Site as SiteConfig;
-use meridian_edge_rules::exchange::{Exchange, ResponseView};
+use meridian_edge_rules::exchange::{ExchangeTimes, ResponseView};
 use meridian_edge_rules::time::Now;
 
 use crate::http::destination::{Destination, normalize_path};
@@ -79,7 +79,7 @@ impl SiteModel {
         write_key(&mut key, site, &input);
 
         let response = ResponseView { status: StatusCode::OK, headers: &build_headers(max_age) };
-        let times = Exchange { sent: self.now, received: self.now, is_age_sure: true };
+        let times = ExchangeTimes { sent: self.now, received: self.now, is_age_reliable: true };
         let is_bypassed = site.rules.bypasses(matched) || destination.is_ambiguous();
         let head = predict_head(site, matched, headers, &response, &times);
         let head = head.ok().filter(|_| !is_bypassed);

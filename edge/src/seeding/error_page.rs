@@ -10,7 +10,7 @@ use http::{HeaderMap, HeaderValue, StatusCode, Uri, header};
 use meridian_control_wire::seed::{SeedOutcome, SeedUrl};
 use meridian_edge_rules::decide::Lookup;
 use meridian_edge_rules::exchange::ResponseView;
-use meridian_edge_rules::fallback::Failure;
+use meridian_edge_rules::fallback::FallbackCause;
 use meridian_edge_rules::reusable::may_serve_fresh;
 use meridian_edge_rules::verdict::Source;
 
@@ -79,7 +79,7 @@ impl PageRequest {
             client.matched,
             &core.edge.store,
             &page,
-            Failure::NeedsErrorPage,
+            FallbackCause::NeedsErrorPage,
             core.now(),
         )
     }

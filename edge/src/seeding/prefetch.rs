@@ -200,7 +200,7 @@ impl Prefetcher<'_> {
                     forward
                 }
                 Decision::Serve { stored, .. } => {
-                    Forward { why: Fwd::Stale, validate: Some(stored), stale: None, store: true }
+                    Forward { reason: Fwd::Stale, validate: Some(stored), stale: None, store: true }
                 }
                 Decision::Unsatisfiable => {
                     return Err(permanent_failure("the request does not allow a cached response"));
@@ -238,7 +238,7 @@ impl Prefetcher<'_> {
             store.invalidate(key.as_str());
         }
         let was_cached = slices::is_fresh_and_complete(context, &key);
-        let forward = Forward { why: Fwd::UriMiss, validate: None, stale: None, store: true };
+        let forward = Forward { reason: Fwd::UriMiss, validate: None, stale: None, store: true };
         let response = match slices::serve(context, &key, &forward).await {
             RangeOutcome::Done(response) => *response,
             RangeOutcome::Pass => return Err(Some(permanent_failure("the response may not be cached"))),

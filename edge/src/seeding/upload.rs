@@ -21,7 +21,7 @@ use http::header::{ACCEPT_ENCODING, CONTENT_ENCODING, HeaderMap, HeaderName, Hea
 use meridian_control_wire::cursor::Cursor;
 use meridian_control_wire::seed::{Digest, Moment, SeedOutcome, SeedUrl};
 use meridian_edge_rules::decide::Lookup;
-use meridian_edge_rules::exchange::{Exchange, ResponseView};
+use meridian_edge_rules::exchange::{ExchangeTimes, ResponseView};
 use meridian_edge_rules::verdict::Source;
 
 use crate::fetch;
@@ -148,7 +148,7 @@ async fn try_store_upload(core: &Arc<Core>, upload: SeedUpload) -> Result<SeedOu
     let fetcher = Prefetcher { core, site: &site, target: &target, pin, force: true };
     let (client, key) = fetcher.prepare_request(&request)?;
     let response = ResponseView { status: StatusCode::OK, headers: &headers };
-    let times = Exchange { sent: started_at, received: core.now(), is_age_sure: false };
+    let times = ExchangeTimes { sent: started_at, received: core.now(), is_age_reliable: false };
     let verdict =
         fetcher.build_context(&client).site_request().judge(Source::Get, &response, &times);
     let draft = verdict.new.map_err(|reason| permanent_failure(format!("it may not be cached: {reason}")))?;

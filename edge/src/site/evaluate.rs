@@ -6,7 +6,7 @@ use meridian_config::control_loss::ControlLoss;
 use meridian_config::loopback::is_address;
 use meridian_config::query::Query;
 use meridian_edge_access::target::Asked;
-use meridian_edge_rules::decide::{Decision, Forward, Fwd, Lookup, decide, decide_doubting};
+use meridian_edge_rules::decide::{Decision, Forward, Fwd, Lookup, decide, decide_with_validation};
 use meridian_edge_rules::exchange::RequestView;
 use meridian_edge_rules::time::Now;
 
@@ -168,15 +168,15 @@ pub(crate) fn decide_cache(
     let loss = site.control_loss(matched, now.mono);
     if loss != Some(ControlLoss::FailClosed) && !site.rules.bypasses(matched) {
         return match loss {
-            Some(ControlLoss::Revalidate) => decide_doubting(request, found, &site.policy, now),
+            Some(ControlLoss::Revalidate) => decide_with_validation(request, found, &site.policy, now),
             Some(ControlLoss::ServeStale | ControlLoss::FailClosed) | None => {
                 decide(request, found, &site.policy, now)
             }
         };
     }
     match decide(request, Lookup::UriMiss, &site.policy, now) {
-        Decision::Forward(Forward { why: Fwd::UriMiss, validate, stale, .. }) => {
-            Decision::Forward(Forward { why: Fwd::Bypass, validate, stale, store: false })
+        Decision::Forward(Forward { reason: Fwd::UriMiss, validate, stale, .. }) => {
+            Decision::Forward(Forward { reason: Fwd::Bypass, validate, stale, store: false })
         }
         other => other, // depends on the method, or on only-if-cached
     }

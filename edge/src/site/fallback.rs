@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use meridian_config::control_loss::ControlLoss;
-use meridian_edge_rules::fallback::{Conditions, Failure, Permit, permit_fallback};
+use meridian_edge_rules::fallback::{FallbackConditions, FallbackCause, FallbackPermit, permit_fallback};
 use meridian_edge_rules::time::Now;
 
 use crate::purge::epochs::PurgeState;
@@ -17,7 +17,7 @@ use crate::store::{Store, CacheObject};
 #[derive(Debug)]
 pub(crate) struct Fallback {
     stored: CacheObject,
-    permit: Permit,
+    permit: FallbackPermit,
 }
 
 impl Fallback {
@@ -27,7 +27,7 @@ impl Fallback {
         matched: RuleSet,
         store: &Store,
         stored: &CacheObject,
-        failure: Failure,
+        failure: FallbackCause,
         now: Now,
     ) -> Option<Self> {
         let loss = site.control_loss(matched, now.mono);
@@ -37,7 +37,7 @@ impl Fallback {
         {
             return None;
         }
-        let conditions = Conditions {
+        let conditions = FallbackConditions {
             may_miss_purges: loss == Some(ControlLoss::Revalidate),
             last_resort: &|| find_last_resort_limit(site, matched, stored),
         };
@@ -50,7 +50,7 @@ impl Fallback {
     }
 
     pub(crate) fn is_last_resort(&self) -> bool {
-        self.permit == Permit::LastResort
+        self.permit == FallbackPermit::LastResort
     }
 }
 
@@ -74,5 +74,5 @@ fn find_last_resort_limit(site: &Site, matched: RuleSet, stored: &CacheObject) -
     let mut headers = unpack_head(head).original_headers();
     headers.extend(stored.surrogate());
     let rules = site.rules.response_effects(matched, &site.policy, head.status, &headers);
-    rules.policy.ruled.last_resort.unwrap_or_default()
+    rules.policy.overrides.last_resort.unwrap_or_default()
 }

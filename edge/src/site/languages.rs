@@ -2,7 +2,7 @@
 
 use http::header::{ACCEPT_LANGUAGE, HeaderMap, HeaderValue};
 use meridian_config::units::Language;
-use meridian_edge_rules::language::lookup;
+use meridian_edge_rules::language::lookup_language;
 
 use crate::http::signed::is_signed;
 
@@ -22,7 +22,7 @@ impl SiteLanguages {
     pub(crate) fn negotiate(&self, request: &mut HeaderMap) {
         let Some(default) = self.0.first().filter(|_| !is_signed(request)) else { return };
         let tags = self.0.iter().filter_map(|tag| tag.to_str().ok());
-        let best = lookup(request, tags).and_then(|best| self.0.get(best)).unwrap_or(default);
+        let best = lookup_language(request, tags).and_then(|best| self.0.get(best)).unwrap_or(default);
         request.insert(ACCEPT_LANGUAGE, best.clone());
     }
 }

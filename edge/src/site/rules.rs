@@ -314,7 +314,7 @@ impl SiteRules {
         if matched.is_empty() {
             return effects;
         }
-        effects.edits.set = self.fingerprint;
+        effects.edits.rule_set = self.fingerprint;
         let cache_rules = self.select(matched).filter(|rule| !rule.is_access_only);
         for rule in cache_rules.filter(|rule| rule.matches_response(status, headers)) {
             rule.apply_to_response(&mut effects, status);

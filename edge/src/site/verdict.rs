@@ -2,7 +2,7 @@
 //! set for one response.
 
 use http::HeaderMap;
-use meridian_edge_rules::exchange::{Exchange, ResponseView};
+use meridian_edge_rules::exchange::{ExchangeTimes, ResponseView};
 use meridian_edge_rules::identity::Identity;
 use meridian_edge_rules::storable::NotStorable;
 use meridian_edge_rules::stored::StoredHead;
@@ -35,7 +35,7 @@ impl SiteRequest<'_> {
         &self,
         source: Source<'_>,
         response: &ResponseView<'_>,
-        times: &Exchange,
+        times: &ExchangeTimes,
     ) -> Verdict {
         let request = Request {
             headers: self.headers,
@@ -49,10 +49,10 @@ impl SiteRequest<'_> {
         }
         let mut rules = self.apply_rules(response);
         if let Source::ErrorPage = source {
-            rules.policy.ruled.bypass = false;
+            rules.policy.overrides.bypass = false;
         } else if let Source::CacheApi = source {
             rules =
-                ResponseEffects::none(&build_entry_policy(&self.site.policy, rules.policy.ruled.bypass));
+                ResponseEffects::none(&build_entry_policy(&self.site.policy, rules.policy.overrides.bypass));
         }
         let headers = rules.filter_headers(response.headers);
         let response = ResponseView { status: response.status, headers: &headers };
@@ -75,7 +75,7 @@ impl SiteRequest<'_> {
     pub(crate) fn build_personal_head(
         &self,
         response: &ResponseView<'_>,
-        times: &Exchange,
+        times: &ExchangeTimes,
     ) -> StoredHead {
         let rules = self.apply_rules(response);
         let response =
@@ -89,7 +89,7 @@ impl SiteRequest<'_> {
         let Self { site, matched, options, .. } = *self;
         let mut rules =
             site.rules.response_effects(matched, &site.policy, response.status, response.headers);
-        options.inspect(|options| options.apply(response.status, &mut rules.policy.ruled));
+        options.inspect(|options| options.apply(response.status, &mut rules.policy.overrides));
         rules
     }
 }
@@ -100,7 +100,7 @@ pub(crate) fn predict_head(
     matched: RuleSet,
     headers: &HeaderMap,
     response: &ResponseView<'_>,
-    times: &Exchange,
+    times: &ExchangeTimes,
 ) -> Result<StoredHead, NotStorable> {
     let identity = &identify(site, matched, headers, &[]);
     let request = SiteRequest { site, matched, headers, identity, options: None };
@@ -112,6 +112,6 @@ fn apply_header_edits(head: &mut StoredHead, rules: &ResponseEffects) {
     if !rules.edits.rules.is_empty() {
         // The originals are kept, and must not hold on to the buffer that they arrived in.
         head.headers = HeaderLines::from_map(&head.headers).to_map();
-        head.amend(&rules.edits);
+        head.apply_edits(&rules.edits);
     }
 }

@@ -10,7 +10,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use meridian_edge_rules::partial::{Content, ContentRange, Limits, Parts};
+use meridian_edge_rules::partial::{PartContent, ContentRange, PartLimits, Parts};
 use meridian_edge_rules::ranges::ByteRange;
 use tokio::task::yield_now;
 
@@ -99,9 +99,9 @@ impl Rope {
     }
 }
 
-impl Content for Rope {
+impl PartContent for Rope {
     /// Copies a chunk that is cut, so that the retained memory equals the weight.
-    fn cut(&self, range: ByteRange) -> Self {
+    fn slice_range(&self, range: ByteRange) -> Self {
         let mut start = 0_u64;
         let mut out = Vec::new();
         for chunk in &self.chunks {
@@ -120,7 +120,7 @@ impl Content for Rope {
         Self { chunks: out, cached: self.cached.clone() }
     }
 
-    fn then(mut self, next: Self) -> Self {
+    fn followed_by(mut self, next: Self) -> Self {
         self.cached.extend(next.cached);
         self.cached.sort_by_key(Arc::as_ptr);
         self.cached.dedup_by_key(|cached| Arc::as_ptr(cached));
@@ -162,7 +162,7 @@ impl StoredBody {
 
     /// A part of a body.
     pub(crate) fn from_part(range: ContentRange, content: Rope) -> Self {
-        if range.is_whole() {
+        if range.is_complete() {
             Self::from_rope(content)
         } else {
             Self::Parts(Arc::new(Parts::new(range, content)))
@@ -171,11 +171,11 @@ impl StoredBody {
 
     /// Adds a part of the same representation. `None` if the body is complete already, has another
     /// length, or is stored in slices.
-    pub(crate) fn with_part(&self, range: ContentRange, content: Rope, limits: Limits) -> Option<Self> {
+    pub(crate) fn with_part(&self, range: ContentRange, content: Rope, limits: PartLimits) -> Option<Self> {
         match self {
             Self::Parts(parts) if parts.complete_length() == range.complete_length => {
-                let parts = parts.with(range, content, limits);
-                let complete = parts.whole().cloned().map(Self::from_rope);
+                let parts = parts.with_part(range, content, limits);
+                let complete = parts.complete_content().cloned().map(Self::from_rope);
                 Some(complete.unwrap_or_else(|| Self::Parts(Arc::new(parts))))
             }
             Self::Parts(_)
@@ -237,7 +237,7 @@ impl StoredBody {
     pub(crate) fn covers(&self, range: ByteRange) -> bool {
         match self {
             Self::One(_) | Self::Many { .. } | Self::File { .. } | Self::Disk(_) => true,
-            Self::Parts(parts) => parts.cover(range).is_some(),
+            Self::Parts(parts) => parts.find_covering(range).is_some(),
             Self::Sliced { .. } => false,
         }
     }
@@ -266,7 +266,7 @@ impl StoredBody {
         match self {
             Self::One(_) | Self::Many { .. } | Self::File { .. } => slice(self.chunks(), range),
             Self::Parts(parts) => parts
-                .cover(range)
+                .find_covering(range)
                 .map(|(content, range)| slice(&content.chunks, range))
                 .unwrap_or_default(),
             Self::Disk(_) | Self::Sliced { .. } => VecDeque::new(),
@@ -369,7 +369,7 @@ mod tests {
             let content = Rope::compact(&[Bytes::copy_from_slice(&all[first..=last])]).await;
             (ContentRange { range, complete_length: 3_000 }, content)
         };
-        let limits = Limits { parts: 4, bytes: 10_000 };
+        let limits = PartLimits { parts: 4, bytes: 10_000 };
         let (of, content) = part(1_000, 1_999).await;
         let body = StoredBody::from_part(of, content);
         assert_eq!((body.len(), body.stored_bytes(), body.is_complete()), (3_000, 1_000, false));

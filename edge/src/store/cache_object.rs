@@ -7,7 +7,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use http::HeaderMap;
 use meridian_edge_rules::dictionary::USE_AS_DICTIONARY;
 use meridian_edge_rules::stored::StoredHead;
-use meridian_edge_rules::time::{Now, Span};
+use meridian_edge_rules::time::{Now, CompactDuration};
 
 use crate::purge::epochs::PurgeMark;
 use crate::store::lower_tier::CopyState;
@@ -65,7 +65,7 @@ impl CacheObject {
         body: StoredBody,
         mark: PurgeMark,
     ) -> Self {
-        let head = head.keeping(|headers| HeaderLines::from_maps(key.as_str(), headers, surrogate));
+        let head = head.clone_with_headers(|headers| HeaderLines::from_maps(key.as_str(), headers, surrogate));
         Self::from_parts(head, body, mark)
     }
 
@@ -128,7 +128,7 @@ impl CacheObject {
         is_served.then(|| {
             self.with_head(|head| {
                 end_lifetime(head, now);
-                head.stale_while_revalidate = Span::default();
+                head.stale_while_revalidate = CompactDuration::default();
             })
         })
     }
@@ -137,8 +137,8 @@ impl CacheObject {
     #[cold]
     pub(super) fn for_validation_only(&self) -> Self {
         self.with_head(|head| {
-            head.bind_to_validation();
-            head.last_resort = Span::default();
+            head.require_validation();
+            head.last_resort = CompactDuration::default();
         })
     }
 

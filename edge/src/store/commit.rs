@@ -117,7 +117,7 @@ impl Store {
             variants.retain(|old| {
                 let is_replaced = old.head().vary == *vary
                     || Some(&old.head().vary) == former_vary.as_ref()
-                    || reusable::hides(old.head(), new.head(), request);
+                    || reusable::shadows(old.head(), new.head(), request);
                 self.replaced.fetch_add((is_replaced && is_purged(old)).into(), Ordering::Relaxed);
                 !is_replaced
             });

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use meridian_edge_rules::coding::Coding;
-use meridian_edge_rules::derived::{derived, derived_tag};
+use meridian_edge_rules::derived::{derive_encoded, derive_encoded_tag};
 use meridian_edge_rules::stored::StoredHead;
 
 use crate::store::deltas::Deltas;
@@ -81,8 +81,8 @@ impl<B> Encodings<B> {
         let encoded = self.bodies.get(coding)?;
         let head = self.heads.get(coding.index())?.get_or_init(|| {
             let tag = base.validators.etag.as_ref();
-            let tag = tag.map(|tag| derived_tag(tag, coding, encoded.digest));
-            let mut head = pack_head(&derived(&unpack_head(base), coding, tag, encoded.length));
+            let tag = tag.map(|tag| derive_encoded_tag(tag, coding, encoded.digest));
+            let mut head = pack_head(&derive_encoded(&unpack_head(base), coding, tag, encoded.length));
             intern_head(&mut head);
             Box::new(head)
         });

@@ -16,7 +16,7 @@ use memchr::{memchr, memchr_iter};
 use meridian_control_node::http1::writer::{length, split_lines, write_field};
 use meridian_edge_rules::cache_status::{CACHE_STATUS, CacheStatus};
 use meridian_edge_rules::stored::StoredHead;
-use meridian_edge_rules::terms::Terms;
+use meridian_edge_rules::cache_meta::CacheMeta;
 
 use crate::http::header_value_cache::{with_age, with_cache_status};
 use crate::http::links::LinkKind;
@@ -63,19 +63,19 @@ pub(crate) struct HeaderLines {
 }
 
 static FRAMES: LazyLock<Interner<HeaderTemplate>> = LazyLock::new(Interner::new);
-static TERMS: LazyLock<Interner<Terms>> = LazyLock::new(Interner::new);
+static TERMS: LazyLock<Interner<CacheMeta>> = LazyLock::new(Interner::new);
 
-impl Internable for Terms {
+impl Internable for CacheMeta {
     fn weight(&self) -> usize {
-        self.weight()
+        self.memory_size()
     }
 }
 
 /// Interns the parts that this head has in common with other stored responses. Returns the memory
 /// of its unshared parts, including its key.
 pub(crate) fn intern_head(head: &mut StoredHead<HeaderLines>) -> usize {
-    let is_common = head.are_common();
-    let terms = if is_common { TERMS.intern(&mut head.terms) } else { head.terms.weight() };
+    let is_common = head.is_shareable();
+    let terms = if is_common { TERMS.intern(&mut head.meta) } else { head.meta.memory_size() };
     let template = &mut head.headers.template;
     let template = if template.is_shared.load(Ordering::Relaxed) { 0 } else { FRAMES.intern(template) };
     head.headers.text.len() + template + terms
@@ -158,7 +158,7 @@ impl HeaderLines {
     ) -> bool {
         let links = self.template.links;
         head.status == StatusCode::OK
-            && head.amended.as_ref().is_none_or(|amended| !amended.depends_on_age())
+            && head.edits.as_ref().is_none_or(|amended| !amended.depends_on_age())
             && (links == LinkKind::None || links == LinkKind::Relative && !is_rewritten())
             && !(status.hidden && self.contains(&CACHE_STATUS))
     }
@@ -306,12 +306,12 @@ pub(crate) fn head_contains(head: &[u8], name: &HeaderName) -> bool {
 
 /// Converts the headers of a head to a map.
 pub(crate) fn unpack_head(head: &StoredHead<impl HeaderFormat>) -> StoredHead {
-    head.keeping(HeaderFormat::to_map)
+    head.clone_with_headers(HeaderFormat::to_map)
 }
 
 /// Converts the headers of a head from a map.
 pub(crate) fn pack_head<F: HeaderFormat>(head: &StoredHead) -> StoredHead<F> {
-    head.keeping(F::from_map)
+    head.clone_with_headers(F::from_map)
 }
 
 #[cfg(test)]

@@ -91,7 +91,7 @@ impl HeaderTemplate {
             lines.extend_from_slice(b": ");
             if !is_variable(name) {
                 lines.extend_from_slice(value);
-            } else if let Some([0, 0, 0, seconds @ ..]) = date::seconds(value).map(u64::to_be_bytes)
+            } else if let Some([0, 0, 0, seconds @ ..]) = date::to_unix_seconds(value).map(u64::to_be_bytes)
             {
                 lines.push(DATE_PLACEHOLDER);
                 date_bytes += value.len();
@@ -193,7 +193,7 @@ mod tests {
                 prop_oneof![
                     "[ -~\t]{0,12}",
                     (0..300_000_000_000_u64).prop_map(|seconds| {
-                        String::from_utf8(date::preferred(seconds).to_vec()).unwrap()
+                        String::from_utf8(date::format_unix_seconds(seconds).to_vec()).unwrap()
                     }),
                 ],
             ), 0..8),

@@ -3,7 +3,7 @@
 use std::sync::Mutex;
 
 use bytes::Bytes;
-use meridian_edge_rules::exchange::{Exchange, ResponseView};
+use meridian_edge_rules::exchange::{ExchangeTimes, ResponseView};
 use meridian_edge_rules::identity::Identity;
 use meridian_edge_rules::policy::Policy;
 use meridian_edge_rules::verdict::{Request, Source, Storable, Verdict, judge};
@@ -72,7 +72,7 @@ fn judge_response(request: &HeaderMap, status: u16, response: &HeaderMap, now: N
     let request =
         Request { headers: request, identity, keeps_codings: false, has_site_authorization: false };
     let response = ResponseView { status: status.try_into().unwrap(), headers: response };
-    let times = Exchange { sent: now, received: now, is_age_sure: false };
+    let times = ExchangeTimes { sent: now, received: now, is_age_reliable: false };
     judge(&request, Source::Get, &response, &Policy::cdn(), &times)
 }
 

@@ -9,7 +9,7 @@
 use http::{HeaderMap, StatusCode};
 use meridian_edge_rules::identity::Identity;
 use meridian_edge_rules::time::Now;
-use meridian_edge_rules::verdict::{Effect, Finding};
+use meridian_edge_rules::verdict::{CacheEffect, UrlFinding};
 
 use crate::store::lower_tier::CopyState;
 use crate::store::key::CacheKey;
@@ -24,31 +24,31 @@ impl Store {
         &self,
         key: &CacheKey,
         ticket: &Ticket,
-        finding: &Finding,
+        finding: &UrlFinding,
         request: &HeaderMap,
         identity: &Identity,
         now: Now,
     ) -> Vec<CacheObject> {
         let decide = |old: &CacheObject| match self.apply_purges(key.as_str(), old, now) {
             Some(visible) => finding.decide_effect(visible.head(), request, identity, now),
-            None => Effect::Keep,
+            None => CacheEffect::Keep,
         };
-        let mut withdraws = finding.closes_page(identity);
+        let mut withdraws = finding.withdraws_page(identity);
         if !withdraws {
             let effects: Vec<_> = self.variants(key.as_str()).iter().map(decide).collect();
-            if effects.iter().all(|effect| *effect == Effect::Keep) {
+            if effects.iter().all(|effect| *effect == CacheEffect::Keep) {
                 return Vec::new();
             }
-            withdraws = effects.contains(&Effect::Withdraw);
+            withdraws = effects.contains(&CacheEffect::Withdraw);
         }
         if withdraws {
             self.tickets.void_others(key.as_str(), ticket);
         }
         let mut withdrawn = Vec::new();
         self.update(key, |old| match decide(old) {
-            Effect::Keep => VariantUpdate::Keep,
-            Effect::Outdate => old.to_superseded(now).map_or(VariantUpdate::Keep, VariantUpdate::Replace),
-            Effect::Withdraw => {
+            CacheEffect::Keep => VariantUpdate::Keep,
+            CacheEffect::Outdate => old.to_superseded(now).map_or(VariantUpdate::Keep, VariantUpdate::Replace),
+            CacheEffect::Withdraw => {
                 withdrawn.push(old.clone());
                 if old.is_withdrawn() {
                     return VariantUpdate::Keep;

@@ -6,7 +6,7 @@ use http::header::SET_COOKIE;
 use http::{HeaderMap, StatusCode};
 
 use crate::cache_control::CacheControl;
-use crate::exchange::{Exchange, ResponseView};
+use crate::exchange::{ExchangeTimes, ResponseView};
 use crate::identity::Identity;
 use crate::lookup::has_header;
 use crate::reusable::may_serve_fresh;
@@ -16,71 +16,72 @@ use crate::time::Now;
 
 /// The change to one cached response. Whether the new response replaces it is a separate question.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Effect {
+pub enum CacheEffect {
     /// No change.
     Keep,
-    /// The origin is asked before its next use, but it still covers failures.
+    /// It is revalidated before its next use, but may still be served on failures.
     Outdate,
     /// It is not served again unless the origin confirms it.
     Withdraw,
 }
 
-/// What a response shows about its URL.
+/// What a response reveals about the current state of its URL.
 #[derive(Clone, Copy, Debug)]
-pub struct Finding {
+pub struct UrlFinding {
     kind: Kind,
     /// The status of the response, if it is cached itself.
     stored_status: Option<StatusCode>,
-    sent: Instant,
+    sent_at: Instant,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
-    /// A failure, an error of one request, a part, or a response that simply replaces the old one.
-    Nothing,
-    /// A version that is not cached.
+    /// A failure, an error caused by one request, a partial response, or a response that simply
+    /// replaces the old one.
+    NoChange,
+    /// A newer version that is not cached.
     Newer,
-    /// The same, but perhaps only the cookie is new.
+    /// A newer version with `Set-Cookie`, of which perhaps only the cookie is new.
     NewerWithCookie,
     /// A redirect or a private page, which is normal for a logged-in client.
     Hidden,
-    /// The page is closed or gone.
-    Refused,
+    /// The page is forbidden or gone.
+    Rejected,
 }
 
-impl Finding {
+impl UrlFinding {
     pub(super) fn classify(
         response: &ResponseView<'_>,
         directives: &CacheControl,
         is_stored: bool,
-        times: &Exchange,
+        times: &ExchangeTimes,
     ) -> Self {
         let is_private = || {
-            let refusal = check_directives(directives, response.status, false);
-            matches!(refusal, Err(NotStorable::NoStore | NotStorable::Private))
+            let result = check_directives(directives, response.status, false);
+            matches!(result, Err(NotStorable::NoStore | NotStorable::Private))
         };
         let kind = match response.status.as_u16() {
-            401 | 403 | 404 | 410 | 451 => Kind::Refused,
+            401 | 403 | 404 | 410 | 451 => Kind::Rejected,
             301..=303 | 307 | 308 => Kind::Hidden,
-            _ if is_stored => Kind::Nothing,
+            _ if is_stored => Kind::NoChange,
             200..=299 | 304 if is_private() => Kind::Hidden,
-            206 | 304 => Kind::Nothing,
+            206 | 304 => Kind::NoChange,
             200..=299 if has_header(response.headers, &SET_COOKIE) => Kind::NewerWithCookie,
             200..=299 => Kind::Newer,
-            _ => Kind::Nothing,
+            _ => Kind::NoChange,
         };
-        Self { kind, stored_status: is_stored.then_some(response.status), sent: times.sent.mono }
+        Self { kind, stored_status: is_stored.then_some(response.status), sent_at: times.sent.mono }
     }
 
     /// Whether it changes no cached response, for any client.
     pub fn is_empty(&self) -> bool {
-        self.kind == Kind::Nothing
+        self.kind == Kind::NoChange
     }
 
-    /// Whether it shows that the page is closed to everyone with the cache key of `identity`. That includes
-    /// responses which are still arriving, or only on disk.
-    pub fn closes_page(&self, identity: &Identity) -> bool {
-        identity.is_anonymous() && matches!(self.kind, Kind::Hidden | Kind::Refused)
+    /// Whether it withdraws the page for everyone with the cache key of `identity`. That includes
+    /// responses that are still arriving or only on disk.
+    pub fn withdraws_page(&self, identity: &Identity) -> bool {
+        identity.is_anonymous() && matches!(self.kind, Kind::Hidden | Kind::Rejected)
     }
 
     /// Its effect on the cached response `old`. `request` and `identity` are those of the newer response.
@@ -90,21 +91,21 @@ impl Finding {
         request: &HeaderMap,
         identity: &Identity,
         now: Now,
-    ) -> Effect {
+    ) -> CacheEffect {
         if self.stored_status == Some(old.status) {
-            return Effect::Keep; // another variant of the same redirect or error
+            return CacheEffect::Keep; // another variant of the same redirect or error
         }
-        // A client with credentials speaks only for the variant that these select.
-        let is_own = old.vary.matches(request) && old.vary.covers(identity);
+        // A response to a client with credentials affects only the variant that they select.
+        let is_same_variant = old.vary.matches(request) && old.vary.covers(identity);
         let is_stale = !may_serve_fresh(old, now);
-        let is_older = old.arrived <= self.sent;
+        let is_older = old.arrived <= self.sent_at;
         match self.kind {
-            Kind::Hidden | Kind::Refused if is_own || identity.is_anonymous() => Effect::Withdraw,
-            Kind::Refused if is_stale && !old.vary.has_credential() => Effect::Withdraw,
-            Kind::Newer if is_own && is_older => Effect::Outdate,
-            Kind::NewerWithCookie if is_own && is_older && is_stale => Effect::Outdate,
-            Kind::Nothing | Kind::Newer | Kind::NewerWithCookie | Kind::Hidden | Kind::Refused => {
-                Effect::Keep
+            Kind::Hidden | Kind::Rejected if is_same_variant || identity.is_anonymous() => CacheEffect::Withdraw,
+            Kind::Rejected if is_stale && !old.vary.has_credential() => CacheEffect::Withdraw,
+            Kind::Newer if is_same_variant && is_older => CacheEffect::Outdate,
+            Kind::NewerWithCookie if is_same_variant && is_older && is_stale => CacheEffect::Outdate,
+            Kind::NoChange | Kind::Newer | Kind::NewerWithCookie | Kind::Hidden | Kind::Rejected => {
+                CacheEffect::Keep
             }
         }
     }

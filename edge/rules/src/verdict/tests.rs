@@ -5,7 +5,7 @@ use http::StatusCode;
 use super::*;
 use crate::fixtures::{at, exchange_at, headers, secs, store, store_for};
 use crate::identity::{Credential, is_credential_header};
-use crate::policy::Ruled;
+use crate::policy::RuleOverrides;
 
 const PAGE: &str = "Cache-Control: max-age=10\nETag: \"a\"";
 
@@ -41,7 +41,7 @@ fn find_effect(
     request: &str,
     status: u16,
     response: &str,
-) -> Effect {
+) -> CacheEffect {
     let request = headers(request);
     let status = StatusCode::from_u16(status).unwrap();
     let response = ResponseView { status, headers: &headers(response) };
@@ -51,7 +51,7 @@ fn find_effect(
 
 #[test]
 fn responses_change_older_ones_as_the_table_says() {
-    use Effect::{Keep, Outdate, Withdraw};
+    use CacheEffect::{Keep, Outdate, Withdraw};
     let rows = [
         // status, headers; anonymous: fresh, stale; with credentials: fresh, stale
         (500, "", [Keep, Keep, Keep, Keep]),
@@ -93,7 +93,7 @@ fn a_client_identified_by_vary_withdraws_only_its_own_variant() {
     let effects = |status, response| {
         variants.each_ref().map(|old| find_effect(old, 5, "Cookie: u=anna", status, response))
     };
-    let own = [Effect::Withdraw, Effect::Keep, Effect::Keep];
+    let own = [CacheEffect::Withdraw, CacheEffect::Keep, CacheEffect::Keep];
     assert_eq!(effects(200, "Cache-Control: private"), own);
     assert_eq!(effects(403, ""), own);
 }
@@ -135,8 +135,8 @@ fn a_304_to_a_logged_in_client_needs_caching_headers_of_its_own() {
 
 #[test]
 fn only_public_pages_become_last_resort_copies() {
-    let ruled = Ruled { last_resort: Some(secs(60)), ..Ruled::default() };
-    let policy = Policy { ruled, ..Policy::cdn() };
+    let overrides = RuleOverrides { last_resort: Some(secs(60)), ..RuleOverrides::default() };
+    let policy = Policy { overrides, ..Policy::cdn() };
     let rows = [
         ("", "", true),
         ("", "Cache-Control: private", false),

@@ -13,7 +13,7 @@ use meridian_config::control_loss::ControlLoss;
 use meridian_edge_function::call::{CallBody, Reply};
 use meridian_edge_rules::cache_status::CacheStatus;
 use meridian_edge_rules::decide::Lookup;
-use meridian_edge_rules::exchange::{Exchange, RequestView, ResponseView};
+use meridian_edge_rules::exchange::{ExchangeTimes, RequestView, ResponseView};
 use meridian_edge_rules::verdict::Source;
 
 use crate::access_rules::function::decode::decode_bytes;
@@ -137,7 +137,7 @@ impl CacheSlot<'_> {
         site.rules.remove_variable_headers(&mut reply.headers);
         let headers = filter_entry_headers(reply.headers)?;
         let response = ResponseView { status: reply.status, headers: &headers };
-        let times = Exchange { sent: now, received: now, is_age_sure: false };
+        let times = ExchangeTimes { sent: now, received: now, is_age_reliable: false };
         // `Vary` compares the headers of the key, but the body was made for the client.
         let identity = &identify(site, matched, self.client.headers, &[]);
         let site_request = SiteRequest { site, matched, headers: &request, identity, options: None };

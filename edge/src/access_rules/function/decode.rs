@@ -42,7 +42,7 @@ pub(super) fn decode_stream<'a>(
     }
     for name in codings.into_iter().rev() {
         let label = String::from_utf8_lossy(name).into_owned();
-        let coding = Coding::named(name).ok_or_else(|| {
+        let coding = Coding::from_name(name).ok_or_else(|| {
             format!("the body has the content coding {label}, which cannot be read")
         })?;
         body = remove_coding(body, coding, label).map_err(|error| error.to_string())?;

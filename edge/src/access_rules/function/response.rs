@@ -15,9 +15,9 @@ use meridian_control_node::http1::writer::set_content_length;
 use meridian_edge_function::call::{CallBody, Failure, Reply};
 use meridian_edge_rules::derived::vary_by_coding;
 use meridian_edge_rules::hop_by_hop::{is_hop_by_hop, remove_hop_by_hop};
-use meridian_edge_rules::ranges::{Ranges, ranges, unsatisfied_range};
+use meridian_edge_rules::ranges::{RangeSelection, select_ranges, unsatisfied_range};
 use meridian_edge_rules::validate::{
-    Precondition, Validators, fails_range_condition, has_range_condition, not_modified_fields,
+    Precondition, Validators, fails_range_condition, has_range_condition, not_modified_headers,
     precondition_at_cache,
 };
 
@@ -145,7 +145,7 @@ fn apply_conditions(method: &Method, conditions: &HeaderMap, response: Response<
         return response;
     }
     let (mut head, body) = response.into_parts();
-    let validators = Validators::of(&head.headers);
+    let validators = Validators::from_headers(&head.headers);
     // An encoding that this edge has created may have different bytes next time.
     let is_full =
         head.status == StatusCode::OK && !head.headers.contains_key(header::CONTENT_ENCODING);
@@ -158,22 +158,22 @@ fn apply_conditions(method: &Method, conditions: &HeaderMap, response: Response<
     if precondition_at_cache(method, conditions, &validators) == Precondition::NotModified {
         let mut response = Response::new(Body::empty());
         *response.status_mut() = StatusCode::NOT_MODIFIED;
-        *response.headers_mut() = not_modified_fields(&head.headers);
+        *response.headers_mut() = not_modified_headers(&head.headers);
         return response;
     }
     let Some(length) = body.size_hint().exact().filter(|_| is_full) else {
         return Response::from_parts(head, body);
     };
-    match ranges(method, conditions, &validators, length, respond::MAX_RANGES) {
+    match select_ranges(method, conditions, &validators, length, respond::MAX_RANGES) {
         // RFC 9110 §14.2 allows ignoring several ranges.
-        Ranges::Whole | Ranges::Several(_) => Response::from_parts(head, body),
-        Ranges::One(range) => {
+        RangeSelection::Full | RangeSelection::Multiple(_) => Response::from_parts(head, body),
+        RangeSelection::Single(range) => {
             head.status = StatusCode::PARTIAL_CONTENT;
             head.headers.insert(header::CONTENT_RANGE, range.content_range(length));
             set_content_length(&mut head.headers, range.length());
             Response::from_parts(head, body.slice(range))
         }
-        Ranges::Unsatisfiable => {
+        RangeSelection::Unsatisfiable => {
             let (status, detail) =
                 (StatusCode::RANGE_NOT_SATISFIABLE, format!("the body has {length} bytes"));
             let mut response = respond::problem(method, status, "range_not_satisfiable", &detail);

@@ -7,8 +7,8 @@ use meridian_config::control_loss::ControlLoss;
 use meridian_control_wire::outage::{Fix, Verdict};
 use meridian_edge_rules::decide::{Decision, Lookup};
 use meridian_edge_rules::exchange::RequestView;
-use meridian_edge_rules::fallback::Failure;
-use meridian_edge_rules::last_resort::is_kept_status;
+use meridian_edge_rules::fallback::FallbackCause;
+use meridian_edge_rules::last_resort::is_last_resort_status;
 use meridian_edge_rules::time::Now;
 
 use crate::admin::resolve::{ProbeRequest, ResolvedUrl};
@@ -93,7 +93,7 @@ fn judge_response(
     }
     let last_resort_time = find_last_resort_time(site, *matched, stored, now);
     let check = |stale: &CacheObject| {
-        Fallback::check(site, *matched, &edge.store, stale, Failure::Disconnected, now)
+        Fallback::check(site, *matched, &edge.store, stale, FallbackCause::Disconnected, now)
     };
     let stale_window =
         head.stale_while_revalidate.max(head.stale_if_error).max(head.stale_if_disconnected);
@@ -130,7 +130,7 @@ fn explain_expiry(stored: &CacheObject) -> &'static str {
 
 fn suggest_fix(resolved: &ResolvedUrl<'_>, stored: &CacheObject) -> Option<Fix> {
     let head = stored.head();
-    let can_be_copy = is_kept_status(head.status) && stored.body().is_complete();
+    let can_be_copy = is_last_resort_status(head.status) && stored.body().is_complete();
     can_be_copy
         .then(|| if head.has_last_resort() { Fix::LastResort } else { suggest_last_resort(resolved) })
 }
@@ -147,7 +147,7 @@ fn explain_absence(edge: &Edge, resolved: &ResolvedUrl<'_>) -> Verdict {
         RemovalCause::Purged => "purged",
     });
     let not_stored = edge.not_stored.last(&CacheKey::from(resolved.key.as_str()));
-    let can_be_copy = not_stored.and_then(|not_stored| not_stored.status).is_some_and(is_kept_status);
+    let can_be_copy = not_stored.and_then(|not_stored| not_stored.status).is_some_and(is_last_resort_status);
     match not_stored.map(|not_stored| not_stored.reason.0) {
         Some("no-lifetime" | "no-validator") if !can_be_copy => failure_verdict("status", None),
         Some(reason @ ("no-lifetime" | "no-validator")) => {

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use http::HeaderMap;
 use http::header::SET_COOKIE;
-use meridian_edge_rules::amend::Amendment;
+use meridian_edge_rules::header_edits::RuleEdits;
 use meridian_edge_rules::policy::Policy;
 
 #[derive(Debug, Clone)]
@@ -12,7 +12,7 @@ pub(crate) struct ResponseEffects {
     /// The site's policy with the changes by rules.
     pub(crate) policy: Policy,
     /// Changes for clients only.
-    pub(crate) edits: Amendment,
+    pub(crate) edits: RuleEdits,
     /// Whether `Set-Cookie` is removed.
     pub(crate) strips_cookie: bool,
 }
@@ -20,7 +20,7 @@ pub(crate) struct ResponseEffects {
 impl ResponseEffects {
     /// Without a matching rule.
     pub(crate) fn none(policy: &Policy) -> Self {
-        let (policy, edits) = (policy.clone(), Amendment::default());
+        let (policy, edits) = (policy.clone(), RuleEdits::default());
         Self { policy, edits, strips_cookie: false }
     }
 

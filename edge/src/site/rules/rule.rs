@@ -15,7 +15,7 @@ use meridian_config::site_rule::image_types::MAX_IMAGE_TYPES;
 use meridian_config::site_rule::{SetCookie, SiteRule, field_line};
 use meridian_edge_access::target::Template as PathTemplate;
 use meridian_edge_rules::accept::ImageTypes;
-use meridian_edge_rules::policy::Ruled;
+use meridian_edge_rules::policy::RuleOverrides;
 
 use crate::purge::control_lag::LagLimit;
 use crate::site::rules::response_effects::ResponseEffects;
@@ -43,7 +43,7 @@ pub(super) struct CompiledRule {
     /// It only acts before the cache lookup ([`crate::access_rules`]), so cached responses do not
     /// depend on it.
     pub(super) is_access_only: bool,
-    pub(super) overrides: Ruled,
+    pub(super) overrides: RuleOverrides,
     pub(super) browser_lifetime: Option<Duration>,
     pub(super) control_loss: Option<ControlLoss>,
     pub(super) max_control_lag: Option<LagLimit>,
@@ -139,7 +139,7 @@ impl CompiledRule {
             affects_key: config.affects_key(),
             in_key: false,
             is_access_only: false,
-            overrides: Ruled {
+            overrides: RuleOverrides {
                 bypass: config.bypass == Some(true) && needs_response,
                 lifetime: config.ttl.map(|lifetime| lifetime.get()),
                 lift_restrictions: config.override_no_store,
@@ -202,7 +202,7 @@ impl CompiledRule {
     /// Whether it does anything else than bypass the store.
     fn affects_cached_response(&self) -> bool {
         self.origin.is_some()
-            || self.overrides != Ruled::default()
+            || self.overrides != RuleOverrides::default()
             || self.browser_lifetime.is_some()
             || self.set_cookie.is_some()
             || !self.request.is_empty()
@@ -212,7 +212,7 @@ impl CompiledRule {
     }
 
     pub(super) fn apply_to_response(&self, effects: &mut ResponseEffects, status: StatusCode) {
-        let overrides = &mut effects.policy.ruled;
+        let overrides = &mut effects.policy.overrides;
         effects.edits.rules.push(Arc::clone(&self.name));
         // A lifetime does not apply to errors, unless the rule names their status.
         let covers_status = self.when.names_status() || status.as_u16() < 400;

@@ -64,8 +64,8 @@ fn applies_all_matching_rules_and_the_last_wins() {
     for (path, lifetime, origin, bypasses, count) in rows {
         let matched = matched(&rules, path, &none);
         let said = rules.response_effects(matched, &Policy::cdn(), StatusCode::OK, &none);
-        assert_eq!(said.policy.ruled.lifetime, Some(Duration::from_secs(lifetime)), "{path}");
-        assert_eq!(said.policy.ruled.stale_if_error, Some(Duration::from_secs(5)), "{path}");
+        assert_eq!(said.policy.overrides.lifetime, Some(Duration::from_secs(lifetime)), "{path}");
+        assert_eq!(said.policy.overrides.stale_if_error, Some(Duration::from_secs(5)), "{path}");
         assert_eq!((rules.origin(matched), rules.bypasses(matched)), (origin, bypasses), "{path}");
         assert_eq!(said.edits.rules.len(), count, "{path}");
         let mut clients = fields(&[("x-a", "0")]);
@@ -87,7 +87,7 @@ fn lifetimes_apply_to_errors_only_if_named() {
     for (status, lifetime, browser) in rows.into_iter().chain([(500, None, false)]) {
         let status = StatusCode::from_u16(status).unwrap();
         let said = rules.response_effects(matched, &Policy::cdn(), status, &none);
-        assert_eq!(said.policy.ruled.lifetime, lifetime.map(Duration::from_secs), "{status}");
+        assert_eq!(said.policy.overrides.lifetime, lifetime.map(Duration::from_secs), "{status}");
         assert_eq!(said.edits.browser_lifetime.is_some(), browser, "{status}");
     }
 }
@@ -99,7 +99,7 @@ fn rules_on_responses_do_not_bypass_the_store() {
     let matched = matched(&rules, "/", &none);
     assert!(!rules.bypasses(matched));
     let bypass =
-        |status| rules.response_effects(matched, &Policy::cdn(), status, &none).policy.ruled.bypass;
+        |status| rules.response_effects(matched, &Policy::cdn(), status, &none).policy.overrides.bypass;
     assert!(bypass(StatusCode::OK) && !bypass(StatusCode::NOT_FOUND));
 }
 

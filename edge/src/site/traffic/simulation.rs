@@ -10,7 +10,7 @@ use std::sync::Arc;
 use http::{HeaderMap, Method, Uri, header};
 use meridian_edge_access::layers::Layers;
 use meridian_edge_rules::decide::{Decision, Lookup, decide};
-use meridian_edge_rules::exchange::{Exchange, RequestView, ResponseView};
+use meridian_edge_rules::exchange::{ExchangeTimes, RequestView, ResponseView};
 use meridian_edge_rules::reusable;
 use meridian_edge_rules::stored::StoredHead;
 use meridian_edge_rules::time::Now;
@@ -126,7 +126,7 @@ impl Simulation {
         let (view, hash) =
             (RequestView { method: &request.method, headers }, self.cache.hasher().hash_one(key));
         let variants = self.cache.get(&hash).map_or(&[][..], Vec::as_slice);
-        let found = reusable::select(variants, headers).and_then(|index| variants.get(index));
+        let found = reusable::select_variant(variants, headers).and_then(|index| variants.get(index));
         let lookup = found.cloned().map_or(Lookup::UriMiss, Lookup::Found);
         let (hit, fetches) = match decide(&view, lookup, &self.site.policy, request.at) {
             Decision::Serve { stored, revalidate, .. } => (Some(stored.0), revalidate.is_some()),
@@ -259,12 +259,12 @@ fn build_head(
     at: Now,
 ) -> Option<StoredHead<()>> {
     // A copy from the real cache has an old `Date`, which a new fetch would not have.
-    let date = Validators::of(&response.headers).date;
+    let date = Validators::from_headers(&response.headers).date;
     let now = Now { wall: date.map_or(at.wall, |date| date.get()), mono: at.mono };
-    let times = Exchange { sent: now, received: now, is_age_sure: true };
+    let times = ExchangeTimes { sent: now, received: now, is_age_reliable: true };
     let view = ResponseView { status: response.status, headers: &response.headers };
     let head = predict_head(site, matched, request, &view, &times).ok()?;
-    Some(head.keeping(|_| ()))
+    Some(head.clone_with_headers(|_| ()))
 }
 
 /// The request inputs that may have made the origin respond differently.

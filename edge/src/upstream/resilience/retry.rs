@@ -82,7 +82,7 @@ pub(crate) fn decide_retry(retry: &RetryPolicy, context: &RetryContext, result: 
 /// Whether an error response is probably intended by the origin, not produced by a broken proxy: it
 /// has validators or an explicit lifetime.
 fn is_intentional(headers: &HeaderMap) -> bool {
-    let directives = CacheControl::of(headers);
+    let directives = CacheControl::from_headers(headers);
     let lifetime = directives.s_maxage.or(directives.max_age);
     let has_validators = headers.contains_key(ETAG) || headers.contains_key(LAST_MODIFIED);
     has_validators || lifetime.map_or(headers.contains_key(EXPIRES), |time| !time.is_zero())

@@ -1,24 +1,24 @@
-//! What a stored response has in common with many others: most responses of a site have the same
-//! status, directives and selecting fields. So a store can keep one copy for all of them.
+//! Caching metadata that stored responses can share. Most responses of a site have the same status,
+//! directives and selecting headers, so a cache can keep one copy for all of them.
 
 use std::hash::{Hash, Hasher};
 
 use http::StatusCode;
 
-use crate::amend::Amended;
+use crate::header_edits::AppliedEdits;
 use crate::freshness::LifetimeSource;
-use crate::time::Span;
+use crate::time::CompactDuration;
 use crate::vary::Vary;
 
-/// See the module. A [`StoredHead`](crate::stored::StoredHead) reads like one of them.
+/// The shareable metadata of a [`StoredHead`](crate::stored::StoredHead), which dereferences to it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Terms {
+pub struct CacheMeta {
     /// The status of the response.
     pub status: StatusCode,
-    /// The selecting fields, with their values in the request.
+    /// The selecting headers, with their values in the request.
     pub vary: Vary,
     /// Source of the lifetime.
-    pub lifetime_from: LifetimeSource,
+    pub lifetime_source: LifetimeSource,
     /// The request had `Authorization`, and the response allows sharing (§3.5).
     pub authorized: bool,
     /// `must-revalidate`, `proxy-revalidate` or `s-maxage`: neither clients nor the site may allow
@@ -29,43 +29,43 @@ pub struct Terms {
     /// Does not change while fresh (RFC 8246).
     pub immutable: bool,
     /// How long after its lifetime it is served during a background fetch (RFC 5861 §3).
-    pub stale_while_revalidate: Span,
+    pub stale_while_revalidate: CompactDuration,
     /// How long after its lifetime it is served instead of an error (RFC 5861 §4).
-    pub stale_if_error: Span,
+    pub stale_if_error: CompactDuration,
     /// How long after its lifetime it is served if upstream is unreachable (§4.2.4).
-    pub stale_if_disconnected: Span,
+    pub stale_if_disconnected: CompactDuration,
     /// The rule's `last_resort` on arrival; zero if it must not be used as a last resort.
-    pub last_resort: Span,
-    /// What site rules changed in the fields, if any matched.
-    pub amended: Option<Box<Amended>>,
-    /// Never on a disk: the site says so, or it may concern one client.
+    pub last_resort: CompactDuration,
+    /// The header edits of site rules, if any matched.
+    pub edits: Option<Box<AppliedEdits>>,
+    /// Never written to disk, because the site forbids it or it may be personal.
     pub memory_only: bool,
 }
 
-impl Terms {
-    /// Whether other responses may have equal ones, which then are the same in every use. The other
-    /// values of requests are rarely equal.
-    pub fn are_common(&self) -> bool {
+impl CacheMeta {
+    /// Whether other responses are likely to have equal, interchangeable metadata. Selecting values
+    /// other than codings are rarely equal.
+    pub fn is_shareable(&self) -> bool {
         self.vary.selects_by_coding_alone()
     }
 
-    /// Memory that they take, in bytes.
-    pub fn weight(&self) -> usize {
-        let amended = self.amended.as_ref().map_or(0, |amended| amended.weight());
-        size_of::<Self>() + self.vary.weight() + amended
+    /// Its memory use, in bytes.
+    pub fn memory_size(&self) -> usize {
+        let edits = self.edits.as_ref().map_or(0, |edits| edits.memory_size());
+        size_of::<Self>() + self.vary.memory_size() + edits
     }
 }
 
-/// Of the selecting fields only the names. What rules have replaced counts: it may differ with each
-/// response, as `Expires` does.
-impl Hash for Terms {
+/// Hashes only the names of the selecting headers. Includes the values that rules have replaced,
+/// which may differ with each response, as `Expires` does.
+impl Hash for CacheMeta {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        let Self { status, lifetime_from, authorized, must_revalidate, no_cache, .. } = self;
-        (status, lifetime_from, authorized, must_revalidate, no_cache).hash(state);
+        let Self { status, lifetime_source, authorized, must_revalidate, no_cache, .. } = self;
+        (status, lifetime_source, authorized, must_revalidate, no_cache).hash(state);
         (self.stale_while_revalidate, self.stale_if_error, self.stale_if_disconnected).hash(state);
         (self.immutable, self.memory_only, self.last_resort).hash(state);
         self.vary.names().for_each(|name| name.hash(state));
-        self.amended.as_ref().map(|amended| (amended.set, &amended.original)).hash(state);
+        self.edits.as_ref().map(|edits| (edits.rule_set, &edits.original)).hash(state);
     }
 }
 
@@ -82,20 +82,20 @@ mod tests {
         let hasher = RandomState::new();
         let hash = |expires: &'static str| {
             let original = vec![(EXPIRES, vec![HeaderValue::from_static(expires)])];
-            let amended = Amended { rules: Vec::new(), set: 1, original, browser: None };
-            hasher.hash_one(Terms {
-                last_resort: Span::default(),
+            let amended = AppliedEdits { rules: Vec::new(), rule_set: 1, original, browser: None };
+            hasher.hash_one(CacheMeta {
+                last_resort: CompactDuration::default(),
                 status: StatusCode::OK,
                 vary: Vary::default(),
-                lifetime_from: LifetimeSource::Expires,
+                lifetime_source: LifetimeSource::Expires,
                 authorized: false,
                 must_revalidate: false,
                 no_cache: false,
                 immutable: false,
-                stale_while_revalidate: Span::default(),
-                stale_if_error: Span::default(),
-                stale_if_disconnected: Span::default(),
-                amended: Some(Box::new(amended)),
+                stale_while_revalidate: CompactDuration::default(),
+                stale_if_error: CompactDuration::default(),
+                stale_if_disconnected: CompactDuration::default(),
+                edits: Some(Box::new(amended)),
                 memory_only: false,
             })
         };

@@ -1,13 +1,12 @@
-//! What of a stored response's head outlives a restart: [`KeptHead`], a format of its own, because
-//! [`StoredHead`] may change with any release.
+//! The on-disk form of a stored response's head: [`PersistedHead`]. It is a separate format,
+//! because [`StoredHead`] may change with any release.
 //!
 //! # Invariants
-//! - A head that comes back selects, ages and decides like the one that was kept.
-//! - A head that [`crate::verdict`] has marked as `memory_only` is never kept.
+//! - A restored head selects, ages and decides like the original.
+//! - A head that [`crate::verdict`] has marked as `memory_only` is never persisted.
 //!
-//! Absent on purpose: header fields, which callers keep as text; clocks: callers say how long ago a
-//! response arrived. This struct never changes: another format needs another struct, and the caller
-//! says which of them it has.
+//! Callers persist the headers as text, and pass the time since the response arrived. This struct
+//! never changes: a new format needs a new struct, and the caller tracks which one it has.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant, UNIX_EPOCH};
@@ -16,16 +15,16 @@ use http::StatusCode;
 use http::header::{HeaderMap, HeaderName, HeaderValue};
 use serde::{Deserialize, Serialize};
 
-use crate::amend::{Amended, BrowserLifetime};
+use crate::header_edits::{AppliedEdits, BrowserLifetime};
 use crate::freshness::LifetimeSource;
-use crate::language::Reading;
+use crate::language::LanguagePolicy;
 use crate::stored::StoredHead;
-use crate::terms::Terms;
-use crate::time::{HttpDate, Now, Span};
+use crate::cache_meta::CacheMeta;
+use crate::time::{HttpDate, Now, CompactDuration};
 use crate::validate::{EntityTag, Validators};
 use crate::vary::Vary;
 
-/// Sources of lifetimes by their number. Add at the end, and remove none.
+/// Lifetime sources by their persisted number. Only append to this list.
 const SOURCES: [LifetimeSource; 10] = [
     LifetimeSource::Rule,
     LifetimeSource::Targeted,
@@ -36,25 +35,25 @@ const SOURCES: [LifetimeSource; 10] = [
     LifetimeSource::Heuristic,
     LifetimeSource::Negative,
     LifetimeSource::Default,
-    LifetimeSource::Unsaid,
+    LifetimeSource::Unspecified,
 ];
 
-/// Fields, each with its value.
-type Lines = Vec<(String, Vec<u8>)>;
+/// Header names and values.
+type HeaderLines = Vec<(String, Vec<u8>)>;
 
-/// The head of a stored response, without its fields. Times are in nanoseconds, dates in seconds since
-/// 1970.
+/// The head of a stored response, without its headers. Durations are in nanoseconds, dates in Unix
+/// seconds.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct KeptHead {
+pub struct PersistedHead {
     status: u16,
-    /// Fields of a request and of its response that select as the original ones did.
-    selecting: [Lines; 2],
-    /// Whether it is weak, and its text.
+    /// Request and response headers that reproduce the original `Vary` selection.
+    selecting: [HeaderLines; 2],
+    /// Whether the tag is weak, and its text.
     etag: Option<(bool, Vec<u8>)>,
     last_modified: Option<u64>,
     date: Option<u64>,
     lifetime: u64,
-    /// Its place in [`SOURCES`].
+    /// An index into [`SOURCES`].
     lifetime_from: u8,
     initial_age: u64,
     must_revalidate: bool,
@@ -63,75 +62,75 @@ pub struct KeptHead {
     stale_while_revalidate: u64,
     stale_if_error: u64,
     stale_if_disconnected: u64,
-    amended: Option<KeptAmendment>,
+    amended: Option<PersistedEdits>,
 }
 
-/// What site rules have changed.
+/// The header edits of site rules.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct KeptAmendment {
+struct PersistedEdits {
     rules: Vec<String>,
     set: u64,
     original: Vec<(String, Vec<Vec<u8>>)>,
     browser: Option<(u64, String)>,
 }
 
-impl KeptHead {
+impl PersistedHead {
     /// `None`: the response must stay in memory.
-    pub fn of<F>(head: &StoredHead<F>) -> Option<Self> {
+    pub fn from_head<F>(head: &StoredHead<F>) -> Option<Self> {
         if head.memory_only {
             return None;
         }
-        let (request, response) = head.vary.exchange();
-        let source = SOURCES.iter().position(|source| *source == head.lifetime_from)?;
+        let (request, response) = head.vary.to_headers();
+        let source = SOURCES.iter().position(|source| *source == head.lifetime_source)?;
         let Validators { etag, last_modified, date } = &head.validators;
         Some(Self {
             status: head.status.as_u16(),
-            selecting: [lines(&request), lines(&response)],
+            selecting: [to_lines(&request), to_lines(&response)],
             etag: etag.as_ref().map(|tag| (tag.weak, tag.opaque.to_vec())),
-            last_modified: last_modified.map(seconds),
-            date: date.map(seconds),
-            lifetime: nanos(head.lifetime),
+            last_modified: last_modified.map(to_unix_seconds),
+            date: date.map(to_unix_seconds),
+            lifetime: to_nanos(head.lifetime),
             lifetime_from: u8::try_from(source).ok()?,
-            initial_age: nanos(head.initial_age),
+            initial_age: to_nanos(head.initial_age),
             must_revalidate: head.must_revalidate,
             no_cache: head.no_cache,
             immutable: head.immutable,
-            stale_while_revalidate: nanos(head.stale_while_revalidate),
-            stale_if_error: nanos(head.stale_if_error),
-            stale_if_disconnected: nanos(head.stale_if_disconnected),
-            amended: head.amended.as_deref().map(KeptAmendment::of),
+            stale_while_revalidate: to_nanos(head.stale_while_revalidate),
+            stale_if_error: to_nanos(head.stale_if_error),
+            stale_if_disconnected: to_nanos(head.stale_if_disconnected),
+            amended: head.edits.as_deref().map(PersistedEdits::from_applied),
         })
     }
 
-    /// The head with these `headers`, of a response that arrived this long `ago`. `None` if it is of no
-    /// use.
-    pub fn head<F>(
+    /// Restores the head with these `headers`, for a response that arrived `elapsed` before `now`.
+    /// `None` if the data is invalid.
+    pub fn restore<F>(
         &self,
         headers: F,
-        reading: Reading,
-        ago: Duration,
+        language: LanguagePolicy,
+        elapsed: Duration,
         now: Now,
     ) -> Option<StoredHead<F>> {
         let [request, response] = &self.selecting;
-        let amended = match &self.amended {
-            Some(amended) => Some(Box::new(amended.amended()?)),
+        let edits = match &self.amended {
+            Some(edits) => Some(Box::new(edits.restore()?)),
             None => None,
         };
-        let (arrived, before) = arrival(now.mono, ago);
+        let (arrived, extra_age) = arrival_instant(now.mono, elapsed);
         let etag = self.etag.as_ref();
-        let terms = Terms {
+        let meta = CacheMeta {
             status: StatusCode::from_u16(self.status).ok()?,
-            vary: Vary::of(&fields(request)?, &fields(response)?, reading).ok()?,
-            lifetime_from: *SOURCES.get(usize::from(self.lifetime_from))?,
+            vary: Vary::from_headers(&parse_lines(request)?, &parse_lines(response)?, language).ok()?,
+            lifetime_source: *SOURCES.get(usize::from(self.lifetime_from))?,
             authorized: false,
             must_revalidate: self.must_revalidate,
             no_cache: self.no_cache,
             immutable: self.immutable,
-            stale_while_revalidate: span(self.stale_while_revalidate),
-            stale_if_error: span(self.stale_if_error),
-            stale_if_disconnected: span(self.stale_if_disconnected),
-            last_resort: Span::default(), // callers keep it next to this struct
-            amended,
+            stale_while_revalidate: from_nanos(self.stale_while_revalidate),
+            stale_if_error: from_nanos(self.stale_if_error),
+            stale_if_disconnected: from_nanos(self.stale_if_disconnected),
+            last_resort: CompactDuration::default(), // callers persist it next to this struct
+            edits,
             memory_only: false,
         };
         Some(StoredHead {
@@ -139,81 +138,81 @@ impl KeptHead {
             validators: Validators {
                 etag: etag
                     .map(|(weak, text)| EntityTag { weak: *weak, opaque: text.as_slice().into() }),
-                last_modified: self.last_modified.map(date),
-                date: self.date.map(date),
+                last_modified: self.last_modified.map(from_unix_seconds),
+                date: self.date.map(from_unix_seconds),
             },
-            lifetime: span(self.lifetime),
-            initial_age: Duration::from_nanos(self.initial_age).saturating_add(before).into(),
+            lifetime: from_nanos(self.lifetime),
+            initial_age: Duration::from_nanos(self.initial_age).saturating_add(extra_age).into(),
             arrived,
-            terms: Arc::new(terms),
+            meta: Arc::new(meta),
         })
     }
 }
 
-/// When a response arrived, and the rest of its time for which this clock has no name.
-fn arrival(now: Instant, ago: Duration) -> (Instant, Duration) {
-    match now.checked_sub(ago) {
+/// When a response arrived, and any age beyond that which the monotonic clock cannot represent.
+fn arrival_instant(now: Instant, elapsed: Duration) -> (Instant, Duration) {
+    match now.checked_sub(elapsed) {
         Some(arrived) => (arrived, Duration::ZERO),
-        None => (now, ago),
+        None => (now, elapsed),
     }
 }
 
-impl KeptAmendment {
-    fn of(amended: &Amended) -> Self {
-        let Amended { rules, set, original, browser } = amended;
+impl PersistedEdits {
+    fn from_applied(amended: &AppliedEdits) -> Self {
+        let AppliedEdits { rules, rule_set, original, browser } = amended;
         let bytes = |value: &HeaderValue| value.as_bytes().to_vec();
         let original = original.iter().map(|(name, values)| {
             (name.as_str().to_owned(), values.iter().map(bytes).collect::<Vec<_>>())
         });
         Self {
             rules: rules.iter().map(ToString::to_string).collect(),
-            set: *set,
+            set: *rule_set,
             original: original.collect(),
             browser: browser.as_ref().map(|browser| (browser.seconds, browser.others.clone())),
         }
     }
 
-    fn amended(&self) -> Option<Amended> {
-        let field = |(name, values): &(String, Vec<Vec<u8>>)| {
+    fn restore(&self) -> Option<AppliedEdits> {
+        let header = |(name, values): &(String, Vec<Vec<u8>>)| {
             let values = values.iter().map(|value| HeaderValue::from_bytes(value).ok());
             Some((HeaderName::from_bytes(name.as_bytes()).ok()?, values.collect::<Option<_>>()?))
         };
         let browser = self.browser.clone();
-        Some(Amended {
+        Some(AppliedEdits {
             rules: self.rules.iter().map(|name| name.as_str().into()).collect(),
-            set: self.set,
-            original: self.original.iter().map(field).collect::<Option<_>>()?,
+            rule_set: self.set,
+            original: self.original.iter().map(header).collect::<Option<_>>()?,
             browser: browser.map(|(seconds, others)| BrowserLifetime { seconds, others }),
         })
     }
 }
 
-fn lines(fields: &HeaderMap) -> Lines {
-    fields.iter().map(|(name, value)| (name.to_string(), value.as_bytes().to_vec())).collect()
+fn to_lines(headers: &HeaderMap) -> HeaderLines {
+    headers.iter().map(|(name, value)| (name.to_string(), value.as_bytes().to_vec())).collect()
 }
 
-fn fields(lines: &Lines) -> Option<HeaderMap> {
-    let mut fields = HeaderMap::new();
+fn parse_lines(lines: &HeaderLines) -> Option<HeaderMap> {
+    let mut headers = HeaderMap::new();
     for (name, value) in lines {
         let name = HeaderName::from_bytes(name.as_bytes()).ok()?;
-        fields.try_append(name, HeaderValue::from_bytes(value).ok()?).ok()?;
+        headers.try_append(name, HeaderValue::from_bytes(value).ok()?).ok()?;
     }
-    Some(fields)
+    Some(headers)
 }
 
-fn nanos(span: Span) -> u64 {
+fn to_nanos(span: CompactDuration) -> u64 {
     u64::try_from(span.get().as_nanos()).unwrap_or(u64::MAX)
 }
 
-fn span(nanos: u64) -> Span {
+fn from_nanos(nanos: u64) -> CompactDuration {
     Duration::from_nanos(nanos).into()
 }
 
-fn seconds(date: HttpDate) -> u64 {
+fn to_unix_seconds(date: HttpDate) -> u64 {
     date.get().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()
 }
 
-fn date(seconds: u64) -> HttpDate {
+fn from_unix_seconds(seconds: u64) -> HttpDate {
     let since = Duration::from_secs(seconds);
     UNIX_EPOCH.checked_add(since).unwrap_or(UNIX_EPOCH).into()
 }
@@ -224,22 +223,22 @@ mod tests {
     use proptest::sample::select;
 
     use super::*;
-    use crate::amend::Amendment;
+    use crate::header_edits::RuleEdits;
     use crate::fixtures::{at, headers, secs, store, store_for};
-    use crate::policy::{Policy, Ruled};
+    use crate::policy::{Policy, RuleOverrides};
 
     /// The same head after `seconds` on the disk.
     fn after(head: &StoredHead, seconds: u64, policy: &Policy) -> StoredHead {
-        let kept = KeptHead::of(head).unwrap();
+        let kept = PersistedHead::from_head(head).unwrap();
         let now = at(seconds);
-        kept.head(head.headers.clone(), policy.language, secs(seconds), now).unwrap()
+        kept.restore(head.headers.clone(), policy.language, secs(seconds), now).unwrap()
     }
 
     #[test]
     fn heads_come_back_as_they_were() {
-        let amendment = Amendment {
+        let amendment = RuleEdits {
             rules: vec!["r".into()],
-            set: 7,
+            rule_set: 7,
             changes: vec![(HeaderName::from_static("x-a"), None)],
             browser_lifetime: Some(secs(5)),
             lift_restrictions: false,
@@ -258,7 +257,7 @@ mod tests {
             let mut head = store(response, &policy).unwrap();
             for seconds in [0, 30, 100] {
                 assert_eq!(format!("{:?}", after(&head, seconds, &policy)), format!("{head:?}"));
-                head.amend(&amendment);
+                head.apply_edits(&amendment);
             }
         }
     }
@@ -266,23 +265,23 @@ mod tests {
     #[test]
     fn what_may_concern_one_client_is_not_kept() {
         let kept = |request: &str, response: &str, policy: &Policy| {
-            KeptHead::of(&store_for(request, 200, response, policy).unwrap()).is_some()
+            PersistedHead::from_head(&store_for(request, 200, response, policy).unwrap()).is_some()
         };
         let (plain, rfc) = ("Cache-Control: public, max-age=60", Policy::rfc());
         assert!(kept("Cookie: a=b", plain, &rfc), "the answer does not depend on it");
         assert!(!kept("Authorization: x", plain, &rfc));
         assert!(!kept("", &format!("{plain}\nSet-Cookie: a=b"), &rfc));
         assert!(!kept("Cookie: a=b", &format!("{plain}\nVary: Cookie"), &rfc));
-        let ruled = Ruled { memory_only: true, ..Ruled::default() };
-        assert!(!kept("", plain, &Policy { ruled, ..rfc }));
+        let overrides = RuleOverrides { memory_only: true, ..RuleOverrides::default() };
+        assert!(!kept("", plain, &Policy { overrides, ..rfc }));
     }
 
     #[test]
     fn ages_go_on_beyond_the_start_of_the_clock() {
         let head = store("Cache-Control: max-age=60\nAge: 10", &Policy::cdn()).unwrap();
-        let kept = KeptHead::of(&head).unwrap();
+        let kept = PersistedHead::from_head(&head).unwrap();
         for ago in [secs(0), secs(20), secs(3_000_000_000)] {
-            let back = kept.head((), Policy::cdn().language, ago, at(5)).unwrap();
+            let back = kept.restore((), Policy::cdn().language, ago, at(5)).unwrap();
             assert_eq!(back.current_age(at(5)), secs(10) + ago);
         }
     }
@@ -313,9 +312,9 @@ mod tests {
             if !coding.is_empty() {
                 response.insert("content-encoding", HeaderValue::from_static(coding));
             }
-            let before = Vary::of(&request, &response, policy.language).unwrap();
-            let (request_, response_) = before.exchange();
-            let after = Vary::of(&request_, &response_, policy.language).unwrap();
+            let before = Vary::from_headers(&request, &response, policy.language).unwrap();
+            let (request_, response_) = before.to_headers();
+            let after = Vary::from_headers(&request_, &response_, policy.language).unwrap();
             prop_assert_eq!(&after, &before);
             prop_assert!(after.matches(&request));
         }

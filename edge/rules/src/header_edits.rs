@@ -1,13 +1,13 @@
-//! How site rules change the header fields sent to clients, and how to undo that before a 304
-//! freshens the stored response.
+//! How site rules edit the headers sent to clients, and how to undo that before a 304 freshens the
+//! stored response.
 //!
 //! The caller decides which rules match.
 //!
 //! # Invariants
-//! - Every change can be undone: reuse is always decided from the origin's own fields.
-//! - A lifetime for clients counts from when they get the response: `max-age` grows with `Age`, and
-//!   a contradicting `Expires` is removed.
-//! - `no-store`, `no-cache` and `private` also hold for clients, unless a rule lifts them.
+//! - Every edit can be undone: reuse is always decided from the origin's own headers.
+//! - A browser TTL starts when the client receives the response: `max-age` grows with `Age`, and a
+//!   contradicting `Expires` is removed.
+//! - `no-store`, `no-cache` and `private` also apply to clients, unless a rule lifts them.
 
 use std::fmt::Write;
 use std::sync::Arc;
@@ -17,17 +17,17 @@ use http::header::{CACHE_CONTROL, EXPIRES, HeaderMap, HeaderName, HeaderValue};
 
 use crate::list;
 
-/// Memory that a header field takes in addition to its bytes.
-const FIELD_OVERHEAD: usize = 72;
+/// Memory that a header takes in addition to its bytes.
+const HEADER_OVERHEAD: usize = 72;
 
 /// Changes that site rules make to one response.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Amendment {
+pub struct RuleEdits {
     /// Names of the matching rules, in their order.
     pub rules: Vec<Arc<str>>,
     /// Identifies the set of rules; it changes with any of them.
-    pub set: u64,
-    /// Fields to replace, in order. A field without a value is removed.
+    pub rule_set: u64,
+    /// Headers to replace, in order. A header without a value is removed.
     pub changes: Vec<(HeaderName, Option<HeaderValue>)>,
     /// How long clients may reuse the response.
     pub browser_lifetime: Option<Duration>,
@@ -37,12 +37,12 @@ pub struct Amendment {
 
 /// Changes already made to a stored response.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Amended {
+pub struct AppliedEdits {
     /// Names of the matching rules, in their order.
     pub rules: Vec<Arc<str>>,
     /// Identifies their set of rules.
-    pub set: u64,
-    /// Original fields under each changed name.
+    pub rule_set: u64,
+    /// The original values of each changed header.
     pub(crate) original: Vec<(HeaderName, Vec<HeaderValue>)>,
     pub(crate) browser: Option<BrowserLifetime>,
 }
@@ -58,7 +58,7 @@ pub(crate) struct BrowserLifetime {
 impl BrowserLifetime {
     /// `Cache-Control` for a response of this age. A response that may not be reused keeps its own
     /// directives.
-    fn field(&self, age: Duration) -> Option<HeaderValue> {
+    fn cache_control(&self, age: Duration) -> Option<HeaderValue> {
         let seconds = match self.seconds {
             0 => 0,
             lifetime => lifetime.saturating_add(age.as_secs()),
@@ -67,62 +67,62 @@ impl BrowserLifetime {
     }
 }
 
-impl Amendment {
+impl RuleEdits {
     /// Whether nothing is changed.
     pub fn is_empty(&self) -> bool {
         self.changes.is_empty() && self.browser_lifetime.is_none()
     }
 
-    /// Changes `fields` of a response of this age, and returns the originals.
-    pub fn apply(&self, fields: &mut HeaderMap, age: Duration) -> Amended {
+    /// Edits the headers of a response of this age, and returns what is needed to undo that.
+    pub fn apply(&self, headers: &mut HeaderMap, age: Duration) -> AppliedEdits {
         let mut original: Vec<(HeaderName, Vec<HeaderValue>)> = Vec::new();
-        let mut remember = |fields: &HeaderMap, name: &HeaderName| {
-            if !original.iter().any(|(known, _)| known == name) {
-                let values = fields.get_all(name).iter().cloned().collect();
+        let mut remember = |headers: &HeaderMap, name: &HeaderName| {
+            if !original.iter().any(|(saved, _)| saved == name) {
+                let values = headers.get_all(name).iter().cloned().collect();
                 original.push((name.clone(), values));
             }
         };
         for (name, value) in &self.changes {
-            remember(fields, name);
+            remember(headers, name);
             match value {
-                Some(value) => drop(fields.insert(name.clone(), value.clone())),
-                None => drop(fields.remove(name)),
+                Some(value) => drop(headers.insert(name.clone(), value.clone())),
+                None => drop(headers.remove(name)),
             }
         }
         let browser = self.browser_lifetime.map(|lifetime| BrowserLifetime {
             seconds: lifetime.as_secs(),
-            others: beside_max_age(fields, self.lift_restrictions),
+            others: other_directives(headers, self.lift_restrictions),
         });
         if let Some(browser) = &browser {
-            remember(fields, &CACHE_CONTROL);
-            remember(fields, &EXPIRES);
-            fields.remove(EXPIRES);
-            if let Some(value) = browser.field(age) {
-                fields.insert(CACHE_CONTROL, value);
+            remember(headers, &CACHE_CONTROL);
+            remember(headers, &EXPIRES);
+            headers.remove(EXPIRES);
+            if let Some(value) = browser.cache_control(age) {
+                headers.insert(CACHE_CONTROL, value);
             }
         }
-        Amended { rules: self.rules.clone(), set: self.set, original, browser }
+        AppliedEdits { rules: self.rules.clone(), rule_set: self.rule_set, original, browser }
     }
 }
 
-impl Amended {
+impl AppliedEdits {
     /// Memory that it takes, in bytes.
-    pub fn weight(&self) -> usize {
+    pub fn memory_size(&self) -> usize {
         let values = |values: &[HeaderValue]| -> usize {
-            values.iter().map(|value| value.len() + FIELD_OVERHEAD).sum()
+            values.iter().map(|value| value.len() + HEADER_OVERHEAD).sum()
         };
-        let fields = self.original.iter();
-        let fields: usize = fields.map(|(name, all)| name.as_str().len() + values(all)).sum();
+        let headers = self.original.iter();
+        let headers: usize = headers.map(|(name, all)| name.as_str().len() + values(all)).sum();
         let browser = self.browser.as_ref().map_or(0, |browser| browser.others.len());
-        size_of::<Self>() + fields + browser + self.rules.len() * size_of::<Arc<str>>()
+        size_of::<Self>() + headers + browser + self.rules.len() * size_of::<Arc<str>>()
     }
 
-    /// Restores the original fields.
-    pub fn undo(&self, fields: &mut HeaderMap) {
+    /// Restores the original headers.
+    pub fn undo(&self, headers: &mut HeaderMap) {
         for (name, values) in &self.original {
-            fields.remove(name);
+            headers.remove(name);
             for value in values {
-                fields.append(name.clone(), value.clone());
+                headers.append(name.clone(), value.clone());
             }
         }
     }
@@ -134,15 +134,15 @@ impl Amended {
 
     /// `Cache-Control` for clients, if a rule sets their lifetime.
     pub fn cache_control(&self, age: Duration) -> Option<HeaderValue> {
-        self.browser.as_ref()?.field(age)
+        self.browser.as_ref()?.cache_control(age)
     }
 }
 
 /// Directives of `Cache-Control` other than `max-age`, each after a comma.
-fn beside_max_age(fields: &HeaderMap, lift_restrictions: bool) -> String {
+fn other_directives(headers: &HeaderMap, lift_restrictions: bool) -> String {
     let mut others = String::new();
-    let lines = fields.get_all(CACHE_CONTROL).iter();
-    for member in lines.flat_map(|line| list::members(line.as_bytes())) {
+    let lines = headers.get_all(CACHE_CONTROL).iter();
+    for member in lines.flat_map(|line| list::split_members(line.as_bytes())) {
         let Ok(text) = std::str::from_utf8(member.text) else { continue };
         let name = text.split('=').next().unwrap_or_default().trim();
         let is = |directive: &str| name.eq_ignore_ascii_case(directive);
@@ -161,12 +161,12 @@ mod tests {
     use crate::fixtures::{at, headers, secs, store, update};
     use crate::policy::Policy;
 
-    fn amendment(remove: &[&str], set: &str, browser: Option<u64>) -> Amendment {
+    fn amendment(remove: &[&str], set: &str, browser: Option<u64>) -> RuleEdits {
         let remove = remove.iter().map(|name| (name.parse().unwrap(), None));
         let set = headers(set).into_iter().map(|(name, value)| (name.unwrap(), Some(value)));
-        Amendment {
+        RuleEdits {
             rules: vec!["r".into()],
-            set: 1,
+            rule_set: 1,
             changes: remove.chain(set).collect(),
             browser_lifetime: browser.map(secs),
             lift_restrictions: false,
@@ -208,7 +208,7 @@ mod tests {
             assert!(!fields.contains_key(EXPIRES), "{before}");
         }
         let lift_restrictions =
-            Amendment { lift_restrictions: true, ..amendment(&[], "", Some(300)) };
+            RuleEdits { lift_restrictions: true, ..amendment(&[], "", Some(300)) };
         let mut fields = headers("Cache-Control: no-store, private, no-cache, no-transform");
         lift_restrictions.apply(&mut fields, secs(0));
         assert_eq!(fields, headers("Cache-Control: max-age=300, no-transform"));
@@ -221,10 +221,10 @@ mod tests {
         let mut head = store(response, &policy).unwrap();
         let before = head.headers.clone();
         let amendment = amendment(&["server"], "Cache-Control: no-store\nX-A: 1", Some(5));
-        head.amend(&amendment);
+        head.apply_edits(&amendment);
         assert_eq!(head.headers.get(CACHE_CONTROL).unwrap(), "max-age=5, no-store");
         assert_eq!(head.original_headers(), before);
-        head.amend(&amendment); // again, as a newer set of rules would
+        head.apply_edits(&amendment); // again, as a newer set of rules would
         assert_eq!(head.original_headers(), before);
 
         let fresh = update(&head, "", "X-B: 2\nDate: @70", &policy, 70).unwrap();
