@@ -11,9 +11,9 @@ use meridian_config::signed_path::split_token;
 use meridian_control_node::sys::wall;
 use meridian_control_node::tokens::secret_in;
 use meridian_control_wire::edge_admin::{SignatureOrder, SignatureView};
-use meridian_edge_access::passwords::hash;
+use meridian_edge_access::basic_auth::hash;
 use meridian_edge_access::signature::in_path::{add_signature, check_directory};
-use meridian_edge_access::signature::{Grant, sign as signature, taken_from_query};
+use meridian_edge_access::signature::{Grant, sign as signature, extract_from_query};
 use serde::Serialize;
 
 use crate::cli::access::{PasswordArgs, SignArgs};
@@ -138,7 +138,7 @@ fn signed(args: &SignArgs, signature: &SignatureView, url: &Uri, expires: u64) -
     let name = args.name.as_ref().unwrap_or(parameter);
     let query = url.query().filter(|query| !query.is_empty());
     let query = query.and_then(|query| {
-        taken_from_query(query, name).map_or(Some(query.to_owned()), |(_before, rest)| rest)
+        extract_from_query(query, name).map_or(Some(query.to_owned()), |(_before, rest)| rest)
     });
     let target = match (signed_path, query) {
         (Some(path), Some(query)) => format!("{path}?{query}"),
@@ -175,7 +175,7 @@ pub(crate) fn password(args: &PasswordArgs) -> Result<(), CommandError> {
     if password.len() as u64 > LONGEST_PASSWORD {
         return wrong("the password is longer than 512 bytes");
     }
-    let hash = hash::of(password.as_bytes())
+    let hash = hash::hash_password(password.as_bytes())
         .map_err(|error| CommandError::Failed(format!("cannot hash the password: {error}")))?;
     match &args.user {
         Some(user) => write_text(&format!("{user}:{hash}")),

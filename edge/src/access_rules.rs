@@ -37,7 +37,7 @@ use std::sync::Arc;
 use http::{HeaderMap, Request, Response};
 use meridian_control_node::client_body::ClientBody;
 use meridian_edge_access::layers::Layers;
-use meridian_edge_access::respond::Respond;
+use meridian_edge_access::respond::FixedResponse;
 
 use crate::access_rules::decision::{AccessDecision, PendingDecision};
 use crate::access_rules::progress::{AccessContext, AccessProgress, Stage};
@@ -66,11 +66,11 @@ enum Step<'s> {
     Cors(&'s meridian_edge_access::cors::Cors),
     /// The rate limits of all required rules.
     Limits,
-    Signed(usize, &'s meridian_edge_access::signature::Signed),
+    Signed(usize, &'s meridian_edge_access::signature::SignaturePolicy),
     PathSignature,
-    Passwords(usize, &'s meridian_edge_access::passwords::Passwords),
+    Passwords(usize, &'s meridian_edge_access::basic_auth::BasicAuthUsers),
     ForwardAuth(usize),
-    Respond(usize, &'s Respond),
+    Respond(usize, &'s FixedResponse),
     Redirect,
 }
 

@@ -42,7 +42,7 @@ use meridian_control_tls::client_roots::ClientRoots;
 use meridian_edge_access::layers::Layers;
 use meridian_edge_access::limit::decide::{self, Limits};
 use meridian_edge_access::rewrite::Rewrite;
-use meridian_edge_access::target::Asked;
+use meridian_edge_access::target::RequestUrl;
 use meridian_edge_rules::cache_status::CacheStatus;
 use meridian_edge_rules::policy::{NegativeTtls, Policy};
 
@@ -256,7 +256,7 @@ impl Site {
     pub(crate) fn find_redirect(
         &self,
         matched: RuleSet,
-        url: &Asked<'_>,
+        url: &RequestUrl<'_>,
     ) -> Option<(StatusCode, HeaderValue)> {
         for layers in matched.indices().rev().filter_map(|index| self.access_rules.get(index)) {
             let table = layers.redirects.as_ref();
@@ -330,14 +330,14 @@ pub(crate) fn build_access_rules(site: &SiteConfig, previous: Option<&Site>) -> 
     let layers = site
         .rule
         .iter()
-        .map(|rule| Layers::of(&normalize_paths(rule), |path| normalize_path(path).into_owned()));
+        .map(|rule| Layers::from_rule(&normalize_paths(rule), |path| normalize_path(path).into_owned()));
     let mut layers: Vec<Layers> = layers.collect();
     for (rule, layers) in site.rule.iter().zip(&mut layers) {
         let old_layers = previous.and_then(|previous| {
             let index = previous.config.rule.iter().position(|old| old.name == rule.name)?;
             previous.access_rules.get(index)
         });
-        old_layers.into_iter().for_each(|old_layers| layers.go_on_after(old_layers));
+        old_layers.into_iter().for_each(|old_layers| layers.inherit_counters(old_layers));
     }
     let is_unrestricted = layers.iter().all(Layers::is_empty) && !site.rule.iter().any(changes_responses);
     if is_unrestricted { Box::default() } else { layers.into() }
@@ -354,7 +354,7 @@ fn changes_responses(rule: &SiteRule) -> bool {
 pub(crate) fn list_access_control_rules(site: &SiteConfig, access_rules: &[Layers]) -> RuleSet {
     let rules = site.rule.iter().zip(access_rules).enumerate();
     let selected =
-        rules.filter(|(_, (rule, layers))| !layers.is_at_most_table() || changes_responses(rule));
+        rules.filter(|(_, (rule, layers))| !layers.has_only_redirect_table() || changes_responses(rule));
     selected.map(|(index, _)| index).collect()
 }
 

@@ -58,7 +58,7 @@ pub(crate) async fn run_maintenance(edge: Arc<Edge>, stop: CancellationToken) ->
         let now = edge.clock.mono();
         edge.store.expire_pins(now);
         for site in edge.sites.load().all() {
-            site.limits().for_each(|limit| limit.counts().counters.sweep());
+            site.limits().for_each(|limit| limit.state().counters.sweep());
         }
         if let Some(disk) = &edge.disk {
             edge.disk_validity.set_loading(disk.is_loading());

@@ -1,4 +1,5 @@
-//! Other paths that common frameworks route to the handler of a path. An access rule also applies to them.
+//! Path aliases: other paths that common frameworks route to the same handler. An access rule also
+//! applies to them.
 //!
 //! | rule | also matches | as in |
 //! | --- | --- | --- |
@@ -11,21 +12,22 @@
 //! | `/a.php` | `/a.php/b` | `PATH_INFO` |
 //! | `/a` | `/index.php/a` | front controllers |
 //!
-//! Paths are [readings](crate::readings): decoded and in lower case. Only regular expressions make this allocate.
+//! Paths are decoded and in lower case, as in [`crate::interpretations`]. Allocates only for
+//! regular expressions.
 
 use std::iter;
 
 /// Extensions of scripts that take the rest of a path as their `PATH_INFO`.
-const SCRIPTS: [&[u8]; 8] = [b"php", b"cgi", b"pl", b"py", b"asp", b"aspx", b"jsp", b"cfm"];
+const SCRIPT_EXTENSIONS: [&[u8]; 8] = [b"php", b"cgi", b"pl", b"py", b"asp", b"aspx", b"jsp", b"cfm"];
 /// Extensions that web servers add to a path.
-const IMPLIED: [&str; 3] = [".html", ".htm", ".php"];
+const IMPLIED_EXTENSIONS: [&str; 3] = [".html", ".htm", ".php"];
 const INDEX: &str = "index.";
 const FRONT_CONTROLLER: &[u8] = b"/index.php";
 
 /// The paths whose handlers may get a request for `path`, without trailing slashes. Match them against a pattern
 /// and its [`short_forms`].
 pub fn handler_paths(path: &[u8]) -> impl Iterator<Item = &[u8]> {
-    let stems = routes(path).flat_map(|route| {
+    let stems = routed_paths(path).flat_map(|route| {
         let (directory, name) = split_name(route);
         let is_dot = |byte: &u8| *byte == b'.';
         let dots = [name.iter().position(is_dot), name.iter().rposition(is_dot)];
@@ -37,13 +39,15 @@ pub fn handler_paths(path: &[u8]) -> impl Iterator<Item = &[u8]> {
     stems.chain(find_script(path))
 }
 
-/// The paths of which all [`handler_paths`] are prefixes.
+/// `path` with and without a front controller. Each of the [`handler_paths`] is a prefix of one of
+/// these.
 pub fn list_roots(path: &[u8]) -> impl Iterator<Item = &[u8]> {
     iter::once(path).chain(path.strip_prefix(FRONT_CONTROLLER))
 }
 
-/// What a router sees of `path`, without trailing slashes. Match it against the [`directory`] of a pattern.
-pub fn routes(path: &[u8]) -> impl Iterator<Item = &[u8]> {
+/// The paths that a router may see for `path`, without trailing slashes. Match them against the
+/// [`directory`] of a pattern.
+pub fn routed_paths(path: &[u8]) -> impl Iterator<Item = &[u8]> {
     list_roots(path).map(trim_end)
 }
 
@@ -51,14 +55,14 @@ pub fn routes(path: &[u8]) -> impl Iterator<Item = &[u8]> {
 pub fn short_forms(pattern: &str) -> impl Iterator<Item = &str> {
     let without_slash = pattern.strip_suffix('/');
     let index = pattern.rsplit_once('/').filter(|(_, name)| name.starts_with(INDEX));
-    let implied = IMPLIED.into_iter().filter_map(|extension| pattern.strip_suffix(extension));
+    let implied = IMPLIED_EXTENSIONS.into_iter().filter_map(|extension| pattern.strip_suffix(extension));
     // Without its file name, `*.php` would match every path.
     let files = index.map(|(directory, _)| directory).into_iter().chain(implied);
     without_slash.into_iter().chain(files.filter(|form| !form.ends_with('*')))
 }
 
-/// Whether `path` is a short form of one that a regular expression matches. As in [`short_forms`], an expression that
-/// takes any file name, such as `\.php$`, has none.
+/// Whether `path` is a short form of a path that a regular expression matches. As in
+/// [`short_forms`], an expression that matches any file name, such as `\.php$`, has no short forms.
 pub fn is_short_form(path: &[u8], matches: impl Fn(&[u8]) -> bool) -> bool {
     let any_name = || [split_name(path).0, b"/any-other-name"].concat();
     let fits = |start: &str, extension: &str| {
@@ -66,10 +70,10 @@ pub fn is_short_form(path: &[u8], matches: impl Fn(&[u8]) -> bool) -> bool {
         matches(&complete(path)) && !matches(&complete(&any_name()))
     };
     matches(&[path, b"/"].concat())
-        || IMPLIED.iter().any(|end| fits("", end) || fits("/index", end))
+        || IMPLIED_EXTENSIONS.iter().any(|end| fits("", end) || fits("/index", end))
 }
 
-/// What all short forms start with, if the paths start with `prefix`.
+/// The common prefix of all short forms of the paths that start with `prefix`.
 pub fn shorten_prefix(prefix: &str) -> &str {
     let (directory, name) = prefix.rsplit_once('/').unwrap_or_default();
     let stem = name.split('.').next().unwrap_or_default();
@@ -104,7 +108,7 @@ fn split_name(path: &[u8]) -> (&[u8], &[u8]) {
 pub fn find_script(path: &[u8]) -> Option<&[u8]> {
     let slashes = path.iter().enumerate().filter(|(_, byte)| **byte == b'/');
     let is_script = |script: &[u8]| {
-        SCRIPTS.iter().any(|extension| {
+        SCRIPT_EXTENSIONS.iter().any(|extension| {
             script.strip_suffix(*extension).is_some_and(|name| name.ends_with(b"."))
         })
     };

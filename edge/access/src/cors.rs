@@ -1,44 +1,44 @@
-//! Which web pages may read a response (the CORS protocol of the Fetch standard).
+//! CORS (Fetch standard): which web pages may read a response.
 
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use meridian_config::site_rule::cors::Cors as Config;
 
-/// The web origins of a rule.
+/// The CORS settings of a rule.
 #[derive(Debug)]
 pub struct Cors {
-    origins: Box<[Origins]>,
+    origins: Box<[OriginPattern]>,
     credentials: bool,
     methods: HeaderValue,
-    /// `None`: all that a page wants to send.
+    /// Allowed request headers. `None` allows all.
     headers: Option<HeaderValue>,
     expose: Option<HeaderValue>,
     max_age: HeaderValue,
 }
 
 #[derive(Debug)]
-enum Origins {
+enum OriginPattern {
     All,
-    One(Box<str>),
-    /// Those of all hosts below one: what is before and behind the star.
-    Below(Box<str>, Box<str>),
+    Exact(Box<str>),
+    /// A wildcard origin: the text before and after the `*`.
+    Subdomains(Box<str>, Box<str>),
 }
 
-impl Origins {
-    fn of(text: &str) -> Self {
+impl OriginPattern {
+    fn parse(text: &str) -> Self {
         let text = text.to_ascii_lowercase();
         let text = strip_default_port(&text);
         match text.split_once('*') {
             Some(("", "")) => Self::All,
-            Some((scheme, host)) => Self::Below(scheme.into(), host.into()),
-            None => Self::One(text.into()),
+            Some((scheme, host)) => Self::Subdomains(scheme.into(), host.into()),
+            None => Self::Exact(text.into()),
         }
     }
 
-    fn has(&self, origin: &str) -> bool {
+    fn matches(&self, origin: &str) -> bool {
         match self {
             Self::All => true,
-            Self::One(one) => **one == *origin,
-            Self::Below(scheme, host) => {
+            Self::Exact(exact) => **exact == *origin,
+            Self::Subdomains(scheme, host) => {
                 let name =
                     origin.strip_prefix(&**scheme).and_then(|rest| rest.strip_suffix(&**host));
                 name.is_some_and(|name| {
@@ -60,67 +60,68 @@ fn strip_default_port(origin: &str) -> &str {
     origin.strip_suffix(port).unwrap_or(origin)
 }
 
-fn list<'t>(names: impl Iterator<Item = &'t str>) -> HeaderValue {
+fn join_names<'t>(names: impl Iterator<Item = &'t str>) -> HeaderValue {
     let text = names.collect::<Vec<_>>().join(", ");
     HeaderValue::from_str(&text).unwrap_or_else(|_checked| HeaderValue::from_static(""))
 }
 
-/// Fields of a response, and those that it must not have.
-pub type Fields = Vec<(HeaderName, Option<HeaderValue>)>;
+/// Response headers to set, or to remove if the value is `None`.
+pub type CorsHeaders = Vec<(HeaderName, Option<HeaderValue>)>;
 
 impl Cors {
-    /// From a checked configuration. `None`: it cancels that of an earlier rule.
+    /// Builds it from a validated config. `None` cancels the CORS settings of earlier rules.
     pub fn new(config: &Config) -> Option<Self> {
         let methods = ["GET", "HEAD", "POST"].into_iter();
         let others = config.methods.iter().map(String::as_str);
-        let takes_all = config.headers.iter().any(|name| name == "*");
-        let names = |names: &[String]| list(names.iter().map(String::as_str));
+        let allows_all = config.headers.iter().any(|name| name == "*");
+        let names = |names: &[String]| join_names(names.iter().map(String::as_str));
         (!config.origins.is_empty()).then(|| Self {
-            origins: config.origins.iter().map(|text| Origins::of(text)).collect(),
+            origins: config.origins.iter().map(|text| OriginPattern::parse(text)).collect(),
             credentials: config.credentials,
-            methods: list(methods.chain(others)),
-            headers: (!takes_all).then(|| names(&config.headers)),
+            methods: join_names(methods.chain(others)),
+            headers: (!allows_all).then(|| names(&config.headers)),
             expose: (!config.expose.is_empty()).then(|| names(&config.expose)),
             max_age: HeaderValue::from(config.max_age.get().as_secs()),
         })
     }
 
     /// Whether responses are the same for pages of all origins.
-    fn is_open(&self) -> bool {
-        !self.credentials && self.origins.iter().any(|one| matches!(one, Origins::All))
+    fn allows_any_origin(&self) -> bool {
+        !self.credentials && self.origins.iter().any(|pattern| matches!(pattern, OriginPattern::All))
     }
 
     fn allows(&self, origin: &HeaderValue) -> bool {
         let origin = origin.to_str().unwrap_or_default().to_ascii_lowercase();
-        self.origins.iter().any(|known| known.has(strip_default_port(&origin)))
+        self.origins.iter().any(|pattern| pattern.matches(strip_default_port(&origin)))
     }
 
-    /// What the response to a request with these fields says, in place of what its origin server does. Caches of
-    /// others keep it apart for each web origin, unless all are alike.
-    pub fn fields(&self, request: &HeaderMap) -> Fields {
+    /// The CORS headers for the response to `request`; they replace those of the origin server.
+    /// Downstream caches must vary by `Origin` unless all origins get the same headers.
+    pub fn response_headers(&self, request: &HeaderMap) -> CorsHeaders {
         let origin = request.get(header::ORIGIN).filter(|origin| self.allows(origin));
         let allowed =
-            if self.is_open() { Some(HeaderValue::from_static("*")) } else { origin.cloned() };
-        let may_send = self.credentials && allowed.is_some();
+            if self.allows_any_origin() { Some(HeaderValue::from_static("*")) } else { origin.cloned() };
+        let with_credentials = self.credentials && allowed.is_some();
         let expose = self.expose.clone().filter(|_| allowed.is_some());
         let expose = expose.map(|names| (header::ACCESS_CONTROL_EXPOSE_HEADERS, Some(names)));
-        let fields = [
+        let headers = [
             (header::ACCESS_CONTROL_ALLOW_ORIGIN, allowed),
             (
                 header::ACCESS_CONTROL_ALLOW_CREDENTIALS,
-                may_send.then(|| HeaderValue::from_static("true")),
+                with_credentials.then(|| HeaderValue::from_static("true")),
             ),
         ];
-        fields.into_iter().chain(expose).collect()
+        headers.into_iter().chain(expose).collect()
     }
 
-    /// What responses differ by.
+    /// The `Vary` value to add, if responses depend on the origin.
     pub fn vary(&self) -> Option<HeaderValue> {
-        (!self.is_open()).then(|| HeaderValue::from_static("Origin"))
+        (!self.allows_any_origin()).then(|| HeaderValue::from_static("Origin"))
     }
 
-    /// The further fields of the answer to a preflight request. `None`: its origin may not ask.
-    pub fn preflight(&self, request: &HeaderMap) -> Option<Fields> {
+    /// The additional headers of a preflight response. `None` if the request's origin is not
+    /// allowed.
+    pub fn preflight_headers(&self, request: &HeaderMap) -> Option<CorsHeaders> {
         request.get(header::ORIGIN).filter(|origin| self.allows(origin))?;
         let headers = match &self.headers {
             Some(headers) => Some(headers),
@@ -145,7 +146,7 @@ mod tests {
 
     fn allowed(cors: &Cors, origin: Option<&str>) -> Option<String> {
         let origin = origin.map(|origin| (header::ORIGIN, origin.parse().unwrap()));
-        let fields = cors.fields(&origin.into_iter().collect());
+        let fields = cors.response_headers(&origin.into_iter().collect());
         fields[0].1.as_ref().map(|value| value.to_str().unwrap().to_owned())
     }
 
@@ -195,7 +196,7 @@ mod tests {
                 [(header::ORIGIN, origin), (header::ACCESS_CONTROL_REQUEST_HEADERS, "x-a,x-b")];
             fields.into_iter().map(|(name, value)| (name, value.parse().unwrap())).collect()
         };
-        let text = |fields: Option<Fields>| {
+        let text = |fields: Option<CorsHeaders>| {
             let fields = fields?.into_iter().filter_map(|(_, value)| value);
             Some(
                 fields
@@ -205,11 +206,11 @@ mod tests {
             )
         };
         let some = cors("origins = ['https://a.example']\nmethods = ['PUT']\nheaders = ['X-A']");
-        let found = text(some.preflight(&request("https://a.example")));
+        let found = text(some.preflight_headers(&request("https://a.example")));
         assert_eq!(found.as_deref(), Some("GET, HEAD, POST, PUT; X-A; 3600"));
-        assert_eq!(text(some.preflight(&request("https://b.example"))), None);
+        assert_eq!(text(some.preflight_headers(&request("https://b.example"))), None);
         let all = cors("origins = ['*']\nheaders = ['*']\nmax_age = '1m'");
-        let found = text(all.preflight(&request("https://b.example")));
+        let found = text(all.preflight_headers(&request("https://b.example")));
         assert_eq!(found.as_deref(), Some("GET, HEAD, POST; x-a,x-b; 60"));
     }
 }

@@ -1,8 +1,9 @@
-//! The countries of networks, from a table that a user has: `192.0.2.0/24,DE` or `192.0.2.0,192.0.2.255,DE`.
+//! GeoIP lookup in a user-supplied table with rows like `192.0.2.0/24,DE` or
+//! `192.0.2.0,192.0.2.255,DE`.
 //!
 //! # Invariants
-//! - Within a network there may be others: the smallest one that has an address counts.
-//! - A table of a million networks takes 40 MB at most, and a lookup a binary search.
+//! - Networks may be nested: the smallest one that contains an address wins.
+//! - A table of a million networks takes at most 40 MB, and a lookup is a binary search.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -19,14 +20,14 @@ const MAX_COLUMNS: usize = 8;
 pub struct Country([u8; 2]);
 
 impl Country {
-    /// The country with this code; `None`: there is none.
-    pub fn of(code: &str) -> Option<Self> {
+    /// Parses a country code. `None` if no country has it.
+    pub fn from_code(code: &str) -> Option<Self> {
         country(code)?;
         let code = <[u8; 2]>::try_from(code.as_bytes()).ok()?;
         Some(Self(code.map(|letter| letter.to_ascii_uppercase())))
     }
 
-    /// Its code.
+    /// The two-letter code.
     pub fn as_str(&self) -> &str {
         str::from_utf8(&self.0).unwrap_or_default()
     }
@@ -38,127 +39,128 @@ impl fmt::Debug for Country {
     }
 }
 
-/// See the module.
+/// Maps IP addresses to countries.
 #[derive(Debug, Default)]
-pub struct Countries {
-    /// Where another country begins, or none.
+pub struct GeoIpTable {
+    /// The sorted first addresses of the ranges, parallel to `countries`.
     starts: Box<[u128]>,
     countries: Box<[Option<Country>]>,
 }
 
-/// Addresses from the first to the last one.
-type Span = (u128, u128, Option<Country>);
+/// First address, last address (inclusive) and country.
+type IpRange = (u128, u128, Option<Country>);
 
-/// IPv4 has the place in IPv6 that RFC 4291 gives it.
-fn number(address: IpAddr) -> u128 {
+/// Maps IPv4 into IPv6 as in RFC 4291.
+fn address_bits(address: IpAddr) -> u128 {
     match address {
         IpAddr::V4(address) => address.to_ipv6_mapped().to_bits(),
         IpAddr::V6(address) => address.to_bits(),
     }
 }
 
-impl Countries {
-    /// From the text of a table.
+impl GeoIpTable {
+    /// Parses a table.
     ///
     /// # Errors
-    /// Names the line that has no network or no country, or says that the countries are in another column.
-    pub fn read(text: &str) -> Result<Self, String> {
-        let first = text.lines().find(|line| span(line.split([',', ';', '\t', '|'])).is_some());
-        let (mut spans, mut per_column) = (Vec::new(), [0_usize; MAX_COLUMNS]);
+    /// Names the line that has no network or no country, or reports that the countries are in
+    /// another column.
+    pub fn parse(text: &str) -> Result<Self, String> {
+        let first = text.lines().find(|line| parse_range(line.split([',', ';', '\t', '|'])).is_some());
+        let (mut ranges, mut per_column) = (Vec::new(), [0_usize; MAX_COLUMNS]);
         for row in rows(text, first.and_then(separator)) {
-            let (span, column) = match span_of(&row) {
+            let (range, column) = match parse_row(&row) {
                 Ok(parsed) => parsed,
-                Err(_names) if spans.is_empty() && !begins_with_digit(&row) => continue,
+                Err(_names) if ranges.is_empty() && !begins_with_digit(&row) => continue,
                 Err(why) => return Err(format!("line {}: {why}", row.line)),
             };
-            spans.push(span);
+            ranges.push(range);
             for (count, code) in per_column.iter_mut().zip(row.cells.iter().skip(column)) {
-                *count += usize::from(code.len() == 2 && Country::of(code).is_some());
+                *count += usize::from(code.len() == 2 && Country::from_code(code).is_some());
             }
         }
-        if spans.is_empty() {
+        if ranges.is_empty() {
             return Err("has no network".to_owned());
         }
         // `deny_countries` admits clients of unknown countries, so such a table would switch it off.
         let [expected, later @ ..] = per_column;
         if expected == 0 || later.iter().any(|count| *count > expected) {
             let rule = "must have the country right after the network, such as 192.0.2.0/24,DE";
-            return Err(format!("{rule}: {expected} of {} lines do", spans.len()));
+            return Err(format!("{rule}: {expected} of {} lines do", ranges.len()));
         }
-        Ok(Self::of(spans))
+        Ok(Self::from_ranges(ranges))
     }
 
-    fn of(mut spans: Vec<Span>) -> Self {
-        spans.sort_by_key(|(first, last, _)| (*first, u128::MAX - last));
-        let (mut borders, mut around) = (Vec::<(u128, Option<Country>)>::new(), Vec::<Span>::new());
-        // Behind the end of a network, the last one counts that goes on.
-        let close = |around: &mut Vec<Span>, upto: u128, borders: &mut Vec<_>| loop {
-            let ended = around.iter().enumerate().filter(|(_, (_, last, _))| *last < upto);
+    fn from_ranges(mut ranges: Vec<IpRange>) -> Self {
+        ranges.sort_by_key(|(first, last, _)| (*first, u128::MAX - last));
+        let (mut boundaries, mut enclosing) = (Vec::<(u128, Option<Country>)>::new(), Vec::<IpRange>::new());
+        // After a network ends, the innermost network that is still open applies again.
+        let close = |enclosing: &mut Vec<IpRange>, until: u128, boundaries: &mut Vec<_>| loop {
+            let ended = enclosing.iter().enumerate().filter(|(_, (_, last, _))| *last < until);
             let Some((at, _)) = ended.min_by_key(|(_, (_, last, _))| *last) else { return };
-            let (_, last, _) = around.remove(at);
-            borders.push((last + 1, around.last().and_then(|(_, _, country)| *country)));
+            let (_, last, _) = enclosing.remove(at);
+            boundaries.push((last + 1, enclosing.last().and_then(|(_, _, country)| *country)));
         };
-        for span in spans {
-            close(&mut around, span.0, &mut borders);
-            borders.push((span.0, span.2));
-            around.push(span);
+        for range in ranges {
+            close(&mut enclosing, range.0, &mut boundaries);
+            boundaries.push((range.0, range.2));
+            enclosing.push(range);
         }
-        close(&mut around, u128::MAX, &mut borders);
-        // Of several at one place, the last one counts.
-        borders.reverse();
-        borders.dedup_by_key(|(start, _)| *start);
-        borders.reverse();
-        let (starts, countries): (Vec<_>, Vec<_>) = borders.into_iter().unzip();
+        close(&mut enclosing, u128::MAX, &mut boundaries);
+        // Of several boundaries at one address, the last one wins.
+        boundaries.reverse();
+        boundaries.dedup_by_key(|(start, _)| *start);
+        boundaries.reverse();
+        let (starts, countries): (Vec<_>, Vec<_>) = boundaries.into_iter().unzip();
         Self { starts: starts.into(), countries: countries.into() }
     }
 
     /// The country of an address, if the table has it.
-    pub fn of_address(&self, address: IpAddr) -> Option<Country> {
-        let after = self.starts.partition_point(|start| *start <= number(address));
+    pub fn lookup(&self, address: IpAddr) -> Option<Country> {
+        let after = self.starts.partition_point(|start| *start <= address_bits(address));
         *self.countries.get(after.checked_sub(1)?)?
     }
 
-    /// The number of its parts.
+    /// The number of address ranges.
     pub fn len(&self) -> usize {
         self.starts.len()
     }
 
-    /// Whether it knows no country.
+    /// Whether the table has no ranges.
     pub fn is_empty(&self) -> bool {
         self.starts.is_empty()
     }
 }
 
-/// The addresses that the cells of a row begin with, and the number of these cells.
-fn span<'c>(mut cells: impl Iterator<Item = &'c str>) -> Option<(u128, u128, usize)> {
-    let plain = |cell: &'c str| cell.trim().trim_matches('"');
-    let first = plain(cells.next()?);
+/// Parses the address range in the first cells of a row. Also returns the number of cells used.
+fn parse_range<'c>(mut cells: impl Iterator<Item = &'c str>) -> Option<(u128, u128, usize)> {
+    let unquote = |cell: &'c str| cell.trim().trim_matches('"');
+    let first = unquote(cells.next()?);
     if let Ok(start) = first.parse::<IpAddr>()
-        && let Some(end) = cells.next().and_then(|cell| plain(cell).parse::<IpAddr>().ok())
+        && let Some(end) = cells.next().and_then(|cell| unquote(cell).parse::<IpAddr>().ok())
     {
-        return (start.is_ipv4() == end.is_ipv4()).then(|| (number(start), number(end), 2));
+        return (start.is_ipv4() == end.is_ipv4()).then(|| (address_bits(start), address_bits(end), 2));
     }
     let network = first.parse::<Network>().ok()?;
     let (start, end) = network.ends();
-    Some((number(start), number(end), 1))
+    Some((address_bits(start), address_bits(end), 1))
 }
 
 fn begins_with_digit(row: &Row) -> bool {
     row.cell(0).starts_with(|letter: char| letter.is_ascii_digit())
 }
 
-/// The span in a row, and the column of its country.
-fn span_of(row: &Row) -> Result<(Span, usize), String> {
-    let form = "must be a network and a country, such as 192.0.2.0/24,DE";
-    let (first, last, cells) = span(row.cells.iter().map(String::as_str)).ok_or(form)?;
+/// Parses the range in a row, and returns it with the column of its country.
+fn parse_row(row: &Row) -> Result<(IpRange, usize), String> {
+    let expected = "must be a network and a country, such as 192.0.2.0/24,DE";
+    let (first, last, cells) = parse_range(row.cells.iter().map(String::as_str)).ok_or(expected)?;
     if last < first {
         return Err("the last address must not be before the first one".to_owned());
     }
-    // Tables have a code such as ZZ for networks of no country.
+    // Tables use a code such as ZZ for networks without a country.
     let code = row.cell(cells);
     let is_code = code.len() == 2 && code.bytes().all(|letter| letter.is_ascii_alphabetic());
     if is_code || code.is_empty() || code == "-" {
-        Ok(((first, last, Country::of(code)), cells))
+        Ok(((first, last, Country::from_code(code)), cells))
     } else {
         Err(format!(
             "{:?} is not a country code, such as DE",
@@ -171,15 +173,15 @@ fn span_of(row: &Row) -> Result<(Span, usize), String> {
 mod tests {
     use super::*;
 
-    fn found(table: &Countries, address: &str) -> Option<String> {
-        table.of_address(address.parse().unwrap()).map(|country| country.as_str().to_owned())
+    fn found(table: &GeoIpTable, address: &str) -> Option<String> {
+        table.lookup(address.parse().unwrap()).map(|country| country.as_str().to_owned())
     }
 
     #[test]
     fn the_smallest_network_counts() {
         let text = "network,country\n10.0.0.0/8,DE\n10.1.0.0/16,fr\n10.1.2.0/24,ZZ\n\
                     2001:db8::/32,JP\n192.0.2.0,192.0.2.9,US\n10.1.0.0/17,CH\n";
-        let table = Countries::read(text).unwrap();
+        let table = GeoIpTable::parse(text).unwrap();
         let rows = [
             ("9.255.255.255", None),
             ("10.0.0.0", Some("DE")),
@@ -214,7 +216,7 @@ mod tests {
             ("10.0.0.9,::1,DE", "line 1: must be a network"),
         ];
         for (text, want) in rows {
-            let why = Countries::read(text).unwrap_err();
+            let why = GeoIpTable::parse(text).unwrap_err();
             assert!(why.starts_with(want), "{text}: {why}");
         }
     }
@@ -234,15 +236,15 @@ mod tests {
             lines.dedup_by_key(|(first, length, _)| (*first, *length));
             let text: String =
                 lines.iter().map(|(first, length, code)| format!("192.0.2.{first}/{length},{code}\n")).collect();
-            let table = Countries::read(&text).unwrap();
+            let table = GeoIpTable::parse(&text).unwrap();
             for last in 0..=255_u8 {
                 let address: IpAddr = [192, 0, 2, last].into();
                 let of = |(first, length, _): &&(u8, u8, &str)| {
                     format!("192.0.2.{first}/{length}").parse::<Network>().unwrap().contains(address)
                 };
                 let want = lines.iter().filter(of).max_by_key(|(_, length, _)| *length);
-                let want = want.and_then(|(_, _, code)| Country::of(code));
-                proptest::prop_assert_eq!(table.of_address(address), want, "{} in {}", last, text);
+                let want = want.and_then(|(_, _, code)| Country::from_code(code));
+                proptest::prop_assert_eq!(table.lookup(address), want, "{} in {}", last, text);
             }
         }
     }

@@ -1,6 +1,7 @@
-//! The layers of a site, compiled once from its rules.
+//! The access control layers of a site, compiled once from its rules.
 //!
-//! All rules that match a request count, in their order; of several that set the same layer, the last one.
+//! All rules that match a request apply, in order. If several set the same layer, the last one
+//! wins.
 
 use meridian_config::site_rule::SiteRule;
 use meridian_config::site_rule::forward_auth::AuthScope;
@@ -8,46 +9,46 @@ use meridian_config::site_rule::forward_auth::AuthScope;
 use crate::cors::Cors;
 use crate::limit::decide::Limits;
 use crate::networks::Networks;
-use crate::passwords::Passwords;
+use crate::basic_auth::BasicAuthUsers;
 use crate::redirect::Redirect;
 use crate::redirect_table::RedirectTable;
-use crate::respond::Respond;
+use crate::respond::FixedResponse;
 use crate::rewrite::Rewrite;
-use crate::signature::Signed;
+use crate::signature::SignaturePolicy;
 
-/// What one rule sets. `Some(None)`: it cancels what an earlier rule has set.
+/// The layers that one rule sets. `Some(None)` cancels what an earlier rule has set.
 #[derive(Debug, Default)]
 pub struct Layers {
-    /// Where clients may come from.
+    /// Allowed and denied networks and countries.
     pub networks: Option<Option<Networks>>,
-    /// Which web pages may read responses.
+    /// CORS settings.
     pub cors: Option<Option<Cors>>,
-    /// How often a client may ask.
+    /// Rate limits.
     pub limits: Option<Option<Limits>>,
     /// Signed URLs and cookies.
-    pub signed: Option<Option<Signed>>,
+    pub signed: Option<Option<SignaturePolicy>>,
     /// Basic authentication.
-    pub passwords: Option<Option<Passwords>>,
-    /// Forward auth for all requests. The edge has its settings.
+    pub passwords: Option<Option<BasicAuthUsers>>,
+    /// Forward auth for all requests. Its settings are stored by the edge.
     pub auth: Option<Option<()>>,
-    /// The same for misses. It is a layer of its own, so that it never replaces the other.
+    /// Forward auth for cache misses. It is a separate layer, so that it never replaces `auth`.
     pub miss_auth: Option<Option<()>>,
-    /// A fixed response that refuses clients.
-    pub block: Option<Option<Respond>>,
-    /// Another URL for the client.
+    /// A fixed response that rejects clients (status 400 or above).
+    pub block: Option<Option<FixedResponse>>,
+    /// A redirect.
     pub redirect: Option<Option<Redirect>>,
-    /// Other URLs for single paths.
+    /// A table of exact redirects.
     pub redirects: Option<RedirectTable>,
     /// Any other fixed response.
-    pub respond: Option<Option<Respond>>,
-    /// Another path for key and origin.
+    pub respond: Option<Option<FixedResponse>>,
+    /// Rewrites the path for the cache key and the origin.
     pub rewrite: Option<Option<Rewrite>>,
 }
 
 impl Layers {
-    /// The layers of a checked rule, whose paths are normalised as in cache keys. `spelled` does that.
-    pub fn of(rule: &SiteRule, spelled: impl Fn(&str) -> String) -> Self {
-        let respond = rule.respond.as_ref().map(Respond::new);
+    /// Compiles a validated rule. `normalize` normalises paths as in cache keys.
+    pub fn from_rule(rule: &SiteRule, normalize: impl Fn(&str) -> String) -> Self {
+        let respond = rule.respond.as_ref().map(FixedResponse::new);
         let auth = |on| {
             let auth = rule.forward_auth.as_ref().filter(|auth| auth.replaces(on))?;
             Some(auth.url.as_ref().map(drop))
@@ -61,13 +62,13 @@ impl Layers {
                 .rate_limits
                 .as_deref()
                 .map(|limits| Limits::new(rule.name.as_str(), limits)),
-            signed: rule.signed.as_ref().map(Signed::new),
-            passwords: rule.basic_auth.as_ref().map(Passwords::new),
+            signed: rule.signed.as_ref().map(SignaturePolicy::new),
+            passwords: rule.basic_auth.as_ref().map(BasicAuthUsers::new),
             redirect: rule.redirect.as_ref().map(|to| Redirect::new(to, &rule.when)),
-            redirects: rule.redirects.as_ref().map(|table| RedirectTable::new(table, spelled)),
-            block: respond.clone().map(|respond| respond.filter(Respond::is_refusal)),
-            respond: respond.map(|respond| respond.filter(|respond| !respond.is_refusal())),
-            // That of a route applies later, on the way to its origin.
+            redirects: rule.redirects.as_ref().map(|table| RedirectTable::new(table, normalize)),
+            block: respond.clone().map(|respond| respond.filter(FixedResponse::is_rejection)),
+            respond: respond.map(|respond| respond.filter(|respond| !respond.is_rejection())),
+            // The rewrite of a route applies later, when the request is sent to its origin.
             rewrite: rule
                 .rewrite
                 .as_deref()
@@ -75,20 +76,20 @@ impl Layers {
         }
     }
 
-    /// Goes on with what the same rule has counted `before` a change of the site.
-    pub fn go_on_after(&mut self, before: &Self) {
-        if let (Some(Some(limits)), Some(Some(before))) = (&mut self.limits, &before.limits) {
-            limits.go_on_after(before);
+    /// Takes over the rate limit counters of the same rule from before a config change.
+    pub fn inherit_counters(&mut self, previous: &Self) {
+        if let (Some(Some(limits)), Some(Some(previous))) = (&mut self.limits, &previous.limits) {
+            limits.inherit_counters(previous);
         }
     }
 
     /// Whether the rule has no layer.
     pub fn is_empty(&self) -> bool {
-        self.redirects.is_none() && self.is_at_most_table()
+        self.redirects.is_none() && self.has_only_redirect_table()
     }
 
     /// Whether it has no layer other than a table of redirects.
-    pub fn is_at_most_table(&self) -> bool {
+    pub fn has_only_redirect_table(&self) -> bool {
         let Self {
             networks,
             cors,

@@ -1,21 +1,22 @@
-//! What a site decides of a request before its cache is asked, as pure functions of configuration, request and time.
+//! Access control and other decisions that a site makes before the cache lookup, as pure functions
+//! of config, request and time.
 //!
 //! | module | decides |
 //! | --- | --- |
-//! | [`layers`] | which settings of several rules hold for a request |
-//! | [`networks`] | whether a client may come from this address and country, which a table of [`countries`] knows |
+//! | [`layers`] | which settings of several rules apply to a request |
+//! | [`networks`] | whether a client's address and country are allowed; [`countries`] is the GeoIP table |
 //! | [`cors`] | which web pages may read a response |
-//! | [`limit`] | how often a client may ask |
-//! | [`signature`] | whether a URL or cookie was signed |
-//! | [`passwords`] | whether a client may enter (Basic authentication) |
+//! | [`limit`] | rate limits |
+//! | [`signature`] | whether a URL or cookie is validly signed |
+//! | [`basic_auth`] | basic auth |
 //! | [`respond`] | which fixed response a client gets |
 //! | [`redirect`], [`redirect_table`], [`rewrite`] | where a request goes instead, by its [`target`] |
 //! | [`rehearsal`] | whether a request takes part in an outage rehearsal |
-//! | [`readings`], [`aliases`] | what origins may make of a path, for all that protects one |
+//! | [`interpretations`], [`aliases`] | how origins may interpret a path, for rules that protect it |
 //!
 //! The modules of `edge/src/access_rules.rs` apply them, in this order.
 //!
-//! Absent on purpose: sockets, tasks, clocks.
+//! This crate has no sockets, tasks or clocks.
 
 pub mod layers;
 
@@ -24,8 +25,8 @@ pub mod cors;
 pub mod countries;
 pub mod limit;
 pub mod networks;
-pub mod passwords;
-pub mod readings;
+pub mod basic_auth;
+pub mod interpretations;
 pub mod redirect;
 pub mod redirect_table;
 pub mod rehearsal;

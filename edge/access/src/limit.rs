@@ -1,20 +1,21 @@
-//! How often a client may ask: the generic cell rate algorithm (GCRA).
+//! Rate limiting with the generic cell rate algorithm (GCRA).
 //!
-//! [`decide`] says what the limits of a rule mean for a request; [`counters`] has a [`Counter`] for each
-//! client; [`in_flight`] counts requests that are being answered; [`fields`] tells clients.
+//! [`decide`] applies the limits of a rule to a request; [`counters`] has a [`Counter`] for each
+//! client; [`in_flight`] counts concurrent requests; [`headers`] builds the response headers.
 //!
-//! A counter is a single number: the time at which nothing of its burst will be used any more. A
-//! request moves that on by the interval of the rate, and is refused if it then was further away than
-//! the burst is worth. So there is no window at whose edge twice as much passes, and no timer.
+//! A counter is a single number: the time at which its full burst is available again. Each request
+//! advances that time by the rate's interval, and is rejected if the time would then be more than
+//! one burst ahead. So there is no timer, and no window boundary at which twice the rate passes.
 //!
 //! # Invariants
-//! - In any time `t`, at most `burst + t / interval` requests pass, however many threads take.
-//! - A client that keeps to the rate is never refused.
-//! - A refused request uses nothing.
+//! - In any time `t`, at most `burst + t / interval` requests pass, regardless of the number of
+//!   threads.
+//! - A client that stays within the rate is never rejected.
+//! - A rejected request uses no quota.
 
 pub mod counters;
 pub mod decide;
-pub mod fields;
+pub mod headers;
 pub mod in_flight;
 
 #[cfg(test)]
@@ -23,69 +24,69 @@ mod laws;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Bursts that other edges may have used in advance, at most: then a counter is full again after that
-/// many times its usual time.
+/// Max number of bursts that other edges may use in advance. A counter then takes this many times
+/// as long to refill.
 const MAX_DEBT: u64 = 4;
 
 /// A rate with a burst.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Quota {
-    /// Between two requests at the rate, in nanoseconds.
+    /// Nanoseconds between two requests at the sustained rate.
     interval: u64,
     burst: u32,
 }
 
-/// What is left of a quota.
+/// The unused part of a quota.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Left {
+pub struct Remaining {
     /// Requests that would pass now.
     pub requests: u32,
-    /// Until it is one more.
-    pub more_in: Duration,
+    /// Time until one more request would pass.
+    pub refill_in: Duration,
 }
 
 impl Quota {
-    /// `requests` in `time`, of which `burst` may come at once.
-    pub fn new(requests: u32, time: Duration, burst: u32) -> Self {
+    /// Allows `requests` per period, with bursts of up to `burst`.
+    pub fn new(requests: u32, period: Duration, burst: u32) -> Self {
         // Rounded up: the rate is never exceeded.
-        let interval = nanoseconds(time).div_ceil(u64::from(requests.max(1))).max(1);
+        let interval = to_nanos(period).div_ceil(u64::from(requests.max(1))).max(1);
         Self { interval, burst: burst.max(1) }
     }
 
-    /// The same `times` over.
+    /// Multiplies the rate and the burst.
     #[must_use]
-    pub fn times(self, times: u32) -> Self {
-        let interval = (self.interval / u64::from(times.max(1))).max(1);
-        Self { interval, burst: self.burst.saturating_mul(times.max(1)) }
+    pub fn scaled(self, factor: u32) -> Self {
+        let interval = (self.interval / u64::from(factor.max(1))).max(1);
+        Self { interval, burst: self.burst.saturating_mul(factor.max(1)) }
     }
 
-    /// Requests that may come at once.
+    /// Max requests in a burst.
     pub const fn burst(&self) -> u32 {
         self.burst
     }
 
-    /// What the whole burst is worth, in nanoseconds.
-    const fn room(&self) -> u64 {
+    /// The time to refill the full burst, in nanoseconds.
+    const fn burst_nanos(&self) -> u64 {
         self.interval.saturating_mul(self.burst as u64)
     }
 
-    /// After this time without a request, a counter is like a new one. `in_region`: other edges add to it.
-    pub const fn forgotten_after(&self, in_region: bool) -> Duration {
-        let times = if in_region { MAX_DEBT } else { 1 };
-        Duration::from_nanos(self.room().saturating_mul(times))
+    /// The idle time after which a counter equals a new one. `in_region`: other edges add to it.
+    pub const fn idle_timeout(&self, in_region: bool) -> Duration {
+        let factor = if in_region { MAX_DEBT } else { 1 };
+        Duration::from_nanos(self.burst_nanos().saturating_mul(factor))
     }
 
-    /// What is left if the burst is `used` for so many nanoseconds.
-    fn left(&self, used: u64) -> Left {
-        let requests = self.room().saturating_sub(used) / self.interval;
+    /// The remaining quota if `used` nanoseconds of the burst are spent.
+    fn remaining(&self, used: u64) -> Remaining {
+        let requests = self.burst_nanos().saturating_sub(used) / self.interval;
         let next = (requests + 1).saturating_mul(self.interval);
-        let wait = if next > self.room() { 0 } else { (used + next).saturating_sub(self.room()) };
+        let wait = if next > self.burst_nanos() { 0 } else { (used + next).saturating_sub(self.burst_nanos()) };
         let requests = u32::try_from(requests).unwrap_or(u32::MAX);
-        Left { requests, more_in: Duration::from_nanos(wait) }
+        Remaining { requests, refill_in: Duration::from_nanos(wait) }
     }
 }
 
-/// The requests that were counted together. Times are those since a fixed start.
+/// The GCRA state of one key. Times are relative to a fixed start.
 #[derive(Debug, Default)]
 pub struct Counter(AtomicU64);
 
@@ -93,49 +94,49 @@ impl Counter {
     /// Counts a request.
     ///
     /// # Errors
-    /// Until when it has to wait, if the quota is used up.
-    pub fn take(&self, quota: &Quota, now: Duration) -> Result<Left, Duration> {
-        let now = nanoseconds(now);
-        let mut full = self.0.load(Ordering::Relaxed);
+    /// The time to wait, if the quota is used up.
+    pub fn take(&self, quota: &Quota, now: Duration) -> Result<Remaining, Duration> {
+        let now = to_nanos(now);
+        let mut full_at = self.0.load(Ordering::Relaxed);
         loop {
-            let next = full.max(now).saturating_add(quota.interval);
+            let next = full_at.max(now).saturating_add(quota.interval);
             let used = next - now;
-            if used > quota.room() {
-                return Err(Duration::from_nanos(used - quota.room()));
+            if used > quota.burst_nanos() {
+                return Err(Duration::from_nanos(used - quota.burst_nanos()));
             }
-            match self.0.compare_exchange_weak(full, next, Ordering::Relaxed, Ordering::Relaxed) {
-                Ok(_) => return Ok(quota.left(used)),
-                Err(other) => full = other,
+            match self.0.compare_exchange_weak(full_at, next, Ordering::Relaxed, Ordering::Relaxed) {
+                Ok(_) => return Ok(quota.remaining(used)),
+                Err(other) => full_at = other,
             }
         }
     }
 
-    /// Takes back a request that [`Self::take`] has counted.
-    pub fn give_back(&self, quota: &Quota) {
-        self.change(|full| full.saturating_sub(quota.interval));
+    /// Refunds a request that [`Self::take`] has counted.
+    pub fn refund(&self, quota: &Quota) {
+        self.update(|full_at| full_at.saturating_sub(quota.interval));
     }
 
-    /// Adds requests that passed elsewhere.
+    /// Adds requests that other edges have admitted.
     pub fn add(&self, quota: &Quota, now: Duration, requests: u32) {
-        let now = nanoseconds(now);
-        let most = now.saturating_add(quota.room().saturating_mul(MAX_DEBT));
-        let more = quota.interval.saturating_mul(u64::from(requests));
-        // Not `min` alone: what was used stays used if the quota has become smaller.
-        self.change(|full| full.max(full.max(now).saturating_add(more).min(most)));
+        let now = to_nanos(now);
+        let max = now.saturating_add(quota.burst_nanos().saturating_mul(MAX_DEBT));
+        let cost = quota.interval.saturating_mul(u64::from(requests));
+        // Not `min` alone: used quota stays used if the quota has shrunk.
+        self.update(|full_at| full_at.max(full_at.max(now).saturating_add(cost).min(max)));
     }
 
-    /// What is left now.
-    pub fn left(&self, quota: &Quota, now: Duration) -> Left {
-        quota.left(self.0.load(Ordering::Relaxed).saturating_sub(nanoseconds(now)))
+    /// The remaining quota at `now`.
+    pub fn remaining(&self, quota: &Quota, now: Duration) -> Remaining {
+        quota.remaining(self.0.load(Ordering::Relaxed).saturating_sub(to_nanos(now)))
     }
 
-    fn change(&self, to: impl Fn(u64) -> u64) {
+    fn update(&self, to: impl Fn(u64) -> u64) {
         let changed =
-            self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |full| Some(to(full)));
+            self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |full_at| Some(to(full_at)));
         debug_assert!(changed.is_ok(), "the function always returns a value");
     }
 }
 
-fn nanoseconds(time: Duration) -> u64 {
+fn to_nanos(time: Duration) -> u64 {
     u64::try_from(time.as_nanos()).unwrap_or(u64::MAX)
 }

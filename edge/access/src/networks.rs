@@ -1,4 +1,4 @@
-//! Whether a client may come from its address and country.
+//! IP and GeoIP allow and deny lists.
 
 use std::net::IpAddr;
 
@@ -10,7 +10,7 @@ use crate::countries::Country;
 /// The networks and countries of a rule.
 #[derive(Debug)]
 pub struct Networks {
-    /// A stored rule with empty lists, which lets no client in.
+    /// A stored rule with empty lists, which denies every client.
     is_blank: bool,
     allow: NetworkSet,
     deny: NetworkSet,
@@ -18,22 +18,22 @@ pub struct Networks {
     deny_countries: Box<[Country]>,
 }
 
-/// Why a client stays out.
+/// Why a client is denied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Denial {
-    /// Its address or country is in a list of those that may not enter.
+    /// Its address or country is on a deny list.
     Listed,
-    /// It is in none of those that may.
+    /// It is on no allow list.
     NotListed,
-    /// Only some countries may enter, and that of the client is not known.
+    /// Only some countries are allowed, and the client's country is unknown.
     Unknown,
 }
 
 impl Networks {
-    /// From a checked configuration. `None`: it cancels that of an earlier rule.
+    /// Builds it from a validated config. `None` cancels the lists of earlier rules.
     pub fn new(config: &Config) -> Option<Self> {
         let countries =
-            |codes: &[String]| codes.iter().filter_map(|code| Country::of(code)).collect();
+            |codes: &[String]| codes.iter().filter_map(|code| Country::from_code(code)).collect();
         (!config.is_open()).then(|| Self {
             is_blank: config.is_blank,
             allow: config.allow.clone(),
@@ -43,20 +43,20 @@ impl Networks {
         })
     }
 
-    /// Whether a client may enter. `country` is asked only if the rule names some.
-    pub fn denial(
+    /// Why the client is denied, if it is. `country` is called only if the rule names countries.
+    pub fn find_denial(
         &self,
         address: IpAddr,
         country: impl FnOnce() -> Option<Country>,
     ) -> Option<Denial> {
-        let names_countries = !self.allow_countries.is_empty() || !self.deny_countries.is_empty();
-        let country = names_countries.then(country).flatten();
-        let is_of = |countries: &[Country]| country.is_some_and(|one| countries.contains(&one));
-        if self.deny.contains(address) || is_of(&self.deny_countries) {
+        let has_countries = !self.allow_countries.is_empty() || !self.deny_countries.is_empty();
+        let country = has_countries.then(country).flatten();
+        let is_in = |countries: &[Country]| country.is_some_and(|code| countries.contains(&code));
+        if self.deny.contains(address) || is_in(&self.deny_countries) {
             return Some(Denial::Listed);
         }
         let is_open = !self.is_blank && self.allow.is_empty() && self.allow_countries.is_empty();
-        if is_open || self.allow.contains(address) || is_of(&self.allow_countries) {
+        if is_open || self.allow.contains(address) || is_in(&self.allow_countries) {
             return None;
         }
         let is_unknown = !self.allow_countries.is_empty() && country.is_none();
@@ -93,8 +93,8 @@ mod tests {
         ];
         for (text, address, country, want) in rows {
             let rule = Networks::new(&toml::from_str(text).unwrap()).unwrap();
-            let country = country.and_then(Country::of);
-            let found = rule.denial(address.parse().unwrap(), || country);
+            let country = country.and_then(Country::from_code);
+            let found = rule.find_denial(address.parse().unwrap(), || country);
             assert_eq!(found, want, "{text} for {address} of {country:?}");
         }
         assert!(Networks::new(&Config::default()).is_none());

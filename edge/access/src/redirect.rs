@@ -1,10 +1,10 @@
-//! The URL to which a client is sent.
+//! Builds the `Location` of a redirect.
 
 use http::{HeaderValue, StatusCode};
 use meridian_config::site_rule::When;
 use meridian_config::site_rule::redirect::Redirect as Config;
 
-use crate::target::{Asked, Template};
+use crate::target::{RequestUrl, Template};
 
 /// The redirect of a rule.
 #[derive(Debug)]
@@ -15,28 +15,30 @@ pub struct Redirect {
 }
 
 impl Redirect {
-    /// From a checked configuration of a rule with these conditions. `None`: it cancels that of an earlier rule.
+    /// Builds it from a validated config and its rule's conditions. `None` cancels the redirect of
+    /// earlier rules.
     pub fn new(config: &Config, when: &When) -> Option<Self> {
         let status = StatusCode::from_u16(config.status).unwrap_or(StatusCode::FOUND);
         (!config.to.is_empty()).then(|| Self { status, to: Template::new(&config.to, when) })
     }
 
-    /// Where the client goes. `None`: it is there already, so that a rule can lead all others to one place.
-    pub fn location(&self, asked: &Asked<'_>) -> Option<HeaderValue> {
-        let location = self.to.fill(asked);
-        if is_here(&location, asked) { None } else { HeaderValue::from_str(&location).ok() }
+    /// The `Location` for a request. `None` if it equals the request's URL, so that a rule can
+    /// redirect all other URLs to one.
+    pub fn location(&self, url: &RequestUrl<'_>) -> Option<HeaderValue> {
+        let location = self.to.expand(url);
+        if is_same_url(&location, url) { None } else { HeaderValue::from_str(&location).ok() }
     }
 }
 
-/// Whether `location` is the URL that was asked for.
-pub(crate) fn is_here(location: &str, asked: &Asked<'_>) -> bool {
+/// Whether `location` is the requested URL.
+pub(crate) fn is_same_url(location: &str, url: &RequestUrl<'_>) -> bool {
     let target = match location.split_once("://") {
         None => location,
         Some((scheme, rest)) => {
             let (host, target) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
             let port = if scheme == "https" { ":443" } else { ":80" };
-            let plain = |host: &str| host.strip_suffix(port).unwrap_or(host).to_ascii_lowercase();
-            if scheme != asked.scheme || plain(host) != plain(asked.host) {
+            let normalize = |host: &str| host.strip_suffix(port).unwrap_or(host).to_ascii_lowercase();
+            if scheme != url.scheme || normalize(host) != normalize(url.host) {
                 return false;
             }
             target
@@ -45,7 +47,7 @@ pub(crate) fn is_here(location: &str, asked: &Asked<'_>) -> bool {
     let target = target.split('#').next().unwrap_or_default();
     let (path, query) = target.split_once('?').map_or((target, None), |(p, q)| (p, Some(q)));
     let path = if path.is_empty() { "/" } else { path };
-    path == asked.path && query == asked.query
+    path == url.path && query == url.query
 }
 
 #[cfg(test)]
@@ -83,7 +85,7 @@ mod tests {
                 Some((path, query)) => (path, Some(query)),
                 None => (target, None),
             };
-            let asked = Asked { scheme: "http", host: "shop.example:81", path, query };
+            let asked = RequestUrl { scheme: "http", host: "shop.example:81", path, query };
             let found = redirect(to, pattern).location(&asked).unwrap();
             assert_eq!(found.to_str().unwrap(), want, "{to} for {target}");
         }
@@ -91,7 +93,7 @@ mod tests {
 
     #[test]
     fn clients_that_are_there_stay() {
-        let asked = Asked { scheme: "https", host: "Www.Example", path: "/a", query: Some("b") };
+        let asked = RequestUrl { scheme: "https", host: "Www.Example", path: "/a", query: Some("b") };
         for (to, stays) in [
             ("https://www.example$path", true),
             ("https://www.example:443$path", true),

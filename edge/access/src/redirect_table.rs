@@ -6,8 +6,8 @@ use foldhash::fast::FixedState;
 use http::{HeaderValue, StatusCode};
 use meridian_config::site_rule::redirect_table::RedirectTable as Config;
 
-use crate::redirect::is_here;
-use crate::target::{Asked, join_query, split_query};
+use crate::redirect::is_same_url;
+use crate::target::{RequestUrl, join_query, split_query};
 
 /// The redirects of a rule, by their path.
 #[derive(Debug)]
@@ -23,15 +23,15 @@ struct Target {
 }
 
 impl RedirectTable {
-    /// `spelled` normalizes a path as in cache keys.
-    pub fn new(config: &Config, spelled: impl Fn(&str) -> String) -> Self {
+    /// `normalize` normalizes a path as in cache keys.
+    pub fn new(config: &Config, normalize: impl Fn(&str) -> String) -> Self {
         let mut table = Self(HashMap::default());
         for entry in config.list_entries() {
             let (host, target) = entry.from.split_at(entry.from.find('/').unwrap_or_default());
             let (path, query) = split_query(target);
             let status = StatusCode::from_u16(entry.status).unwrap_or(StatusCode::FOUND);
             let source = (host.into(), query.unwrap_or_default().into());
-            let sources = table.0.entry(spelled(path).into()).or_default();
+            let sources = table.0.entry(normalize(path).into()).or_default();
             sources.insert(source, Target { to: entry.to.into(), status });
         }
         table
@@ -43,20 +43,20 @@ impl RedirectTable {
     }
 
     /// The status and `Location` for a request, from the most specific row. Its query is appended, unless the row has one.
-    pub fn find_redirect(&self, asked: &Asked<'_>) -> Option<(StatusCode, HeaderValue)> {
-        let sources = self.0.get(asked.path)?;
-        let host = asked.host.rsplit_once(':').filter(|_| !asked.host.ends_with(']'));
+    pub fn find_redirect(&self, url: &RequestUrl<'_>) -> Option<(StatusCode, HeaderValue)> {
+        let sources = self.0.get(url.path)?;
+        let host = url.host.rsplit_once(':').filter(|_| !url.host.ends_with(']'));
         let host =
-            host.map_or(asked.host, |(name, _)| name).trim_end_matches('.').to_ascii_lowercase();
-        let query = asked.query.unwrap_or_default();
-        let wanted = [(&*host, query), ("", query), (&*host, ""), ("", "")];
-        let (used, Target { to, status }) = wanted
+            host.map_or(url.host, |(name, _)| name).trim_end_matches('.').to_ascii_lowercase();
+        let query = url.query.unwrap_or_default();
+        let candidates = [(&*host, query), ("", query), (&*host, ""), ("", "")];
+        let (matched_query, Target { to, status }) = candidates
             .into_iter()
             .find_map(|(host, query)| Some((query, sources.get(&(host.into(), query.into()))?)))?;
         let (to, fragment) = to.split_at(to.find('#').unwrap_or(to.len()));
-        let query = asked.query.filter(|_| used.is_empty() && !to.contains('?'));
+        let query = url.query.filter(|_| matched_query.is_empty() && !to.contains('?'));
         let location = join_query(to, query) + fragment;
-        let value = HeaderValue::from_str(&location).ok().filter(|_| !is_here(&location, asked));
+        let value = HeaderValue::from_str(&location).ok().filter(|_| !is_same_url(&location, url));
         Some((*status, value?))
     }
 }
@@ -79,7 +79,7 @@ mod tests {
         ];
         for (host, target, want) in rows {
             let (path, query) = split_query(target);
-            let found = table.find_redirect(&Asked { scheme: "https", host, path, query });
+            let found = table.find_redirect(&RequestUrl { scheme: "https", host, path, query });
             let found =
                 found.map(|(status, to)| format!("{} {}", status.as_u16(), to.to_str().unwrap()));
             assert_eq!(found.as_deref(), want, "{host}{target}");

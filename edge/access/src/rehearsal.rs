@@ -1,4 +1,4 @@
-//! The mark of an outage rehearsal: `EXPIRES.MAC`, valid for one site.
+//! The token for an outage rehearsal: `EXPIRES.MAC`, valid for one site.
 
 use aws_lc_rs::hmac::{self, HMAC_SHA256};
 use base64::Engine as _;
@@ -8,15 +8,15 @@ fn format_claim(site: &str, expires: u64) -> String {
     format!("outage rehearsal\n{expires}\n{site}")
 }
 
-/// A mark for `site` that is valid before `expires`, in seconds since 1970.
-pub fn sign_mark(key: &[u8], site: &str, expires: u64) -> String {
+/// Creates a token for `site` that is valid until `expires`, in Unix seconds.
+pub fn sign_token(key: &[u8], site: &str, expires: u64) -> String {
     let mac = hmac::sign(&hmac::Key::new(HMAC_SHA256, key), format_claim(site, expires).as_bytes());
     format!("{expires}.{}", URL_SAFE_NO_PAD.encode(mac))
 }
 
-/// The seconds for which `mark` remains valid. `None`: it is forged, expired or for another site.
-pub fn verify_mark(key: &[u8], site: &str, mark: &[u8], now: u64) -> Option<u64> {
-    let (expires, mac) = str::from_utf8(mark).ok()?.split_once('.')?;
+/// The seconds for which `token` remains valid. `None`: it is forged, expired or for another site.
+pub fn verify_token(key: &[u8], site: &str, token: &[u8], now: u64) -> Option<u64> {
+    let (expires, mac) = str::from_utf8(token).ok()?.split_once('.')?;
     let (expires, mac) = (expires.parse().ok()?, URL_SAFE_NO_PAD.decode(mac).ok()?);
     let key = hmac::Key::new(HMAC_SHA256, key);
     hmac::verify(&key, format_claim(site, expires).as_bytes(), &mac).ok()?;
@@ -29,16 +29,16 @@ mod tests {
 
     #[test]
     fn a_mark_is_bound_to_key_site_and_time() {
-        let mark = sign_mark(b"key", "shop", 1_000);
-        assert_eq!(verify_mark(b"key", "shop", mark.as_bytes(), 999), Some(1));
-        assert_eq!(verify_mark(b"key", "shop", mark.as_bytes(), 1_000), None);
-        assert_eq!(verify_mark(b"key", "blog", mark.as_bytes(), 0), None);
-        assert_eq!(verify_mark(b"other", "shop", mark.as_bytes(), 0), None);
+        let mark = sign_token(b"key", "shop", 1_000);
+        assert_eq!(verify_token(b"key", "shop", mark.as_bytes(), 999), Some(1));
+        assert_eq!(verify_token(b"key", "shop", mark.as_bytes(), 1_000), None);
+        assert_eq!(verify_token(b"key", "blog", mark.as_bytes(), 0), None);
+        assert_eq!(verify_token(b"other", "shop", mark.as_bytes(), 0), None);
         for at in 0..mark.len() {
             let mut changed = mark.clone().into_bytes();
             changed[at] ^= 2;
-            assert_eq!(verify_mark(b"key", "shop", &changed, 0), None, "{at}");
-            assert_eq!(verify_mark(b"key", "shop", &changed[..at], 0), None, "{at}");
+            assert_eq!(verify_token(b"key", "shop", &changed, 0), None, "{at}");
+            assert_eq!(verify_token(b"key", "shop", &changed[..at], 0), None, "{at}");
         }
     }
 }

@@ -5,17 +5,17 @@ use std::sync::Arc;
 use http::{HeaderValue, StatusCode};
 use meridian_config::site_rule::respond::Respond as Config;
 
-/// See the module.
+/// A response that a rule sends without contacting the cache or the origin.
 #[derive(Debug, Clone)]
-pub struct Respond {
+pub struct FixedResponse {
     /// Its status.
     pub status: StatusCode,
     /// Its body and `Content-Type`, if it has one.
     pub content: Option<(Arc<[u8]>, HeaderValue)>,
 }
 
-impl Respond {
-    /// From a checked configuration. `None`: it cancels that of an earlier rule.
+impl FixedResponse {
+    /// Builds it from a validated config. `None` cancels the fixed response of earlier rules.
     pub fn new(config: &Config) -> Option<Self> {
         let status =
             StatusCode::from_u16(config.effective_status()?).unwrap_or(StatusCode::FORBIDDEN);
@@ -29,8 +29,8 @@ impl Respond {
         })
     }
 
-    /// Whether it keeps clients from a path.
-    pub fn is_refusal(&self) -> bool {
+    /// Whether it denies access: the status is 400 or above.
+    pub fn is_rejection(&self) -> bool {
         self.status.as_u16() >= 400
     }
 }

@@ -1,38 +1,39 @@
-//! The path by which key and origin know a request.
+//! Rewrites the path of a request for the cache key and the origin.
 
 use meridian_config::site_rule::When;
 
-use crate::target::{Asked, Template, join_query, split_query};
+use crate::target::{RequestUrl, Template, join_query, split_query};
 
 /// The rewrite of a rule.
 #[derive(Debug)]
 pub struct Rewrite(Template);
 
 impl Rewrite {
-    /// From a checked configuration of a rule with these conditions. `None`: it cancels that of an earlier rule.
+    /// Builds it from a validated config and its rule's conditions. `None` cancels the rewrite of
+    /// earlier rules.
     pub fn new(config: &str, when: &When) -> Option<Self> {
         (!config.is_empty()).then(|| Self(Template::new(config, when)))
     }
 
-    /// The path with its query.
-    pub fn target(&self, asked: &Asked<'_>) -> String {
-        self.0.fill(asked)
+    /// The rewritten path and query.
+    pub fn target(&self, url: &RequestUrl<'_>) -> String {
+        self.0.expand(url)
     }
 
-    /// Client targets that may lead to `target`, a link in the response to `asked`; the best one
+    /// Client targets that may lead to `target`, a link in the response to `url`; the best one
     /// first. Other rules may apply to them, so the caller has to check each.
-    pub fn guess_sources(&self, asked: &Asked<'_>, target: &str) -> Vec<String> {
-        let own = self.target(asked);
-        let ((own_path, _), (path, query)) = (split_query(&own), split_query(target));
+    pub fn guess_sources(&self, url: &RequestUrl<'_>, target: &str) -> Vec<String> {
+        let rewritten = self.target(url);
+        let ((new_path, _), (path, query)) = (split_query(&rewritten), split_query(target));
         // `/docs` and `/docs/*` are often two rules, and origins redirect from one to the other.
-        let sibling = if path.strip_suffix('/') == Some(own_path) {
-            Some(join_query(&format!("{}/", asked.path), query))
-        } else if own_path.strip_suffix('/') == Some(path) {
-            asked.path.strip_suffix('/').map(|path| join_query(path, query))
+        let sibling = if path.strip_suffix('/') == Some(new_path) {
+            Some(join_query(&format!("{}/", url.path), query))
+        } else if new_path.strip_suffix('/') == Some(path) {
+            url.path.strip_suffix('/').map(|path| join_query(path, query))
         } else {
             None
         };
-        let sources = sibling.into_iter().chain(self.0.invert(asked, target));
+        let sources = sibling.into_iter().chain(self.0.invert(url, target));
         sources.filter(|source| source.starts_with('/')).collect()
     }
 }
@@ -66,7 +67,7 @@ mod tests {
             let rewrite =
                 Rewrite::new(to, &When { path: vec![pattern.parse().unwrap()], ..When::default() })
                     .unwrap();
-            let asked = Asked { scheme: "http", host: "h", path, query: None };
+            let asked = RequestUrl { scheme: "http", host: "h", path, query: None };
             let sources = rewrite.guess_sources(&asked, link);
             assert_eq!(sources.first().map(String::as_str), want, "{pattern} to {to}: {link}");
         }

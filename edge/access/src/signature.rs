@@ -1,15 +1,16 @@
-//! Signed URLs and cookies: whether a request has a signature that lets it through, and how one is made.
+//! Creates and verifies signed URLs and cookies.
 //!
-//! A signature is `expires=SECONDS[~address=NETWORK][~prefix=PREFIX]~mac=MAC`. `MAC` is HMAC-SHA-256, in
-//! hexadecimal digits, of what precedes `~mac=`; without a prefix, `~path=PATH` with the path of the URL follows
-//! there, so that such a signature fits one path. `deploy/manual/guides/authentication.md` tells this to signers.
+//! A signature is `expires=SECONDS[~address=NETWORK][~prefix=PREFIX]~mac=MAC`. The last part is the
+//! HMAC-SHA-256, in hex, of the text before `~mac=`. Without a prefix, `~path=PATH` with the URL's
+//! path is appended to that text, so the signature is valid for one path.
+//! `deploy/manual/guides/authentication.md` documents this for signers.
 //!
 //! # Invariants
-//! - Only what the holder of a key has signed is looked at: a refusal tells a forger nothing but that.
-//! - A prefix counts for every path that an origin may read ([`Readings`]).
-//! - No type here shows a secret.
+//! - Claims are checked only after the MAC, so a forger learns only that the signature is invalid.
+//! - A prefix must match every interpretation of the path ([`Interpretations`]).
+//! - No `Debug` output here contains a secret.
 //!
-//! Absent on purpose: the query. Origins add to it, and a signer would have to know how it will be written.
+//! The query is not signed: origins add to it, and a signer would have to know its exact spelling.
 
 pub mod in_path;
 
@@ -24,32 +25,32 @@ use meridian_config::network::Network;
 use meridian_config::site_rule::signed::Signed as Config;
 use percent_encoding::{percent_decode, percent_decode_str};
 
-use crate::readings::{Readings, plain};
+use crate::interpretations::{Interpretations, decode_lowercase};
 
-/// What precedes the authentication code.
-const MAC: &str = "~mac=";
-/// Signatures of a request that are looked at: browsers send a cookie for each path that has its own.
+/// The text before the MAC.
+const MAC_PREFIX: &str = "~mac=";
+/// Max signatures checked per request: browsers send one cookie for each matching cookie path.
 const MAX_SIGNATURES: usize = 8;
 
-/// Why a request is refused.
+/// Why a signature check rejects a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Refusal {
+pub enum SignatureError {
     /// It has no signature.
     Unsigned,
     /// The signature was not made with one of the keys, or for another path.
     Invalid,
-    /// The signature is for paths that begin otherwise.
+    /// The path is outside the signed prefix.
     OtherPath,
     /// The signature is for another address.
     OtherAddress,
     /// The signature has expired.
     Expired,
-    /// The request may change something.
+    /// The request's method is not safe.
     Method,
 }
 
-impl Refusal {
-    /// Its name in problems and metrics.
+impl SignatureError {
+    /// The error code in problem responses and metrics.
     pub const fn code(self) -> &'static str {
         match self {
             Self::Unsigned => "not_signed",
@@ -62,8 +63,8 @@ impl Refusal {
     }
 }
 
-/// For the person who has the URL.
-impl fmt::Display for Refusal {
+/// The message for the user of the URL.
+impl fmt::Display for SignatureError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Unsigned => "this URL needs a signature",
@@ -76,119 +77,119 @@ impl fmt::Display for Refusal {
     }
 }
 
-/// A request, as far as a signature is about it.
+/// The parts of a request that a signature is checked against.
 #[derive(Debug, Clone, Copy)]
-pub struct Asked<'a> {
-    /// Whether it changes nothing (RFC 9110 §9.2.1).
-    pub reads: bool,
-    /// As the client wrote it.
+pub struct SignedRequest<'a> {
+    /// Whether its method is safe (RFC 9110 §9.2.1).
+    pub is_safe: bool,
+    /// The path as the client sent it.
     pub path: &'a str,
-    /// Normalised as in cache keys.
-    pub spelled: &'a str,
-    /// The client.
+    /// The path normalised as in cache keys.
+    pub normalized: &'a str,
+    /// The client's address.
     pub address: IpAddr,
-    /// Time since 1970.
+    /// Time since the Unix epoch.
     pub now: Duration,
 }
 
-/// What a rule demands of URLs.
+/// The signed URL settings of a rule.
 #[derive(Debug)]
-pub struct Signed {
-    /// The keys that count.
-    pub keys: Keys,
+pub struct SignaturePolicy {
+    /// The accepted keys.
+    pub keys: SigningKeys,
     /// The query parameter with the signature.
     pub parameter: String,
     /// The cookie with the signature.
     pub cookie: Option<String>,
-    /// How long after its end a signature counts.
+    /// How long a signature is still accepted after it expires.
     pub leeway: Duration,
 }
 
-impl Signed {
-    /// From a checked configuration. `None`: it cancels an earlier rule.
+impl SignaturePolicy {
+    /// Builds it from a validated config. `None` cancels the settings of earlier rules.
     pub fn new(config: &Config) -> Option<Self> {
         let Config { keys, parameter, cookie, leeway, is_blank: _ } = config;
         let (parameter, cookie, leeway) = (parameter.clone(), cookie.clone(), leeway.get());
-        let keys = Keys::new(keys.iter().map(String::as_str));
+        let keys = SigningKeys::new(keys.iter().map(String::as_str));
         (!config.is_open()).then_some(Self { keys, parameter, cookie, leeway })
     }
 
-    /// Whether one of the signatures of a request lets it through.
+    /// Checks that one of the signatures allows the request.
     ///
     /// # Errors
-    /// Why not; of several signatures, the first counts.
-    pub fn check(&self, signatures: &[String], asked: &Asked<'_>) -> Result<(), Refusal> {
-        let checked = |text: &String| self.keys.check(text, asked, self.leeway);
-        let mut refusal = None;
-        for checked in signatures.iter().take(MAX_SIGNATURES).map(checked) {
-            match checked {
-                Ok(_) if asked.reads => return Ok(()),
-                Ok(_) => return Err(Refusal::Method),
-                Err(why) => refusal = refusal.or(Some(why)),
+    /// Why it is rejected. With several signatures, the error of the first.
+    pub fn check(&self, signatures: &[String], request: &SignedRequest<'_>) -> Result<(), SignatureError> {
+        let result = |text: &String| self.keys.check(text, request, self.leeway);
+        let mut first_error = None;
+        for result in signatures.iter().take(MAX_SIGNATURES).map(result) {
+            match result {
+                Ok(_) if request.is_safe => return Ok(()),
+                Ok(_) => return Err(SignatureError::Method),
+                Err(why) => first_error = first_error.or(Some(why)),
             }
         }
-        Err(refusal.unwrap_or(Refusal::Unsigned))
+        Err(first_error.unwrap_or(SignatureError::Unsigned))
     }
 }
 
-/// The keys of a site, of which each may have signed.
-pub struct Keys(Box<[hmac::Key]>);
+/// The signing keys of a site. A signature by any of them is valid.
+pub struct SigningKeys(Box<[hmac::Key]>);
 
-impl fmt::Debug for Keys {
+impl fmt::Debug for SigningKeys {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} keys", self.0.len())
     }
 }
 
-impl Keys {
-    /// From their secrets.
+impl SigningKeys {
+    /// Creates the keys from their secrets.
     pub fn new<'s>(secrets: impl IntoIterator<Item = &'s str>) -> Self {
-        Self(secrets.into_iter().map(key).collect())
+        Self(secrets.into_iter().map(hmac_key).collect())
     }
 
     /// Signs `grant` with the first key. `None`: there is no key.
     pub fn sign(&self, grant: &Grant<'_>) -> Option<String> {
-        self.0.first().map(|key| signed_by(key, grant))
+        self.0.first().map(|key| sign_with_key(key, grant))
     }
 
-    /// The number of the key, counted from 1, that has signed what lets the request through. `leeway`:
-    /// how long after its end a signature still counts, because clocks differ.
+    /// Verifies a signature, and returns the 1-based number of the key that made it. `leeway` is
+    /// how long an expired signature is still accepted, because clocks differ.
     ///
     /// # Errors
-    /// Why it is refused.
-    pub fn check(&self, text: &str, asked: &Asked<'_>, leeway: Duration) -> Result<usize, Refusal> {
-        let text = unwrapped(text);
-        let signature = Signature::parse(&text).ok_or(Refusal::Invalid)?;
-        let by = self.signer(&signature, asked).ok_or(Refusal::Invalid)?;
+    /// Why it is rejected.
+    pub fn check(&self, text: &str, request: &SignedRequest<'_>, leeway: Duration) -> Result<usize, SignatureError> {
+        let text = decode_if_escaped(text);
+        let signature = Signature::parse(&text).ok_or(SignatureError::Invalid)?;
+        let key_number = self.find_signer(&signature, request).ok_or(SignatureError::Invalid)?;
         if let Some(prefix) = signature.prefix
-            && !is_below(prefix, asked.spelled)
+            && !is_under_prefix(prefix, request.normalized)
         {
-            return Err(Refusal::OtherPath);
+            return Err(SignatureError::OtherPath);
         }
-        if signature.address.is_some_and(|network| !network.contains(asked.address)) {
-            return Err(Refusal::OtherAddress);
+        if signature.address.is_some_and(|network| !network.contains(request.address)) {
+            return Err(SignatureError::OtherAddress);
         }
         let end = Duration::from_secs(signature.expires).saturating_add(leeway);
-        if asked.now > end { Err(Refusal::Expired) } else { Ok(by) }
+        if request.now > end { Err(SignatureError::Expired) } else { Ok(key_number) }
     }
 
-    fn signer(&self, signature: &Signature<'_>, asked: &Asked<'_>) -> Option<usize> {
-        let by = |text: &str| {
+    fn find_signer(&self, signature: &Signature<'_>, request: &SignedRequest<'_>) -> Option<usize> {
+        let find_key = |text: &str| {
             let has_signed =
                 |key: &hmac::Key| hmac::verify(key, text.as_bytes(), &signature.mac).is_ok();
             self.0.iter().position(has_signed).map(|at| at + 1)
         };
         if signature.prefix.is_some() {
-            return by(signature.claims);
+            return find_key(signature.claims);
         }
-        let with = |path: &str| by(&with_path(signature.claims, path));
-        with(asked.path).or_else(|| (asked.spelled != asked.path).then(|| with(asked.spelled))?)
+        let find_for_path = |path: &str| find_key(&with_path(signature.claims, path));
+        find_for_path(request.path).or_else(|| (request.normalized != request.path).then(|| find_for_path(request.normalized))?)
     }
 }
 
 /// The parts of a signature.
 struct Signature<'t> {
-    /// What precedes the authentication code.
+    /// The signed text before the MAC.
     claims: &'t str,
     expires: u64,
     address: Option<Network>,
@@ -198,21 +199,21 @@ struct Signature<'t> {
 
 impl<'t> Signature<'t> {
     fn parse(text: &'t str) -> Option<Self> {
-        let (claims, mac) = text.rsplit_once(MAC)?;
-        let (head, prefix) = optional(claims, "~prefix=");
-        let (head, address) = optional(head, "~address=");
+        let (claims, mac) = text.rsplit_once(MAC_PREFIX)?;
+        let (head, prefix) = split_optional(claims, "~prefix=");
+        let (head, address) = split_optional(head, "~address=");
         let address = address.map(str::parse).transpose().ok()?;
         let expires = head.strip_prefix("expires=")?.parse().ok()?;
-        Some(Self { claims, expires, address, prefix, mac: bytes(mac)? })
+        Some(Self { claims, expires, address, prefix, mac: decode_mac(mac)? })
     }
 }
 
-fn optional<'t>(text: &'t str, name: &str) -> (&'t str, Option<&'t str>) {
+fn split_optional<'t>(text: &'t str, name: &str) -> (&'t str, Option<&'t str>) {
     text.split_once(name).map_or((text, None), |(before, value)| (before, Some(value)))
 }
 
-/// The bytes of 64 hexadecimal digits.
-fn bytes(digits: &str) -> Option<[u8; 32]> {
+/// Decodes 64 hex digits.
+fn decode_mac(digits: &str) -> Option<[u8; 32]> {
     let mut bytes = [0; 32];
     let (pairs, rest) = digits.as_bytes().as_chunks::<2>();
     if pairs.len() != bytes.len() || !rest.is_empty() {
@@ -225,20 +226,21 @@ fn bytes(digits: &str) -> Option<[u8; 32]> {
     Some(bytes)
 }
 
-/// A signature without the encoding that frameworks give every parameter: they never leave a `=` in a value.
-fn unwrapped(text: &str) -> Cow<'_, str> {
+/// Undoes the percent-encoding that frameworks apply to parameters. They always encode `=`, so text
+/// that contains one is not encoded.
+fn decode_if_escaped(text: &str) -> Cow<'_, str> {
     if text.contains('=') { text.into() } else { percent_decode_str(text).decode_utf8_lossy() }
 }
 
-/// Whether the path begins with `prefix`, and so does all that an origin may read.
-fn is_below(prefix: &str, spelled: &str) -> bool {
-    let mut path = percent_decode(spelled.as_bytes());
+/// Whether the path and all its interpretations start with `prefix`.
+fn is_under_prefix(prefix: &str, normalized: &str) -> bool {
+    let mut path = percent_decode(normalized.as_bytes());
     let begins = percent_decode(prefix.as_bytes()).all(|byte| path.next() == Some(byte));
-    let prefix = plain(prefix);
-    begins && Readings::of(spelled).all(|reading| reading.starts_with(&prefix))
+    let prefix = decode_lowercase(prefix);
+    begins && Interpretations::new(normalized).all(|reading| reading.starts_with(&prefix))
 }
 
-fn key(secret: &str) -> hmac::Key {
+fn hmac_key(secret: &str) -> hmac::Key {
     hmac::Key::new(HMAC_SHA256, secret.as_bytes())
 }
 
@@ -249,22 +251,22 @@ fn with_path(claims: &str, path: &str) -> String {
 /// What a signature allows.
 #[derive(Debug, Clone)]
 pub struct Grant<'g> {
-    /// The path, or how paths begin.
+    /// The path or path prefix.
     pub path: &'g str,
-    /// Whether it is for all paths that begin so.
+    /// Whether `path` is a prefix.
     pub is_prefix: bool,
-    /// The end, in seconds since 1970.
+    /// The expiry, in Unix seconds.
     pub expires: u64,
-    /// The client's address, or its network; none: all clients.
+    /// The client's address or network. `None` allows all clients.
     pub address: Option<&'g str>,
 }
 
 /// Signs `grant` with the key that has this secret.
 pub fn sign(secret: &str, grant: &Grant<'_>) -> String {
-    signed_by(&key(secret), grant)
+    sign_with_key(&hmac_key(secret), grant)
 }
 
-fn signed_by(key: &hmac::Key, grant: &Grant<'_>) -> String {
+fn sign_with_key(key: &hmac::Key, grant: &Grant<'_>) -> String {
     let Grant { path, is_prefix, expires, address } = grant;
     let address = address.map(|address| format!("~address={address}")).unwrap_or_default();
     let mut claims = format!("expires={expires}{address}");
@@ -274,23 +276,24 @@ fn signed_by(key: &hmac::Key, grant: &Grant<'_>) -> String {
     let text = if *is_prefix { Cow::from(&claims) } else { with_path(&claims, path).into() };
     let mac = hmac::sign(key, text.as_bytes());
     let digits = hex::encode(mac.as_ref());
-    format!("{claims}{MAC}{digits}")
+    format!("{claims}{MAC_PREFIX}{digits}")
 }
 
-/// The first signature in `query`, and the rest of the query without any. `None`: it has none.
-pub fn taken_from_query<'q>(query: &'q str, name: &str) -> Option<(&'q str, Option<String>)> {
+/// Returns the first signature in `query`, and the query without any signatures. `None` if it has
+/// none.
+pub fn extract_from_query<'q>(query: &'q str, name: &str) -> Option<(&'q str, Option<String>)> {
     let value = |pair: &'q str| {
         let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
-        let is_it = key == name || key.contains('%') && percent_decode_str(key).eq(name.bytes());
-        is_it.then_some(value)
+        let is_match = key == name || key.contains('%') && percent_decode_str(key).eq(name.bytes());
+        is_match.then_some(value)
     };
     let signature = query.split('&').find_map(value)?;
     let others: Vec<&str> = query.split('&').filter(|pair| value(pair).is_none()).collect();
     Some((signature, (!others.is_empty()).then(|| others.join("&"))))
 }
 
-/// The signatures in a line of `Cookie`, and the rest of the line. `None`: it has none.
-pub fn taken_from_cookies<'c>(line: &'c str, name: &str) -> Option<(Vec<&'c str>, String)> {
+/// Returns the signatures in a `Cookie` line, and the rest of the line. `None` if it has none.
+pub fn extract_from_cookies<'c>(line: &'c str, name: &str) -> Option<(Vec<&'c str>, String)> {
     let value = |pair: &'c str| {
         let (key, value) = pair.split_once('=')?;
         (key.trim() == name).then(|| value.trim().trim_matches('"'))

@@ -1,13 +1,13 @@
-//! The target of a request, and texts of rules that are filled in with parts of it.
+//! The URL of a request, and the redirect and rewrite templates that are expanded with its parts.
 
 use meridian_config::pattern::PathPattern;
 use meridian_config::site_rule::When;
 use meridian_config::site_rule::template::{Piece, pieces};
 use regex::bytes::Regex;
 
-/// What texts can refer to.
+/// The parts of a request's URL that templates can refer to.
 #[derive(Debug, Clone, Copy)]
-pub struct Asked<'a> {
+pub struct RequestUrl<'a> {
     /// `http` or `https`.
     pub scheme: &'a str,
     /// Host and port, as the client wrote them.
@@ -18,7 +18,7 @@ pub struct Asked<'a> {
     pub query: Option<&'a str>,
 }
 
-/// A text with references, and the path patterns whose stars it names.
+/// A template with variables, and the path patterns whose wildcards it refers to.
 #[derive(Debug)]
 pub struct Template {
     pieces: Vec<Piece>,
@@ -26,14 +26,14 @@ pub struct Template {
     paths: Box<[PathPattern]>,
     regexes: Box<[Regex]>,
     ignore_case: bool,
-    /// Whether it says what becomes of the query.
+    /// Whether the template has a `?`, and so builds the query itself.
     has_query: bool,
 }
 
 impl Template {
-    /// From a checked text; its rule has these conditions.
+    /// Compiles a validated template for a rule with these conditions.
     pub fn new(text: &str, when: &When) -> Self {
-        // A text that was not checked leads nowhere, rather than to a wrong place.
+        // An invalid template expands to nothing rather than to a wrong URL.
         let pieces = pieces(text).unwrap_or_default();
         let ignore_case = when.ignore_case;
         let fold = |path: &PathPattern| {
@@ -61,16 +61,16 @@ impl Template {
         if !self.ignore_case {
             return self.paths.iter().find_map(|pattern| pattern.captures(path));
         }
-        // The same places in the client's spelling.
+        // Match in lower case, but capture the client's original spelling.
         let lower = path.to_ascii_lowercase();
         let stars = self.paths.iter().find_map(|pattern| pattern.captures(&lower))?;
         let start = |star: &str| star.as_ptr().addr() - lower.as_ptr().addr();
         Some(stars.into_iter().map(|star| part(start(star)..start(star) + star.len())).collect())
     }
 
-    /// The text for a request. Its query is added unless the text has a question mark.
-    pub(crate) fn fill(&self, asked: &Asked<'_>) -> String {
-        let stars = self.find_captures(asked.path);
+    /// Expands the template. The request's query is appended unless the template has a `?`.
+    pub(crate) fn expand(&self, url: &RequestUrl<'_>) -> String {
+        let stars = self.find_captures(url.path);
         let mut text = String::new();
         for piece in &self.pieces {
             text.push_str(match piece {
@@ -78,12 +78,12 @@ impl Template {
                 Piece::Star(index) => {
                     stars.iter().flatten().nth(*index).copied().unwrap_or_default()
                 }
-                Piece::Host => asked.host,
-                Piece::Path => asked.path,
-                Piece::Query => asked.query.unwrap_or_default(),
+                Piece::Host => url.host,
+                Piece::Path => url.path,
+                Piece::Query => url.query.unwrap_or_default(),
             });
         }
-        match asked.query {
+        match url.query {
             Some(query) if !self.has_query => {
                 let fragment = text.find('#').map(|at| text.split_off(at));
                 text.push('?');
@@ -93,11 +93,12 @@ impl Template {
             _ if text.ends_with('?') => drop(text.pop()),
             _ => {}
         }
-        within_host(text)
+        collapse_leading_slashes(text)
     }
 
-    /// The text for `path`, split at its own stars. A star in `path` stays a character.
-    pub fn fill_pattern(&self, path: &str) -> Vec<String> {
+    /// Expands the template for `path`, split at the template's own stars. A star in `path` stays
+    /// literal.
+    pub fn expand_pattern(&self, path: &str) -> Vec<String> {
         let stars = self.find_captures(path).unwrap_or_default();
         let (mut parts, mut part) = (Vec::new(), String::new());
         for piece in &self.pieces {
@@ -116,14 +117,14 @@ impl Template {
         parts
     }
 
-    /// A target from which [`Self::fill`] may make `target`. Stars that the text omits are those of
-    /// `asked`.
-    pub(crate) fn invert(&self, asked: &Asked<'_>, target: &str) -> Option<String> {
+    /// A target that [`Self::expand`] may expand to `target`. Wildcards that the template omits are
+    /// taken from `url`.
+    pub(crate) fn invert(&self, url: &RequestUrl<'_>, target: &str) -> Option<String> {
         let (mut shape, mut variables) = (String::new(), Vec::new());
         for piece in &self.pieces {
             match piece {
                 Piece::Text(text) => shape.push_str(text),
-                Piece::Host => shape.push_str(asked.host),
+                Piece::Host => shape.push_str(url.host),
                 Piece::Star(_) | Piece::Path | Piece::Query => {
                     shape.push('*');
                     variables.push(piece);
@@ -133,14 +134,14 @@ impl Template {
         let shape: PathPattern = shape.parse().ok()?;
         let (path, query) = split_query(target);
         // An origin that knows its public URL already writes `/api/a` for `/api/*` -> `/$1`.
-        let fixed = |pattern: &PathPattern| pattern.as_str().split('*').next().map_or(0, str::len);
-        if self.paths.iter().any(|own| fixed(own) > fixed(&shape) && own.matches(path)) {
+        let prefix_len = |pattern: &PathPattern| pattern.as_str().split('*').next().map_or(0, str::len);
+        if self.paths.iter().any(|candidate| prefix_len(candidate) > prefix_len(&shape) && candidate.matches(path)) {
             return None;
         }
-        let whole = format!("{path}?{}", query.unwrap_or_default());
-        let padded = format!("{whole}&"); // for an empty `$query` after other parameters
+        let full = format!("{path}?{}", query.unwrap_or_default());
+        let padded = format!("{full}&"); // for an empty `$query` after other parameters
         let captures = if self.has_query {
-            shape.captures(&whole).or_else(|| shape.captures(&padded))?
+            shape.captures(&full).or_else(|| shape.captures(&padded))?
         } else {
             shape.captures(path)?
         };
@@ -152,7 +153,7 @@ impl Template {
             Some(path) => path.to_owned(),
             None => {
                 let (pattern, stars) =
-                    self.paths.iter().find_map(|own| Some((own, own.captures(asked.path)?)))?;
+                    self.paths.iter().find_map(|candidate| Some((candidate, candidate.captures(url.path)?)))?;
                 let mut parts = pattern.as_str().split('*');
                 let mut source = parts.next()?.to_owned();
                 for (index, (star, part)) in stars.into_iter().zip(parts).enumerate() {
@@ -162,8 +163,8 @@ impl Template {
                 source
             }
         };
-        let own_query = find(Piece::Query).filter(|query| !query.is_empty());
-        Some(join_query(&source, if self.has_query { own_query } else { query }))
+        let captured_query = find(Piece::Query).filter(|query| !query.is_empty());
+        Some(join_query(&source, if self.has_query { captured_query } else { query }))
     }
 }
 
@@ -176,8 +177,9 @@ pub(crate) fn join_query(path: &str, query: Option<&str>) -> String {
     query.map_or_else(|| path.to_owned(), |query| format!("{path}?{query}"))
 }
 
-/// A path with one slash at its start: browsers take what follows two, or behind a backslash, for a host.
-fn within_host(text: String) -> String {
+/// Leaves one slash at the start of a path: browsers treat what follows two slashes, or a slash and
+/// a backslash, as a host.
+fn collapse_leading_slashes(text: String) -> String {
     let path = text.trim_start_matches(['/', '\\']);
     if text.starts_with('/') && text.len() - path.len() > 1 { format!("/{path}") } else { text }
 }

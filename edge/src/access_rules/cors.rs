@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use http::{Method, Request, Response, StatusCode, header};
 use meridian_control_node::client_body::ClientBody;
-use meridian_edge_access::cors::{Cors, Fields};
+use meridian_edge_access::cors::{Cors, CorsHeaders};
 
 use crate::access_rules::decision::AccessDecision;
 use crate::downstream::body::Body;
@@ -25,9 +25,9 @@ pub(crate) fn check_cors(
         && headers.contains_key(header::ORIGIN)
         && headers.contains_key(header::ACCESS_CONTROL_REQUEST_METHOD);
     if !is_preflight {
-        return Some(AccessDecision::Allow(build_effects(rule, rule.fields(headers))));
+        return Some(AccessDecision::Allow(build_effects(rule, rule.response_headers(headers))));
     }
-    let Some(preflight) = rule.preflight(headers) else {
+    let Some(preflight) = rule.preflight_headers(headers) else {
         let detail = "CORS: this origin is not allowed to read responses of this site";
         let (edge, error) = (&core.edge.name, "http_request_denied");
         let status = StatusCode::FORBIDDEN;
@@ -36,14 +36,14 @@ pub(crate) fn check_cors(
     };
     let mut response = Response::new(Body::empty());
     *response.status_mut() = StatusCode::NO_CONTENT;
-    let all = rule.fields(headers).into_iter().chain(preflight);
+    let all = rule.response_headers(headers).into_iter().chain(preflight);
     response.headers_mut().extend(all.filter_map(|(name, value)| Some((name, value?))));
     response.headers_mut().extend(rule.vary().map(|vary| (header::VARY, vary)));
     Some(AccessDecision::Respond(core.count_response(site, Outcome::Preflight, response)))
 }
 
 /// The rule's headers override the origin's.
-fn build_effects(rule: &Cors, headers: Fields) -> AccessEffects {
+fn build_effects(rule: &Cors, headers: CorsHeaders) -> AccessEffects {
     let mut effects = AccessEffects::default();
     for (name, value) in headers {
         effects.push(name, value.map_or(HeaderAction::Remove, HeaderAction::Set));

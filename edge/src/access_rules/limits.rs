@@ -5,8 +5,8 @@
 
 use http::{HeaderValue, Request, Response, StatusCode, header};
 use meridian_control_node::client_body::ClientBody;
-use meridian_edge_access::limit::decide::{Limit, Limits, Reason, Refusal, Seen, admit};
-use meridian_edge_access::limit::fields::{of_passed, of_refused, retry_after};
+use meridian_edge_access::limit::decide::{Limit, Limits, LimitReason, LimitRejection, LimitInput, admit};
+use meridian_edge_access::limit::headers::{admitted_headers, rejected_headers, retry_after};
 
 use crate::access_rules::decision::client_address;
 use crate::downstream::body::Body;
@@ -67,21 +67,21 @@ fn apply_limits(
     let destination = Destination::resolve(request.uri());
     let path = if destination.is_ambiguous() { "" } else { destination.path() };
     let headers = WithheldHeaders::from_extensions(request.extensions()).restore(request.headers());
-    let input = Seen {
+    let input = LimitInput {
         address: client_address(core, request.headers(), state),
-        fields: &headers,
+        headers: &headers,
         path,
         now: core.mono().saturating_duration_since(core.edge.started_at),
     };
     let passed =
         admit(limits, &input).map_err(|rejection| Box::new(build_rejection(core, site, request, &rejection)))?;
     let mut effects = AccessEffects::default();
-    for (limit, remaining) in passed.tells {
-        for (name, value) in of_passed(limit, remaining) {
+    for (limit, remaining) in passed.remaining {
+        for (name, value) in admitted_headers(limit, remaining) {
             value.into_iter().for_each(|value| effects.push(name.clone(), HeaderAction::Add(value)));
         }
     }
-    effects.hold_permits(passed.places.into());
+    effects.hold_permits(passed.permits.into());
     Ok(Some(effects))
 }
 
@@ -108,12 +108,12 @@ fn build_rejection(
     core: &Core,
     site: &Site,
     request: &Request<ClientBody>,
-    rejection: &Refusal<'_>,
+    rejection: &LimitRejection<'_>,
 ) -> Response<Body> {
-    let Refusal { limit, reason } = rejection;
+    let LimitRejection { limit, reason } = rejection;
     let seconds = retry_after(*reason);
     let detail = match (reason, limit.config.rate, limit.config.in_flight) {
-        (Reason::Rate(_), Some(rate), _) => {
+        (LimitReason::Rate(_), Some(rate), _) => {
             format!("the rate limit {} allows {rate}: retry in {seconds} s", limit.name)
         }
         (_, _, in_flight) => {
@@ -127,7 +127,7 @@ fn build_rejection(
         respond::proxy_error(edge, error, method, status, "too_many_requests", &detail);
     let headers = response.headers_mut();
     headers.insert(header::RETRY_AFTER, HeaderValue::from(seconds));
-    for (name, value) in of_refused(limit, *reason) {
+    for (name, value) in rejected_headers(limit, *reason) {
         headers.extend(value.map(|value| (name, value)));
     }
     core.count_response(site, Outcome::Limited, response)

@@ -8,7 +8,7 @@
 
 use http::header::{self, HeaderMap, HeaderValue};
 use http::{Method, Request, Response, StatusCode, Uri};
-use meridian_edge_access::target::Asked;
+use meridian_edge_access::target::RequestUrl;
 
 use crate::access_rules::progress::AccessProgress;
 use crate::downstream::request_state::RequestState;
@@ -85,7 +85,7 @@ impl LinkMap {
             return None;
         }
         let (rewrite, destination) = (site.rewrite(self.matched)?, Destination::resolve(&self.target));
-        let url = Asked { scheme: self.scheme, host, path: destination.path(), query: destination.query() };
+        let url = RequestUrl { scheme: self.scheme, host, path: destination.path(), query: destination.query() };
         let prefix = self.public_url.prefix().unwrap_or_default().trim_end_matches('/');
         let origin_link = link.resolve(&format!("{prefix}{}", rewrite.target(&url)));
         let client_link = link.resolve(&format!("{prefix}{}", self.target.path_and_query()?));

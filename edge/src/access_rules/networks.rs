@@ -25,7 +25,7 @@ pub(super) fn check_network(
     let headers = request.headers();
     let address = client_address(core, headers, state);
     let country = || credentials.find_country(core, headers, state.peer.trusted, address);
-    let detail = match rule.denial(address, country)? {
+    let detail = match rule.find_denial(address, country)? {
         Denial::Listed => "access from your network or country is denied",
         Denial::NotListed => "access is allowed only from other networks or countries",
         Denial::Unknown => "access is allowed only from some countries, and yours is unknown",

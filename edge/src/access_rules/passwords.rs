@@ -15,8 +15,8 @@ use http::{HeaderValue, Method, Request, Response, StatusCode};
 use meridian_config::site_rule::SiteRule;
 use meridian_control_node::client_body::ClientBody;
 use meridian_control_node::sys;
-use meridian_edge_access::passwords::remembered::Mark;
-use meridian_edge_access::passwords::{Credentials as BasicCredentials, Passwords, hash};
+use meridian_edge_access::basic_auth::credential_cache::CredentialDigest;
+use meridian_edge_access::basic_auth::{Credentials as BasicCredentials, BasicAuthUsers, hash};
 use tokio::sync::OwnedSemaphorePermit;
 
 use crate::access_rules::credentials::Credentials;
@@ -32,7 +32,7 @@ use crate::state::Core;
 pub(super) fn check_basic_auth(
     core: &Arc<Core>,
     site: &Arc<Site>,
-    rule: &Passwords,
+    rule: &BasicAuthUsers,
     request: &mut Request<ClientBody>,
     state: &RequestState<'_>,
     presented: &mut Credentials,
@@ -40,7 +40,7 @@ pub(super) fn check_basic_auth(
     let authorization = presented.take_authorization(request.headers_mut());
     let (method, headers) = (request.method(), request.headers());
     let rejection = || Rejection::new(core, site, rule, method);
-    let parsed = authorization.and_then(|value| BasicCredentials::read(value.as_bytes()));
+    let parsed = authorization.and_then(|value| BasicCredentials::parse(value.as_bytes()));
     let Some(credentials) = parsed else {
         return Some(rejection().unauthorized("this page needs a user name and a password"));
     };
@@ -48,12 +48,12 @@ pub(super) fn check_basic_auth(
         return Some(rejection().unauthorized("this page has no users"));
     };
     let checks = &core.edge.password_checks;
-    let fingerprint = checks.remembered.mark(&credentials, hash);
-    if is_user && checks.remembered.knows(&fingerprint, uptime(core)) {
+    let fingerprint = checks.remembered.digest(&credentials, hash);
+    if is_user && checks.remembered.contains(&fingerprint, uptime(core)) {
         return None;
     }
     let network = client_network(client_address(core, headers, state));
-    if let Some(wait) = checks.attempts.wait(network, uptime(core)) {
+    if let Some(wait) = checks.attempts.retry_after(network, uptime(core)) {
         return Some(rejection().too_many_attempts(wait));
     }
     let Ok(permit) = Arc::clone(&checks.queue).try_acquire_owned() else {
@@ -81,7 +81,7 @@ struct HashCheck {
     hash: Arc<str>,
     /// `false`: the user is unknown, and the hash is computed only to take the same time.
     is_user: bool,
-    fingerprint: Mark,
+    fingerprint: CredentialDigest,
     /// The slot in the queue.
     permit: OwnedSemaphorePermit,
 }
@@ -95,23 +95,23 @@ impl HashCheck {
             return rejection.queue_full();
         };
         // A browser requests a page and its assets concurrently: one hash is enough for all.
-        if is_user && checks.remembered.knows(&fingerprint, uptime(core)) {
+        if is_user && checks.remembered.contains(&fingerprint, uptime(core)) {
             return AccessDecision::Allow(AccessEffects::default());
         }
-        if let Some(wait) = checks.attempts.wait(network, uptime(core)) {
+        if let Some(wait) = checks.attempts.retry_after(network, uptime(core)) {
             return rejection.too_many_attempts(wait);
         }
         let work = move || {
-            let is_valid = hash::fits(&hash, &password);
+            let is_valid = hash::verify_password(&hash, &password);
             drop((worker, permit)); // here, as the client may have left meanwhile
             is_valid
         };
         let is_valid = sys::blocking(work).await.unwrap_or(false);
         if is_valid && is_user {
-            checks.remembered.keep(fingerprint, uptime(core));
+            checks.remembered.insert(fingerprint, uptime(core));
             return AccessDecision::Allow(AccessEffects::default());
         }
-        checks.attempts.count(network, uptime(core));
+        checks.attempts.record_failure(network, uptime(core));
         rejection.unauthorized("the user name or the password is wrong")
     }
 }
@@ -125,7 +125,7 @@ struct Rejection {
 }
 
 impl Rejection {
-    fn new(core: &Arc<Core>, site: &Arc<Site>, rule: &Passwords, method: &Method) -> Self {
+    fn new(core: &Arc<Core>, site: &Arc<Site>, rule: &BasicAuthUsers, method: &Method) -> Self {
         let (core, site) = (Arc::clone(core), Arc::clone(site));
         Self { core, site, method: method.clone(), challenge: rule.challenge.clone() }
     }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use http::{Method, Response, StatusCode, header};
-use meridian_edge_access::respond::Respond;
+use meridian_edge_access::respond::FixedResponse;
 
 use crate::access_rules::error_pages::HasCustomBody;
 use crate::access_rules::decision::AccessDecision;
@@ -18,7 +18,7 @@ use crate::state::Core;
 pub(super) fn build_response(
     core: &Core,
     site: &Site,
-    rule: &Respond,
+    rule: &FixedResponse,
     matched: RuleSet,
     method: &Method,
 ) -> AccessDecision {

@@ -9,7 +9,7 @@ use http::{HeaderValue, Method, Request, StatusCode, Uri};
 use meridian_config::site_rule::SiteRule;
 use meridian_control_node::client_body::ClientBody;
 use meridian_edge_access::signature::{
-    Asked, Refusal, Signed, taken_from_cookies, taken_from_query,
+    SignedRequest, SignatureError, SignaturePolicy, extract_from_cookies, extract_from_query,
 };
 
 use crate::access_rules::credentials::Credentials;
@@ -27,7 +27,7 @@ use crate::state::Core;
 pub(super) fn check_signature(
     core: &Arc<Core>,
     site: &Arc<Site>,
-    rule: &Signed,
+    rule: &SignaturePolicy,
     request: &mut Request<ClientBody>,
     state: &RequestState<'_>,
     progress: &mut AccessProgress,
@@ -45,7 +45,7 @@ pub(super) fn check_signature(
     let mut rejection = check(request.uri()).err()?;
     if let Some(from) = &credentials.rewritten_from {
         let other = check(from).err()?;
-        if rejection == Refusal::Invalid {
+        if rejection == SignatureError::Invalid {
             rejection = other; // it may be more specific, such as an expired signature
         }
     }
@@ -62,14 +62,14 @@ pub(super) fn check_path_signature(
     credentials: &Credentials,
 ) -> Option<AccessDecision> {
     if OverriddenParts::from_headers(request.headers()).path {
-        return Some(reject(core, site, request.method(), Refusal::OtherPath));
+        return Some(reject(core, site, request.method(), SignatureError::OtherPath));
     }
     let in_path = credentials.signatures.get(..1).unwrap_or_default();
-    let mut rejection = Refusal::Invalid;
+    let mut rejection = SignatureError::Invalid;
     for rule in site.access_rules.iter().filter_map(|layers| layers.signed.as_ref()?.as_ref()) {
         match check_target(core, rule, in_path, request.uri(), request, state) {
             Ok(()) => return None,
-            Err(Refusal::Invalid) => {} // another rule may have the key
+            Err(SignatureError::Invalid) => {} // another rule may have the key
             Err(error) => rejection = error,
         }
     }
@@ -78,24 +78,24 @@ pub(super) fn check_path_signature(
 
 fn check_target(
     core: &Core,
-    rule: &Signed,
+    rule: &SignaturePolicy,
     signatures: &[String],
     target: &Uri,
     request: &Request<ClientBody>,
     state: &RequestState<'_>,
-) -> Result<(), Refusal> {
+) -> Result<(), SignatureError> {
     let destination = Destination::resolve(target);
-    let input = Asked {
-        reads: request.method().is_safe() && !OverriddenParts::from_headers(request.headers()).method,
+    let input = SignedRequest {
+        is_safe: request.method().is_safe() && !OverriddenParts::from_headers(request.headers()).method,
         path: target.path(),
-        spelled: destination.path(),
+        normalized: destination.path(),
         address: client_address(core, request.headers(), state),
         now: core.now().wall.duration_since(UNIX_EPOCH).unwrap_or_default(),
     };
     rule.check(signatures, &input)
 }
 
-fn reject(core: &Core, site: &Arc<Site>, method: &Method, rejection: Refusal) -> AccessDecision {
+fn reject(core: &Core, site: &Arc<Site>, method: &Method, rejection: SignatureError) -> AccessDecision {
     let (status, detail) = (StatusCode::FORBIDDEN, rejection.to_string());
     let response = respond::problem(method, status, rejection.code(), &detail);
     AccessDecision::Respond(core.count_response(site, Outcome::Denied, response))
@@ -117,16 +117,16 @@ pub(crate) fn describe_rule(rule: &SiteRule) -> Option<String> {
 
 /// Adds the signatures of a request to the client's, with those that a rewrite or a function has dropped.
 fn collect_signatures(
-    rule: &Signed,
+    rule: &SignaturePolicy,
     request: &mut Request<ClientBody>,
     credentials: &mut Credentials,
 ) {
     let Credentials { signatures, client_target, cookies, .. } = credentials;
     let query = client_target.as_ref().and_then(Uri::query);
-    let in_query = query.and_then(|query| Some(taken_from_query(query, &rule.parameter)?.0));
+    let in_query = query.and_then(|query| Some(extract_from_query(query, &rule.parameter)?.0));
     let cookies = cookies.as_ref().and_then(|line| str::from_utf8(line.as_bytes()).ok());
     let in_cookies = cookies.zip(rule.cookie.as_ref());
-    let in_cookies = in_cookies.and_then(|(line, name)| Some(taken_from_cookies(line, name)?.0));
+    let in_cookies = in_cookies.and_then(|(line, name)| Some(extract_from_cookies(line, name)?.0));
     let dropped = in_query.into_iter().chain(in_cookies.into_iter().flatten());
     let found = take_signatures(rule, request);
     if signatures.is_empty() {
@@ -144,15 +144,15 @@ fn collect_signatures(
 /// A path and query without the parameter `name`. `None`: it has none.
 fn remove_parameter(url: &str, name: &str) -> Option<String> {
     let (path, query) = url.split_once('?')?;
-    let (_signature, rest) = taken_from_query(query, name)?;
+    let (_signature, rest) = extract_from_query(query, name)?;
     Some(rest.map_or_else(|| path.to_owned(), |rest| format!("{path}?{rest}")))
 }
 
 /// Takes all signatures out of a request.
-fn take_signatures(rule: &Signed, request: &mut Request<ClientBody>) -> Vec<String> {
+fn take_signatures(rule: &SignaturePolicy, request: &mut Request<ClientBody>) -> Vec<String> {
     let mut found = Vec::new();
     let target = request.uri();
-    let in_query = target.query().and_then(|query| taken_from_query(query, &rule.parameter));
+    let in_query = target.query().and_then(|query| extract_from_query(query, &rule.parameter));
     if let Some((signature, rest)) = in_query
         && let Some(target) = replace_target(target, target.path(), rest.as_deref())
     {
@@ -170,7 +170,7 @@ fn take_cookies(name: &str, request: &mut Request<ClientBody>, found: &mut Vec<S
     let mut remaining = Vec::new();
     for line in request.headers().get_all(COOKIE) {
         let text = std::str::from_utf8(line.as_bytes()).ok();
-        let Some((signatures, rest)) = text.and_then(|text| taken_from_cookies(text, name)) else {
+        let Some((signatures, rest)) = text.and_then(|text| extract_from_cookies(text, name)) else {
             remaining.push(line.clone());
             continue;
         };
@@ -189,12 +189,12 @@ fn take_cookies(name: &str, request: &mut Request<ClientBody>, found: &mut Vec<S
 mod tests {
     use super::*;
 
-    fn rule(cookie: Option<&str>) -> Signed {
+    fn rule(cookie: Option<&str>) -> SignaturePolicy {
         let keys = vec!["k".repeat(32)];
         let cookie = cookie.map(str::to_owned);
         let config =
             meridian_config::site_rule::signed::Signed { keys, cookie, ..Default::default() };
-        Signed::new(&config).unwrap()
+        SignaturePolicy::new(&config).unwrap()
     }
 
     #[test]

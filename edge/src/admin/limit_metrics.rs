@@ -34,7 +34,7 @@ pub(crate) fn encode(
         MetricType::Counter,
     )?;
     let rows = limits().flat_map(|(labels, limit)| {
-        let counts = limit.counts();
+        let counts = limit.state();
         let reasons = [("rate", &counts.over_rate), ("in_flight", &counts.over_in_flight)];
         reasons.map(|(reason, count)| {
             (labels.with_kind("reason", reason), count.load(Ordering::Relaxed))
@@ -50,7 +50,7 @@ pub(crate) fn encode(
         MetricType::Counter,
     )?;
     let rows =
-        limits().map(|(labels, limit)| (labels, limit.counts().shared.load(Ordering::Relaxed)));
+        limits().map(|(labels, limit)| (labels, limit.state().shared.load(Ordering::Relaxed)));
     series.encode_counters("edge_limit_shared", metric, rows)?;
     type Gauge = (&'static str, &'static str, fn(&Limit) -> usize);
     let gauges: [Gauge; 2] = [
@@ -58,10 +58,10 @@ pub(crate) fn encode(
             "edge_limit_counters",
             "Clients, values or paths with a rate limit counter. At max_counters, further ones \
              share one counter",
-            |limit| limit.counts().counters.used(),
+            |limit| limit.state().counters.used(),
         ),
         ("edge_limit_clients_in_flight", "Clients with a request in flight", |limit| {
-            limit.counts().in_flight.clients()
+            limit.state().in_flight.clients()
         }),
     ];
     for (name, help, read) in gauges {

@@ -17,7 +17,7 @@ use meridian_control_wire::outage::{
     MAX_REHEARSAL_SECONDS, MAX_URLS, OutageQuery, OutageVerdicts, REHEARSAL_PATH, Rehearsal,
     RehearsalOrder, Verdict,
 };
-use meridian_edge_access::rehearsal::sign_mark;
+use meridian_edge_access::rehearsal::sign_token;
 use tokio::task::coop::consume_budget;
 
 use crate::admin::handlers::{Admin, AsyncCall, add_header, auth_error_response, parse_target};
@@ -66,7 +66,7 @@ fn sign_rehearsal(edge: &Edge, request: &RehearsalOrder) -> Result<Rehearsal, Ad
         (StatusCode::NOT_FOUND, "not_found", format!("no site has the host of {}", request.url))
     })?;
     let expires = unix_time(edge.clock.now().wall).as_secs() + seconds;
-    let mark = sign_mark(edge.rehearsal_key(), &site.name, expires);
+    let mark = sign_token(edge.rehearsal_key(), &site.name, expires);
     let query = target.query().map(|query| format!("?{query}")).unwrap_or_default();
     let path = format!("{REHEARSAL_PATH}{mark}{}{query}", target.path());
     Ok(Rehearsal { site: site.name.clone(), mark, path, expires, is_shared: edge.shield_protocol.is_some() })

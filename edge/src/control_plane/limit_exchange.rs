@@ -103,7 +103,7 @@ impl LimitExchange {
             if batch.bytes() > MAX_BYTES / 2 {
                 break; // the rest goes with the next heartbeat
             }
-            let unreported = limit.take_untold().into_iter();
+            let unreported = limit.take_unreported().into_iter();
             let unreported: BTreeMap<_, _> = unreported.map(|(key, n)| (key.to_string(), n)).collect();
             if !unreported.is_empty() {
                 batch.counts.insert(name, unreported);
@@ -154,7 +154,7 @@ impl LimitExchange {
             for (name, limit) in list_shared_limits(&sites) {
                 for (key, requests) in batch.batch.counts.get(&name).into_iter().flatten() {
                     if let Ok(key) = key.parse() {
-                        limit.add_told(key, *requests, now);
+                        limit.add_reported(key, *requests, now);
                     }
                 }
             }

@@ -18,7 +18,7 @@ use std::task::{Context, Poll, ready};
 use bytes::Bytes;
 use http::{HeaderName, StatusCode};
 use http_body::{Body as HttpBody, Frame, SizeHint};
-use meridian_edge_access::limit::in_flight::Places;
+use meridian_edge_access::limit::in_flight::InFlightPermits;
 use meridian_edge_function::stream::BodyStream;
 use meridian_edge_rules::ranges::{ByteRange, BodySegment};
 
@@ -49,7 +49,7 @@ pub(crate) struct Body {
 #[derive(Debug)]
 enum BodyGuard {
     /// Permits of concurrency limits.
-    Permits(Places),
+    Permits(InFlightPermits),
     /// The request's guard on its connection, which includes those permits.
     Request(RequestGuard),
 }
@@ -101,7 +101,7 @@ pub(crate) enum Segment {
 
 impl Body {
     const fn new(kind: Kind) -> Self {
-        let guard = BodyGuard::Permits(Places::NONE);
+        let guard = BodyGuard::Permits(InFlightPermits::NONE);
         Self { kind, guard, client_wait: None, record: None, head: None }
     }
 
@@ -187,16 +187,16 @@ impl Body {
     }
 
     /// Holds permits of concurrency limits until the response is sent.
-    pub(crate) fn hold_permits(&mut self, permits: Places) {
+    pub(crate) fn hold_permits(&mut self, permits: InFlightPermits) {
         self.permits_mut().append(permits);
     }
 
     /// Takes the permits, for work that outlives the response.
-    pub(crate) fn take_permits(&mut self) -> Places {
+    pub(crate) fn take_permits(&mut self) -> InFlightPermits {
         std::mem::take(self.permits_mut())
     }
 
-    fn permits_mut(&mut self) -> &mut Places {
+    fn permits_mut(&mut self) -> &mut InFlightPermits {
         match &mut self.guard {
             BodyGuard::Permits(permits) => permits,
             BodyGuard::Request(request_guard) => &mut request_guard.permits,

@@ -21,7 +21,7 @@ use meridian_control_node::http2_frames::Motion;
 use meridian_control_node::interim::Http1Interims;
 use meridian_control_node::stream::Handshake;
 use meridian_control_tls::client_roots::ClientChain;
-use meridian_edge_access::limit::in_flight::Places;
+use meridian_edge_access::limit::in_flight::InFlightPermits;
 use parking_lot::Mutex;
 use rustls::ProtocolVersion;
 
@@ -108,7 +108,7 @@ pub(crate) struct Connection {
     /// The tunnel that starts after the last response.
     tunnel: Mutex<Option<Tunnel>>,
     /// The permits of finished responses, held until their last byte has reached the socket.
-    permits: Mutex<Places>,
+    permits: Mutex<InFlightPermits>,
     /// Whether `permits` is non-empty.
     has_permits: AtomicBool,
     /// The body framing of the last read head, until the socket has processed it.
@@ -179,7 +179,7 @@ impl Connection {
         if self.served.fetch_add(1, Ordering::Relaxed) + 1 >= self.max_requests {
             self.shutdown_gracefully();
         }
-        RequestGuard { connection: Arc::clone(self), is_stream: false, permits: Places::NONE }
+        RequestGuard { connection: Arc::clone(self), is_stream: false, permits: InFlightPermits::NONE }
     }
 
     /// Records whether hyper waits for the first byte of a request.
@@ -529,7 +529,7 @@ pub(crate) struct RequestGuard {
     connection: Arc<Connection>,
     is_stream: bool,
     /// Its permits of concurrency limits.
-    pub(crate) permits: Places,
+    pub(crate) permits: InFlightPermits,
 }
 
 impl Drop for RequestGuard {

@@ -24,7 +24,7 @@ use meridian_control_node::batch::{JoinBatch, join_batch};
 use meridian_control_node::http1_framing::{Follows, Framing};
 use meridian_control_node::http2_frames::Motion;
 use meridian_control_node::linger::{Linger, LingerLimits};
-use meridian_edge_access::limit::in_flight::Places;
+use meridian_edge_access::limit::in_flight::InFlightPermits;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Sleep, sleep};
 
@@ -63,7 +63,7 @@ pub(crate) struct DirectWrite {
     /// Written when everything is sent, or when the client has left.
     record: Option<RequestRecord>,
     /// Permits of concurrency limits, released at the same time.
-    _permits: Places,
+    _permits: InFlightPermits,
 }
 
 /// The unsent rest of a body.
@@ -218,7 +218,7 @@ impl Default for UnsentBody {
 
 impl DirectWrite {
     pub(crate) const fn new(heads: Vec<u8>, body: UnsentBody) -> Self {
-        Self { heads: Cursor::new(heads), body, record: None, _permits: Places::NONE }
+        Self { heads: Cursor::new(heads), body, record: None, _permits: InFlightPermits::NONE }
     }
 
     /// Adds the record of its request, for a body of `length` bytes.
@@ -243,11 +243,11 @@ impl DirectWrite {
     }
 
     /// Holds permits of concurrency limits until everything is sent.
-    pub(crate) fn hold(&mut self, permits: Places) {
+    pub(crate) fn hold(&mut self, permits: InFlightPermits) {
         self._permits = permits;
     }
 
-    pub(crate) fn with_permits(mut self, permits: Places) -> Self {
+    pub(crate) fn with_permits(mut self, permits: InFlightPermits) -> Self {
         self.hold(permits);
         self
     }

@@ -22,7 +22,7 @@ use http_body::Body as _;
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use meridian_control_node::client_body::ClientBody;
-use meridian_edge_access::limit::in_flight::Places;
+use meridian_edge_access::limit::in_flight::InFlightPermits;
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf, copy_bidirectional};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -114,7 +114,7 @@ impl OriginEnd {
     ) -> Option<Tunnel> {
         let origin = self.0.lock().take()?;
         let tunnels = Arc::clone(tunnels);
-        let ends = TunnelEnds { client, origin, _permit: permit, tunnels, permits: Places::NONE, record: None };
+        let ends = TunnelEnds { client, origin, _permit: permit, tunnels, permits: InFlightPermits::NONE, record: None };
         Some(Tunnel(Arc::new(Mutex::new(Some(ends)))))
     }
 }
@@ -135,13 +135,13 @@ struct TunnelEnds {
     _permit: OwnedSemaphorePermit,
     tunnels: Arc<Tunnels>,
     /// Its permits of concurrency limits.
-    permits: Places,
+    permits: InFlightPermits,
     record: Option<Box<RequestRecord>>,
 }
 
 impl Tunnel {
     /// Holds permits of concurrency limits until the tunnel ends.
-    pub(crate) fn hold_permits(&self, permits: Places) {
+    pub(crate) fn hold_permits(&self, permits: InFlightPermits) {
         if let Some(ends) = &mut *self.0.lock() {
             ends.permits = permits;
         }

@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Response};
 use meridian_edge_access::rewrite::Rewrite;
-use meridian_edge_access::target::{Asked, split_query};
+use meridian_edge_access::target::{RequestUrl, split_query};
 
 use crate::downstream::client_request::ClientRequest;
 use crate::error::FetchError;
@@ -54,9 +54,9 @@ impl<'a> OriginPath<'a> {
         differs.then_some(Self { site, client, origin, route })
     }
 
-    fn url_parts<'t>(&'t self, target: &'t str) -> Asked<'t> {
+    fn url_parts<'t>(&'t self, target: &'t str) -> RequestUrl<'t> {
         let (path, query) = split_query(target);
-        Asked {
+        RequestUrl {
             scheme: self.client.scheme,
             host: self.client.authority.as_deref().unwrap_or_default(),
             path,

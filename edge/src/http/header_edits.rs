@@ -5,7 +5,7 @@
 
 use http::header::{HeaderMap, HeaderName, HeaderValue};
 use meridian_control_node::http1::writer::write_field;
-use meridian_edge_access::limit::in_flight::Places;
+use meridian_edge_access::limit::in_flight::InFlightPermits;
 
 /// Placeholder for the cache status in the value of [`HeaderAction::SetTemplate`]. Hosts have no
 /// braces, so clients cannot inject one.
@@ -45,7 +45,7 @@ pub(crate) type HeaderEdit = (HeaderName, HeaderAction);
 pub(crate) struct AccessEffects {
     changes: Vec<HeaderEdit>,
     /// Concurrency limit permits, which the request holds until its response is sent.
-    permits: Places,
+    permits: InFlightPermits,
 }
 
 impl AccessEffects {
@@ -65,12 +65,12 @@ impl AccessEffects {
     }
 
     /// Holds `permits` for the request.
-    pub(crate) fn hold_permits(&mut self, permits: Places) {
+    pub(crate) fn hold_permits(&mut self, permits: InFlightPermits) {
         self.permits.append(permits);
     }
 
     /// Takes the permits, which must be held until the response is sent.
-    pub(crate) fn take_permits(&mut self) -> Places {
+    pub(crate) fn take_permits(&mut self) -> InFlightPermits {
         std::mem::take(&mut self.permits)
     }
 }

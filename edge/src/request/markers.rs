@@ -8,7 +8,7 @@
 use http::header::{self, HeaderMap, HeaderValue};
 use http::{Request, Response, StatusCode};
 use meridian_control_wire::outage::{MARK, REHEARSAL_PATH, STOP};
-use meridian_edge_access::rehearsal::verify_mark;
+use meridian_edge_access::rehearsal::verify_token;
 
 use crate::downstream::body::Body;
 use crate::downstream::uncounted::UNCOUNTED;
@@ -64,7 +64,7 @@ fn take_cookie(headers: &mut HeaderMap) -> Option<HeaderValue> {
 }
 
 fn find_seconds_left(edge: &Edge, site: &Site, marker: &[u8]) -> Option<u64> {
-    verify_mark(edge.rehearsal_key(), &site.name, marker, unix_time(edge.clock.now().wall).as_secs())
+    verify_token(edge.rehearsal_key(), &site.name, marker, unix_time(edge.clock.now().wall).as_secs())
 }
 
 pub(super) fn label_rehearsal(response: &mut Response<Body>) {

@@ -6,7 +6,7 @@ use std::mem;
 use std::sync::Arc;
 
 use http::{HeaderName, Method, Response, header};
-use meridian_edge_access::limit::in_flight::Places;
+use meridian_edge_access::limit::in_flight::InFlightPermits;
 use meridian_edge_rules::dictionary::remove_if_id_is_path;
 
 use crate::access_rules::error_pages::ErrorPages;
@@ -180,7 +180,7 @@ fn edit_headers(response: &mut Response<Body>, edits: HeaderEdits<'_>) {
 
 /// Holds permits of in-flight limits until the response is sent.
 #[inline]
-fn hold_permits(response: &mut Response<Body>, permits: Places) {
+fn hold_permits(response: &mut Response<Body>, permits: InFlightPermits) {
     if !permits.is_empty() {
         response.body_mut().hold_permits(permits);
     }

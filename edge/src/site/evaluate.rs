@@ -5,7 +5,7 @@ use http::{HeaderMap, Method, Uri};
 use meridian_config::control_loss::ControlLoss;
 use meridian_config::loopback::is_address;
 use meridian_config::query::Query;
-use meridian_edge_access::target::Asked;
+use meridian_edge_access::target::RequestUrl;
 use meridian_edge_rules::decide::{Decision, Forward, Fwd, Lookup, decide, decide_with_validation};
 use meridian_edge_rules::exchange::RequestView;
 use meridian_edge_rules::time::Now;
@@ -89,9 +89,9 @@ pub(crate) fn request_url<'a>(
     scheme: &'a str,
     target: &'a Destination<'a>,
     headers: &'a HeaderMap,
-) -> Asked<'a> {
+) -> RequestUrl<'a> {
     let host = target.authority(headers).unwrap_or_default();
-    Asked { scheme, host, path: target.path(), query: target.query() }
+    RequestUrl { scheme, host, path: target.path(), query: target.query() }
 }
 
 /// The other URLs of the site whose content a request for `target` reads: the path that a route

@@ -190,7 +190,7 @@ impl SiteRules {
         let matched =
             self.match_request(&RuleInput { method, host: None, path, query: None, headers, visitor });
         let last = self.select(matched).rev().find_map(|rule| rule.delta.as_ref())?;
-        Some(last.as_ref()?.fill_pattern(path))
+        Some(last.as_ref()?.expand_pattern(path))
     }
 
     /// The query parameters in the key, if a rule sets them.

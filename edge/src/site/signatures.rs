@@ -4,7 +4,7 @@
 use http::uri::PathAndQuery;
 use http::{HeaderMap, Method, Uri};
 use meridian_config::signed_path::split_token;
-use meridian_edge_access::signature::{Signed, taken_from_query};
+use meridian_edge_access::signature::{SignaturePolicy, extract_from_query};
 
 use crate::http::destination::Destination;
 use crate::site::access_rules::AccessRules;
@@ -13,7 +13,7 @@ use crate::site::visitor::Visitor;
 use crate::site::{Site, evaluate};
 
 /// The signature policy for `target`, or for the URL that it is rewritten to.
-pub(crate) fn find_signature_policy<'s>(site: &'s Site, target: &Uri) -> Option<&'s Signed> {
+pub(crate) fn find_signature_policy<'s>(site: &'s Site, target: &Uri) -> Option<&'s SignaturePolicy> {
     if site.access_rules.is_empty() {
         return None;
     }
@@ -42,7 +42,7 @@ pub(crate) fn without_signature(site: &Site, target: &Uri) -> Option<Uri> {
 
 fn remove_from_query(site: &Site, target: &Uri) -> Option<Uri> {
     let signed = find_signature_policy(site, target)?;
-    let (_signature, rest) = taken_from_query(target.query()?, &signed.parameter)?;
+    let (_signature, rest) = extract_from_query(target.query()?, &signed.parameter)?;
     replace_target(target, target.path(), rest.as_deref())
 }
 

@@ -30,7 +30,7 @@ impl Visitor {
         let mut words = text.split(' ');
         Some(Self {
             address: Some(words.next()?.parse().ok()?),
-            country: Country::of(words.next()?),
+            country: Country::from_code(words.next()?),
             request_id: u128::from_str_radix(words.next()?, 16).ok()?.to_be_bytes(),
         })
     }

@@ -5,16 +5,16 @@ use std::sync::Arc;
 
 use meridian_config::edge::password_checks::PasswordChecks as Config;
 use meridian_control_node::sys;
-use meridian_edge_access::passwords::attempts::Attempts;
-use meridian_edge_access::passwords::remembered::Remembered;
+use meridian_edge_access::basic_auth::attempts::FailedAttempts;
+use meridian_edge_access::basic_auth::credential_cache::CredentialCache;
 use tokio::sync::Semaphore;
 
 /// Shared by all sites and cores.
 pub(crate) struct PasswordChecks {
     /// Verified passwords.
-    pub(crate) remembered: Remembered,
+    pub(crate) remembered: CredentialCache,
     /// Failed attempts by client.
-    pub(crate) attempts: Attempts,
+    pub(crate) attempts: FailedAttempts,
     /// Permits for computing a hash.
     pub(crate) workers: Arc<Semaphore>,
     /// Permits for requests that wait for their hash.
@@ -26,8 +26,8 @@ impl PasswordChecks {
         let count = |count: NonZeroU32| usize::try_from(count.get()).unwrap_or(usize::MAX);
         let capacity = count(config.remembered);
         Self {
-            remembered: Remembered::new(&sys::random_key(), capacity, config.idle.get()),
-            attempts: Attempts::new(config.attempts.get()),
+            remembered: CredentialCache::new(&sys::random_key(), capacity, config.idle.get()),
+            attempts: FailedAttempts::new(config.attempts.get()),
             workers: Arc::new(Semaphore::new(count(config.workers))),
             queue: Arc::new(Semaphore::new(count(config.queue))),
         }

@@ -1,13 +1,13 @@
 //! The counters of one limit: one for each client, path or value, shared by all threads.
 //!
-//! A counter is dropped when it would be like a new one. While the table is full, those who have no
-//! counter share one: none of the others goes to make room, or clients could get rid of their own.
+//! A counter is dropped once it equals a new one. While the table is full, keys without a counter
+//! share one. Nothing is evicted, or clients could reset their own counter.
 //!
 //! # Invariants
-//! - There are never more than `most` counters besides the shared one.
+//! - There are never more than `max` counters besides the shared one.
 //! - A counter is only dropped after its idle time, so dropping it changes nothing.
 //!
-//! The table reads the clock itself, for the idle time alone.
+//! The table reads the clock itself, only for the idle time.
 
 use std::fmt;
 use std::str::FromStr;
@@ -20,41 +20,42 @@ use moka::sync::Cache;
 
 use crate::limit::Counter;
 
-/// The shortest idle time: making a counter anew for each request would cost more than keeping it.
+/// Min idle time: recreating a counter for each request would cost more than keeping it.
 pub const MIN_IDLE: Duration = Duration::from_secs(10);
 
-/// Who is counted together.
+/// Identifies the requests that share a counter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum Who {
+pub enum CounterKey {
     /// Clients of an address or a subnet.
     Address(u128),
-    /// Their requests with any value of the field or cookie that the limit counts by.
+    /// Requests from such an address with any value of the header or cookie that the limit is keyed
+    /// by.
     ValuesOf(u128),
-    /// Requests with one value, or for one path, of which this is the hash.
+    /// The hash of a header value, cookie value or path.
     Value(u128),
-    /// All that have no counter of their own.
-    Others,
+    /// All requests that have no counter of their own.
+    Shared,
 }
 
-/// For other edges: `a:`, `s:` or `v:` and a number, or `*`.
-impl fmt::Display for Who {
+/// The format sent to other edges: `a:`, `s:` or `v:` and a number, or `*`.
+impl fmt::Display for CounterKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Address(bits) => write!(f, "a:{bits:x}"),
             Self::ValuesOf(bits) => write!(f, "s:{bits:x}"),
             Self::Value(hash) => write!(f, "v:{hash:x}"),
-            Self::Others => f.write_str("*"),
+            Self::Shared => f.write_str("*"),
         }
     }
 }
 
-impl FromStr for Who {
+impl FromStr for CounterKey {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let rule = "must be *, or a:, s: or v: and a hexadecimal number";
         let Some((kind, number)) = text.split_once(':') else {
-            return if text == "*" { Ok(Self::Others) } else { Err(rule) };
+            return if text == "*" { Ok(Self::Shared) } else { Err(rule) };
         };
         let number = u128::from_str_radix(number, 16).map_err(|_invalid| rule)?;
         match kind {
@@ -66,66 +67,66 @@ impl FromStr for Who {
     }
 }
 
-/// What was counted together.
+/// The state of one key.
 #[derive(Debug, Default)]
-pub struct Counted {
-    /// The requests.
+pub struct CounterEntry {
+    /// Its rate counter.
     pub counter: Counter,
-    /// Those that the other edges of the region do not know yet.
-    pub untold: AtomicU32,
+    /// Requests not yet reported to the other edges of the region.
+    pub unreported: AtomicU32,
 }
 
 /// A bounded table of counters.
 pub struct Counters {
-    table: Cache<Who, Arc<Counted>, RandomState>,
+    table: Cache<CounterKey, Arc<CounterEntry>, RandomState>,
     used: Arc<AtomicUsize>,
-    most: usize,
-    others: Arc<Counted>,
+    max: usize,
+    shared: Arc<CounterEntry>,
 }
 
 impl fmt::Debug for Counters {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Counters").field("used", &self.used()).field("most", &self.most).finish()
+        f.debug_struct("Counters").field("used", &self.used()).field("most", &self.max).finish()
     }
 }
 
 impl Counters {
-    /// At most `most` counters, each of which is dropped after `idle` without a use.
-    pub fn new(most: usize, idle: Duration) -> Self {
+    /// Holds at most `max` counters, and drops each after `idle` without use.
+    pub fn new(max: usize, idle: Duration) -> Self {
         let used = Arc::new(AtomicUsize::new(0));
-        let counted = Arc::clone(&used);
+        let count = Arc::clone(&used);
         let table = Cache::builder()
             .time_to_idle(idle)
-            .eviction_listener(move |_who, _counted, _cause| {
-                counted.fetch_sub(1, Ordering::Relaxed);
+            .eviction_listener(move |_key, _entry, _cause| {
+                count.fetch_sub(1, Ordering::Relaxed);
             })
             .build_with_hasher(RandomState::default());
-        Self { table, used, most, others: Arc::default() }
+        Self { table, used, max, shared: Arc::default() }
     }
 
-    /// The counter of `who`, if there is one.
-    pub fn known(&self, who: Who) -> Option<Arc<Counted>> {
-        if who == Who::Others { Some(Arc::clone(&self.others)) } else { self.table.get(&who) }
+    /// The existing counter of a key.
+    pub fn find(&self, key: CounterKey) -> Option<Arc<CounterEntry>> {
+        if key == CounterKey::Shared { Some(Arc::clone(&self.shared)) } else { self.table.get(&key) }
     }
 
-    /// The counter of `who`, or a new one. `None`: the table is full.
-    pub fn get(&self, who: Who) -> Option<Arc<Counted>> {
-        if let Some(known) = self.known(who) {
-            return Some(known);
+    /// The counter of a key, created if needed. `None` if the table is full.
+    pub fn get_or_insert(&self, key: CounterKey) -> Option<Arc<CounterEntry>> {
+        if let Some(existing) = self.find(key) {
+            return Some(existing);
         }
-        let room = |used| (used < self.most).then_some(used + 1);
-        self.used.fetch_update(Ordering::Relaxed, Ordering::Relaxed, room).ok()?;
+        let reserve = |used| (used < self.max).then_some(used + 1);
+        self.used.fetch_update(Ordering::Relaxed, Ordering::Relaxed, reserve).ok()?;
         #[expect(clippy::unwrap_or_default, reason = "with that, two threads may each make one")]
-        let entry = self.table.entry(who).or_insert_with(Arc::default);
+        let entry = self.table.entry(key).or_insert_with(Arc::default);
         if !entry.is_fresh() {
-            self.used.fetch_sub(1, Ordering::Relaxed); // another thread has made it
+            self.used.fetch_sub(1, Ordering::Relaxed); // another thread has inserted it
         }
         Some(entry.into_value())
     }
 
-    /// The counter that those without one share.
-    pub fn others(&self) -> Arc<Counted> {
-        Arc::clone(&self.others)
+    /// The counter shared by keys that have none of their own.
+    pub fn shared(&self) -> Arc<CounterEntry> {
+        Arc::clone(&self.shared)
     }
 
     /// The number of counters.
@@ -133,7 +134,7 @@ impl Counters {
         self.used.load(Ordering::Relaxed)
     }
 
-    /// Removes those whose idle time is over. Requests do that, too, while there are any.
+    /// Removes idle counters. Requests also do so, as long as they keep arriving.
     pub fn sweep(&self) {
         // An edge calls this every second for each limit of each site, and most are idle.
         if self.used() > 0 {
@@ -159,7 +160,7 @@ mod tests {
     #[test]
     fn ten_times_its_capacity_pushes_no_client_out() {
         let counters = Counters::new(1_000, Duration::from_secs(600));
-        let of = |n: u128| counters.get(Who::Address(n)).unwrap_or_else(|| counters.others());
+        let of = |n: u128| counters.get_or_insert(CounterKey::Address(n)).unwrap_or_else(|| counters.shared());
         for n in 0..1_000 {
             while of(n).counter.take(&quota(), NOW).is_ok() {}
         }
@@ -174,8 +175,8 @@ mod tests {
     #[test]
     fn idle_counters_make_room() {
         let counters = Counters::new(2, Duration::from_millis(20));
-        assert!(counters.get(Who::Address(1)).is_some() && counters.get(Who::Address(2)).is_some());
-        while counters.get(Who::Address(3)).is_none() {
+        assert!(counters.get_or_insert(CounterKey::Address(1)).is_some() && counters.get_or_insert(CounterKey::Address(2)).is_some());
+        while counters.get_or_insert(CounterKey::Address(3)).is_none() {
             thread::yield_now();
             counters.sweep();
         }
@@ -184,11 +185,11 @@ mod tests {
 
     #[test]
     fn other_edges_read_who_is_counted() {
-        for who in [Who::Address(1), Who::ValuesOf(255), Who::Value(u128::MAX), Who::Others] {
+        for who in [CounterKey::Address(1), CounterKey::ValuesOf(255), CounterKey::Value(u128::MAX), CounterKey::Shared] {
             assert_eq!(who.to_string().parse(), Ok(who));
         }
         for text in ["", "a", "a:", "x:1", "a:-1", "**"] {
-            assert!(text.parse::<Who>().is_err(), "{text}");
+            assert!(text.parse::<CounterKey>().is_err(), "{text}");
         }
     }
 
@@ -201,7 +202,7 @@ mod tests {
             for _ in 0..4 {
                 scope.spawn(|| {
                     for n in 0..100 {
-                        let counter = counters.get(Who::Value(n)).unwrap();
+                        let counter = counters.get_or_insert(CounterKey::Value(n)).unwrap();
                         let took = (0..10).filter(|_| counter.counter.take(&quota(), NOW).is_ok());
                         passed.fetch_add(took.count(), Ordering::Relaxed);
                     }
@@ -211,7 +212,7 @@ mod tests {
         assert_eq!(passed.into_inner(), 1_000, "ten for each of a hundred");
         assert_eq!(counters.used(), 100);
         let all: HashSet<_> =
-            (0..100).map(|n| Arc::as_ptr(&counters.get(Who::Value(n)).unwrap())).collect();
+            (0..100).map(|n| Arc::as_ptr(&counters.get_or_insert(CounterKey::Value(n)).unwrap())).collect();
         assert_eq!(all.len(), 100);
     }
 }

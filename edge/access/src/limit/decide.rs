@@ -1,10 +1,10 @@
-//! What the limits of a rule say of a request.
+//! Applies the rate limits of a rule to a request.
 //!
 //! # Invariants
-//! - A request counts for all limits that hold for it, or for none: what others have counted of a refused
-//!   one is given back.
-//! - Inventing values frees no client: a value that is new counts for its address, and all values of an
-//!   address together get no more than `per_address` times the limit.
+//! - A request is counted by all limits that apply to it, or by none: if one rejects it, the others
+//!   refund it.
+//! - A client cannot evade a limit by inventing values: a new value is charged to its address, and
+//!   all values from one address together get at most `per_address` times the limit.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -16,12 +16,12 @@ use meridian_config::site_rule::rate_limits::{By, RateLimit as Config};
 use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 
-use crate::limit::counters::{Counted, Counters, MIN_IDLE, Who};
-use crate::limit::in_flight::{InFlight, Place};
-use crate::limit::{Left, Quota};
+use crate::limit::counters::{CounterEntry, Counters, MIN_IDLE, CounterKey};
+use crate::limit::in_flight::{InFlight, InFlightPermit};
+use crate::limit::{Remaining, Quota};
 
-/// Clients whose requests are told to other edges at a time; of others this edge alone knows.
-const MAX_TOLD: usize = 256;
+/// Max keys in one report to other edges. Further keys are counted only locally.
+const MAX_REPORTED: usize = 256;
 
 /// The limits of a rule.
 #[derive(Debug)]
@@ -30,105 +30,106 @@ pub struct Limits(Vec<Limit>);
 /// One limit, with its counters.
 #[derive(Debug)]
 pub struct Limit {
-    /// What it was made from.
+    /// Its configuration.
     pub config: Config,
     /// Its name for clients, operators and other edges.
     pub name: Box<str>,
     quota: Option<Quota>,
-    counts: Arc<Counts>,
+    state: Arc<LimitState>,
 }
 
-/// What a limit has counted. It outlives changes of the site that leave the limit as it is.
+/// The counters of a limit. They survive config changes that leave the limit unchanged.
 #[derive(Debug)]
-pub struct Counts {
-    /// Requests in a time.
+pub struct LimitState {
+    /// Rate counters by key.
     pub counters: Counters,
     /// Requests in flight.
     pub in_flight: Arc<InFlight>,
-    /// Requests that came too soon.
+    /// Requests rejected for exceeding the rate.
     pub over_rate: AtomicU64,
-    /// Requests beyond `in_flight`.
+    /// Requests rejected for exceeding `in_flight`.
     pub over_in_flight: AtomicU64,
-    /// Requests that counted for a shared counter, because the table was full.
+    /// Requests charged to the shared counter because the table was full.
     pub shared: AtomicU64,
-    /// Whose requests are to be told to the other edges.
-    to_tell: Mutex<Vec<Who>>,
+    /// Keys whose requests are due to be reported to the other edges.
+    to_report: Mutex<Vec<CounterKey>>,
 }
 
-/// What counts of a request.
+/// The parts of a request that limits depend on.
 #[derive(Debug, Clone, Copy)]
-pub struct Seen<'r> {
+pub struct LimitInput<'r> {
     /// The address of its client.
     pub address: IpAddr,
-    /// Its fields.
-    pub fields: &'r HeaderMap,
-    /// Its path, normalised. Empty: origins may read it in several ways.
+    /// Its headers.
+    pub headers: &'r HeaderMap,
+    /// Its normalised path. Empty if origins may interpret it in several ways.
     pub path: &'r str,
     /// Time since a fixed start.
     pub now: Duration,
 }
 
-/// Why a request is refused.
+/// Why a limit rejects a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Reason {
-    /// It came too soon, by this time.
+pub enum LimitReason {
+    /// The rate is exceeded; the client must wait this long.
     Rate(Duration),
-    /// Too many are in flight.
+    /// Too many requests are in flight.
     InFlight,
 }
 
-/// A refused request.
+/// A request rejected by a limit.
 #[derive(Debug)]
-pub struct Refusal<'l> {
-    /// The limit that refuses it.
+pub struct LimitRejection<'l> {
+    /// The limit that rejects it.
     pub limit: &'l Limit,
-    /// Why.
-    pub reason: Reason,
+    /// Which part of the limit is exceeded.
+    pub reason: LimitReason,
 }
 
-/// A request that passed.
+/// A request that passed all limits.
 #[derive(Debug, Default)]
-pub struct Passed<'l> {
-    /// The limits that tell clients what is left, with that.
-    pub tells: Vec<(&'l Limit, Left)>,
-    /// To be held until the response is sent.
-    pub places: Vec<Place>,
+pub struct Admitted<'l> {
+    /// The remaining quota of each limit that reports it to clients.
+    pub remaining: Vec<(&'l Limit, Remaining)>,
+    /// In-flight permits, to be held until the response is sent.
+    pub permits: Vec<InFlightPermit>,
 }
 
-/// A client or group that a request counts for, and how many times the limit that one gets.
-type Charge = (Who, u32);
+/// The key that a request is charged to, and the factor by which its limit is multiplied.
+type Charge = (CounterKey, u32);
 
-/// What a limit has counted of a request.
-struct Taken<'l> {
+/// What one limit has reserved for a request.
+struct Reservation<'l> {
     limit: &'l Limit,
-    counted: [Option<(Charge, Arc<Counted>)>; 2],
-    places: [Option<Place>; 2],
-    left: Option<Left>,
+    entries: [Option<(Charge, Arc<CounterEntry>)>; 2],
+    permits: [Option<InFlightPermit>; 2],
+    remaining: Option<Remaining>,
 }
 
 impl Limits {
-    /// From the checked configuration of the rule `name`. `None`: it cancels the limits of earlier rules.
+    /// Builds the limits of the rule `name` from a validated config. `None` cancels the limits of
+    /// earlier rules.
     pub fn new(name: &str, limits: &[Config]) -> Option<Self> {
-        let is_alone = limits.len() == 1;
+        let is_single = limits.len() == 1;
         let limit = |(index, config): (usize, &Config)| {
-            let name = if is_alone { name.into() } else { format!("{name}-{}", index + 1).into() };
-            let counts = Arc::new(Counts::new(config));
-            Limit { name, quota: quota(config), counts, config: config.clone() }
+            let name = if is_single { name.into() } else { format!("{name}-{}", index + 1).into() };
+            let state = Arc::new(LimitState::new(config));
+            Limit { name, quota: quota(config), state, config: config.clone() }
         };
         (!limits.is_empty()).then(|| Self(limits.iter().enumerate().map(limit).collect()))
     }
 
-    /// Goes on with what the same limits have counted `before` a change of the site.
-    pub fn go_on_after(&mut self, before: &Self) {
+    /// Takes over the counters of equivalent limits from before a config change.
+    pub fn inherit_counters(&mut self, previous: &Self) {
         for limit in &mut self.0 {
-            let same = before.0.iter().find(|old| counts_alike(&old.config, &limit.config));
+            let same = previous.0.iter().find(|old| has_same_counters(&old.config, &limit.config));
             if let Some(same) = same {
-                limit.counts = Arc::clone(&same.counts);
+                limit.state = Arc::clone(&same.state);
             }
         }
     }
 
-    /// All of them.
+    /// Iterates over the limits.
     pub fn iter(&self) -> impl Iterator<Item = &Limit> {
         self.0.iter()
     }
@@ -139,29 +140,29 @@ fn quota(config: &Config) -> Option<Quota> {
     Some(Quota::new(rate.requests.get(), rate.time.get(), config.effective_burst()))
 }
 
-/// Whether what one has counted holds for the other.
-fn counts_alike(one: &Config, other: &Config) -> bool {
-    let what = |config: &Config| Config {
+/// Whether the counters of one limit are valid for the other.
+fn has_same_counters(one: &Config, other: &Config) -> bool {
+    let normalize = |config: &Config| Config {
         in_flight: None,
         headers: false,
         per_address: Config::default().per_address,
         burst: config.burst.or(config.rate.map(|rate| rate.requests)),
         ..config.clone()
     };
-    what(one) == what(other)
+    normalize(one) == normalize(other)
 }
 
-impl Counts {
+impl LimitState {
     fn new(config: &Config) -> Self {
-        let most = usize::try_from(config.max_counters.get()).unwrap_or(usize::MAX);
-        let idle = quota(config).map(|quota| quota.forgotten_after(config.region));
+        let max = usize::try_from(config.max_counters.get()).unwrap_or(usize::MAX);
+        let idle = quota(config).map(|quota| quota.idle_timeout(config.region));
         Self {
-            counters: Counters::new(most, idle.unwrap_or_default().max(MIN_IDLE)),
-            in_flight: Arc::new(InFlight::new(most)),
+            counters: Counters::new(max, idle.unwrap_or_default().max(MIN_IDLE)),
+            in_flight: Arc::new(InFlight::new(max)),
             over_rate: AtomicU64::new(0),
             over_in_flight: AtomicU64::new(0),
             shared: AtomicU64::new(0),
-            to_tell: Mutex::default(),
+            to_report: Mutex::default(),
         }
     }
 }
@@ -169,42 +170,42 @@ impl Counts {
 /// Counts a request for all `limits`, or for none of them.
 ///
 /// # Errors
-/// The limit that refuses it.
+/// The limit that rejects it.
 pub fn admit<'l>(
     limits: impl Iterator<Item = &'l Limit>,
-    seen: &Seen<'_>,
-) -> Result<Passed<'l>, Refusal<'l>> {
-    let mut taken: Vec<Taken<'l>> = Vec::new();
+    input: &LimitInput<'_>,
+) -> Result<Admitted<'l>, LimitRejection<'l>> {
+    let mut reserved: Vec<Reservation<'l>> = Vec::new();
     for limit in limits {
-        match limit.take(seen) {
-            Ok(one) => taken.push(one),
+        match limit.reserve(input) {
+            Ok(reservation) => reserved.push(reservation),
             Err(reason) => {
-                taken.iter().for_each(Taken::give_back);
-                let counts = &limit.counts;
+                reserved.iter().for_each(Reservation::refund);
+                let state = &limit.state;
                 let count = match reason {
-                    Reason::Rate(_) => &counts.over_rate,
-                    Reason::InFlight => &counts.over_in_flight,
+                    LimitReason::Rate(_) => &state.over_rate,
+                    LimitReason::InFlight => &state.over_in_flight,
                 };
                 count.fetch_add(1, Ordering::Relaxed);
-                return Err(Refusal { limit, reason });
+                return Err(LimitRejection { limit, reason });
             }
         }
     }
-    let mut passed = Passed::default();
-    for one in taken {
-        one.note_for_others();
-        if let Some(left) = one.left.filter(|_| one.limit.config.headers) {
-            passed.tells.push((one.limit, left));
+    let mut admitted = Admitted::default();
+    for reservation in reserved {
+        reservation.queue_report();
+        if let Some(remaining) = reservation.remaining.filter(|_| reservation.limit.config.headers) {
+            admitted.remaining.push((reservation.limit, remaining));
         }
-        passed.places.extend(one.places.into_iter().flatten());
+        admitted.permits.extend(reservation.permits.into_iter().flatten());
     }
-    Ok(passed)
+    Ok(admitted)
 }
 
 impl Limit {
-    /// What it has counted.
-    pub fn counts(&self) -> &Counts {
-        &self.counts
+    /// Its counters.
+    pub fn state(&self) -> &LimitState {
+        &self.state
     }
 
     /// Its rate, if it has one.
@@ -212,67 +213,67 @@ impl Limit {
         self.quota.as_ref()
     }
 
-    fn take(&self, seen: &Seen<'_>) -> Result<Taken<'_>, Reason> {
-        let (charges, newcomer) = self.charges(seen);
-        let mut taken =
-            Taken { limit: self, counted: [None, None], places: [None, None], left: None };
-        if let Some(most) = self.config.in_flight {
-            for (charge, place) in charges.iter().flatten().zip(&mut taken.places) {
-                let most = most.get().saturating_mul(charge.1);
-                let entered = self.counts.in_flight.enter(charge.0, most);
-                *place = Some(entered.ok_or(Reason::InFlight)?);
+    fn reserve(&self, input: &LimitInput<'_>) -> Result<Reservation<'_>, LimitReason> {
+        let (charges, new_key) = self.charges(input);
+        let mut reserved =
+            Reservation { limit: self, entries: [None, None], permits: [None, None], remaining: None };
+        if let Some(max) = self.config.in_flight {
+            for (charge, slot) in charges.iter().flatten().zip(&mut reserved.permits) {
+                let max = max.get().saturating_mul(charge.1);
+                let entered = self.state.in_flight.try_acquire(charge.0, max);
+                *slot = Some(entered.ok_or(LimitReason::InFlight)?);
             }
         }
         if let Some(quota) = &self.quota {
             for (at, charge) in charges.into_iter().flatten().enumerate() {
-                let counted = self.counted(charge.0);
-                match counted.counter.take(&quota.times(charge.1), seen.now) {
-                    Ok(left) if at == 0 => taken.left = Some(left),
+                let entry = self.entry_or_shared(charge.0);
+                match entry.counter.take(&quota.scaled(charge.1), input.now) {
+                    Ok(remaining) if at == 0 => reserved.remaining = Some(remaining),
                     Ok(_) => {}
                     Err(wait) => {
-                        taken.give_back();
-                        return Err(Reason::Rate(wait));
+                        reserved.refund();
+                        return Err(LimitReason::Rate(wait));
                     }
                 }
-                if let Some(place) = taken.counted.get_mut(at) {
-                    *place = Some((charge, counted));
+                if let Some(slot) = reserved.entries.get_mut(at) {
+                    *slot = Some((charge, entry));
                 }
             }
         }
-        // From now on it counts by itself, beginning with this request.
-        let known = newcomer.and_then(|value| self.counts.counters.get(value));
-        if let Some((quota, known)) = self.quota.as_ref().zip(known) {
-            let _first = known.counter.take(quota, seen.now);
+        // The new value gets its own counter, starting with this request.
+        let new_entry = new_key.and_then(|value| self.state.counters.get_or_insert(value));
+        if let Some((quota, new_entry)) = self.quota.as_ref().zip(new_entry) {
+            let _first = new_entry.counter.take(quota, input.now);
         }
-        Ok(taken)
+        Ok(reserved)
     }
 
-    /// What a request counts for, and the value that is known from then on.
-    fn charges(&self, seen: &Seen<'_>) -> ([Option<Charge>; 2], Option<Who>) {
-        let address = self.subnet(seen.address);
+    /// The keys to charge for a request, and the key of its value if that has no counter yet.
+    fn charges(&self, input: &LimitInput<'_>) -> ([Option<Charge>; 2], Option<CounterKey>) {
+        let address = self.subnet(input.address);
         let value = match &self.config.by {
-            By::Address => return ([Some((Who::Address(address), 1)), None], None),
-            By::Site => return ([Some((Who::Others, 1)), None], None),
+            By::Address => return ([Some((CounterKey::Address(address), 1)), None], None),
+            By::Site => return ([Some((CounterKey::Shared, 1)), None], None),
             By::Path => {
-                let path = Who::Value(hash([seen.path.as_bytes()]));
+                let path = CounterKey::Value(hash([input.path.as_bytes()]));
                 return ([Some((path, 1)), None], None);
             }
-            By::Header(name) => value_of(seen.fields.get_all(name).iter().map(|v| v.as_bytes())),
-            By::Cookie(name) => value_of(cookies(seen.fields, name.as_bytes())),
+            By::Header(name) => value_key(input.headers.get_all(name).iter().map(|v| v.as_bytes())),
+            By::Cookie(name) => value_key(cookies(input.headers, name.as_bytes())),
         };
-        let Some(value) = value else { return ([Some((Who::Address(address), 1)), None], None) };
-        let together = Some((Who::ValuesOf(address), self.config.per_address.get()));
-        if self.counts.counters.known(value).is_some() {
-            ([Some((value, 1)), together], None)
+        let Some(value) = value else { return ([Some((CounterKey::Address(address), 1)), None], None) };
+        let all_values = Some((CounterKey::ValuesOf(address), self.config.per_address.get()));
+        if self.state.counters.find(value).is_some() {
+            ([Some((value, 1)), all_values], None)
         } else {
-            ([Some((Who::Address(address), 1)), together], Some(value))
+            ([Some((CounterKey::Address(address), 1)), all_values], Some(value))
         }
     }
 
-    fn counted(&self, who: Who) -> Arc<Counted> {
-        self.counts.counters.get(who).unwrap_or_else(|| {
-            self.counts.shared.fetch_add(1, Ordering::Relaxed);
-            self.counts.counters.others()
+    fn entry_or_shared(&self, key: CounterKey) -> Arc<CounterEntry> {
+        self.state.counters.get_or_insert(key).unwrap_or_else(|| {
+            self.state.shared.fetch_add(1, Ordering::Relaxed);
+            self.state.counters.shared()
         })
     }
 
@@ -287,61 +288,63 @@ impl Limit {
             .unwrap_or(0)
     }
 
-    /// Takes what this edge has counted and the others do not know: whose requests, and how many.
-    pub fn take_untold(&self) -> Vec<(Who, u32)> {
-        let told = std::mem::take(&mut *self.to_tell());
-        let count = |who: Who| {
-            let counted = self.counts.counters.known(who)?;
-            Some((who, counted.untold.swap(0, Ordering::Relaxed)))
+    /// Takes the request counts that have not been reported to other edges yet, by key.
+    pub fn take_unreported(&self) -> Vec<(CounterKey, u32)> {
+        let keys = std::mem::take(&mut *self.lock_to_report());
+        let count = |key: CounterKey| {
+            let entry = self.state.counters.find(key)?;
+            Some((key, entry.unreported.swap(0, Ordering::Relaxed)))
         };
-        told.into_iter().filter_map(count).filter(|(_, requests)| *requests > 0).collect()
+        keys.into_iter().filter_map(count).filter(|(_, requests)| *requests > 0).collect()
     }
 
-    /// Adds requests that other edges have let pass.
-    pub fn add_told(&self, who: Who, requests: u32, now: Duration) {
+    /// Adds requests that other edges have admitted.
+    pub fn add_reported(&self, key: CounterKey, requests: u32, now: Duration) {
         if let Some(quota) = &self.quota
-            && let Some(counted) = self.counts.counters.get(who)
+            && let Some(entry) = self.state.counters.get_or_insert(key)
         {
-            counted.counter.add(quota, now, requests);
+            entry.counter.add(quota, now, requests);
         }
     }
 
-    fn to_tell(&self) -> parking_lot::MutexGuard<'_, Vec<Who>> {
-        self.counts.to_tell.lock()
+    fn lock_to_report(&self) -> parking_lot::MutexGuard<'_, Vec<CounterKey>> {
+        self.state.to_report.lock()
     }
 }
 
-impl Taken<'_> {
-    fn give_back(&self) {
+impl Reservation<'_> {
+    fn refund(&self) {
         let Some(quota) = &self.limit.quota else { return };
-        for ((_, times), counted) in self.counted.iter().flatten() {
-            counted.counter.give_back(&quota.times(*times));
+        for ((_, factor), entries) in self.entries.iter().flatten() {
+            entries.counter.refund(&quota.scaled(*factor));
         }
     }
 
-    /// Notes the request for the other edges of the region. Clients that ask seldom are not worth telling.
-    fn note_for_others(&self) {
+    /// Counts the request for the next report to the region's other edges. Keys with few requests
+    /// are not worth reporting.
+    fn queue_report(&self) {
         let Some(quota) = self.limit.quota.as_ref().filter(|_| self.limit.config.region) else {
             return;
         };
-        let Some(((who, _), counted)) = &self.counted[0] else { return };
-        let worth_telling = (quota.burst() / 16).max(1);
-        if counted.untold.fetch_add(1, Ordering::Relaxed) + 1 == worth_telling {
-            let mut to_tell = self.limit.to_tell();
-            if to_tell.len() < MAX_TOLD {
-                to_tell.push(*who);
+        let Some(((key, _), entries)) = &self.entries[0] else { return };
+        let threshold = (quota.burst() / 16).max(1);
+        if entries.unreported.fetch_add(1, Ordering::Relaxed) + 1 == threshold {
+            let mut to_report = self.limit.lock_to_report();
+            if to_report.len() < MAX_REPORTED {
+                to_report.push(*key);
             } else {
-                counted.untold.store(0, Ordering::Relaxed);
+                entries.unreported.store(0, Ordering::Relaxed);
             }
         }
     }
 }
 
-/// The hash of a field's values; `None` if it has none. All edges of a region compute the same one.
-fn value_of<'v>(values: impl Iterator<Item = &'v [u8]>) -> Option<Who> {
+/// The hash of a header's values; `None` if it has none. All edges of a region compute the same
+/// one.
+fn value_key<'v>(values: impl Iterator<Item = &'v [u8]>) -> Option<CounterKey> {
     let mut values = values.filter(|value| !value.trim_ascii().is_empty()).peekable();
     values.peek()?;
-    Some(Who::Value(hash(values)))
+    Some(CounterKey::Value(hash(values)))
 }
 
 fn hash<'v>(parts: impl IntoIterator<Item = &'v [u8]>) -> u128 {
@@ -355,8 +358,8 @@ fn hash<'v>(parts: impl IntoIterator<Item = &'v [u8]>) -> u128 {
 }
 
 /// The values of the cookie `name`.
-fn cookies<'f>(fields: &'f HeaderMap, name: &'f [u8]) -> impl Iterator<Item = &'f [u8]> {
-    let lines = fields.get_all(COOKIE).iter();
+fn cookies<'f>(headers: &'f HeaderMap, name: &'f [u8]) -> impl Iterator<Item = &'f [u8]> {
+    let lines = headers.get_all(COOKIE).iter();
     let pairs = lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
     pairs.filter_map(move |pair| {
         let at = pair.iter().position(|byte| *byte == b'=')?;

@@ -1,12 +1,12 @@
-//! Requests in flight, by the client that they count for.
+//! Counts requests in flight, by client.
 //!
 //! # Invariants
-//! - A place is given back when its [`Place`] is dropped, on every way: sent, broken off, never answered.
-//! - A client takes memory only while it has a request in flight, and all of them at most `most` entries.
-//!   Further clients share one.
+//! - Dropping a [`InFlightPermit`] releases it, whether the response was sent, aborted or never
+//!   started.
+//! - A client uses memory only while it has a request in flight. There are at most `max_keys`
+//!   entries; further clients share one.
 //!
-//! Absent on purpose: idle times. Such a count must not be forgotten while a response is being sent,
-//! however long that takes.
+//! There is no idle timeout: a count must last as long as its response is being sent.
 
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
@@ -15,12 +15,12 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use hashbrown::HashMap;
 use parking_lot::{Mutex, MutexGuard};
 
-use crate::limit::counters::Who;
+use crate::limit::counters::CounterKey;
 
-/// Parts with a lock of their own.
+/// Number of shards, each with its own lock.
 const SHARDS: usize = 16;
 
-type Counts = HashMap<Who, u32, RandomState>;
+type Counts = HashMap<CounterKey, u32, RandomState>;
 
 /// The requests in flight that one limit counts.
 #[derive(Debug)]
@@ -28,25 +28,25 @@ pub struct InFlight {
     shards: [Mutex<Counts>; SHARDS],
     hasher: RandomState,
     clients: AtomicUsize,
-    most: usize,
+    max_keys: usize,
 }
 
-/// A request in flight, until it is dropped.
+/// Counts as one request in flight until it is dropped.
 #[derive(Debug)]
-pub struct Place {
-    of: Arc<InFlight>,
-    who: Who,
+pub struct InFlightPermit {
+    owner: Arc<InFlight>,
+    key: CounterKey,
 }
 
-/// Places in several limits. It takes the memory of a pointer: most requests have none.
+/// Permits of several limits. Pointer-sized, because most requests have none.
 #[derive(Debug, Default)]
-pub struct Places(Option<Box<Held>>);
+pub struct InFlightPermits(Option<Box<PermitList>>);
 
 #[derive(Debug)]
-struct Held(Vec<Place>);
+struct PermitList(Vec<InFlightPermit>);
 
-impl Places {
-    /// No places.
+impl InFlightPermits {
+    /// No permits.
     pub const NONE: Self = Self(None);
 
     /// Whether there are none.
@@ -58,31 +58,31 @@ impl Places {
     pub fn append(&mut self, others: Self) {
         let Some(others) = others.0 else { return };
         match &mut self.0 {
-            Some(held) => held.0.extend(others.0),
+            Some(list) => list.0.extend(others.0),
             nothing => *nothing = Some(others),
         }
     }
 }
 
-impl From<Vec<Place>> for Places {
-    fn from(places: Vec<Place>) -> Self {
-        Self((!places.is_empty()).then(|| Box::new(Held(places))))
+impl From<Vec<InFlightPermit>> for InFlightPermits {
+    fn from(permits: Vec<InFlightPermit>) -> Self {
+        Self((!permits.is_empty()).then(|| Box::new(PermitList(permits))))
     }
 }
 
 impl InFlight {
-    /// Counts for at most `most` clients.
-    pub fn new(most: usize) -> Self {
+    /// Tracks at most `max_keys` clients.
+    pub fn new(max_keys: usize) -> Self {
         let hasher = RandomState::new();
         let shards = std::array::from_fn(|_| Mutex::new(HashMap::with_hasher(hasher.clone())));
-        Self { shards, hasher, clients: AtomicUsize::new(0), most }
+        Self { shards, hasher, clients: AtomicUsize::new(0), max_keys }
     }
 
-    /// A place for one more request of `who`, if fewer than `limit` are in flight.
-    pub fn enter(self: &Arc<Self>, who: Who, limit: u32) -> Option<Place> {
-        let who = if self.has_room_for(&who) { who } else { Who::Others };
-        let mut counts = self.shard(&who);
-        let count = counts.entry(who).or_insert_with(|| {
+    /// Acquires a permit, if fewer than `limit` requests of this key are in flight.
+    pub fn try_acquire(self: &Arc<Self>, key: CounterKey, limit: u32) -> Option<InFlightPermit> {
+        let key = if self.has_capacity_for(&key) { key } else { CounterKey::Shared };
+        let mut counts = self.shard(&key);
+        let count = counts.entry(key).or_insert_with(|| {
             self.clients.fetch_add(1, Ordering::Relaxed);
             0
         });
@@ -90,7 +90,7 @@ impl InFlight {
             return None;
         }
         *count += 1;
-        Some(Place { of: Arc::clone(self), who })
+        Some(InFlightPermit { owner: Arc::clone(self), key })
     }
 
     /// Clients with a request in flight.
@@ -98,27 +98,27 @@ impl InFlight {
         self.clients.load(Ordering::Relaxed)
     }
 
-    /// Threads that ask at the same time may exceed the limit by their number.
-    fn has_room_for(&self, who: &Who) -> bool {
-        self.clients() < self.most || self.shard(who).contains_key(who)
+    /// Concurrent callers may exceed the max by one key each.
+    fn has_capacity_for(&self, key: &CounterKey) -> bool {
+        self.clients() < self.max_keys || self.shard(key).contains_key(key)
     }
 
-    fn shard(&self, who: &Who) -> MutexGuard<'_, Counts> {
-        let hash = self.hasher.hash_one(who);
+    fn shard(&self, key: &CounterKey) -> MutexGuard<'_, Counts> {
+        let hash = self.hasher.hash_one(key);
         let shard = usize::try_from(hash >> 56).unwrap_or_default() % SHARDS;
         let shard = self.shards.get(shard).unwrap_or(&self.shards[0]);
         shard.lock()
     }
 }
 
-impl Drop for Place {
+impl Drop for InFlightPermit {
     fn drop(&mut self) {
-        let mut counts = self.of.shard(&self.who);
-        let Some(count) = counts.get_mut(&self.who) else { return };
+        let mut counts = self.owner.shard(&self.key);
+        let Some(count) = counts.get_mut(&self.key) else { return };
         *count = count.saturating_sub(1);
         if *count == 0 {
-            counts.remove(&self.who);
-            self.of.clients.fetch_sub(1, Ordering::Relaxed);
+            counts.remove(&self.key);
+            self.owner.clients.fetch_sub(1, Ordering::Relaxed);
         }
     }
 }
@@ -130,14 +130,14 @@ mod tests {
     #[test]
     fn places_are_free_again_when_dropped() {
         let counts = Arc::new(InFlight::new(10));
-        let (a, b) = (Who::Address(1), Who::Address(2));
-        let first = counts.enter(a, 2);
-        let second = counts.enter(a, 2);
+        let (a, b) = (CounterKey::Address(1), CounterKey::Address(2));
+        let first = counts.try_acquire(a, 2);
+        let second = counts.try_acquire(a, 2);
         assert!(first.is_some() && second.is_some());
-        assert!(counts.enter(a, 2).is_none());
-        assert!(counts.enter(b, 2).is_some(), "another client has its own places");
+        assert!(counts.try_acquire(a, 2).is_none());
+        assert!(counts.try_acquire(b, 2).is_some(), "another client has its own places");
         drop(first);
-        let third = counts.enter(a, 2);
+        let third = counts.try_acquire(a, 2);
         assert!(third.is_some());
         drop((second, third));
         assert_eq!(counts.clients(), 0, "nothing is kept of clients without a request");
@@ -146,22 +146,22 @@ mod tests {
     #[test]
     fn places_of_several_limits_are_held_together() {
         let counts = Arc::new(InFlight::new(10));
-        let enter = |n| Vec::from_iter(counts.enter(Who::Address(n), 1));
-        let mut held = Places::NONE;
+        let enter = |n| Vec::from_iter(counts.try_acquire(CounterKey::Address(n), 1));
+        let mut held = InFlightPermits::NONE;
         for places in [vec![], enter(1), vec![], enter(2)] {
             held.append(places.into());
         }
         assert_eq!((held.is_empty(), counts.clients()), (false, 2));
         drop(held);
         assert_eq!(counts.clients(), 0);
-        assert!(Places::from(vec![]).is_empty());
-        assert_eq!(size_of::<Places>(), size_of::<usize>());
+        assert!(InFlightPermits::from(vec![]).is_empty());
+        assert_eq!(size_of::<InFlightPermits>(), size_of::<usize>());
     }
 
     #[test]
     fn further_clients_share_places_when_the_table_is_full() {
         let counts = Arc::new(InFlight::new(100));
-        let enter = |n: u128| counts.enter(Who::Address(n), 5);
+        let enter = |n: u128| counts.try_acquire(CounterKey::Address(n), 5);
         let known: Vec<_> = (0..100).filter_map(enter).collect();
         assert_eq!(known.len(), 100);
         let further: Vec<_> = (100..1_000).filter_map(enter).collect();

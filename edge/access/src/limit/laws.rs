@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use proptest::prelude::*;
 
-use super::{Counter, Left, Quota};
+use super::{Counter, Remaining, Quota};
 
 /// A way to count: whether a request at `now` passes.
 type Take<'t> = dyn FnMut(&Quota, u64) -> bool + 't;
@@ -68,13 +68,13 @@ proptest! {
         for pause in pauses {
             now += pause;
             let (requests, wait) = match counter.take(&quota, at(now)) {
-                Ok(Left { requests, more_in }) => (requests, more_in),
+                Ok(Remaining { requests, refill_in: more_in }) => (requests, more_in),
                 Err(wait) => (0, wait),
             };
-            prop_assert_eq!(counter.left(&quota, at(now)).requests, requests);
+            prop_assert_eq!(counter.remaining(&quota, at(now)).requests, requests);
             let just_before = at(now) + wait - at(1);
-            prop_assert_eq!(counter.left(&quota, just_before).requests, requests);
-            prop_assert_eq!(counter.left(&quota, at(now) + wait).requests, requests + 1);
+            prop_assert_eq!(counter.remaining(&quota, just_before).requests, requests);
+            prop_assert_eq!(counter.remaining(&quota, at(now) + wait).requests, requests + 1);
         }
     }
 
@@ -84,7 +84,7 @@ proptest! {
         for pause in pauses {
             now += pause;
             if other.take(&quota, at(now)).is_ok() {
-                other.give_back(&quota);
+                other.refund(&quota);
             }
             prop_assert_eq!(other.take(&quota, at(now)), counter.take(&quota, at(now)));
         }
@@ -124,7 +124,7 @@ fn catches_a_counter_that_saves_up() {
     let (quota, mut full) = (Quota { interval: 10, burst: 2 }, 1_000_u64);
     let mut broken = |quota: &Quota, now: u64| {
         let next = full + quota.interval; // not from `now` on
-        let passes = next.saturating_sub(now) <= quota.room();
+        let passes = next.saturating_sub(now) <= quota.burst_nanos();
         full = if passes { next } else { full };
         passes
     };
@@ -136,7 +136,7 @@ fn catches_a_counter_that_saves_up() {
 fn catches_a_counter_of_fixed_windows() {
     let (quota, mut window) = (Quota { interval: 10, burst: 3 }, VecDeque::new());
     let mut broken = |quota: &Quota, now: u64| {
-        let number = now / quota.room();
+        let number = now / quota.burst_nanos();
         window.retain(|of| *of == number);
         window.push_back(number);
         window.len() <= quota.burst as usize
@@ -160,5 +160,5 @@ fn threads_together_pass_one_burst() {
 fn rates_are_never_exceeded_by_rounding() {
     let quota = Quota::new(7, Duration::from_secs(1), 1);
     assert!(quota.interval * 7 >= 1_000_000_000);
-    assert_eq!(Quota::new(10, Duration::from_secs(1), 20).times(10).burst(), 200);
+    assert_eq!(Quota::new(10, Duration::from_secs(1), 20).scaled(10).burst(), 200);
 }

@@ -1,12 +1,12 @@
-//! Signatures in the path, which relative URLs inherit. The token is the signature in base64url: players and proxies
-//! would decode or refuse the escaped slashes of its prefix.
+//! Signatures in the path, which relative URLs inherit. The token is the signature in base64url,
+//! because players and proxies would decode or reject the escaped slashes of its prefix.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use meridian_config::signed_path::MARKER;
 
-use crate::readings::plain;
-use crate::signature::{Signature, is_below};
+use crate::interpretations::decode_lowercase;
+use crate::signature::{Signature, is_under_prefix};
 
 /// `target` with `signature` in front.
 pub fn add_signature(signature: &str, target: &str) -> String {
@@ -22,7 +22,7 @@ pub fn decode_token(token: &str) -> String {
 /// Whether `signature` names a prefix of the normalised `path`. This does not verify it.
 pub fn claims_path(signature: &str, path: &str) -> bool {
     let prefix = Signature::parse(signature).and_then(|signature| signature.prefix);
-    prefix.is_some_and(|prefix| is_below(prefix, path))
+    prefix.is_some_and(|prefix| is_under_prefix(prefix, path))
 }
 
 /// Checks that a link to `path` can be signed for `directory`.
@@ -33,10 +33,10 @@ pub fn check_directory(directory: &str, path: &str) -> Result<(), String> {
     if !directory.starts_with('/') || !directory.ends_with('/') {
         return Err(format!("the directory {directory} must start and end with '/'"));
     }
-    if path.split('/').any(|segment| matches!(&*plain(segment), b"." | b"..")) {
+    if path.split('/').any(|segment| matches!(&*decode_lowercase(segment), b"." | b"..")) {
         return Err(format!("{path} must not have '.' or '..' as a segment"));
     }
-    if !is_below(directory, path) {
+    if !is_under_prefix(directory, path) {
         return Err(format!("{path} is not in the directory {directory}"));
     }
     Ok(())

@@ -6,13 +6,13 @@ const NOW: u64 = 1_800_000_000;
 const OLD: &str = "0123456789abcdef0123456789abcdef";
 const NEW: &str = "fedcba9876543210fedcba9876543210";
 
-fn asked(path: &str) -> Asked<'_> {
+fn asked(path: &str) -> SignedRequest<'_> {
     let address = "192.0.2.7".parse().unwrap();
-    Asked { reads: true, path, spelled: path, address, now: Duration::from_secs(NOW) }
+    SignedRequest { is_safe: true, path, normalized: path, address, now: Duration::from_secs(NOW) }
 }
 
-fn check(text: &str, path: &str) -> Result<usize, Refusal> {
-    Keys::new([NEW, OLD]).check(text, &asked(path), Duration::ZERO)
+fn check(text: &str, path: &str) -> Result<usize, SignatureError> {
+    SigningKeys::new([NEW, OLD]).check(text, &asked(path), Duration::ZERO)
 }
 
 fn grant(path: &str) -> Grant<'_> {
@@ -28,23 +28,23 @@ fn a_signature_fits_one_path() {
     let text = sign(NEW, &grant("/film/1.mp4"));
     assert_eq!(check(&text, "/film/1.mp4"), Ok(1));
     for path in ["/film/2.mp4", "/film/1.mp4/", "//film/1.mp4", "/Film/1.mp4", "/film/1.mp4%00"] {
-        assert_eq!(check(&text, path), Err(Refusal::Invalid), "{path}");
+        assert_eq!(check(&text, path), Err(SignatureError::Invalid), "{path}");
     }
 }
 
 #[test]
 fn a_client_may_write_the_path_otherwise() {
     let text = sign(NEW, &grant("/a%20b/~c"));
-    let other = Asked { path: "/a%20b/%7ec", spelled: "/a%20b/~c", ..asked("") };
-    assert_eq!(Keys::new([NEW]).check(&text, &other, Duration::ZERO), Ok(1));
+    let other = SignedRequest { path: "/a%20b/%7ec", normalized: "/a%20b/~c", ..asked("") };
+    assert_eq!(SigningKeys::new([NEW]).check(&text, &other, Duration::ZERO), Ok(1));
 }
 
 #[test]
 fn every_key_counts_until_it_is_removed() {
     let text = sign(OLD, &grant("/a"));
     assert_eq!(check(&text, "/a"), Ok(2));
-    let only_new = Keys::new([NEW]);
-    assert_eq!(only_new.check(&text, &asked("/a"), Duration::ZERO), Err(Refusal::Invalid));
+    let only_new = SigningKeys::new([NEW]);
+    assert_eq!(only_new.check(&text, &asked("/a"), Duration::ZERO), Err(SignatureError::Invalid));
     assert_eq!(format!("{only_new:?}"), "1 keys");
 }
 
@@ -64,7 +64,7 @@ fn a_prefix_holds_for_every_reading_of_a_path() {
         "//film/1/a",
     ];
     for path in others {
-        assert_eq!(check(&text, path), Err(Refusal::OtherPath), "{path}");
+        assert_eq!(check(&text, path), Err(SignatureError::OtherPath), "{path}");
     }
 }
 
@@ -74,13 +74,13 @@ fn a_signed_path_is_no_prefix() {
     for path in ["/u/7/*", "/u/7/~prefix=/", "/u/7/~mac=0"] {
         let text = sign(NEW, &grant(path));
         assert_eq!(check(&text, path), Ok(1), "{path}");
-        let (claims, mac) = text.rsplit_once(MAC).unwrap();
+        let (claims, mac) = text.rsplit_once(MAC_PREFIX).unwrap();
         for forged in [
-            format!("{claims}~prefix={path}{MAC}{mac}"),
-            format!("{claims}~path={path}{MAC}{mac}"),
-            format!("{claims}~prefix=/{MAC}{mac}"),
+            format!("{claims}~prefix={path}{MAC_PREFIX}{mac}"),
+            format!("{claims}~path={path}{MAC_PREFIX}{mac}"),
+            format!("{claims}~prefix=/{MAC_PREFIX}{mac}"),
         ] {
-            assert_eq!(check(&forged, "/u/8/x"), Err(Refusal::Invalid), "{forged}");
+            assert_eq!(check(&forged, "/u/8/x"), Err(SignatureError::Invalid), "{forged}");
         }
     }
 }
@@ -89,10 +89,10 @@ fn a_signed_path_is_no_prefix() {
 fn names_the_cause_only_to_the_holder_of_a_signature() {
     let late = Grant { expires: NOW - 1, ..grant("/a") };
     let elsewhere = Grant { address: Some("198.51.100.0/24"), ..grant("/a") };
-    assert_eq!(check(&sign(NEW, &late), "/a"), Err(Refusal::Expired));
-    assert_eq!(check(&sign(NEW, &elsewhere), "/a"), Err(Refusal::OtherAddress));
+    assert_eq!(check(&sign(NEW, &late), "/a"), Err(SignatureError::Expired));
+    assert_eq!(check(&sign(NEW, &elsewhere), "/a"), Err(SignatureError::OtherAddress));
     for grant in [late, elsewhere] {
-        assert_eq!(check(&sign("x", &grant), "/a"), Err(Refusal::Invalid));
+        assert_eq!(check(&sign("x", &grant), "/a"), Err(SignatureError::Invalid));
     }
     let here = Grant { address: Some("192.0.2.0/24"), ..grant("/a") };
     assert_eq!(check(&sign(NEW, &here), "/a"), Ok(1));
@@ -101,27 +101,27 @@ fn names_the_cause_only_to_the_holder_of_a_signature() {
 #[test]
 fn one_of_several_signatures_is_enough() {
     let config = Config { keys: vec![NEW.to_owned()], ..Config::default() };
-    let (rule, good) = (Signed::new(&config).unwrap(), sign(NEW, &grant("/a")));
+    let (rule, good) = (SignaturePolicy::new(&config).unwrap(), sign(NEW, &grant("/a")));
     let late = sign(NEW, &Grant { expires: 1, ..grant("/a") });
-    let check = |texts: &[&str], reads| {
+    let check = |texts: &[&str], is_safe| {
         let texts: Vec<String> = texts.iter().map(ToString::to_string).collect();
-        rule.check(&texts, &Asked { reads, ..asked("/a") })
+        rule.check(&texts, &SignedRequest { is_safe, ..asked("/a") })
     };
-    assert_eq!(check(&[], true), Err(Refusal::Unsigned));
-    assert_eq!(check(&[&late, "x"], true), Err(Refusal::Expired));
+    assert_eq!(check(&[], true), Err(SignatureError::Unsigned));
+    assert_eq!(check(&[&late, "x"], true), Err(SignatureError::Expired));
     assert_eq!(check(&["x", &late, &good], true), Ok(()));
-    assert_eq!(check(&[&good], false), Err(Refusal::Method), "a link must not delete");
-    assert_eq!(check(&[&["x"; 8][..], &[&good]].concat(), true), Err(Refusal::Invalid));
-    assert!(Signed::new(&Config::default()).is_none());
+    assert_eq!(check(&[&good], false), Err(SignatureError::Method), "a link must not delete");
+    assert_eq!(check(&[&["x"; 8][..], &[&good]].concat(), true), Err(SignatureError::Invalid));
+    assert!(SignaturePolicy::new(&Config::default()).is_none());
 }
 
 #[test]
 fn clocks_may_differ_a_little() {
-    let keys = Keys::new([NEW]);
+    let keys = SigningKeys::new([NEW]);
     let text = sign(NEW, &Grant { expires: NOW - 30, ..grant("/a") });
     assert_eq!(keys.check(&text, &asked("/a"), Duration::from_secs(30)), Ok(1));
     let less = Duration::from_secs(29);
-    assert_eq!(keys.check(&text, &asked("/a"), less), Err(Refusal::Expired));
+    assert_eq!(keys.check(&text, &asked("/a"), less), Err(SignatureError::Expired));
     let endless = sign(NEW, &Grant { expires: u64::MAX, ..grant("/a") });
     assert_eq!(keys.check(&endless, &asked("/a"), Duration::MAX), Ok(1));
 }
@@ -131,7 +131,7 @@ fn no_changed_signature_counts() {
     for grant in [grant("/a/b"), below("/a/")] {
         let text = sign(NEW, &Grant { address: Some("192.0.2.7"), ..grant });
         assert_eq!(check(&text, "/a/b"), Ok(1));
-        assert_eq!(check(&text.to_ascii_uppercase(), "/a/b"), Err(Refusal::Invalid));
+        assert_eq!(check(&text.to_ascii_uppercase(), "/a/b"), Err(SignatureError::Invalid));
         for at in 0..text.len() {
             let mut changed = text.clone().into_bytes();
             changed[at] = if changed[at] == b'1' { b'2' } else { b'1' };
@@ -163,7 +163,7 @@ fn takes_signatures_out_of_queries() {
         ("", None),
     ];
     for (query, want) in rows {
-        let found = taken_from_query(query, "signature");
+        let found = extract_from_query(query, "signature");
         let found = found.as_ref().map(|(text, rest)| (*text, rest.as_deref()));
         assert_eq!(found, want, "{query}");
     }
@@ -180,7 +180,7 @@ fn takes_signatures_out_of_cookies() {
         ("", None),
     ];
     for (line, want) in rows {
-        let found = taken_from_cookies(line, "film");
+        let found = extract_from_cookies(line, "film");
         let found = found.as_ref().map(|(texts, rest)| (texts.as_slice(), rest.as_str()));
         assert_eq!(found, want, "{line}");
     }

@@ -8,7 +8,7 @@ use std::iter;
 
 use http::HeaderMap;
 use meridian_edge_access::aliases;
-use meridian_edge_access::readings::Readings;
+use meridian_edge_access::interpretations::Interpretations;
 
 use crate::http::unkeyed_input::OverriddenParts;
 use crate::site::rules::rule::CompiledRule;
@@ -43,13 +43,13 @@ impl SiteRules {
 
     /// `matched` are the rules that match the literal request.
     pub(crate) fn match_access_rules(&self, input: &RuleInput<'_>, matched: RuleSet, overridden: OverriddenParts) -> AccessMatches {
-        let interpretations = Readings::of(input.path);
+        let interpretations = Interpretations::new(input.path);
         let is_exempt = |rule: &CompiledRule, decoded_path| {
             rule.unless.as_ref().is_some_and(|unless| unless.must_match(input, overridden, decoded_path))
         };
         let is_possible =
             |(_, rule): &(usize, &CompiledRule)| rule.when.may_match_apart_from_path(input, overridden);
-        if interpretations.is_unclear() || overridden.path {
+        if interpretations.is_too_long() || overridden.path {
             let all = self.enumerate(self.access_rules).filter(is_possible);
             let all = all.filter(|(_, rule)| !is_exempt(rule, None));
             let others = all.map(|(index, _)| RuleSet::NONE.with(index)).collect();
@@ -101,8 +101,8 @@ impl SiteRules {
         if !self.has_access_rules() {
             return false;
         }
-        let (interpretations, index) = (Readings::of(path), &self.access_index);
-        if interpretations.is_unclear() || OverriddenParts::from_headers(headers).path {
+        let (interpretations, index) = (Interpretations::new(path), &self.access_index);
+        if interpretations.is_too_long() || OverriddenParts::from_headers(headers).path {
             true
         } else if index.has_only_path_starts() {
             interpretations
@@ -113,7 +113,7 @@ impl SiteRules {
         }
     }
 
-    fn find_access_candidates(&self, interpretations: &Readings<'_>) -> RuleSet {
+    fn find_access_candidates(&self, interpretations: &Interpretations<'_>) -> RuleSet {
         if self.access_index.is_flat() {
             return self.access_rules;
         }

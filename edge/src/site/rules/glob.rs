@@ -1,6 +1,6 @@
 //! A pattern in which `*` matches any sequence of bytes.
 
-use meridian_edge_access::readings::plain;
+use meridian_edge_access::interpretations::decode_lowercase;
 
 use crate::site::rules::index::Anchor;
 
@@ -33,7 +33,7 @@ impl Glob {
 
     /// A pattern for the decoded interpretations of a path.
     pub(super) fn decoded(pattern: &str) -> Self {
-        Self::from_parts(pattern.split('*').map(|part| plain(part).into()).collect(), false)
+        Self::from_parts(pattern.split('*').map(|part| decode_lowercase(part).into()).collect(), false)
     }
 
     fn from_parts(mut parts: Vec<Box<[u8]>>, ignore_case: bool) -> Self {

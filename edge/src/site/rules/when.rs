@@ -13,7 +13,7 @@ use meridian_config::site_rule::condition::Condition;
 use meridian_config::site_rule::{FieldTest, When as WhenConfig, status_range};
 use meridian_edge_access::aliases;
 use meridian_edge_access::countries::Country;
-use meridian_edge_access::readings::Readings;
+use meridian_edge_access::interpretations::Interpretations;
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode, percent_encode};
 use regex::bytes::Regex;
 
@@ -54,7 +54,7 @@ pub(crate) struct When {
 struct PathMatcher {
     /// For the path as in the cache key.
     literal: Box<[Glob]>,
-    /// For the origins' interpretations of the path ([`Readings`]).
+    /// For the origins' interpretations of the path ([`Interpretations`]).
     decoded: Box<[Glob]>,
     /// See [`aliases::short_forms`].
     short_forms: Box<[Glob]>,
@@ -121,7 +121,7 @@ impl When {
                     when.request.push(RequestMatcher::Network(networks.clone()))
                 }
                 Condition::Country(codes) => {
-                    let countries = codes.iter().filter_map(|code| Country::of(code));
+                    let countries = codes.iter().filter_map(|code| Country::from_code(code));
                     when.request.push(RequestMatcher::Country(countries.collect()));
                 }
                 Condition::Method(names) => {
@@ -184,8 +184,8 @@ impl When {
     /// Whether an origin may treat the request as one that matches.
     pub(crate) fn may_match(&self, input: &RuleInput<'_>, overridden: OverriddenParts) -> bool {
         let is_path = || {
-            let interpretations = Readings::of(input.path);
-            interpretations.is_unclear()
+            let interpretations = Interpretations::new(input.path);
+            interpretations.is_too_long()
                 || interpretations
                     .iter()
                     .any(|path| self.matches_decoded(path) || self.matches_alias(path))
@@ -241,7 +241,7 @@ impl When {
         path.list_anchors(path.decoded.iter().chain(&path.short_forms).chain(&path.directories))
     }
 
-    /// Whether one of the [`Readings`] of a path matches.
+    /// Whether one of the [`Interpretations`] of a path matches.
     pub(crate) fn matches_decoded(&self, decoded_path: &[u8]) -> bool {
         self.path
             .as_ref()
@@ -264,7 +264,7 @@ impl When {
                         || aliases::is_short_form(path, |long| matcher.matches_regex(long)))
         };
         aliases::handler_paths(decoded_path).any(is_handler)
-            || aliases::routes(decoded_path).any(|route| any_matches(directories, route))
+            || aliases::routed_paths(decoded_path).any(|route| any_matches(directories, route))
     }
 
     /// Whether it has no path condition, or names `path` without a star.

@@ -12,7 +12,7 @@ use http::HeaderMap;
 use http::header::HeaderName;
 use meridian_config::edge::geoip::GeoIp as Config;
 use meridian_config::text::text_in;
-use meridian_edge_access::countries::{Countries, Country};
+use meridian_edge_access::countries::{GeoIpTable, Country};
 use parking_lot::Mutex;
 use tracing::{info, warn};
 
@@ -25,7 +25,7 @@ const MAX_FILE_SIZE: u64 = 256 << 20;
 pub(crate) struct GeoIpResolver {
     header: Option<HeaderName>,
     file: Option<PathBuf>,
-    table: ArcSwap<Countries>,
+    table: ArcSwap<GeoIpTable>,
     /// The modification time and size of the file at the last read.
     file_version: Mutex<Option<(SystemTime, u64)>>,
     /// Why the file is not in use.
@@ -93,7 +93,7 @@ impl GeoIpResolver {
         }
         *file_version = version; // a file with an error is reported once
         let text = text_in(file, MAX_FILE_SIZE).map_err(|error| error.to_string())?;
-        self.table.store(Countries::read(&text)?.into());
+        self.table.store(GeoIpTable::parse(&text)?.into());
         Ok(true)
     }
 
@@ -106,7 +106,7 @@ impl GeoIpResolver {
         address: IpAddr,
     ) -> Option<Country> {
         let reported = self.header.as_ref().filter(|_| is_trusted).and_then(|name| headers.get(name));
-        let reported = reported.and_then(|code| Country::of(code.to_str().ok()?.trim()));
-        reported.or_else(|| self.table.load().of_address(address))
+        let reported = reported.and_then(|code| Country::from_code(code.to_str().ok()?.trim()));
+        reported.or_else(|| self.table.load().lookup(address))
     }
 }

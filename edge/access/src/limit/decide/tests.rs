@@ -27,10 +27,10 @@ impl Client {
         self
     }
 
-    fn ask<'l>(&self, limits: &'l Limits, second: u64) -> Result<Passed<'l>, Refusal<'l>> {
+    fn ask<'l>(&self, limits: &'l Limits, second: u64) -> Result<Admitted<'l>, LimitRejection<'l>> {
         let now = Duration::from_secs(1_000 + second);
-        let Self { address, fields, path } = self;
-        admit(limits.iter(), &Seen { address: *address, fields, path, now })
+        let Self { address, fields: headers, path } = self;
+        admit(limits.iter(), &LimitInput { address: *address, headers, path, now })
     }
 
     /// How many of so many requests pass.
@@ -116,12 +116,12 @@ fn a_refused_request_counts_nowhere() {
     assert_eq!(names, ["r-1", "r-2"]);
     let first = both.iter().next().unwrap();
     let counted =
-        first.counts().counters.known(Who::Address(first.subnet("192.0.2.1".parse().unwrap())));
-    let left = counted.unwrap().counter.left(first.quota().unwrap(), Duration::from_secs(1_000));
+        first.state().counters.find(CounterKey::Address(first.subnet("192.0.2.1".parse().unwrap())));
+    let left = counted.unwrap().counter.remaining(first.quota().unwrap(), Duration::from_secs(1_000));
     assert_eq!(left.requests, 97);
     let second = both.iter().nth(1).unwrap();
-    assert_eq!(second.counts().over_rate.load(Ordering::Relaxed), 47);
-    assert_eq!(second.counts().in_flight.clients(), 0, "no place is kept");
+    assert_eq!(second.state().over_rate.load(Ordering::Relaxed), 47);
+    assert_eq!(second.state().in_flight.clients(), 0, "no place is kept");
 }
 
 #[test]
@@ -130,7 +130,7 @@ fn places_are_held_until_the_response_is_sent() {
     let client = client("192.0.2.1");
     let first = client.ask(&limits, 0).unwrap();
     let second = client.ask(&limits, 0).unwrap();
-    assert_eq!(client.ask(&limits, 0).unwrap_err().reason, Reason::InFlight);
+    assert_eq!(client.ask(&limits, 0).unwrap_err().reason, LimitReason::InFlight);
     drop(first);
     assert!(client.ask(&limits, 0).is_ok());
     drop(second);
@@ -150,7 +150,7 @@ fn a_change_keeps_the_counts_of_limits_that_stay() {
     ];
     for (keys, want) in rows {
         let mut after = limits(&[keys]);
-        after.go_on_after(&before);
+        after.inherit_counters(&before);
         assert_eq!(client.of(20, &after, 0), want, "{keys}");
     }
 }
@@ -162,10 +162,10 @@ fn edges_tell_each_other_only_who_asks_often() {
     assert_eq!(client("192.0.2.1").of(60, &here, 0), 60);
     assert_eq!(client("192.0.2.2").of(2, &here, 0), 2);
     let (here, to) = (here.iter().next().unwrap(), there.iter().next().unwrap());
-    let told = here.take_untold();
+    let told = here.take_unreported();
     assert_eq!(told.iter().map(|(_, requests)| *requests).collect::<Vec<_>>(), [60]);
-    assert_eq!(here.take_untold(), [], "once");
+    assert_eq!(here.take_unreported(), [], "once");
     told.into_iter()
-        .for_each(|(who, requests)| to.add_told(who, requests, Duration::from_secs(1_000)));
+        .for_each(|(who, requests)| to.add_reported(who, requests, Duration::from_secs(1_000)));
     assert_eq!(client("192.0.2.1").of(100, &there, 0), 40);
 }

@@ -1,6 +1,7 @@
-//! Hashes of passwords: bcrypt, Argon2, SHA-crypt and MD5-crypt, in the text forms that other programs write.
+//! Password hashes: bcrypt, Argon2, SHA-crypt and MD5-crypt, in the text formats that other
+//! programs write.
 //!
-//! `config` says which of them a site may have, and how much time and memory each may take.
+//! `config` validates which of them a site may use, and how much time and memory each may take.
 
 use argon2::Argon2;
 use argon2::password_hash::{Error, PasswordHasher, PasswordVerifier};
@@ -8,8 +9,8 @@ use aws_lc_rs::constant_time::verify_slices_are_equal;
 use md5::{Digest, Md5};
 use sha_crypt::ShaCrypt;
 
-/// Whether `password` has this hash. Takes milliseconds, and memory with Argon2.
-pub fn fits(hash: &str, password: &[u8]) -> bool {
+/// Whether `password` matches `hash`. Takes milliseconds; Argon2 also needs much memory.
+pub fn verify_password(hash: &str, password: &[u8]) -> bool {
     if hash.starts_with("$2") {
         bcrypt::verify(password, hash).unwrap_or(false)
     } else if hash.starts_with("$argon2") {
@@ -53,7 +54,7 @@ fn compute_md5_crypt(method: &str, salt: &[u8], password: &[u8]) -> Vec<u8> {
 ///
 /// # Errors
 /// If the system has no random numbers.
-pub fn of(password: &[u8]) -> Result<String, Error> {
+pub fn hash_password(password: &[u8]) -> Result<String, Error> {
     Argon2::default().hash_password(password).map(|hash| hash.to_string())
 }
 
@@ -76,22 +77,22 @@ mod tests {
     #[test]
     fn reads_hashes_of_other_programs() {
         for hash in WRITTEN {
-            assert!(fits(hash, b"geheim"), "{hash}");
-            assert!(!fits(hash, b"geheim ") && !fits(hash, b""), "{hash}");
+            assert!(verify_password(hash, b"geheim"), "{hash}");
+            assert!(!verify_password(hash, b"geheim ") && !verify_password(hash, b""), "{hash}");
         }
     }
 
     #[test]
     fn broken_hashes_fit_nothing() {
         for hash in WRITTEN.iter().flat_map(|hash| [&hash[..0], &hash[..7], &hash[..30]]) {
-            assert!(!fits(hash, b"geheim") && !fits(hash, b""), "{hash}");
+            assert!(!verify_password(hash, b"geheim") && !verify_password(hash, b""), "{hash}");
         }
     }
 
     #[test]
     fn makes_hashes_that_differ() {
-        let (one, other) = (of(b"geheim").unwrap(), of(b"geheim").unwrap());
+        let (one, other) = (hash_password(b"geheim").unwrap(), hash_password(b"geheim").unwrap());
         assert!(one != other && one.starts_with("$argon2id$v=19$m=19456,t=2,p=1$"), "{one}");
-        assert!(fits(&one, b"geheim") && !fits(&one, b"Geheim"));
+        assert!(verify_password(&one, b"geheim") && !verify_password(&one, b"Geheim"));
     }
 }

@@ -1,16 +1,16 @@
-//! Basic authentication (RFC 7617): what a client shows, and whether it fits the hash of its user.
+//! Basic auth (RFC 7617): parses a client's credentials and finds the hash to verify them against.
 //!
-//! - [`hash`] reads and makes hashes, which takes milliseconds on purpose
-//! - [`remembered`] what was checked, so that the next request of a client is cheap
+//! - [`hash`] verifies and creates password hashes, which takes milliseconds on purpose
+//! - [`credential_cache`] caches verified credentials, so that a client's next request is cheap
 //! - [`attempts`] counts wrong passwords by client
 //!
 //! # Invariants
-//! - A user that does not exist costs as much time as one that does.
-//! - No type here shows a password or a hash.
+//! - Rejecting an unknown user takes as long as rejecting a known one.
+//! - No `Debug` output here contains a password or a hash.
 
 pub mod attempts;
 pub mod hash;
-pub mod remembered;
+pub mod credential_cache;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -22,8 +22,8 @@ use base64::alphabet::STANDARD;
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 use meridian_config::site_rule::basic_auth::BasicAuth as Config;
 
-/// The longest password, in bytes. Some hashes take a time that grows with its square.
-const LONGEST: usize = 512;
+/// Max password length in bytes. Some hashes take time quadratic in the length.
+const MAX_PASSWORD_LEN: usize = 512;
 
 /// Some clients leave the padding out.
 const BASE64: GeneralPurpose = GeneralPurpose::new(
@@ -31,12 +31,12 @@ const BASE64: GeneralPurpose = GeneralPurpose::new(
     GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent),
 );
 
-/// What a client shows.
+/// The user name and password that a client sends.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Credentials {
     /// The name of the user.
     pub user: String,
-    /// The password, in UTF-8 or what the client takes for it.
+    /// The password, in UTF-8 or whichever encoding the client uses.
     pub password: Vec<u8>,
 }
 
@@ -47,8 +47,8 @@ impl fmt::Debug for Credentials {
 }
 
 impl Credentials {
-    /// The credentials in a value of `Authorization`; `None`: it has none of this scheme.
-    pub fn read(value: &[u8]) -> Option<Self> {
+    /// Parses an `Authorization` value. `None` if it has no valid Basic credentials.
+    pub fn parse(value: &[u8]) -> Option<Self> {
         let (scheme, text) = value.split_at_checked(6)?;
         if !scheme.eq_ignore_ascii_case(b"basic ") {
             return None;
@@ -56,51 +56,51 @@ impl Credentials {
         let text = BASE64.decode(text.trim_ascii()).ok()?;
         let colon = text.iter().position(|byte| *byte == b':')?;
         let (user, password) = text.split_at_checked(colon)?;
-        let password = password.get(1..).filter(|password| password.len() <= LONGEST)?.to_vec();
+        let password = password.get(1..).filter(|password| password.len() <= MAX_PASSWORD_LEN)?.to_vec();
         Some(Self { user: String::from_utf8(user.to_vec()).ok()?, password })
     }
 }
 
 /// The users of a rule, and the hashes of their passwords.
-pub struct Passwords {
-    /// The value of `WWW-Authenticate` in refusals.
+pub struct BasicAuthUsers {
+    /// The `WWW-Authenticate` value for rejections.
     pub challenge: String,
     hashes: BTreeMap<Box<str>, Arc<str>>,
-    /// Changes with any of the hashes, which clients do not know.
+    /// Derived from all hashes, so clients cannot predict it.
     salt: u64,
 }
 
-impl fmt::Debug for Passwords {
+impl fmt::Debug for BasicAuthUsers {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} users", self.hashes.len())
     }
 }
 
-impl Passwords {
-    /// From a checked configuration. `None`: it cancels an earlier rule.
+impl BasicAuthUsers {
+    /// Builds it from a validated config. `None` cancels the basic auth of earlier rules.
     pub fn new(config: &Config) -> Option<Self> {
         let hashes: BTreeMap<Box<str>, Arc<str>> =
             config.all().map(|(name, hash)| (name.into(), hash.into())).collect();
         let realm = config.realm.replace('\\', "\\\\").replace('"', "\\\"");
         let challenge = format!("Basic realm=\"{realm}\", charset=\"UTF-8\"");
-        let salt = hashed(&hashes);
+        let salt = stable_hash(&hashes);
         (!config.is_open()).then_some(Self { challenge, hashes, salt })
     }
 
-    /// The hash to compare the password of `user` with, and whether that user exists. Another name gets one of
-    /// the hashes, always the same, so that its refusal takes as long.
+    /// The hash to verify the password of `user` against, and whether that user exists. An unknown
+    /// user always gets the same one of the real hashes, so that its rejection takes as long.
     pub fn hash_for(&self, user: &str) -> Option<(&Arc<str>, bool)> {
         if let Some(hash) = self.hashes.get(user) {
             return Some((hash, true));
         }
-        let number = usize::try_from(hashed(&(self.salt, user)) >> 32).unwrap_or_default();
-        let place = number.checked_rem(self.hashes.len())?;
-        self.hashes.values().nth(place).map(|hash| (hash, false))
+        let number = usize::try_from(stable_hash(&(self.salt, user)) >> 32).unwrap_or_default();
+        let index = number.checked_rem(self.hashes.len())?;
+        self.hashes.values().nth(index).map(|hash| (hash, false))
     }
 }
 
-/// The same in every process, so that all edges treat a name alike.
-fn hashed(value: &impl Hash) -> u64 {
+/// Equal in every process, so that all edges treat a name alike.
+fn stable_hash(value: &impl Hash) -> u64 {
     let mut hasher = DefaultHasher::new();
     value.hash(&mut hasher);
     hasher.finish()
@@ -128,16 +128,16 @@ mod tests {
                 user: user.to_owned(),
                 password: password.into(),
             });
-            assert!(Credentials::read(value.as_bytes()) == want, "{value}");
+            assert!(Credentials::parse(value.as_bytes()) == want, "{value}");
         }
         let long = |length| format!("Basic {}", BASE64.encode(format!("a:{}", "x".repeat(length))));
-        assert!(Credentials::read(long(LONGEST).as_bytes()).is_some());
-        assert!(Credentials::read(long(LONGEST + 1).as_bytes()).is_none());
+        assert!(Credentials::parse(long(MAX_PASSWORD_LEN).as_bytes()).is_some());
+        assert!(Credentials::parse(long(MAX_PASSWORD_LEN + 1).as_bytes()).is_none());
     }
 
-    fn passwords(text: &str) -> Option<Passwords> {
+    fn passwords(text: &str) -> Option<BasicAuthUsers> {
         let realm = "a \"b\"".to_owned();
-        Passwords::new(&Config { htpasswd: text.to_owned(), realm, ..Config::default() })
+        BasicAuthUsers::new(&Config { htpasswd: text.to_owned(), realm, ..Config::default() })
     }
 
     #[test]
@@ -153,7 +153,7 @@ mod tests {
         seen.dedup();
         assert_eq!(seen, ["$1", "$2", "$3"], "each hash is that of some other name");
         assert_eq!(passwords("").unwrap().hash_for("anna"), None, "no client may enter");
-        assert!(Passwords::new(&Config::default()).is_none());
+        assert!(BasicAuthUsers::new(&Config::default()).is_none());
         assert_eq!(format!("{users:?}"), "3 users");
     }
 }
