@@ -38,7 +38,7 @@ use arc_swap::ArcSwapOption;
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use meridian_config::edge::Edge as EdgeConfig;
-use meridian_edge_disk::{Content, Kept, KeptBody, Record, Totals};
+use meridian_edge_disk::{DiskStore, StoredRecord, RecordBody, Record, DiskStats};
 use meridian_edge_rules::language::LanguagePolicy;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
@@ -76,7 +76,7 @@ const REPLICA_START_TIME: Duration = Duration::from_secs(30);
 /// second.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Read counters; the others are in [`Totals`].
+/// Read counters; the others are in [`DiskStats`].
 #[derive(Debug, Default)]
 pub(crate) struct Counters {
     /// URLs read from disk.
@@ -92,7 +92,7 @@ pub(crate) struct Disk {
     clock: SharedClock,
     epochs: Arc<Epochs>,
     /// Empty while the directory cannot be used.
-    content: ArcSwapOption<Content>,
+    content: ArcSwapOption<DiskStore>,
     /// See [`Timestamp::clock_went_back`].
     clock_went_back: AtomicBool,
     write_queue: WriteQueue,
@@ -193,7 +193,7 @@ fn open_blocking(dir: DirManager, has_control: bool, limits: EpochLimits, clock:
     let journal = match &acquired {
         Some(acquired) => {
             let journal = PurgeJournal::open(&acquired.dir, limits, sync_timeout, &start);
-            if dir.config.purge_sync_timeout.is_none() && !acquired.dir.same_boot() {
+            if dir.config.purge_sync_timeout.is_none() && !acquired.dir.is_same_boot() {
                 journal.validity.expect_replicas(REPLICA_START_TIME);
             }
             journal
@@ -260,7 +260,7 @@ impl Disk {
     /// Opens the cached content, and clears it if purges may have been missed. Blocks.
     fn open_content(&self, acquired: &AcquiredDir, purges_known: bool) {
         let dir = &acquired.dir;
-        let opened = Content::open(dir, &self.dir.options());
+        let opened = DiskStore::open(dir, &self.dir.options());
         let content = match opened {
             Ok(content) => content,
             Err(error) => return warn!(%error, "{UNUSABLE}"),
@@ -278,7 +278,7 @@ impl Disk {
             return warn!(%error, "{UNUSABLE}");
         }
         let wall = self.clock.now().wall;
-        let clock_went_back = !dir.same_boot() && acquired.modified_at.is_some_and(|last| wall < last);
+        let clock_went_back = !dir.is_same_boot() && acquired.modified_at.is_some_and(|last| wall < last);
         if clock_went_back {
             warn!(
                 "the system clock went back while the machine was off: responses on disk are \
@@ -359,7 +359,7 @@ impl Disk {
             let mut record = Record { key, stamp, meta, bodies };
             record.align();
             let fits = content.fits(&record);
-            let is_accepted = if keep_old { content.renew(record) } else { content.write(record) };
+            let is_accepted = if keep_old { content.rewrite(record) } else { content.write(record) };
             match is_accepted {
                 true => WriteOutcome::Accepted,
                 false if fits => WriteOutcome::Rejected,
@@ -370,7 +370,7 @@ impl Disk {
 
     /// Whether the disk probably has a record for `key`.
     pub(crate) fn may_contain(&self, key: &str) -> bool {
-        self.content.load().as_ref().is_some_and(|content| content.has(key.as_bytes()))
+        self.content.load().as_ref().is_some_and(|content| content.contains(key.as_bytes()))
     }
 
     /// The pending read for `key`, and whether the caller must perform it with [`Disk::read`] and
@@ -426,7 +426,7 @@ impl Disk {
         let (content, now) = (self.content.load(), self.clock.mono());
         let content = content.as_ref()?;
         let guard = self.hold_purges(content, key)?;
-        let entry = content.read_now(key.as_str().as_bytes())?;
+        let entry = content.try_read_cached(key.as_str().as_bytes())?;
         let may_use = || matches!(validity.usability(now), DiskUsability::Usable | DiskUsability::Lagging);
         if self.epochs.is_before_restart(entry.stamp) && !may_use() {
             return None;
@@ -437,7 +437,7 @@ impl Disk {
 
     /// Retains the purge selectors needed to check the record that is read next. `None`: the record
     /// is out of date.
-    fn hold_purges(&self, content: &Content, key: &CacheKey) -> Option<Stamp> {
+    fn hold_purges(&self, content: &DiskStore, key: &CacheKey) -> Option<Stamp> {
         if self.write_queue.supersedes(key.as_str()) {
             return None; // a newer response was evicted from memory and is still queued for writing
         }
@@ -449,11 +449,11 @@ impl Disk {
     async fn decode_variants(
         &self,
         key: &CacheKey,
-        entry: Kept,
+        entry: StoredRecord,
         guard: Stamp,
         reading: LanguagePolicy,
     ) -> Option<LoadedVariants> {
-        let Kept { stamp, meta, bodies, segment, .. } = entry;
+        let StoredRecord { stamp, meta, bodies, segment, .. } = entry;
         let (epochs, timestamp) = (&self.epochs, self.timestamp());
         let stamp = epochs.map_disk_stamp(stamp);
         let decoder = record::RecordDecoder { key, epochs, stamp, reading, timestamp };
@@ -476,7 +476,7 @@ impl Disk {
 
     /// The cached content. If it is not open yet, the other process's record for `key` is marked as
     /// out of date.
-    fn content_for(&self, key: &str) -> Option<Arc<Content>> {
+    fn content_for(&self, key: &str) -> Option<Arc<DiskStore>> {
         let content = self.content.load_full();
         if content.is_some() {
             return content;
@@ -495,10 +495,10 @@ impl Disk {
     }
 
     /// Statistics of the files, if they are open.
-    pub(crate) fn totals(&self) -> Option<Totals> {
+    pub(crate) fn totals(&self) -> Option<DiskStats> {
         let waiting = self.write_queue.queued_bytes(); // read first, because bytes move from this queue to the next
-        let totals = self.content.load().as_ref().map(|content| content.totals())?;
-        Some(Totals { queue: totals.queue + waiting, ..totals })
+        let totals = self.content.load().as_ref().map(|content| content.stats())?;
+        Some(DiskStats { queue: totals.queue + waiting, ..totals })
     }
 }
 
@@ -514,11 +514,11 @@ async fn wait_until_usable(validity: &DiskValidity, now: Instant) -> bool {
 
 /// Verifies the start of each large body, so that the first responses are not cut off by damaged
 /// data.
-async fn verify_bodies(bodies: &[KeptBody]) -> bool {
+async fn verify_bodies(bodies: &[RecordBody]) -> bool {
     for body in bodies {
-        let KeptBody::File(file) = body else { continue };
+        let RecordBody::File(file) = body else { continue };
         let (sender, receiver) = oneshot::channel();
-        file.checked(0..file.len().min(MAX_PRECHECK), move |checked| drop(sender.send(checked)));
+        file.prefetch(0..file.len().min(MAX_PRECHECK), move |checked| drop(sender.send(checked)));
         if !matches!(receiver.await, Ok(Ok(()))) {
             return false;
         }

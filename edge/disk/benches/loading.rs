@@ -16,7 +16,7 @@ use std::sync::mpsc::channel;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use meridian_edge_disk::{Content, Folder, Options, Record};
+use meridian_edge_disk::{DiskStore, CacheDir, Options, Record};
 use rustix::fs::{Advice, fadvise};
 use rustix::time::{ClockId, clock_gettime};
 
@@ -41,14 +41,14 @@ fn timed<T>(what: &str, work: impl FnOnce() -> T) -> T {
     made
 }
 
-fn open(options: &Options) -> Content {
-    let folder = Folder::open(options, "bench", [0; 16]).unwrap();
-    let content = Content::open(&folder, options).unwrap();
+fn open(options: &Options) -> DiskStore {
+    let folder = CacheDir::open(options, "bench", [0; 16]).unwrap();
+    let content = DiskStore::open(&folder, options).unwrap();
     content.flush();
     content
 }
 
-fn fill(content: &Content, records: u32) {
+fn fill(content: &DiskStore, records: u32) {
     let body = Bytes::from(vec![7; BODY]);
     for n in 0..records {
         let record = || Record {
@@ -73,13 +73,13 @@ fn forget(folder: &Path) {
     }
 }
 
-fn read(content: &Content, records: u32, what: &str) {
+fn read(content: &DiskStore, records: u32, what: &str) {
     let mut times = Vec::new();
     for n in 0..READS {
         let (send, receive) = channel();
         let begin = Instant::now();
         let key = key(n * 7_919 % records);
-        if content.read_now(key.as_bytes()).is_none() {
+        if content.try_read_cached(key.as_bytes()).is_none() {
             content.read(key.as_bytes(), move |kept| send.send(kept.is_some()).unwrap());
             assert!(receive.recv().unwrap());
         }
@@ -95,14 +95,14 @@ fn main() {
     let folder = tempfile::tempdir().unwrap();
     let capacity = 16 << 30;
     let path = folder.path().to_owned();
-    let options = Options { folder: path, capacity, keep_free: 0, write_rate: 0, readers: 4 };
+    let options = Options { dir: path, capacity, keep_free: 0, write_rate: 0, readers: 4 };
     let content = open(&options);
     timed(&format!("write {records} records of {BODY} bytes"), || fill(&content, records));
     read(&content, records, "read one, from memory");
     timed("close", || drop(content));
     forget(folder.path());
     let content = timed("know them again, cold", || open(&options));
-    let totals = content.totals();
+    let totals = content.stats();
     assert_eq!(totals.objects, u64::from(records));
     println!("{:44} {:.1} bytes", "memory of each", totals.memory as f64 / f64::from(records));
     read(&content, records, "read one, cold");

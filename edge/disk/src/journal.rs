@@ -1,22 +1,22 @@
-//! The journal: what the next start has to know, in the order in which it happened.
+//! The journal: an append-only log of the state that the next start needs.
 //!
-//! The caller gives records their meaning. After its head, a file has records of:
+//! Records are opaque to this module. After the file header, each record starts with:
 //!
-//! | bytes | hold |
+//! | bytes | content |
 //! | --- | --- |
 //! | 0 to 8 | checksum of the rest of the record |
-//! | 8 to 16 | its own place in the file |
-//! | 16 to 20 | number of bytes that follow |
+//! | 8 to 16 | its own offset in the file |
+//! | 16 to 20 | length of the payload |
 //!
-//! The first one holds the number of records in the snapshot that follows it (4 bytes).
+//! The first record holds the number of records in the snapshot that follows it (4 bytes).
 //!
 //! # Invariants
-//! - A record counts only with all records before it. So the order says which one relies on which, and
-//!   the last ones may be lost when the process or the power fails.
-//! - One thread writes. Callers add to a queue, which never waits for the disk.
-//! - Each process begins a file of its own: nothing follows a damaged record.
-//! - After a failed write or sync the journal is removed, so that no later start relies on it. A new
-//!   one begins with a snapshot as soon as the disk takes it.
+//! - A record is valid only if all earlier ones are. So it may depend on them, and a crash or power
+//!   failure loses only the last records.
+//! - One thread writes. Callers append to a queue, which never waits for the disk.
+//! - Each process starts a new file, so nothing is appended after a corrupt record.
+//! - After a failed write or sync the journal is removed, so that no later start relies on it. A
+//!   new one starts with a snapshot as soon as the disk is writable.
 
 use std::convert::Infallible;
 use std::fmt;
@@ -31,91 +31,92 @@ use std::time::Duration;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use tracing::{info, warn};
 
-use crate::files::{read_whole, unlink};
-use crate::folder::Folder;
-use crate::format::{HEAD, Kind, Sums, take};
+use crate::file_system::{read_file, unlink};
+use crate::cache_dir::CacheDir;
+use crate::format::{HEADER_LEN, FileKind, Checksums, take_array};
 
-const KIND: Kind = *b"jour";
-/// Bytes of a record before its own.
-const FRAME: usize = 20;
-/// A journal is far shorter: it begins anew long before that.
+const KIND: FileKind = *b"jour";
+/// Bytes in front of each record's payload.
+const FRAME_HEADER_LEN: usize = 20;
+/// Max size of a journal to read. It is rotated long before that.
 const MAX_SIZE: u64 = 4 << 30;
-/// Records that the disk has not taken yet. With more of them it counts as failed.
-const MAX_WAITING: usize = 8 << 20;
-/// After so many bytes, a file is synced even if nothing waits for that.
-const SYNC_AFTER: u64 = 4 << 20;
-/// A file begins anew after so many bytes, or as many as its snapshot has.
-const LONG: u64 = 8 << 20;
-/// Between two attempts to begin anew after a failure.
-const RETRY: Duration = Duration::from_millis(if cfg!(test) { 5 } else { 2_000 });
+/// Max bytes of unwritten records. Beyond that the journal is treated as failed.
+const MAX_QUEUED_BYTES: usize = 8 << 20;
+/// The file is synced after this many bytes, even if no caller waits for that.
+const MAX_UNSYNCED: u64 = 4 << 20;
+/// The file is rotated after this many bytes, or the size of its snapshot if that is larger.
+const ROTATE_AFTER: u64 = 8 << 20;
+/// Interval between attempts to restart after a failure.
+const RETRY_INTERVAL: Duration = Duration::from_millis(if cfg!(test) { 5 } else { 2_000 });
 
-/// How long the end waits for the thread.
-const CLOSING: Duration = Duration::from_secs(10);
+/// How long closing waits for the thread.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Why there is no journal.
+/// Why the journal cannot be read or written.
 #[derive(Debug, thiserror::Error)]
 pub enum JournalError {
-    /// The file system refused.
+    /// A file operation failed.
     #[error("could not {what} {}", path.display())]
     Io {
-        /// What was tried.
+        /// The operation.
         what: &'static str,
-        /// On what.
+        /// Its path.
         path: PathBuf,
-        /// What the system said.
+        /// The underlying error.
         source: io::Error,
     },
-    /// What follows the damage is needed.
+    /// The journal is corrupt, and required records are lost.
     #[error("the journal {} is damaged after {at} bytes", path.display())]
     Damaged {
         /// The file.
         path: PathBuf,
-        /// Where.
+        /// The offset of the corruption.
         at: u64,
     },
-    /// A write or sync failed before, or the disk does not keep up.
+    /// An earlier write or sync failed, or the disk is too slow.
     #[error("cannot write the purge journal")]
     Off,
 }
 
-fn failed(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> JournalError {
+fn io_error(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> JournalError {
     move |source| JournalError::Io { what, path: path.to_owned(), source }
 }
 
-/// What a journal is about. Called on its thread.
-pub trait Source: Send + 'static {
-    /// Everything that all records so far have said, as records. `None`: the process is ending.
+/// The state that a journal persists. Called on the journal's thread.
+pub trait JournalSource: Send + 'static {
+    /// The current state as records; they supersede all earlier ones. `None` if the process is
+    /// shutting down.
     fn snapshot(&self) -> Option<Vec<Vec<u8>>>;
 
-    /// The disk has refused the journal, or takes it again.
-    fn changed(&self, works: bool);
+    /// Called when writing the journal fails, and when it works again.
+    fn on_status_change(&self, is_writable: bool);
 }
 
-/// What the last process has left.
+/// The journal left by the previous process.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Past {
-    /// The snapshot, and what came after it. Empty: there was no journal.
+pub struct JournalContents {
+    /// The snapshot and the records after it. Empty if there was no journal.
     pub records: Vec<Vec<u8>>,
-    /// Where the rest was lost when the power failed. `None`: nothing is missing but what a killed process was just
-    /// writing.
-    pub ended_at: Option<u64>,
+    /// The offset from which a power failure lost the rest. `None` if nothing is missing, except a
+    /// record that a killed process was writing.
+    pub truncated_at: Option<u64>,
 }
 
-type Then = Box<dyn FnOnce(Result<(), JournalError>) + Send>;
+type SyncCallback = Box<dyn FnOnce(Result<(), JournalError>) + Send>;
 
 #[derive(Default)]
 struct Queue {
     records: Vec<Vec<u8>>,
     bytes: usize,
-    waiting: Vec<Then>,
+    callbacks: Vec<SyncCallback>,
     is_closing: bool,
-    /// Records are dropped: a snapshot will have them.
+    /// Records are discarded; the next snapshot will cover them.
     is_off: bool,
 }
 
 impl Queue {
     fn is_urgent(&self) -> bool {
-        self.is_closing || !self.waiting.is_empty()
+        self.is_closing || !self.callbacks.is_empty()
     }
 }
 
@@ -131,12 +132,12 @@ impl Shared {
     }
 }
 
-/// See the module. It is closed when dropped.
+/// A handle for appending to the journal. Dropping it closes the journal.
 pub struct Journal {
     shared: Arc<Shared>,
-    /// Disconnected once the first snapshot is on disk, or was refused.
-    begun: Mutex<Receiver<Infallible>>,
-    /// The thread, and what is disconnected when it has ended.
+    /// Disconnects once the first snapshot is on disk or has failed.
+    started: Mutex<Receiver<Infallible>>,
+    /// The writer thread, and a channel that disconnects when it exits.
     thread: Mutex<Option<(ThreadId, Receiver<Infallible>)>>,
 }
 
@@ -146,90 +147,92 @@ impl fmt::Debug for Journal {
     }
 }
 
-/// What the bytes of a file say, or where they are damaged.
-fn past(bytes: &[u8], sums: Sums, is_recent: bool) -> Result<Past, u64> {
-    let (records, end) = parse(bytes, sums);
+/// Decodes a journal file. The error is the offset of the corruption.
+fn decode_contents(bytes: &[u8], checksums: Checksums, is_same_boot: bool) -> Result<JournalContents, u64> {
+    let (records, end) = decode_frames(bytes, checksums);
     let mut records = records.into_iter();
     let count = records.next().and_then(|first| first.try_into().ok()).map(u32::from_le_bytes);
     let records: Vec<_> = records.collect();
-    let is_whole = count.is_some_and(|count| records.len() >= count as usize);
-    let is_cut = end < bytes.len();
-    // What was written since the system started is there, unless the disk has lost it.
-    let is_lost = is_cut && is_recent && !ends_within(bytes, end);
+    let is_complete = count.is_some_and(|count| records.len() >= count as usize);
+    let is_truncated = end < bytes.len();
+    // Without a reboot all writes are intact, unless the disk has corrupted them.
+    let is_lost = is_truncated && is_same_boot && !is_torn_write(bytes, end);
     let end = end as u64;
-    if !is_whole || is_lost {
+    if !is_complete || is_lost {
         return Err(end);
     }
-    Ok(Past { records, ended_at: (is_cut && !is_recent).then_some(end) })
+    Ok(JournalContents { records, truncated_at: (is_truncated && !is_same_boot).then_some(end) })
 }
 
 impl Journal {
-    /// Reads what the last process has left in `folder`. Blocks.
+    /// Reads the journal left by the previous process. Blocks.
     ///
     /// # Errors
-    /// If it cannot be read, or misses something that no later record replaces.
-    pub fn read(folder: &Folder) -> Result<Past, JournalError> {
-        let Some(number) = numbers(folder)?.pop() else { return Ok(Past::default()) };
-        let path = path_of(folder, number);
+    /// If it cannot be read, or lacks something that no later record replaces.
+    pub fn read(dir: &CacheDir) -> Result<JournalContents, JournalError> {
+        let Some(number) = list_numbers(dir)?.pop() else { return Ok(JournalContents::default()) };
+        let path = journal_path(dir, number);
         let bytes =
-            read_whole(&**folder.files(), &path, MAX_SIZE).map_err(failed("read", &path))?;
+            read_file(&**dir.files(), &path, MAX_SIZE).map_err(io_error("read", &path))?;
         let bytes = bytes.unwrap_or_default();
-        let is_recent = folder.is_recent(&bytes, KIND, number);
-        let found = is_recent.ok_or(0).and_then(|recent| past(&bytes, folder.sums(), recent));
+        let is_same_boot = dir.is_from_this_boot(&bytes, KIND, number);
+        let found = is_same_boot.ok_or(0).and_then(|recent| decode_contents(&bytes, dir.checksums(), recent));
         found.map_err(|at| JournalError::Damaged { path, at })
     }
 
-    /// Removes the journal in `folder`: no later start relies on it. Returns whether it is gone for good. Blocks.
-    pub fn remove(folder: &Folder) -> bool {
-        remove_before(folder, u64::MAX)
+    /// Removes the journal, so that no later start relies on it. Returns whether the removal is
+    /// durable. Blocks.
+    pub fn remove(dir: &CacheDir) -> bool {
+        remove_before(dir, u64::MAX)
     }
 
-    /// The number of the journal in `folder`; 0: there is none. Blocks.
+    /// The number of the newest journal file; 0 if there is none. Blocks.
     ///
     /// # Errors
-    /// If the folder cannot be read.
-    pub fn last(folder: &Folder) -> Result<u64, JournalError> {
-        Ok(numbers(folder)?.pop().unwrap_or(0))
+    /// If the directory cannot be read.
+    pub fn last_number(dir: &CacheDir) -> Result<u64, JournalError> {
+        Ok(list_numbers(dir)?.pop().unwrap_or(0))
     }
 
-    /// Begins a journal with a snapshot of `source`, in place of the [`last`](Self::last) one. Returns before that
-    /// is on disk: see [`Self::wait`]. If the disk refuses it, that is tried again later.
+    /// Starts a journal with a snapshot of `source`, replacing the file numbered `last`. Returns
+    /// before the snapshot is on disk: see [`Self::wait_for_snapshot`]. A failed write is retried
+    /// later.
     ///
     /// # Errors
-    /// If a thread cannot be started. The old journal is still there then.
-    pub fn start(folder: &Folder, last: u64, source: impl Source) -> Result<Self, JournalError> {
-        let (path, number) = (folder.path(), last);
+    /// If the thread cannot be started. The old journal then remains.
+    pub fn start(dir: &CacheDir, last: u64, source: impl JournalSource) -> Result<Self, JournalError> {
+        let (path, number) = (dir.path(), last);
         let shared = Arc::new(Shared::default());
         let mut writer = Writer {
-            folder: folder.clone(),
+            dir: dir.clone(),
             shared: Arc::clone(&shared),
             source,
             number,
-            now: None,
+            active: None,
         };
-        let ((begins, begun), (alive, ended)) = (channel(), channel());
+        let ((starting, started), (alive, ended)) = (channel(), channel());
         let work = move || {
-            writer.try_to_renew();
-            drop(begins);
+            writer.rotate_or_fail();
+            drop(starting);
             writer.run();
             drop(alive);
         };
-        folder.begin_writing();
+        dir.begin_writing();
         let spawned = thread::Builder::new().name("journal".to_owned()).spawn(work);
-        let thread = spawned.map_err(failed("start a thread for", path))?.thread().id();
-        Ok(Self { shared, begun: Mutex::new(begun), thread: Mutex::new(Some((thread, ended))) })
+        let thread = spawned.map_err(io_error("start a thread for", path))?.thread().id();
+        Ok(Self { shared, started: Mutex::new(started), thread: Mutex::new(Some((thread, ended))) })
     }
 
-    /// Blocks until the first snapshot is on disk, or was refused.
-    pub fn wait(&self) {
-        let begun = self.begun.lock();
-        begun.recv().ok(); // the sender is dropped
+    /// Blocks until the first snapshot is on disk or has failed.
+    pub fn wait_for_snapshot(&self) {
+        let started = self.started.lock();
+        started.recv().ok(); // the sender is dropped
     }
 
     #[cfg(test)]
-    fn begin(folder: &Folder, source: impl Source) -> Result<Self, JournalError> {
-        let journal = Self::start(folder, Self::last(folder)?, source)?;
-        journal.wait();
+    fn begin(folder: &CacheDir, source: impl JournalSource) -> Result<Self, JournalError> {
+        let journal = Self::start(folder, Self::last_number(folder)?, source)?;
+        journal.wait_for_snapshot();
         Ok(journal)
     }
 
@@ -237,22 +240,22 @@ impl Journal {
     pub fn append(&self, record: Vec<u8>) {
         let mut queue = self.shared.queue();
         if !queue.is_off && !queue.is_closing {
-            queue.bytes += record.len() + FRAME;
+            queue.bytes += record.len() + FRAME_HEADER_LEN;
             queue.records.push(record);
-            queue.is_off = queue.bytes > MAX_WAITING;
+            queue.is_off = queue.bytes > MAX_QUEUED_BYTES;
             self.shared.changed.notify_one();
         }
     }
 
-    /// Calls `then` once everything that was added so far survives a power failure; with an error if it
-    /// cannot: then no later start relies on this journal. `then` must not block.
-    pub fn synced(&self, then: impl FnOnce(Result<(), JournalError>) + Send + 'static) {
+    /// Calls `callback` once all records appended so far are durable, or with an error if that
+    /// fails: no later start then relies on this journal. The callback must not block.
+    pub fn on_synced(&self, callback: impl FnOnce(Result<(), JournalError>) + Send + 'static) {
         let mut queue = self.shared.queue();
         if queue.is_off || queue.is_closing {
             drop(queue);
-            return then(Err(JournalError::Off));
+            return callback(Err(JournalError::Off));
         }
-        queue.waiting.push(Box::new(then));
+        queue.callbacks.push(Box::new(callback));
         self.shared.changed.notify_one();
     }
 }
@@ -264,168 +267,169 @@ impl Drop for Journal {
 }
 
 impl Journal {
-    /// Waits until all records are on disk, and takes no more: another process may have the folder then. Blocks
-    /// for ten seconds at most: a disk that hangs must not stop a process from ending.
+    /// Syncs all records and accepts no more, so that another process can lock the directory.
+    /// Blocks for at most ten seconds, so that a hanging disk cannot prevent shutdown.
     pub fn close(&self) {
         self.shared.queue().is_closing = true;
         self.shared.changed.notify_one();
-        // The thread itself may hold the last reference to what has this journal.
+        // The writer thread may hold the last reference to this journal's owner, and must not wait
+        // for itself.
         let thread = self.thread.lock().take();
         if let Some((_, ended)) = thread.filter(|(id, _)| *id != thread::current().id())
-            && ended.recv_timeout(CLOSING) == Err(RecvTimeoutError::Timeout)
+            && ended.recv_timeout(CLOSE_TIMEOUT) == Err(RecvTimeoutError::Timeout)
         {
             warn!("closed the purge journal before all writes finished: the disk does not respond");
         }
     }
 }
 
-/// The file that gets records.
-struct Writing {
+/// The file that records are appended to.
+struct ActiveFile {
     file: File,
     /// Where the next record goes.
     end: u64,
-    /// The end of its snapshot.
-    snapshot: u64,
+    /// The offset at which its snapshot ends.
+    snapshot_end: u64,
     synced: u64,
 }
 
-/// The thread of a journal.
+/// The state of the journal's thread.
 struct Writer<S> {
-    folder: Folder,
+    dir: CacheDir,
     shared: Arc<Shared>,
     source: S,
     /// The number of the newest file.
     number: u64,
-    /// `None`: the disk has refused it.
-    now: Option<Writing>,
+    /// `None` after a write failure.
+    active: Option<ActiveFile>,
 }
 
-impl<S: Source> Writer<S> {
+impl<S: JournalSource> Writer<S> {
     fn run(mut self) {
         loop {
-            let (batch, is_closing) = self.next();
-            let Queue { records, waiting, is_off, .. } = batch;
-            let is_synced = !waiting.is_empty() || is_closing;
-            let taken = match &mut self.now {
+            let (batch, is_closing) = self.next_batch();
+            let Queue { records, callbacks, is_off, .. } = batch;
+            let is_synced = !callbacks.is_empty() || is_closing;
+            let written = match &mut self.active {
                 Some(_) if is_off => Err(io::Error::other("writes are too slow")),
-                Some(now) => take_in(&self.folder, now, &records, is_synced),
+                Some(active) => write_records(&self.dir, active, &records, is_synced),
                 None => Ok(false),
             };
-            match taken {
-                Ok(true) => self.try_to_renew(),
+            match written {
+                Ok(true) => self.rotate_or_fail(),
                 Ok(false) => {}
                 Err(error) => self.fail(&error),
             }
-            let works = self.now.is_some();
-            waiting.into_iter().for_each(|then| then(works.then_some(()).ok_or(JournalError::Off)));
+            let is_writable = self.active.is_some();
+            callbacks.into_iter().for_each(|callback| callback(is_writable.then_some(()).ok_or(JournalError::Off)));
             if is_closing {
-                return self.folder.end_writing(works);
+                return self.dir.end_writing(is_writable);
             }
-            if !works {
-                self.begin_again();
+            if !is_writable {
+                self.restart();
             }
         }
     }
 
-    /// Waits for something to do.
-    fn next(&self) -> (Queue, bool) {
+    /// Waits for work, and takes it from the queue. Also returns whether the journal is closing.
+    fn next_batch(&self) -> (Queue, bool) {
         let changed = &self.shared.changed;
         let mut queue = self.shared.queue();
-        if self.now.is_some() {
+        if self.active.is_some() {
             let is_idle = |queue: &mut Queue| queue.records.is_empty() && !queue.is_urgent();
             changed.wait_while(&mut queue, is_idle);
         } else {
-            changed.wait_while_for(&mut queue, |queue| !queue.is_urgent(), RETRY);
+            changed.wait_while_for(&mut queue, |queue| !queue.is_urgent(), RETRY_INTERVAL);
         }
         let (is_closing, is_off) = (queue.is_closing, queue.is_off);
         let rest = Queue { is_closing, is_off, ..Queue::default() };
         (std::mem::replace(&mut queue, rest), is_closing)
     }
 
-    /// Begins the next file with a snapshot, which includes all records that were taken from the queue.
-    fn renew(&mut self) -> io::Result<()> {
-        // After an error the next attempt gets the same number, and replaces what this one has left.
+    /// Starts the next file with a snapshot, which covers all records taken from the queue.
+    fn rotate(&mut self) -> io::Result<()> {
+        // After an error the next attempt uses the same number, and overwrites any leftovers.
         let number = self.number + 1;
-        let Some(begun) = begin_file(&self.folder, number, &self.source)? else { return Ok(()) };
-        self.now = Some(begun);
+        let Some(file) = create_file(&self.dir, number, &self.source)? else { return Ok(()) };
+        self.active = Some(file);
         self.number = number;
-        remove_before(&self.folder, number);
+        remove_before(&self.dir, number);
         Ok(())
     }
 
-    fn try_to_renew(&mut self) {
-        if let Err(error) = self.renew() {
+    fn rotate_or_fail(&mut self) {
+        if let Err(error) = self.rotate() {
             self.fail(&error);
         }
     }
 
     fn fail(&mut self, error: &io::Error) {
-        let folder = self.folder.path().display();
+        let folder = self.dir.path().display();
         warn!(%error, %folder, "could not save the purge state: the disk cache will be discarded at the next start");
-        self.now = None;
-        let removed = remove_before(&self.folder, u64::MAX);
+        self.active = None;
+        let removed = remove_before(&self.dir, u64::MAX);
         if !removed {
             warn!(%folder, "could not remove the journal either: do not start this edge with this folder again");
         }
         self.shared.queue().is_off = true;
-        self.source.changed(false);
+        self.source.on_status_change(false);
     }
 
-    fn begin_again(&mut self) {
+    fn restart(&mut self) {
         {
             let mut queue = self.shared.queue();
-            queue.is_off = false; // what comes from now on may be missing in the snapshot
+            queue.is_off = false; // later records may be missing from the snapshot
             queue.records.clear();
             queue.bytes = 0;
         }
-        match self.renew() {
-            Ok(()) if self.now.is_some() => {
-                info!(folder = %self.folder.path().display(), "the purge journal is writable again");
-                self.source.changed(true);
+        match self.rotate() {
+            Ok(()) if self.active.is_some() => {
+                info!(folder = %self.dir.path().display(), "the purge journal is writable again");
+                self.source.on_status_change(true);
             }
             _ => {
-                self.now = None;
+                self.active = None;
                 self.shared.queue().is_off = true;
-                // The new one may have its name already, and an old one may have stayed.
-                remove_before(&self.folder, u64::MAX);
+                // The new file may already have been renamed, and an old one may remain.
+                remove_before(&self.dir, u64::MAX);
             }
         }
     }
 }
 
-/// Writes `records`, and waits for the disk if asked to. Returns whether the file has become long.
-fn take_in(
-    folder: &Folder,
-    now: &mut Writing,
+/// Writes `records`, and syncs if `sync` is set. Returns whether the file is due for rotation.
+fn write_records(
+    dir: &CacheDir,
+    active: &mut ActiveFile,
     records: &[Vec<u8>],
     sync: bool,
 ) -> io::Result<bool> {
-    let files = folder.files();
+    let files = dir.files();
     let mut bytes = Vec::new();
     for record in records {
-        frame(record, now.end, &mut bytes, folder.sums());
+        encode_frame(record, active.end, &mut bytes, dir.checksums());
     }
     if !bytes.is_empty() {
-        files.write_at(&now.file, &bytes, now.end)?;
-        now.end += bytes.len() as u64;
+        files.write_at(&active.file, &bytes, active.end)?;
+        active.end += bytes.len() as u64;
     }
-    if now.end > now.synced && (sync || now.end - now.synced > SYNC_AFTER) {
-        files.sync(&now.file)?;
-        now.synced = now.end;
+    if active.end > active.synced && (sync || active.end - active.synced > MAX_UNSYNCED) {
+        files.sync(&active.file)?;
+        active.synced = active.end;
     }
-    Ok(now.end - now.snapshot > now.snapshot.max(LONG))
+    Ok(active.end - active.snapshot_end > active.snapshot_end.max(ROTATE_AFTER))
 }
 
-fn path_of(folder: &Folder, number: u64) -> PathBuf {
-    folder.path().join(format!("{number}.journal"))
+fn journal_path(dir: &CacheDir, number: u64) -> PathBuf {
+    dir.path().join(format!("{number}.journal"))
 }
 
-/// The numbers of the journals in the folder, the newest last.
-fn numbers(folder: &Folder) -> Result<Vec<u64>, JournalError> {
-    let path = folder.path();
+/// The numbers of the journal files in the directory, in ascending order.
+fn list_numbers(dir: &CacheDir) -> Result<Vec<u64>, JournalError> {
+    let path = dir.path();
     let mut numbers = Vec::new();
-    for entry in fs::read_dir(path).map_err(failed("list", path))? {
-        let name = entry.map_err(failed("list", path))?.file_name();
+    for entry in fs::read_dir(path).map_err(io_error("list", path))? {
+        let name = entry.map_err(io_error("list", path))?.file_name();
         let stem = name.to_str().and_then(|name| name.strip_suffix(".journal"));
         numbers.extend(stem.and_then(|stem| stem.parse::<u64>().ok()));
     }
@@ -433,84 +437,84 @@ fn numbers(folder: &Folder) -> Result<Vec<u64>, JournalError> {
     Ok(numbers)
 }
 
-/// Writes the file `number` with a snapshot of `source`. It has its name only once it is whole. `None`: the process is
-/// ending.
-fn begin_file(folder: &Folder, number: u64, source: &impl Source) -> io::Result<Option<Writing>> {
-    let (files, path) = (folder.files(), path_of(folder, number));
-    let draft = path.with_extension("journal.new");
-    unlink(&**files, &draft)?;
-    let file = files.create(&draft)?;
-    let mut bytes = folder.head(KIND, number);
-    // A snapshot may be large: it is only made for a disk that takes at least this.
+/// Writes the file `number` with a snapshot of `source`, under a temporary name until it is
+/// complete. `None` if the process is shutting down.
+fn create_file(dir: &CacheDir, number: u64, source: &impl JournalSource) -> io::Result<Option<ActiveFile>> {
+    let (files, path) = (dir.files(), journal_path(dir, number));
+    let temp = path.with_extension("journal.new");
+    unlink(&**files, &temp)?;
+    let file = files.create(&temp)?;
+    let mut bytes = dir.encode_header(KIND, number);
+    // A snapshot may be large, so first check that the disk accepts the header.
     files.write_at(&file, &bytes, 0)?;
     let Some(records) = source.snapshot() else {
-        unlink(&**files, &draft).ok(); // the next start does it
+        unlink(&**files, &temp).ok(); // otherwise the next start removes it
         return Ok(None);
     };
     let count = u32::try_from(records.len()).map_err(io::Error::other)?;
-    frame(&count.to_le_bytes(), 0, &mut bytes, folder.sums());
+    encode_frame(&count.to_le_bytes(), 0, &mut bytes, dir.checksums());
     for record in &records {
-        frame(record, 0, &mut bytes, folder.sums());
+        encode_frame(record, 0, &mut bytes, dir.checksums());
     }
     files.write_at(&file, &bytes, 0)?;
     files.sync(&file)?;
-    files.rename(&draft, &path)?;
-    files.sync_folder(folder.path())?;
+    files.rename(&temp, &path)?;
+    files.sync_dir(dir.path())?;
     let end = bytes.len() as u64;
-    Ok(Some(Writing { file, end, snapshot: end, synced: end }))
+    Ok(Some(ActiveFile { file, end, snapshot_end: end, synced: end }))
 }
 
-/// Removes the journals before `number`. Returns whether they are gone for good.
-fn remove_before(folder: &Folder, number: u64) -> bool {
-    let Ok(numbers) = numbers(folder) else { return false };
-    let files = folder.files();
+/// Removes the journal files before `number`. Returns whether the removal is durable.
+fn remove_before(dir: &CacheDir, number: u64) -> bool {
+    let Ok(numbers) = list_numbers(dir) else { return false };
+    let files = dir.files();
     let mut removed = true;
     for other in numbers.into_iter().filter(|other| *other < number) {
-        removed &= unlink(&**files, &path_of(folder, other)).is_ok();
+        removed &= unlink(&**files, &journal_path(dir, other)).is_ok();
     }
-    removed && files.sync_folder(folder.path()).is_ok()
+    removed && files.sync_dir(dir.path()).is_ok()
 }
 
 /// Adds a record to `out`, whose first byte is at `start` in the file.
-fn frame(record: &[u8], start: u64, out: &mut Vec<u8>, sums: Sums) {
+fn encode_frame(record: &[u8], start: u64, out: &mut Vec<u8>, checksums: Checksums) {
     let at = out.len();
     let len = u32::try_from(record.len()).expect("the record is too large for the queue");
     out.extend_from_slice(&[0; 8]);
     out.extend_from_slice(&(start + at as u64).to_le_bytes());
     out.extend_from_slice(&len.to_le_bytes());
     out.extend_from_slice(record);
-    let sum = sums.of(out.get(at + 8..).unwrap_or_default());
-    if let Some(place) = out.get_mut(at..at + 8) {
-        place.copy_from_slice(&sum.to_le_bytes());
+    let checksum = checksums.compute(out.get(at + 8..).unwrap_or_default());
+    if let Some(slot) = out.get_mut(at..at + 8) {
+        slot.copy_from_slice(&checksum.to_le_bytes());
     }
 }
 
-/// The records of a file up to the first damaged one, and where they end.
-fn parse(bytes: &[u8], sums: Sums) -> (Vec<Vec<u8>>, usize) {
-    let (mut records, mut at) = (Vec::new(), HEAD);
-    while let Some(record) = bytes.get(at..).and_then(|rest| record(rest, at as u64, sums)) {
+/// The records of a file up to the first corrupt one, and the offset at which they end.
+fn decode_frames(bytes: &[u8], checksums: Checksums) -> (Vec<Vec<u8>>, usize) {
+    let (mut records, mut at) = (Vec::new(), HEADER_LEN);
+    while let Some(record) = bytes.get(at..).and_then(|rest| decode_frame(rest, at as u64, checksums)) {
         records.push(record.to_vec());
-        at += FRAME + record.len();
+        at += FRAME_HEADER_LEN + record.len();
     }
     (records, at)
 }
 
-fn record(bytes: &[u8], at: u64, sums: Sums) -> Option<&[u8]> {
+fn decode_frame(bytes: &[u8], at: u64, checksums: Checksums) -> Option<&[u8]> {
     let mut rest = bytes;
-    let sum = u64::from_le_bytes(take(&mut rest)?);
-    let signed = rest;
-    let place = u64::from_le_bytes(take(&mut rest)?);
-    let len = u32::from_le_bytes(take(&mut rest)?) as usize;
+    let checksum = u64::from_le_bytes(take_array(&mut rest)?);
+    let content = rest;
+    let offset = u64::from_le_bytes(take_array(&mut rest)?);
+    let len = u32::from_le_bytes(take_array(&mut rest)?) as usize;
     let record = rest.get(..len)?;
-    let signed = signed.get(..FRAME - 8 + len)?;
-    (place == at && sums.agree(sum, signed)).then_some(record)
+    let content = content.get(..FRAME_HEADER_LEN - 8 + len)?;
+    (offset == at && checksums.verify(checksum, content)).then_some(record)
 }
 
-/// Whether the record at `at` was cut by the end of the file: its process was killed in the middle of a write.
-fn ends_within(bytes: &[u8], at: usize) -> bool {
+/// Whether the file ends inside the record at `at`, because its process was killed during a write.
+fn is_torn_write(bytes: &[u8], at: usize) -> bool {
     let rest = bytes.get(at..).unwrap_or_default();
-    let mut len = rest.get(FRAME - 4..).unwrap_or_default();
-    take(&mut len).is_none_or(|len| u32::from_le_bytes(len) as usize > rest.len() - FRAME)
+    let mut len = rest.get(FRAME_HEADER_LEN - 4..).unwrap_or_default();
+    take_array(&mut len).is_none_or(|len| u32::from_le_bytes(len) as usize > rest.len() - FRAME_HEADER_LEN)
 }
 
 #[cfg(test)]

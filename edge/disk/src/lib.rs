@@ -1,50 +1,50 @@
-//! What an edge keeps on disk: files, without knowing what HTTP demands of them.
+//! The storage engine of an edge's disk cache. It knows nothing about HTTP.
 //!
-//! A [`Folder`] belongs to one edge and one process. [`Content`] has the stored responses: records,
-//! in segments that are only appended to and unlinked as a whole.
+//! A [`CacheDir`] belongs to one edge and one process. [`DiskStore`] holds the cached responses as
+//! records in append-only segments, which are evicted whole.
 //!
-//! | module | does |
+//! | module | contains |
 //! | --- | --- |
-//! | `files`, `format` | operations on files, for tests to replace; heads and checksums |
-//! | `platform` | what differs between operating systems |
-//! | `folder`, `waiting` | lock, identity, what is set aside; what others know of it |
-//! | `record`, `list` | the formats of segments and of their lists |
-//! | `index` | hash of a key to its place: 20 bytes of memory |
-//! | `segment`, `stock` | one segment; all of them with the index |
-//! | `readers`, `kept` | threads that read, and what they return |
-//! | `queue`, `output`, `writer` | what waits, the segment that grows, and the thread that writes |
-//! | `loading` | what a start learns |
-//! | `journal` | what the next start has to know besides: the purges |
-//! | `content` | what callers see |
+//! | `file_system`, `format` | file operations that tests can replace; file headers and checksums |
+//! | `platform` | OS-specific code |
+//! | `cache_dir`, `standby` | directory lock and identity; access while another process holds the lock |
+//! | `record`, `list` | the formats of segments and of their list files |
+//! | `index` | key hash to record location, in 20 bytes of memory |
+//! | `segment`, `segment_set` | one segment; all segments with the index |
+//! | `readers`, `stored_record` | the reader threads, and the records that they return |
+//! | `queue`, `active_segment`, `writer` | the write queue, the active segment, and the writer thread |
+//! | `loading` | rebuilding the index at startup |
+//! | `journal` | the log of purges for the next start |
+//! | `store` | the public interface |
 //!
-//! Absent on purpose: clocks, async code, and which purges apply to a stored response.
+//! This crate has no clocks or async code, and does not decide which purges apply to a response.
 
-mod content;
-mod files;
-mod folder;
+mod store;
+mod file_system;
+mod cache_dir;
 mod format;
 mod index;
 mod journal;
-mod kept;
+mod stored_record;
 mod list;
 mod loading;
-mod output;
+mod active_segment;
 mod platform;
 mod queue;
 mod readers;
 mod record;
 mod segment;
-mod stock;
+mod segment_set;
 #[cfg(test)]
 mod tests;
-mod waiting;
+mod standby;
 mod writer;
 
-pub use crate::content::{Content, State, Totals};
-pub use crate::files::{Files, SystemFiles};
-pub use crate::folder::{Folder, OpenError, Options};
-pub use crate::journal::{Journal, JournalError, Past, Source};
-pub use crate::kept::{FileRange, Kept, KeptBody};
+pub use crate::store::{DiskStore, DiskState, DiskStats};
+pub use crate::file_system::{FileSystem, OsFileSystem};
+pub use crate::cache_dir::{CacheDir, OpenError, Options};
+pub use crate::journal::{Journal, JournalError, JournalContents, JournalSource};
+pub use crate::stored_record::{FileRange, StoredRecord, RecordBody};
 pub use crate::record::Record;
-pub use crate::stock::RangeHolder;
-pub use crate::waiting::Waiting;
+pub use crate::segment_set::RangeHolder;
+pub use crate::standby::StandbyDir;

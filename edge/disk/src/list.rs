@@ -1,27 +1,27 @@
-//! The list of a segment: all that a start reads of it.
+//! The list file of a segment: an index of its records, which is all that startup reads.
 //!
-//! After its head a list has batches. Each batch:
+//! After the file header, a list consists of batches:
 //!
-//! | bytes | hold |
+//! | bytes | content |
 //! | --- | --- |
 //! | 0 to 8 | checksum of the rest of the batch |
-//! | 8 to 16 | its own place in the file |
+//! | 8 to 16 | its own offset in the file |
 //! | 16 to 20 | number of entries |
-//! | 20 to 24 | 1: all records before this batch are synced; else 0 |
-//! | from 24 | entries of 24 bytes: hash of the key, stamp, place and length in units of 64 bytes |
+//! | 20 to 24 | 1 if all records before this batch are synced, else 0 |
+//! | from 24 | entries of 24 bytes: key hash, stamp, offset and length in units of 64 bytes |
 //!
-//! Length 0 means that the key was dropped: what older segments and this one have of it up to here
-//! does not count.
+//! An entry with length 0 is a tombstone: it invalidates the key's earlier records, in this segment
+//! and in older ones.
 
-use crate::format::{HEAD, Kind, Sums, take};
+use crate::format::{HEADER_LEN, FileKind, Checksums, take_array};
 
-pub(crate) const KIND: Kind = *b"list";
-/// Bytes of the longest list: far more than any segment has records.
+pub(crate) const KIND: FileKind = *b"list";
+/// Max size of a list file: far more than any segment needs.
 pub(crate) const MAX_BYTES: u64 = 16 << 30;
-const BATCH: usize = 24;
-const ENTRY: usize = 24;
+const BATCH_HEADER_LEN: usize = 24;
+const ENTRY_LEN: usize = 24;
 
-/// A record, or the note that a key was dropped.
+/// The entry for a record, or a tombstone.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Entry {
     pub(crate) hash: u64,
@@ -31,27 +31,27 @@ pub(crate) struct Entry {
 }
 
 impl Entry {
-    pub(crate) const fn dropped(hash: u64) -> Self {
+    pub(crate) const fn tombstone(hash: u64) -> Self {
         Self { hash, stamp: 0, offset: 0, units: 0 }
     }
 
-    pub(crate) const fn is_drop(&self) -> bool {
+    pub(crate) const fn is_tombstone(&self) -> bool {
         self.units == 0
     }
 
     fn parse(mut bytes: &[u8]) -> Option<Self> {
         Some(Self {
-            hash: u64::from_le_bytes(take(&mut bytes)?),
-            stamp: u64::from_le_bytes(take(&mut bytes)?),
-            offset: u32::from_le_bytes(take(&mut bytes)?),
-            units: u32::from_le_bytes(take(&mut bytes)?),
+            hash: u64::from_le_bytes(take_array(&mut bytes)?),
+            stamp: u64::from_le_bytes(take_array(&mut bytes)?),
+            offset: u32::from_le_bytes(take_array(&mut bytes)?),
+            units: u32::from_le_bytes(take_array(&mut bytes)?),
         })
     }
 }
 
-/// A batch for place `at` of the list.
-pub(crate) fn encode(entries: &[Entry], is_synced: bool, at: u64, sums: Sums) -> Vec<u8> {
-    let mut out = Vec::with_capacity(BATCH + entries.len() * ENTRY);
+/// Encodes a batch for offset `at` of the list.
+pub(crate) fn encode(entries: &[Entry], is_synced: bool, at: u64, checksums: Checksums) -> Vec<u8> {
+    let mut out = Vec::with_capacity(BATCH_HEADER_LEN + entries.len() * ENTRY_LEN);
     out.extend_from_slice(&[0; 8]);
     out.extend_from_slice(&at.to_le_bytes());
     // The writer ends a batch long before that.
@@ -64,76 +64,76 @@ pub(crate) fn encode(entries: &[Entry], is_synced: bool, at: u64, sums: Sums) ->
         out.extend_from_slice(&entry.offset.to_le_bytes());
         out.extend_from_slice(&entry.units.to_le_bytes());
     }
-    let sum = sums.of(out.get(8..).unwrap_or_default()).to_le_bytes();
+    let checksum = checksums.compute(out.get(8..).unwrap_or_default()).to_le_bytes();
     if let Some(first) = out.first_chunk_mut::<8>() {
-        *first = sum;
+        *first = checksum;
     }
     out
 }
 
-/// What the whole batches of a list say.
+/// The contents of the valid batches of a list.
 #[derive(Debug, Default)]
-pub(crate) struct Listed {
+pub(crate) struct DecodedList {
     pub(crate) entries: Vec<Entry>,
-    /// So many of them are on disk for sure.
+    /// The number of leading entries whose records are known to be synced.
     pub(crate) synced: usize,
-    /// Bytes of the file before the first damage.
-    pub(crate) whole: usize,
+    /// The length of the file up to the first corruption.
+    pub(crate) valid_len: usize,
     /// Valid batches follow the corrupt one.
-    pub(crate) goes_on: bool,
+    pub(crate) has_gap: bool,
 }
 
-/// Reads a list with its head, which the caller has checked. Damage costs the batch that has it.
-pub(crate) fn decode(bytes: &[u8], sums: Sums) -> Listed {
-    let mut listed = Listed { whole: HEAD.min(bytes.len()), ..Listed::default() };
-    listed.entries.reserve(bytes.len() / ENTRY);
-    let mut next = Some(listed.whole);
+/// Decodes a list whose header the caller has checked. Skips corrupt batches.
+pub(crate) fn decode(bytes: &[u8], checksums: Checksums) -> DecodedList {
+    let mut list = DecodedList { valid_len: HEADER_LEN.min(bytes.len()), ..DecodedList::default() };
+    list.entries.reserve(bytes.len() / ENTRY_LEN);
+    let mut next = Some(list.valid_len);
     while let Some(at) = next {
-        let batch = decode_batch(bytes, at, sums);
+        let batch = decode_batch(bytes, at, checksums);
         next = match batch {
             Some((entries, is_synced)) => {
                 if is_synced {
-                    listed.synced = listed.entries.len();
+                    list.synced = list.entries.len();
                 }
-                listed.entries.extend(entries.chunks_exact(ENTRY).filter_map(Entry::parse));
-                let end = at + BATCH + entries.len();
-                if at == listed.whole {
-                    listed.whole = end;
+                list.entries.extend(entries.chunks_exact(ENTRY_LEN).filter_map(Entry::parse));
+                let end = at + BATCH_HEADER_LEN + entries.len();
+                if at == list.valid_len {
+                    list.valid_len = end;
                 } else {
-                    listed.goes_on = true;
+                    list.has_gap = true;
                 }
                 Some(end)
             }
-            // Each batch tells its place, and all places are multiples of 8.
+            // Resynchronise: each batch contains its own offset, which is a multiple of 8.
             None => (at + 8..bytes.len()).step_by(8).find(|&at| {
-                let place = (at as u64).to_le_bytes();
-                bytes.get(at + 8..).is_some_and(|rest| rest.starts_with(&place))
+                let offset = (at as u64).to_le_bytes();
+                bytes.get(at + 8..).is_some_and(|rest| rest.starts_with(&offset))
             }),
         };
     }
-    listed
+    list
 }
 
-/// The entries of a batch, and whether all before it is synced.
-fn decode_batch(bytes: &[u8], at: usize, sums: Sums) -> Option<(&[u8], bool)> {
+/// The entries of a batch, and whether all records before it are synced.
+fn decode_batch(bytes: &[u8], at: usize, checksums: Checksums) -> Option<(&[u8], bool)> {
     let rest = bytes.get(at..)?;
-    let mut fields = rest.get(..BATCH)?;
-    let sum = u64::from_le_bytes(take(&mut fields)?);
-    let place = u64::from_le_bytes(take(&mut fields)?);
-    let count = u32::from_le_bytes(take(&mut fields)?) as usize;
-    let is_synced = u32::from_le_bytes(take(&mut fields)?) == 1;
-    let batch = rest.get(..count.checked_mul(ENTRY)?.checked_add(BATCH)?)?;
-    let is_whole = place == at as u64 && sums.agree(sum, batch.get(8..)?);
-    Some((batch.get(BATCH..)?, is_synced)).filter(|_| is_whole)
+    let mut fields = rest.get(..BATCH_HEADER_LEN)?;
+    let checksum = u64::from_le_bytes(take_array(&mut fields)?);
+    let offset = u64::from_le_bytes(take_array(&mut fields)?);
+    let count = u32::from_le_bytes(take_array(&mut fields)?) as usize;
+    let is_synced = u32::from_le_bytes(take_array(&mut fields)?) == 1;
+    let batch = rest.get(..count.checked_mul(ENTRY_LEN)?.checked_add(BATCH_HEADER_LEN)?)?;
+    let is_valid = offset == at as u64 && checksums.verify(checksum, batch.get(8..)?);
+    Some((batch.get(BATCH_HEADER_LEN..)?, is_synced)).filter(|_| is_valid)
 }
 
-/// The list again, without what is damaged.
-pub(crate) fn mended(bytes: &[u8], listed: &Listed, sums: Sums) -> Vec<u8> {
-    let mut out = bytes.get(..HEAD).unwrap_or_default().to_vec();
-    let (synced, others) = listed.entries.split_at(listed.synced);
+/// Re-encodes the list without its corrupt batches.
+pub(crate) fn repair(bytes: &[u8], list: &DecodedList, checksums: Checksums) -> Vec<u8> {
+    let mut out = bytes.get(..HEADER_LEN).unwrap_or_default().to_vec();
+    let (synced, others) = list.entries.split_at(list.synced);
     for (entries, is_synced) in [(synced, false), (others, true)] {
         let at = out.len() as u64;
-        out.extend(encode(entries, is_synced, at, sums));
+        out.extend(encode(entries, is_synced, at, checksums));
     }
     out
 }
@@ -144,31 +144,31 @@ mod tests {
 
     #[test]
     fn damage_costs_one_batch() {
-        let sums = Sums::new(4);
+        let sums = Checksums::new(4);
         let entry = |n| Entry { hash: n, stamp: n, offset: 1, units: 1 };
-        let mut bytes = vec![0; HEAD];
+        let mut bytes = vec![0; HEADER_LEN];
         for (n, is_synced) in [(1, false), (2, true), (3, false)] {
-            let batch = encode(&[entry(n), Entry::dropped(n)], is_synced, bytes.len() as u64, sums);
+            let batch = encode(&[entry(n), Entry::tombstone(n)], is_synced, bytes.len() as u64, sums);
             bytes.extend(batch);
         }
         let listed = decode(&bytes, sums);
-        assert_eq!((listed.entries.len(), listed.synced, listed.whole), (6, 2, bytes.len()));
-        assert!(listed.entries[0] == entry(1) && listed.entries[5].is_drop() && !listed.goes_on);
-        let batch = BATCH + 2 * ENTRY;
-        for at in HEAD..bytes.len() {
-            let (before, is_last) = ((at - HEAD) / batch, at >= HEAD + 2 * batch);
+        assert_eq!((listed.entries.len(), listed.synced, listed.valid_len), (6, 2, bytes.len()));
+        assert!(listed.entries[0] == entry(1) && listed.entries[5].is_tombstone() && !listed.has_gap);
+        let batch = BATCH_HEADER_LEN + 2 * ENTRY_LEN;
+        for at in HEADER_LEN..bytes.len() {
+            let (before, is_last) = ((at - HEADER_LEN) / batch, at >= HEADER_LEN + 2 * batch);
             let mut changed = bytes.clone();
             changed[at] ^= 128;
             let listed = decode(&changed, sums);
-            assert_eq!((listed.entries.len(), listed.goes_on), (4, !is_last), "byte {at}");
-            assert_eq!(listed.whole, HEAD + before * batch);
-            let mended = decode(&mended(&changed, &listed, sums), sums);
+            assert_eq!((listed.entries.len(), listed.has_gap), (4, !is_last), "byte {at}");
+            assert_eq!(listed.valid_len, HEADER_LEN + before * batch);
+            let mended = decode(&repair(&changed, &listed, sums), sums);
             assert_eq!((&mended.entries, mended.synced), (&listed.entries, listed.synced));
-            assert!(!mended.goes_on);
+            assert!(!mended.has_gap);
             assert_eq!(decode(&bytes[..at], sums).entries.len(), 2 * before);
         }
         // Batches that came to another place of the file.
-        bytes.drain(HEAD..HEAD + batch);
+        bytes.drain(HEADER_LEN..HEADER_LEN + batch);
         assert_eq!(decode(&bytes, sums).entries.len(), 0);
     }
 }

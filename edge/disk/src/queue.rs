@@ -1,9 +1,9 @@
-//! What waits for the writer: records, keys that were dropped, and what else it has to do.
+//! The writer's queue: records, tombstones and other commands.
 //!
 //! # Invariants
-//! - The last word on a key counts: a record that was dropped or replaced while it waited, or while
-//!   it was being written, never gets into the index.
-//! - A record that cannot be written takes the older one of its key with it.
+//! - The last operation on a key wins: a record that is removed or replaced while it is queued or
+//!   being written never enters the index.
+//! - If a record cannot be written, the older record of its key is removed, too.
 
 use std::collections::{HashMap, VecDeque};
 use std::io;
@@ -12,182 +12,181 @@ use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
-use crate::index::{Index, Place};
+use crate::index::{Index, Location};
 use crate::list::Entry;
 use crate::record::Record;
 
-/// Bytes of records that wait. A greater record waits alone.
-const MAX_WAITING: u64 = 64 << 20;
-/// Notes of dropped keys that wait. With more of them the writer drops everything.
-const MAX_DROPS: usize = 1 << 20;
+/// Max bytes of queued records. A larger record is accepted only into an empty queue.
+const MAX_QUEUED_BYTES: u64 = 64 << 20;
+/// Max queued tombstones. Beyond that the writer clears the entire store.
+const MAX_TOMBSTONES: usize = 1 << 20;
 
-/// A record on its way to the disk.
 #[derive(Debug)]
-pub(crate) struct Waiting {
+pub(crate) struct QueuedRecord {
     pub(crate) hash: u64,
     pub(crate) ticket: u64,
     pub(crate) record: Record,
     cost: u64,
 }
 
-/// Where a record came from that was written.
+/// Where a written record came from.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Origin {
+pub(crate) enum RecordSource {
     /// The queue, with its ticket.
-    Told(u64),
+    Queued(u64),
     /// An older segment.
-    Moved(Place),
+    Moved(Location),
 }
 
 /// A record whose bytes are in a segment.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Written {
+pub(crate) struct WrittenRecord {
     pub(crate) entry: Entry,
-    pub(crate) origin: Origin,
+    pub(crate) source: RecordSource,
 }
 
 /// What the writer does next.
 #[derive(Debug)]
-pub(crate) enum Step {
-    Write(Waiting),
-    /// Keys that were dropped, for the list.
-    Drop(Vec<u64>),
-    /// Nothing waits: what was written should be read from now on.
+pub(crate) enum WriterCommand {
+    Write(QueuedRecord),
+    /// Hashes of removed keys, for the list file.
+    Tombstones(Vec<u64>),
+    /// The queue is empty: make the written records readable.
     Commit,
-    /// Drop everything, and say whether it is gone.
+    /// Remove everything, and report the result.
     Clear(Option<Sender<io::Result<()>>>),
-    /// So many beats have passed in all.
-    Beat(u64),
-    End,
+    /// The total number of ticks so far.
+    Tick(u64),
+    Stop,
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Queue {
+pub(crate) struct WriteQueue {
     state: Mutex<State>,
     wake: Condvar,
-    end: Condvar,
+    stop: Condvar,
 }
 
 /// A record that is not in the index yet. The index has no older one of its key.
 #[derive(Debug, Clone, Copy)]
 struct Pending {
     ticket: u64,
-    /// A list has an older one.
+    /// A list file has an older record of the key.
     replaces: bool,
 }
 
 #[derive(Debug, Default)]
 struct State {
-    records: VecDeque<Waiting>,
+    records: VecDeque<QueuedRecord>,
     /// Bytes of these records.
     cost: u64,
     /// The newest record of each key that is not in the index yet.
     pending: HashMap<u64, Pending>,
     last_ticket: u64,
-    /// The least stamp of all these records.
-    least_stamp: Option<u64>,
-    drops: Vec<u64>,
+    /// The lowest stamp of all these records.
+    min_stamp: Option<u64>,
+    tombstones: Vec<u64>,
     clears: Vec<Option<Sender<io::Result<()>>>>,
-    /// Each is dropped when the lists are read and all that came before is committed.
+    /// Each sender is dropped once the index is loaded and all earlier writes are committed.
     flushes: Vec<Sender<()>>,
-    beats: u64,
-    told: u64,
+    ticks: u64,
+    delivered_ticks: u64,
     is_loaded: bool,
-    is_ending: bool,
-    /// The writer has gone.
+    is_stopping: bool,
+    /// The writer has exited.
     is_closed: bool,
 }
 
 impl State {
-    /// Drops what there is of a key. Returns whether a list has it.
-    fn take_key(&mut self, hash: u64, index: &Index) -> bool {
+    /// Removes a key from the pending records and the index. Returns whether a list file may have
+    /// it.
+    fn forget_key(&mut self, hash: u64, index: &Index) -> bool {
         let has_replaced = self.pending.remove(&hash).is_some_and(|pending| pending.replaces);
         if self.is_loaded {
             return index.remove(hash) || has_replaced;
         }
-        index.insert(hash, Place::DROPPED);
+        index.insert(hash, Location::TOMBSTONE);
         true
     }
 
-    /// Whether the record with this ticket is the last word on its key.
+    /// Whether the record with this ticket is still the latest operation on its key.
     fn is_pending(&self, hash: u64, ticket: u64) -> bool {
         self.pending.get(&hash).is_some_and(|pending| pending.ticket == ticket)
     }
 
-    fn note_drop(&mut self, hash: u64) {
-        if self.drops.len() < MAX_DROPS {
-            self.drops.push(hash);
+    fn push_tombstone(&mut self, hash: u64) {
+        if self.tombstones.len() < MAX_TOMBSTONES {
+            self.tombstones.push(hash);
         } else if self.clears.is_empty() {
             self.clears.push(None);
         }
     }
 }
 
-impl Queue {
+impl WriteQueue {
     fn lock(&self) -> MutexGuard<'_, State> {
         self.state.lock()
     }
 
-    /// Leaves a record to the writer, unless too much waits. From now on the older one of its key does
-    /// not count.
-    pub(crate) fn offer(&self, hash: u64, record: Record, cost: u64, index: &Index) -> bool {
+    /// Queues a record unless the queue is full. This invalidates the older record of its key.
+    pub(crate) fn try_push(&self, hash: u64, record: Record, cost: u64, index: &Index) -> bool {
         let mut state = self.lock();
-        let is_full = state.cost > 0 && state.cost.saturating_add(cost) > MAX_WAITING;
-        if is_full || state.is_ending {
+        let is_full = state.cost > 0 && state.cost.saturating_add(cost) > MAX_QUEUED_BYTES;
+        if is_full || state.is_stopping {
             return false;
         }
         state.cost += cost;
         state.last_ticket += 1;
         let ticket = state.last_ticket;
-        let replaces = state.take_key(hash, index);
+        let replaces = state.forget_key(hash, index);
         state.pending.insert(hash, Pending { ticket, replaces });
-        state.least_stamp =
-            Some(state.least_stamp.map_or(record.stamp, |least| least.min(record.stamp)));
-        state.records.push_back(Waiting { hash, ticket, record, cost });
+        state.min_stamp =
+            Some(state.min_stamp.map_or(record.stamp, |min| min.min(record.stamp)));
+        state.records.push_back(QueuedRecord { hash, ticket, record, cost });
         drop(state);
         self.wake.notify_one();
         true
     }
 
-    /// Drops a key, wherever it is.
-    pub(crate) fn drop_key(&self, hash: u64, index: &Index) {
+    /// Removes a key, whether it is queued or stored.
+    pub(crate) fn remove_key(&self, hash: u64, index: &Index) {
         let mut state = self.lock();
-        if state.take_key(hash, index) {
-            state.note_drop(hash);
+        if state.forget_key(hash, index) {
+            state.push_tombstone(hash);
             drop(state);
             self.wake.notify_one();
         }
     }
 
-    /// A record cannot be read, unless it was replaced meanwhile.
-    pub(crate) fn drop_damaged(&self, hash: u64, place: Place, index: &Index) {
+    /// Removes an unreadable record, unless it was replaced in the meantime.
+    pub(crate) fn remove_corrupt(&self, hash: u64, location: Location, index: &Index) {
         let mut state = self.lock();
-        if state.is_loaded && index.remove_from(hash, place)
-            || !state.is_loaded && index.replace(hash, place, Place::DROPPED)
+        if state.is_loaded && index.remove_if_at(hash, location)
+            || !state.is_loaded && index.replace(hash, location, Location::TOMBSTONE)
         {
-            state.note_drop(hash);
+            state.push_tombstone(hash);
         }
         drop(state);
         self.wake.notify_one();
     }
 
-    /// A record could not be written.
-    pub(crate) fn give_up(&self, hash: u64, ticket: u64) {
+    /// Forgets a record that could not be written.
+    pub(crate) fn cancel_write(&self, hash: u64, ticket: u64) {
         let mut state = self.lock();
         if state.is_pending(hash, ticket)
             && state.pending.remove(&hash).is_some_and(|pending| pending.replaces)
         {
-            state.note_drop(hash);
+            state.push_tombstone(hash);
         }
     }
 
-    /// Drops everything. The writer says through `done` when it is gone.
+    /// Removes everything. The writer reports the result through `done`.
     pub(crate) fn clear(&self, index: &Index, done: Sender<io::Result<()>>) {
         let mut state = self.lock();
         state.records.clear();
         state.cost = 0;
         state.pending.clear();
-        state.drops.clear();
+        state.tombstones.clear();
         index.clear();
         if !state.is_closed {
             state.clears.push(Some(done));
@@ -196,7 +195,7 @@ impl Queue {
         self.wake.notify_one();
     }
 
-    /// `done` is dropped when the lists are read and all that came before is committed.
+    /// `done` is dropped once the index is loaded and all earlier writes are committed.
     pub(crate) fn flush(&self, done: Sender<()>) {
         let mut state = self.lock();
         if !state.is_closed {
@@ -207,77 +206,77 @@ impl Queue {
     }
 
     /// Puts the records of a segment into the index, and returns those that belong in its list.
-    pub(crate) fn commit(&self, segment: u32, written: &[Written], index: &Index) -> Vec<Entry> {
+    pub(crate) fn commit(&self, segment: u32, written: &[WrittenRecord], index: &Index) -> Vec<Entry> {
         let mut state = self.lock();
-        let mut listed = Vec::with_capacity(written.len());
-        for &Written { entry, origin } in written {
-            let place = Place::new(segment, entry.offset, entry.units);
-            let is_wanted = match origin {
-                Origin::Moved(from) => index.replace(entry.hash, from, place),
-                Origin::Told(ticket) => state.is_pending(entry.hash, ticket),
+        let mut entries = Vec::with_capacity(written.len());
+        for &WrittenRecord { entry, source } in written {
+            let location = Location::new(segment, entry.offset, entry.units);
+            let is_wanted = match source {
+                RecordSource::Moved(from) => index.replace(entry.hash, from, location),
+                RecordSource::Queued(ticket) => state.is_pending(entry.hash, ticket),
             };
             if !is_wanted {
                 continue;
             }
-            if let Origin::Told(_) = origin {
+            if let RecordSource::Queued(_) = source {
                 state.pending.remove(&entry.hash);
-                index.insert(entry.hash, place);
+                index.insert(entry.hash, location);
             }
-            listed.push(entry);
+            entries.push(entry);
         }
-        listed
+        entries
     }
 
-    /// Waits for the next thing to do. `is_committed`: nothing that was written is left to commit.
-    pub(crate) fn next(&self, is_committed: bool) -> Step {
+    /// Waits for the writer's next command. `is_committed`: the writer has nothing to commit.
+    pub(crate) fn next_command(&self, is_committed: bool) -> WriterCommand {
         let mut state = self.lock();
         loop {
             if !state.clears.is_empty() {
                 if state.records.is_empty() {
-                    state.least_stamp = None;
+                    state.min_stamp = None;
                 }
-                return Step::Clear(state.clears.swap_remove(0));
+                return WriterCommand::Clear(state.clears.swap_remove(0));
             }
-            if state.told < state.beats {
-                state.told = state.beats;
-                return Step::Beat(state.told);
+            if state.delivered_ticks < state.ticks {
+                state.delivered_ticks = state.ticks;
+                return WriterCommand::Tick(state.delivered_ticks);
             }
-            if !state.drops.is_empty() {
-                return Step::Drop(std::mem::take(&mut state.drops));
+            if !state.tombstones.is_empty() {
+                return WriterCommand::Tombstones(std::mem::take(&mut state.tombstones));
             }
-            if let Some(waiting) = state.records.pop_front() {
-                state.cost -= waiting.cost;
-                if state.is_pending(waiting.hash, waiting.ticket) {
-                    return Step::Write(waiting);
+            if let Some(queued) = state.records.pop_front() {
+                state.cost -= queued.cost;
+                if state.is_pending(queued.hash, queued.ticket) {
+                    return WriterCommand::Write(queued);
                 }
                 continue;
             }
             if !is_committed {
-                return Step::Commit;
+                return WriterCommand::Commit;
             }
-            state.least_stamp = None;
+            state.min_stamp = None;
             if state.is_loaded {
                 state.flushes.clear();
             }
-            if state.is_ending {
-                return Step::End;
+            if state.is_stopping {
+                return WriterCommand::Stop;
             }
             self.wake.wait(&mut state);
         }
     }
 
-    /// Whether a record of the key will be written, or is. Keys move between the two under this lock.
-    pub(crate) fn has(&self, hash: u64, index: &Index) -> bool {
+    /// Whether the key is pending or in the index. Keys move between the two under this lock.
+    pub(crate) fn contains(&self, hash: u64, index: &Index) -> bool {
         let state = self.lock();
         state.pending.contains_key(&hash) || index.get(hash).is_some()
     }
 
-    /// The least stamp of the records that are not in a segment yet.
-    pub(crate) fn least_stamp(&self) -> Option<u64> {
-        self.lock().least_stamp
+    /// The lowest stamp of the records that are not in a segment yet.
+    pub(crate) fn min_stamp(&self) -> Option<u64> {
+        self.lock().min_stamp
     }
 
-    /// Bytes that wait.
+    /// Bytes of queued records.
     pub(crate) fn cost(&self) -> u64 {
         self.lock().cost
     }
@@ -286,45 +285,45 @@ impl Queue {
         self.lock().is_loaded
     }
 
-    /// The writer has ended.
+    /// Whether the writer has exited.
     pub(crate) fn is_closed(&self) -> bool {
         self.lock().is_closed
     }
 
-    /// All lists are read: what is not in the index is not on disk.
+    /// Marks the index as loaded: a key that is not in it is not on disk.
     pub(crate) fn set_loaded(&self) {
         self.lock().is_loaded = true;
         self.wake.notify_one();
     }
 
-    /// Time passes for the writer.
-    pub(crate) fn beat(&self) {
-        self.lock().beats += 1;
+    /// Advances the writer's clock by one tick.
+    pub(crate) fn tick(&self) {
+        self.lock().ticks += 1;
         self.wake.notify_one();
     }
 
-    /// Waits for `time`, or until the end; then returns `false`.
-    pub(crate) fn rest(&self, time: Duration) -> bool {
+    /// Sleeps for `time`. Returns `false` early if the queue is stopping.
+    pub(crate) fn sleep(&self, time: Duration) -> bool {
         let mut state = self.lock();
-        self.end.wait_while_for(&mut state, |state| !state.is_ending, time);
-        !state.is_ending
+        self.stop.wait_while_for(&mut state, |state| !state.is_stopping, time);
+        !state.is_stopping
     }
 
-    pub(crate) fn is_ending(&self) -> bool {
-        self.lock().is_ending
+    pub(crate) fn is_stopping(&self) -> bool {
+        self.lock().is_stopping
     }
 
-    /// The writer ends once nothing waits.
-    pub(crate) fn end(&self) {
-        self.lock().is_ending = true;
+    /// Makes the writer exit once the queue is empty.
+    pub(crate) fn stop(&self) {
+        self.lock().is_stopping = true;
         self.wake.notify_all();
-        self.end.notify_all();
+        self.stop.notify_all();
     }
 
-    /// The writer has ended. Those who wait for it do not wait any longer.
+    /// Called when the writer has exited. Releases all callers that wait for it.
     pub(crate) fn close(&self) {
         let mut state = self.lock();
-        (state.is_ending, state.is_closed) = (true, true);
+        (state.is_stopping, state.is_closed) = (true, true);
         state.flushes.clear();
         state.clears.clear();
     }

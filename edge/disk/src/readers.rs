@@ -1,4 +1,4 @@
-//! The threads that read, and their queue. Each job is told whether to read or to give up.
+//! The reader threads and their job queue.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -9,70 +9,70 @@ use std::sync::atomic::AtomicU32;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use tracing::error;
 
-/// With `false` it has to answer at once that nothing was read.
+/// A read. Called with `false` if it is cancelled, and must then report failure immediately.
 pub(crate) type Job = Box<dyn FnOnce(bool) + Send>;
 
-/// A queue with any number of threads that [`work`](Self::work).
+/// A job queue, served by any number of threads that call [`Self::run`].
 #[derive(Default)]
-pub(crate) struct Readers {
-    line: Mutex<Line>,
+pub(crate) struct ReaderPool {
+    queue: Mutex<JobQueue>,
     wake: Condvar,
-    /// Seconds since the lists were loaded, counted by the beat: this crate reads no clock.
-    pub(crate) seconds: Arc<AtomicU32>,
+    /// Seconds since the index was loaded, counted in ticks: this crate reads no clock.
+    pub(crate) clock: Arc<AtomicU32>,
 }
 
 #[derive(Default)]
-struct Line {
+struct JobQueue {
     jobs: VecDeque<Job>,
     is_closed: bool,
 }
 
-impl fmt::Debug for Readers {
+impl fmt::Debug for ReaderPool {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         out.debug_struct("Readers").field("waiting", &self.lock().jobs.len()).finish()
     }
 }
 
-impl Readers {
-    fn lock(&self) -> MutexGuard<'_, Line> {
-        self.line.lock()
+impl ReaderPool {
+    fn lock(&self) -> MutexGuard<'_, JobQueue> {
+        self.queue.lock()
     }
 
-    /// Leaves a job to a thread, unless `most` others wait already.
-    pub(crate) fn put(&self, most: usize, job: Job) {
-        let mut line = self.lock();
-        if line.is_closed || line.jobs.len() >= most {
-            drop(line);
+    /// Queues a job, or cancels it if `max_queued` jobs are already queued.
+    pub(crate) fn submit(&self, max_queued: usize, job: Job) {
+        let mut queue = self.lock();
+        if queue.is_closed || queue.jobs.len() >= max_queued {
+            drop(queue);
             return job(false);
         }
-        line.jobs.push_back(job);
-        drop(line);
+        queue.jobs.push_back(job);
+        drop(queue);
         self.wake.notify_one();
     }
 
-    /// Does jobs until the queue is closed.
-    pub(crate) fn work(&self) {
-        while let Some(job) = self.next() {
+    /// Runs jobs until the queue is closed.
+    pub(crate) fn run(&self) {
+        while let Some(job) = self.next_job() {
             if catch_unwind(AssertUnwindSafe(|| job(true))).is_err() {
                 error!("a disk read callback panicked");
             }
         }
     }
 
-    fn next(&self) -> Option<Job> {
-        let is_idle = |line: &mut Line| line.jobs.is_empty() && !line.is_closed;
-        let mut line = self.lock();
-        self.wake.wait_while(&mut line, is_idle);
-        line.jobs.pop_front()
+    fn next_job(&self) -> Option<Job> {
+        let is_idle = |queue: &mut JobQueue| queue.jobs.is_empty() && !queue.is_closed;
+        let mut queue = self.lock();
+        self.wake.wait_while(&mut queue, is_idle);
+        queue.jobs.pop_front()
     }
 
-    /// Ends the threads; those that wait are told to give up.
+    /// Stops the threads and cancels the queued jobs.
     pub(crate) fn close(&self) {
-        let mut line = self.lock();
-        line.is_closed = true;
-        let left = std::mem::take(&mut line.jobs);
-        drop(line);
+        let mut queue = self.lock();
+        queue.is_closed = true;
+        let cancelled = std::mem::take(&mut queue.jobs);
+        drop(queue);
         self.wake.notify_all();
-        left.into_iter().for_each(|job| job(false));
+        cancelled.into_iter().for_each(|job| job(false));
     }
 }

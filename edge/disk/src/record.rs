@@ -1,67 +1,67 @@
-//! How a record looks in a segment: a front that describes it, then the bodies.
+//! The format of a record in a segment: a header, then the bodies.
 //!
-//! A record begins at a multiple of 64 bytes. Its front:
+//! A record begins at a multiple of 64 bytes. Its header:
 //!
-//! | bytes | hold |
+//! | bytes | content |
 //! | --- | --- |
-//! | 0 to 8 | checksum of the rest of the front |
-//! | 8 to 12, 12 to 16 | segment and place (in units of 64 bytes): a copy elsewhere is not valid |
+//! | 0 to 8 | checksum of the rest of the header |
+//! | 8 to 12, 12 to 16 | segment and offset (in units of 64 bytes): a copy elsewhere is not valid |
 //! | 16 to 24 | stamp |
-//! | 24 to 28, 28 to 32, 32 to 36 | bytes of the key, bytes of `meta`, number of bodies |
-//! | 36 to 40 | bytes of the front |
+//! | 24 to 28, 28 to 32, 32 to 36 | length of the key, length of `meta`, number of bodies |
+//! | 36 to 40 | length of the header |
 //! | from 40 | length of each body; checksum of each 64 KiB of each body; key; `meta` |
 
 use bytes::Bytes;
 
-use crate::format::{Sums, take};
+use crate::format::{Checksums, take_array};
 
 /// Records begin at multiples of this many bytes.
 pub(crate) const UNIT: u64 = 64;
-/// Bodies have a checksum for each so many bytes. Up to that, they are read with their record.
-pub(crate) const PIECE: usize = 64 << 10;
-/// Size of a page of the system.
+/// Bodies have one checksum per chunk of this size. A body of one chunk is read with its record.
+pub(crate) const CHUNK_SIZE: usize = 64 << 10;
+/// The OS page size.
 pub(crate) const PAGE: usize = 4096;
-/// Bodies from this size on begin with a page if they can: that wastes a 64th at most.
-const ALIGNED: u64 = 256 << 10;
-/// Bytes of a front before the first length.
-pub(crate) const FIXED: usize = 40;
-/// Bytes of the longest front: key, `meta` and the checksums of 30 GiB.
-const MAX_FRONT: u64 = 4 << 20;
-/// What a record takes in memory besides its bytes, roughly.
+/// Bodies of at least this size are page-aligned if possible, which wastes at most a 64th.
+const MIN_ALIGNED_LEN: u64 = 256 << 10;
+/// Bytes of a header before the first body length.
+pub(crate) const FIXED_HEADER_LEN: usize = 40;
+/// Max header length: the key, `meta` and the checksums of 30 GiB.
+const MAX_HEADER_LEN: u64 = 4 << 20;
+/// Approximate memory overhead of a record.
 const OVERHEAD: u64 = 256;
 
-/// What is kept of a URL: all of its variants together.
+/// The data to store for one URL, with all of its variants.
 #[derive(Debug, Clone, Default)]
 pub struct Record {
-    /// The whole key; records are found by its hash.
+    /// The full key; records are found by its hash.
     pub key: Bytes,
     /// The number of the newest purge when its fetch began.
     pub stamp: u64,
-    /// What the caller needs to know before it reads a body.
+    /// Metadata that the caller needs before it reads a body.
     pub meta: Vec<u8>,
     /// Each body, in parts.
     pub bodies: Vec<Vec<Bytes>>,
 }
 
 impl Record {
-    /// Appends zeros to `meta`, so that a large first body can begin with a page. The kernel then sends a slice of
-    /// 1 MiB for a third less.
+    /// Pads `meta` with zeros, so that a large first body can be page-aligned. The kernel then
+    /// sends a 1 MiB slice at a third less cost.
     pub fn align(&mut self) {
-        if self.bodies.first().is_some_and(|body| len(body) >= ALIGNED) {
-            let front = FIXED + self.key.len() + self.meta.len();
-            let numbers = self.bodies.iter().map(|body| 1 + len(body).div_ceil(PIECE as u64));
-            let front = front as u64 + 8 * numbers.sum::<u64>();
-            self.meta.extend((front..front.next_multiple_of(UNIT)).map(|_| 0));
+        if self.bodies.first().is_some_and(|body| len(body) >= MIN_ALIGNED_LEN) {
+            let header = FIXED_HEADER_LEN + self.key.len() + self.meta.len();
+            let numbers = self.bodies.iter().map(|body| 1 + len(body).div_ceil(CHUNK_SIZE as u64));
+            let header = header as u64 + 8 * numbers.sum::<u64>();
+            self.meta.extend((header..header.next_multiple_of(UNIT)).map(|_| 0));
         }
     }
 
-    /// Bytes that it takes while it waits, or `None` if its front would be too long.
+    /// Its memory use while queued, or `None` if its header would be too long.
     pub(crate) fn cost(&self) -> Option<u64> {
         let bodies = self.bodies.iter().map(|body| len(body)).sum::<u64>();
-        let pieces = bodies / PIECE as u64 + self.bodies.len() as u64;
-        let sums = 8 * (pieces + self.bodies.len() as u64);
-        let front = FIXED as u64 + sums + self.key.len() as u64 + self.meta.len() as u64;
-        (front <= MAX_FRONT).then_some(front + bodies + OVERHEAD)
+        let chunks = bodies / CHUNK_SIZE as u64 + self.bodies.len() as u64;
+        let checksums = 8 * (chunks + self.bodies.len() as u64);
+        let header = FIXED_HEADER_LEN as u64 + checksums + self.key.len() as u64 + self.meta.len() as u64;
+        (header <= MAX_HEADER_LEN).then_some(header + bodies + OVERHEAD)
     }
 }
 
@@ -69,53 +69,52 @@ fn len(body: &[Bytes]) -> u64 {
     body.iter().map(|part| part.len() as u64).sum()
 }
 
-/// The front of a record.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Front {
+pub(crate) struct RecordHeader {
     pub(crate) stamp: u64,
     pub(crate) key: Bytes,
     pub(crate) meta: Bytes,
     /// The length of each body.
     pub(crate) lengths: Vec<u64>,
-    /// A checksum for each [`PIECE`] of each body.
-    pub(crate) sums: Vec<u64>,
+    /// A checksum for each [`CHUNK_SIZE`] of each body.
+    pub(crate) checksums: Vec<u64>,
 }
 
 /// A part of a body with its checksum.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Piece {
-    /// From the beginning of the record.
-    pub(crate) at: u64,
+pub(crate) struct Chunk {
+    /// Relative to the start of the record.
+    pub(crate) offset: u64,
     pub(crate) len: usize,
-    pub(crate) sum: u64,
+    pub(crate) checksum: u64,
 }
 
-impl Front {
-    pub(crate) fn of(record: &mut Record, sums: Sums) -> Self {
-        let mut found = Vec::new();
+impl RecordHeader {
+    pub(crate) fn from_record(record: &mut Record, checksums: Checksums) -> Self {
+        let mut out = Vec::new();
         for body in &record.bodies {
-            sum_pieces(body, sums, &mut found);
+            checksum_chunks(body, checksums, &mut out);
         }
         Self {
             stamp: record.stamp,
             key: record.key.clone(),
             meta: Bytes::from(std::mem::take(&mut record.meta)),
             lengths: record.bodies.iter().map(|body| len(body)).collect(),
-            sums: found,
+            checksums: out,
         }
     }
 
-    /// Bytes of the front.
+    /// The encoded length of the header.
     pub(crate) fn len(&self) -> usize {
-        FIXED + 8 * (self.lengths.len() + self.sums.len()) + self.key.len() + self.meta.len()
+        FIXED_HEADER_LEN + 8 * (self.lengths.len() + self.checksums.len()) + self.key.len() + self.meta.len()
     }
 
-    /// Where the record begins in a segment that has so many bytes.
+    /// The offset at which the record starts if the segment is `after` bytes long.
     pub(crate) fn start(&self, after: u64) -> u64 {
-        let front = self.len() as u64;
-        let is_large = self.lengths.first().is_some_and(|len| *len >= ALIGNED);
-        if is_large && front.is_multiple_of(UNIT) {
-            (after + front).next_multiple_of(PAGE as u64) - front
+        let header = self.len() as u64;
+        let is_large = self.lengths.first().is_some_and(|len| *len >= MIN_ALIGNED_LEN);
+        if is_large && header.is_multiple_of(UNIT) {
+            (after + header).next_multiple_of(PAGE as u64) - header
         } else {
             after.next_multiple_of(UNIT)
         }
@@ -123,17 +122,17 @@ impl Front {
 
     /// Bytes of the record.
     pub(crate) fn record_len(&self) -> u64 {
-        let front = self.len() as u64;
-        self.lengths.iter().fold(front, |sum, len| sum.saturating_add(*len))
+        let header = self.len() as u64;
+        self.lengths.iter().fold(header, |sum, len| sum.saturating_add(*len))
     }
 
-    /// The same in units.
+    /// The record's length in units.
     pub(crate) fn units(&self) -> u64 {
         self.record_len().div_ceil(UNIT)
     }
 
-    /// The bytes of the front at its place, or `None` if it is too long.
-    pub(crate) fn encode(&self, sums: Sums, segment: u32, offset: u32) -> Option<Vec<u8>> {
+    /// Encodes the header for its location, or returns `None` if it is too long.
+    pub(crate) fn encode(&self, checksums: Checksums, segment: u32, offset: u32) -> Option<Vec<u8>> {
         let mut out = Vec::with_capacity(self.len());
         out.extend_from_slice(&[0; 8]);
         out.extend_from_slice(&segment.to_le_bytes());
@@ -142,88 +141,88 @@ impl Front {
         for len in [self.key.len(), self.meta.len(), self.lengths.len(), self.len()] {
             out.extend_from_slice(&u32::try_from(len).ok()?.to_le_bytes());
         }
-        for number in self.lengths.iter().chain(&self.sums) {
+        for number in self.lengths.iter().chain(&self.checksums) {
             out.extend_from_slice(&number.to_le_bytes());
         }
         out.extend_from_slice(&self.key);
         out.extend_from_slice(&self.meta);
-        let sum = sums.of(out.get(8..)?).to_le_bytes();
+        let sum = checksums.compute(out.get(8..)?).to_le_bytes();
         out.first_chunk_mut::<8>()?.copy_from_slice(&sum);
-        (out.len() as u64 <= MAX_FRONT).then_some(out)
+        (out.len() as u64 <= MAX_HEADER_LEN).then_some(out)
     }
 
-    /// How long a front says that it is; not yet checked.
-    pub(crate) fn stated_len(bytes: &[u8]) -> Option<usize> {
+    /// The length that an encoded header declares, before its checksum is verified.
+    pub(crate) fn declared_len(bytes: &[u8]) -> Option<usize> {
         let len = u32::from_le_bytes(*bytes.get(36..)?.first_chunk()?);
-        (len as usize >= FIXED && u64::from(len) <= MAX_FRONT).then_some(len as usize)
+        (len as usize >= FIXED_HEADER_LEN && u64::from(len) <= MAX_HEADER_LEN).then_some(len as usize)
     }
 
-    /// Reads a front that belongs exactly there; `None` if it is damaged.
-    pub(crate) fn decode(bytes: &Bytes, sums: Sums, segment: u32, offset: u32) -> Option<Self> {
-        let front = bytes.get(..Self::stated_len(bytes)?)?;
-        let mut fields = front;
-        let sum = u64::from_le_bytes(take(&mut fields)?);
-        if !sums.agree(sum, fields) {
+    /// Decodes a header. `None` if it is corrupt or was written for another location.
+    pub(crate) fn decode(bytes: &Bytes, checksums: Checksums, segment: u32, offset: u32) -> Option<Self> {
+        let header = bytes.get(..Self::declared_len(bytes)?)?;
+        let mut fields = header;
+        let sum = u64::from_le_bytes(take_array(&mut fields)?);
+        if !checksums.verify(sum, fields) {
             return None;
         }
-        let place = (take(&mut fields)?, take(&mut fields)?);
-        if place != (segment.to_le_bytes(), offset.to_le_bytes()) {
+        let location = (take_array(&mut fields)?, take_array(&mut fields)?);
+        if location != (segment.to_le_bytes(), offset.to_le_bytes()) {
             return None;
         }
-        let stamp = u64::from_le_bytes(take(&mut fields)?);
-        let mut count = || take(&mut fields).map(|bytes| u32::from_le_bytes(bytes) as usize);
+        let stamp = u64::from_le_bytes(take_array(&mut fields)?);
+        let mut count = || take_array(&mut fields).map(|bytes| u32::from_le_bytes(bytes) as usize);
         let (key, meta, bodies, _) = (count()?, count()?, count()?, count()?);
         let mut numbers = |count: u64| -> Option<Vec<u64>> {
-            (0..count).map(|_| take(&mut fields).map(u64::from_le_bytes)).collect()
+            (0..count).map(|_| take_array(&mut fields).map(u64::from_le_bytes)).collect()
         };
         let lengths = numbers(bodies as u64)?;
-        let pieces = lengths.iter().map(|len| len.div_ceil(PIECE as u64));
-        let sums = numbers(pieces.fold(0, u64::saturating_add))?;
+        let chunks = lengths.iter().map(|len| len.div_ceil(CHUNK_SIZE as u64));
+        let checksums = numbers(chunks.fold(0, u64::saturating_add))?;
         let (key, meta) = fields.split_at_checked(key).filter(|(_, rest)| rest.len() == meta)?;
         let (key, meta) = (bytes.slice_ref(key), bytes.slice_ref(meta));
-        Some(Self { stamp, key, meta, lengths, sums })
+        Some(Self { stamp, key, meta, lengths, checksums })
     }
 
-    /// All pieces of all bodies, in order.
-    pub(crate) fn pieces(&self) -> impl Iterator<Item = Piece> {
-        let mut sums = self.sums.iter();
-        let mut at = self.len() as u64;
+    /// All chunks of all bodies, in order.
+    pub(crate) fn chunks(&self) -> impl Iterator<Item = Chunk> {
+        let mut checksums = self.checksums.iter();
+        let mut offset = self.len() as u64;
         self.lengths.iter().flat_map(move |&len| {
-            let mut pieces = Vec::new();
+            let mut chunks = Vec::new();
             let mut left = len;
             while left > 0 {
-                let Some(&sum) = sums.next() else { break };
-                let len = usize::try_from(left).map_or(PIECE, |left| left.min(PIECE));
-                pieces.push(Piece { at, len, sum });
-                at = at.saturating_add(len as u64);
+                let Some(&checksum) = checksums.next() else { break };
+                let len = usize::try_from(left).map_or(CHUNK_SIZE, |left| left.min(CHUNK_SIZE));
+                chunks.push(Chunk { offset, len, checksum });
+                offset = offset.saturating_add(len as u64);
                 left -= len as u64;
             }
-            pieces
+            chunks
         })
     }
 }
 
-/// The checksum of each [`PIECE`] of a body that comes in parts.
-fn sum_pieces(body: &[Bytes], sums: Sums, found: &mut Vec<u64>) {
-    if let [whole] = body {
-        return found.extend(whole.chunks(PIECE).map(|piece| sums.of(piece)));
+/// The checksum of each [`CHUNK_SIZE`] of a body that comes in parts.
+fn checksum_chunks(body: &[Bytes], checksums: Checksums, out: &mut Vec<u64>) {
+    if let [single] = body {
+        return out.extend(single.chunks(CHUNK_SIZE).map(|chunk| checksums.compute(chunk)));
     }
-    let (mut sum, mut filled) = (sums.start(), 0);
+    let (mut hasher, mut filled) = (checksums.hasher(), 0);
     for part in body {
         let mut rest = &part[..];
         while !rest.is_empty() {
-            let (now, later) = rest.split_at(rest.len().min(PIECE - filled));
-            sum.update(now);
-            filled += now.len();
+            let (first, later) = rest.split_at(rest.len().min(CHUNK_SIZE - filled));
+            hasher.update(first);
+            filled += first.len();
             rest = later;
-            if filled == PIECE {
-                found.push(sum.digest());
-                (sum, filled) = (sums.start(), 0);
+            if filled == CHUNK_SIZE {
+                out.push(hasher.digest());
+                (hasher, filled) = (checksums.hasher(), 0);
             }
         }
     }
     if filled > 0 {
-        found.push(sum.digest());
+        out.push(hasher.digest());
     }
 }
 
@@ -239,7 +238,7 @@ mod tests {
             let bodies = vec![vec![Bytes::from(vec![0; length])], Vec::new()];
             let mut record = Record { key: vec![b'k'; key].into(), bodies, ..Record::default() };
             record.align();
-            let front = Front::of(&mut record, Sums::new(9));
+            let front = RecordHeader::from_record(&mut record, Checksums::new(9));
             let (after, is_large) = (10_001, length >= 256 << 10);
             let start = front.start(after);
             assert!(start.is_multiple_of(UNIT) && (after..after + 4096).contains(&start));
@@ -249,22 +248,22 @@ mod tests {
 
     #[test]
     fn fronts_are_read_back_at_their_place_alone() {
-        let sums = Sums::new(9);
-        let large = Bytes::from(vec![3; 2 * PIECE + 5]);
+        let sums = Checksums::new(9);
+        let large = Bytes::from(vec![3; 2 * CHUNK_SIZE + 5]);
         let parts = large.chunks(1_000).map(Bytes::copy_from_slice).collect();
         let bodies = vec![vec![large], Vec::new(), parts, vec![Bytes::from_static(b"x")]];
         let meta = b"meta".to_vec();
         let mut record = Record { key: Bytes::from_static(b"key"), stamp: 5, meta, bodies };
-        let front = Front::of(&mut record, sums);
-        assert_eq!(front.sums[..3], front.sums[3..6]);
+        let front = RecordHeader::from_record(&mut record, sums);
+        assert_eq!(front.checksums[..3], front.checksums[3..6]);
         let bytes = Bytes::from(front.encode(sums, 2, 7).unwrap());
         assert_eq!(bytes.len(), front.len());
-        assert_eq!(Front::decode(&bytes, sums, 2, 7).as_ref(), Some(&front));
-        assert_eq!(Front::decode(&bytes, sums, 2, 8), None);
-        assert_eq!(Front::decode(&bytes, sums, 3, 7), None);
-        let pieces: Vec<Piece> = front.pieces().collect();
+        assert_eq!(RecordHeader::decode(&bytes, sums, 2, 7).as_ref(), Some(&front));
+        assert_eq!(RecordHeader::decode(&bytes, sums, 2, 8), None);
+        assert_eq!(RecordHeader::decode(&bytes, sums, 3, 7), None);
+        let pieces: Vec<Chunk> = front.chunks().collect();
         assert_eq!(pieces.len(), 7);
         let last = pieces.last().unwrap();
-        assert_eq!((last.at + last.len as u64).div_ceil(UNIT), front.units());
+        assert_eq!((last.offset + last.len as u64).div_ceil(UNIT), front.units());
     }
 }

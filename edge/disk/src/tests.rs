@@ -18,10 +18,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::content::Content;
-use crate::files::Files;
-use crate::folder::{Folder, Options};
-use crate::kept::{Kept, KeptBody};
+use crate::store::DiskStore;
+use crate::file_system::FileSystem;
+use crate::cache_dir::{CacheDir, Options};
+use crate::stored_record::{StoredRecord, RecordBody};
 use crate::record::Record;
 
 /// Far longer than anything here takes.
@@ -32,29 +32,29 @@ const BOOT: [u8; 16] = [1; 16];
 #[derive(Debug)]
 struct Quick;
 
-impl Files for Quick {
+impl FileSystem for Quick {
     fn sync(&self, _: &File) -> io::Result<()> {
         Ok(())
     }
 
-    fn sync_folder(&self, _: &Path) -> io::Result<()> {
+    fn sync_dir(&self, _: &Path) -> io::Result<()> {
         Ok(())
     }
 }
 
-fn options(folder: &Path) -> Options {
-    let folder = folder.to_owned();
-    Options { folder, capacity: 16 << 20, keep_free: 0, write_rate: 0, readers: 2 }
+fn options(dir: &Path) -> Options {
+    let dir = dir.to_owned();
+    Options { dir, capacity: 16 << 20, keep_free: 0, write_rate: 0, readers: 2 }
 }
 
-/// The content of a folder with all lists read. Time passes only by [`Content::beat`].
-fn open(folder: &Path) -> Content {
+/// The content of a folder with all lists read. Time passes only by [`DiskStore::beat`].
+fn open(folder: &Path) -> DiskStore {
     open_with(&options(folder), BOOT, Arc::new(Quick))
 }
 
-fn open_with(options: &Options, boot_id: [u8; 16], files: Arc<dyn Files>) -> Content {
-    let folder = Folder::open_with(options, "edge", boot_id, files).unwrap();
-    let content = Content::start(&folder, options, None).unwrap();
+fn open_with(options: &Options, boot_id: [u8; 16], files: Arc<dyn FileSystem>) -> DiskStore {
+    let folder = CacheDir::open_with(options, "edge", boot_id, files).unwrap();
+    let content = DiskStore::start(&folder, options, None).unwrap();
     content.flush();
     content
 }
@@ -77,12 +77,12 @@ fn record(key: &str, stamp: u64, lens: &[usize]) -> Record {
     }
 }
 
-fn write(content: &Content, key: &str, lens: &[usize]) {
+fn write(content: &DiskStore, key: &str, lens: &[usize]) {
     assert!(content.write(record(key, 1, lens)));
 }
 
-fn read(content: &Content, key: &str) -> Option<Kept> {
-    content.read_now(key.as_bytes()).or_else(|| {
+fn read(content: &DiskStore, key: &str) -> Option<StoredRecord> {
+    content.try_read_cached(key.as_bytes()).or_else(|| {
         let (send, receive) = channel();
         content.read(key.as_bytes(), move |kept| send.send(kept).unwrap());
         receive.recv_timeout(LONG).unwrap()
@@ -90,10 +90,10 @@ fn read(content: &Content, key: &str) -> Option<Kept> {
 }
 
 /// All bytes of a body; `None` if a part of it cannot be read.
-fn bytes_of(kept: &KeptBody) -> Option<Vec<u8>> {
+fn bytes_of(kept: &RecordBody) -> Option<Vec<u8>> {
     let range = match kept {
-        KeptBody::Memory(bytes) => return Some(bytes.to_vec()),
-        KeptBody::File(range) => range,
+        RecordBody::Memory(bytes) => return Some(bytes.to_vec()),
+        RecordBody::File(range) => range,
     };
     let mut found = Vec::new();
     while (found.len() as u64) < range.len() {
@@ -107,7 +107,7 @@ fn bytes_of(kept: &KeptBody) -> Option<Vec<u8>> {
 }
 
 /// Whether the record of `key` is there and whole; one that is not what was written is a failure.
-fn is_there(content: &Content, key: &str, lens: &[usize]) -> bool {
+fn is_there(content: &DiskStore, key: &str, lens: &[usize]) -> bool {
     let Some(kept) = read(content, key) else { return false };
     assert_eq!(
         (&kept.key[..], &kept.meta[..]),

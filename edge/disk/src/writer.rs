@@ -1,13 +1,13 @@
-//! The thread that writes: records, notes of dropped keys, marks of syncs.
+//! The writer thread: appends records, tombstones and sync markers.
 //!
-//! - `writer/room.rs`: which segments go so that others fit, and what survives them
+//! - `writer/eviction.rs`: which segments are evicted, and which of their records survive
 //!
 //! # Invariants
-//! - After an error nothing is written to the same file again: what became of it is not known. A new
-//!   segment begins after a pause that doubles.
-//! - Time is counted in beats, which come once a second.
+//! - After an error nothing more is written to the same file, because its state is unknown. A new
+//!   segment starts after an exponential backoff.
+//! - Time is counted in ticks of one second.
 
-mod room;
+mod eviction;
 
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
@@ -15,189 +15,189 @@ use std::sync::atomic::Ordering;
 
 use tracing::{debug, info, warn};
 
-use crate::folder::Options;
+use crate::cache_dir::Options;
 use crate::list::Entry;
-use crate::output::Output;
-use crate::queue::{Origin, Queue, Step, Waiting, Written};
-use crate::record::{Front, UNIT};
-use crate::stock::{Stock, add};
+use crate::active_segment::ActiveSegment;
+use crate::queue::{RecordSource, WriteQueue, WriterCommand, QueuedRecord, WrittenRecord};
+use crate::record::{RecordHeader, UNIT};
+use crate::segment_set::{SegmentSet, increment};
 
-/// Beats after which what was written is synced, and bytes after which it is at once.
-const SYNC_AFTER: u64 = 5;
+/// Written data is synced after this many ticks, or immediately after this many bytes.
+const SYNC_INTERVAL: u64 = 5;
 const MAX_UNSYNCED: u64 = 64 << 20;
-/// Beats of the longest pause after an error.
-const MAX_PAUSE: u64 = 64;
-/// Beats in which a few errors do not matter.
-const MINUTE: u64 = 60;
+/// Max ticks to pause after an error.
+const MAX_BACKOFF: u64 = 64;
+/// Ticks after which the error counts of segments are reset.
+const ERROR_WINDOW: u64 = 60;
 
-/// Segments have 256 MiB, or less in a small folder; in a large one more, as each is an open file.
-const SEGMENT: u64 = 256 << 20;
-const MIN_SEGMENT: u64 = 64 << 10;
-/// The places in a segment reach up to 256 GiB.
-const MAX_SEGMENT: u64 = 128 << 30;
+/// The default segment size. A small cache uses less, and a large one more, because each segment is
+/// an open file.
+const SEGMENT_LEN: u64 = 256 << 20;
+const MIN_SEGMENT_LEN: u64 = 64 << 10;
+/// Offsets in a segment can address up to 256 GiB.
+const MAX_SEGMENT_LEN: u64 = 128 << 30;
 
-/// Bytes after which a segment ends.
+/// The size at which a segment is closed.
 fn segment_len(capacity: u64) -> u64 {
-    (capacity / 64).min(SEGMENT).max(capacity / 256).clamp(MIN_SEGMENT, MAX_SEGMENT)
+    (capacity / 64).min(SEGMENT_LEN).max(capacity / 256).clamp(MIN_SEGMENT_LEN, MAX_SEGMENT_LEN)
 }
 
-/// Bytes of the largest record that is kept.
-pub(crate) fn most_record(capacity: u64) -> u64 {
+pub(crate) fn max_record_len(capacity: u64) -> u64 {
     capacity / 16
 }
 
 #[derive(Debug)]
 pub(crate) struct Writer {
-    stock: Arc<Stock>,
-    queue: Arc<Queue>,
+    segments: Arc<SegmentSet>,
+    queue: Arc<WriteQueue>,
     keep_free: u64,
     write_rate: u64,
-    /// The stamp of the record that came last; `MAX`: none yet.
+    /// The stamp of the last queued record; `MAX` if there was none yet.
     newest_stamp: u64,
-    output: Option<Output>,
-    /// Notes of dropped keys that no list has yet.
-    owed: Vec<Entry>,
+    active: Option<ActiveSegment>,
+    /// Entries, mostly tombstones, that are not in a list file yet.
+    unlisted: Vec<Entry>,
     now: u64,
-    synced: u64,
-    /// Nothing is written before this beat.
-    retry: u64,
-    pause: u64,
-    /// Free bytes of the file system when last looked at, less what was written since.
+    synced_at: u64,
+    /// Nothing is written before this tick.
+    retry_at: u64,
+    backoff: u64,
+    /// Free bytes on the file system at the last check, minus the bytes written since.
     free: u64,
     /// Less than `keep_free` is free.
-    is_short: bool,
-    /// When a segment went for others' sake.
-    yielded: Option<u64>,
-    /// All that was written is synced, and nothing follows.
-    has_ended: bool,
+    is_low_on_space: bool,
+    /// The tick at which a segment was last evicted to respect `keep_free`.
+    evicted_at: Option<u64>,
+    /// The writer has synced everything and stopped.
+    ended_cleanly: bool,
 }
 
 impl Writer {
-    pub(crate) fn new(stock: Arc<Stock>, queue: Arc<Queue>, options: &Options) -> Self {
-        stock.folder.begin_writing();
+    pub(crate) fn new(segments: Arc<SegmentSet>, queue: Arc<WriteQueue>, options: &Options) -> Self {
+        segments.dir.begin_writing();
         Self {
-            stock,
+            segments,
             queue,
             keep_free: options.keep_free,
             write_rate: options.write_rate,
             newest_stamp: u64::MAX,
-            output: None,
-            owed: Vec::new(),
+            active: None,
+            unlisted: Vec::new(),
             now: 0,
-            synced: 0,
-            retry: 0,
-            pause: 0,
+            synced_at: 0,
+            retry_at: 0,
+            backoff: 0,
             free: 0,
-            is_short: false,
-            yielded: None,
-            has_ended: false,
+            is_low_on_space: false,
+            evicted_at: None,
+            ended_cleanly: false,
         }
     }
 
-    /// Writes until the queue ends.
+    /// Processes commands until the queue is stopped.
     pub(crate) fn run(mut self) {
         loop {
-            match self.queue.next(self.is_committed()) {
-                Step::Write(waiting) => self.write(waiting),
-                Step::Drop(keys) => self.owed.extend(keys.into_iter().map(Entry::dropped)),
-                Step::Commit => self.commit(),
-                Step::Clear(done) => {
+            match self.queue.next_command(self.is_committed()) {
+                WriterCommand::Write(waiting) => self.write(waiting),
+                WriterCommand::Tombstones(keys) => self.unlisted.extend(keys.into_iter().map(Entry::tombstone)),
+                WriterCommand::Commit => self.commit(),
+                WriterCommand::Clear(done) => {
                     let result = self.clear();
                     if let Some(done) = done {
                         done.send(result).ok();
                     }
                 }
-                Step::Beat(now) => self.beat(now),
-                Step::End => break,
+                WriterCommand::Tick(now) => self.tick(now),
+                WriterCommand::Stop => break,
             }
         }
-        // The last chance for notes of dropped keys, also in a pause.
-        self.retry = self.now;
-        self.close_output();
-        self.has_ended = !self.is_off() && self.owed.is_empty();
+        // Last chance to write tombstones, even during a backoff.
+        self.retry_at = self.now;
+        self.close_segment();
+        self.ended_cleanly = !self.is_paused() && self.unlisted.is_empty();
     }
 
     pub(crate) fn capacity(&self) -> u64 {
-        self.stock.capacity.load(Ordering::Relaxed)
+        self.segments.capacity.load(Ordering::Relaxed)
     }
 
-    /// Nothing is written for a while after an error.
-    const fn is_off(&self) -> bool {
-        self.now < self.retry
+    /// Whether writes are paused after an error.
+    const fn is_paused(&self) -> bool {
+        self.now < self.retry_at
     }
 
     fn is_committed(&self) -> bool {
-        let is_clean = self.output.as_ref().is_none_or(|output| output.fresh.is_empty());
-        is_clean && (self.owed.is_empty() || self.is_off())
+        let is_clean = self.active.as_ref().is_none_or(|active| active.uncommitted.is_empty());
+        is_clean && (self.unlisted.is_empty() || self.is_paused())
     }
 
-    fn write(&mut self, Waiting { hash, ticket, mut record, .. }: Waiting) {
-        let front = Front::of(&mut record, self.stock.folder.sums());
-        self.newest_stamp = front.stamp;
-        let has_room = !self.is_off() && self.make_room(front.units().saturating_mul(UNIT));
-        let bodies = |output: &mut Output| {
-            record.bodies.iter().flatten().try_for_each(|part| output.append(part)).map(|()| true)
+    fn write(&mut self, QueuedRecord { hash, ticket, mut record, .. }: QueuedRecord) {
+        let header = RecordHeader::from_record(&mut record, self.segments.dir.checksums());
+        self.newest_stamp = header.stamp;
+        let has_space = !self.is_paused() && self.reserve_space(header.units().saturating_mul(UNIT));
+        let bodies = |active: &mut ActiveSegment| {
+            record.bodies.iter().flatten().try_for_each(|part| active.append(part)).map(|()| true)
         };
-        if !has_room || !self.put(hash, &front, Origin::Told(ticket), bodies) {
-            add(&self.stock.counts.dropped, 1);
-            self.queue.give_up(hash, ticket);
+        if !has_space || !self.append_record(hash, &header, RecordSource::Queued(ticket), bodies) {
+            increment(&self.segments.counters.dropped, 1);
+            self.queue.cancel_write(hash, ticket);
         }
     }
 
-    /// Writes a record. `bodies` appends them, or returns `false` if it does not have them.
-    fn put(
+    /// Writes a record. `bodies` appends its bodies, or returns `false` if they are unavailable.
+    fn append_record(
         &mut self,
         hash: u64,
-        front: &Front,
-        origin: Origin,
-        bodies: impl FnOnce(&mut Output) -> io::Result<bool>,
+        header: &RecordHeader,
+        source: RecordSource,
+        bodies: impl FnOnce(&mut ActiveSegment) -> io::Result<bool>,
     ) -> bool {
-        let most = segment_len(self.capacity());
-        if self.output.as_ref().is_some_and(|output| output.len() >= most) {
-            self.close_output();
+        let max_len = segment_len(self.capacity());
+        if self.active.as_ref().is_some_and(|active| active.len() >= max_len) {
+            self.close_segment();
         }
-        if self.is_off() {
+        if self.is_paused() {
             return false;
         }
-        let result = self.open_output().and_then(|output| {
-            let entry = output.begin(hash, front)?;
-            let is_whole = bodies(output)?;
-            if is_whole {
-                output.end(entry, origin);
+        let result = self.open_segment().and_then(|active| {
+            let entry = active.begin_record(hash, header)?;
+            let is_complete = bodies(active)?;
+            if is_complete {
+                active.end_record(entry, source);
             }
-            Ok((is_whole, output.is_due()))
+            Ok((is_complete, active.needs_commit()))
         });
-        let (is_whole, is_due) = result.unwrap_or_else(|error| {
-            self.fail(&error);
+        let (is_complete, needs_commit) = result.unwrap_or_else(|error| {
+            self.handle_error(&error);
             (false, false)
         });
-        let len = front.units().saturating_mul(UNIT);
-        add(&self.stock.counts.written, len);
+        let len = header.units().saturating_mul(UNIT);
+        increment(&self.segments.counters.written, len);
         if self.write_rate > 0 {
-            add(&self.stock.counts.spent, len);
+            increment(&self.segments.counters.spent, len);
         }
-        if is_due {
+        if needs_commit {
             self.commit();
         }
-        is_whole
+        is_complete
     }
 
-    fn open_output(&mut self) -> io::Result<&mut Output> {
-        match &mut self.output {
-            Some(output) => Ok(output),
-            none => Ok(none.insert(Output::create(&self.stock)?)),
+    fn open_segment(&mut self) -> io::Result<&mut ActiveSegment> {
+        match &mut self.active {
+            Some(active) => Ok(active),
+            none => Ok(none.insert(ActiveSegment::create(&self.segments)?)),
         }
     }
 
-    /// What was written can be read from now on, in this life and the next.
+    /// Makes the written records readable, in this process and after a restart.
     fn commit(&mut self) {
-        if self.is_committed() || self.is_off() {
+        if self.is_committed() || self.is_paused() {
             return;
         }
         match self.try_commit() {
-            Err(error) => self.fail(&error),
+            Err(error) => self.handle_error(&error),
             Ok(unsynced) => {
-                if !self.is_short && self.stock.counts.trouble().take().is_some() {
+                if !self.is_low_on_space && self.segments.counters.write_error().take().is_some() {
                     info!("writing cached responses to disk again");
                 }
                 if unsynced >= MAX_UNSYNCED {
@@ -207,118 +207,118 @@ impl Writer {
         }
     }
 
-    /// Returns how many bytes are to be synced.
+    /// Returns the number of unsynced bytes.
     fn try_commit(&mut self) -> io::Result<u64> {
-        self.open_output()?.flush()?;
-        let Some(output) = &mut self.output else { return Ok(0) };
-        let number = output.segment.number;
-        let fresh = std::mem::take(&mut output.fresh);
-        if let Some(least) = fresh.iter().map(|written| written.entry.stamp).min() {
-            self.stock.lower_stamp(number, least);
+        self.open_segment()?.flush()?;
+        let Some(active) = &mut self.active else { return Ok(0) };
+        let number = active.segment.number;
+        let uncommitted = std::mem::take(&mut active.uncommitted);
+        if let Some(min) = uncommitted.iter().map(|written| written.entry.stamp).min() {
+            self.segments.lower_stamp(number, min);
         }
-        // Notes come first: what was written after a drop counts.
-        self.owed.extend(self.queue.commit(number, &fresh, &self.stock.index));
-        let noted = output.note(&self.owed, false);
-        if noted.is_ok() {
-            self.owed.clear();
+        // Tombstones go first, so that a record written after a removal stays valid.
+        self.unlisted.extend(self.queue.commit(number, &uncommitted, &self.segments.index));
+        let appended = active.append_entries(&self.unlisted, false);
+        if appended.is_ok() {
+            self.unlisted.clear();
         } else {
             // Older records of the same keys must not come back at the next start.
-            self.owed.iter_mut().for_each(|entry| *entry = Entry::dropped(entry.hash));
+            self.unlisted.iter_mut().for_each(|entry| *entry = Entry::tombstone(entry.hash));
         }
-        noted.map(|()| output.unsynced)
+        appended.map(|()| active.unsynced)
     }
 
     fn sync(&mut self) {
-        self.synced = self.now;
+        self.synced_at = self.now;
         self.commit();
-        let output = self.output.as_mut().filter(|output| output.unsynced > 0);
-        match output.map_or(Ok(()), Output::sync) {
-            Ok(()) => self.pause = 0,
-            Err(error) => self.fail(&error),
+        let active = self.active.as_mut().filter(|active| active.unsynced > 0);
+        match active.map_or(Ok(()), ActiveSegment::sync) {
+            Ok(()) => self.backoff = 0,
+            Err(error) => self.handle_error(&error),
         }
     }
 
-    fn close_output(&mut self) {
+    fn close_segment(&mut self) {
         self.sync();
-        self.output = None;
+        self.active = None;
     }
 
-    /// Leaves the segment as it is, without what was not committed.
-    fn abandon_output(&mut self) {
-        let fresh = self.output.take().map(|output| output.fresh).unwrap_or_default();
-        for Written { entry, origin } in fresh {
-            if let Origin::Told(ticket) = origin {
-                add(&self.stock.counts.dropped, 1);
-                self.queue.give_up(entry.hash, ticket);
+    /// Stops writing to the active segment, and drops its uncommitted records.
+    fn abandon_segment(&mut self) {
+        let uncommitted = self.active.take().map(|active| active.uncommitted).unwrap_or_default();
+        for WrittenRecord { entry, source } in uncommitted {
+            if let RecordSource::Queued(ticket) = source {
+                increment(&self.segments.counters.dropped, 1);
+                self.queue.cancel_write(entry.hash, ticket);
             }
         }
     }
 
-    fn fail(&mut self, error: &io::Error) {
-        self.abandon_output();
+    fn handle_error(&mut self, error: &io::Error) {
+        self.abandon_segment();
         let is_full = matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded);
-        self.pause = if is_full { 1 } else { (self.pause * 2).clamp(1, MAX_PAUSE) };
-        self.retry = self.now + self.pause;
-        let counts = &self.stock.counts;
-        add(&counts.errors, 1);
-        counts.is_off.store(true, Ordering::Relaxed);
-        let is_news = counts.trouble().replace(error.to_string()).is_none();
-        let folder = self.stock.folder.path().display();
-        if is_news {
+        self.backoff = if is_full { 1 } else { (self.backoff * 2).clamp(1, MAX_BACKOFF) };
+        self.retry_at = self.now + self.backoff;
+        let counters = &self.segments.counters;
+        increment(&counters.errors, 1);
+        counters.is_off.store(true, Ordering::Relaxed);
+        let is_first = counters.write_error().replace(error.to_string()).is_none();
+        let folder = self.segments.dir.path().display();
+        if is_first {
             warn!(%error, %folder, "could not write cached responses to disk; retrying later");
         } else {
-            debug!(%error, %folder, seconds = self.pause, "writing to disk still fails");
+            debug!(%error, %folder, seconds = self.backoff, "writing to disk still fails");
         }
         if is_full {
-            self.evict(false);
+            self.evict_oldest(false);
         }
     }
 
     fn clear(&mut self) -> io::Result<()> {
-        self.abandon_output();
-        self.owed.clear();
-        self.stock.discard_all()
+        self.abandon_segment();
+        self.unlisted.clear();
+        self.segments.discard_all()
     }
 
-    fn beat(&mut self, now: u64) {
+    fn tick(&mut self, now: u64) {
         self.now = now;
-        self.free = 0; // others write, too
-        let counts = &self.stock.counts;
-        if !self.is_off() {
-            counts.is_off.store(false, Ordering::Relaxed);
+        self.free = 0; // other processes write, too
+        let counters = &self.segments.counters;
+        if !self.is_paused() {
+            counters.is_off.store(false, Ordering::Relaxed);
         }
-        let spent = counts.spent.load(Ordering::Relaxed).saturating_sub(self.write_rate);
-        counts.spent.store(spent, Ordering::Relaxed);
-        if now >= self.synced + SYNC_AFTER {
+        let spent = counters.spent.load(Ordering::Relaxed).saturating_sub(self.write_rate);
+        counters.spent.store(spent, Ordering::Relaxed);
+        if now >= self.synced_at + SYNC_INTERVAL {
             self.sync();
         }
-        for segment in self.stock.segments() {
-            // Before that, the thread that loads may change the same lists.
+        for segment in self.segments.list() {
+            // Until the index is loaded, the loader thread may change the same lists.
             if segment.is_failing() && self.queue.is_loaded() {
                 warn!(segment = segment.number, "dropped a segment that cannot be read");
                 if self
-                    .output
+                    .active
                     .as_ref()
-                    .is_some_and(|output| output.segment.number == segment.number)
+                    .is_some_and(|active| active.segment.number == segment.number)
                 {
-                    self.abandon_output();
+                    self.abandon_segment();
                 }
-                self.stock.give_up(segment.number);
+                self.segments.discard_corrupt(segment.number);
             }
-            if now.is_multiple_of(MINUTE) {
-                segment.forget_errors();
+            if now.is_multiple_of(ERROR_WINDOW) {
+                segment.reset_errors();
             }
         }
-        self.stock.unlink_gone().ok(); // and again with the next beat
-        self.fit(0);
+        self.segments.unlink_discarded().ok(); // retried at the next tick
+        self.enforce_capacity(0);
     }
 }
 
 impl Drop for Writer {
-    /// Those who wait for it learn that it has ended.
+    /// Releases the callers that wait for the writer.
     fn drop(&mut self) {
         self.queue.close();
-        self.output = None;
-        self.stock.folder.end_writing(self.has_ended);
+        self.active = None;
+        self.segments.dir.end_writing(self.ended_cleanly);
     }
 }

@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::atomic::Ordering;
 
 use meridian_control_wire::edge_status::DiskStatus;
-use meridian_edge_disk::{State, Totals};
+use meridian_edge_disk::{DiskState, DiskStats};
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::ConstCounter;
@@ -23,9 +23,9 @@ pub(crate) fn build_status(disk: &Disk) -> DiskStatus {
         return DiskStatus { state, reason, capacity_bytes, ..DiskStatus::default() };
     };
     let (state, reason) = match stats.state {
-        State::Loading => ("loading".to_owned(), None),
-        State::On => ("on".to_owned(), None),
-        State::Off(error) => off(error),
+        DiskState::Loading => ("loading".to_owned(), None),
+        DiskState::On => ("on".to_owned(), None),
+        DiskState::Off(error) => off(error),
     };
     DiskStatus {
         state,
@@ -64,11 +64,11 @@ pub(crate) fn encode(
 
 fn encode_gauges(
     disk: &Disk,
-    stats: Option<&Totals>,
+    stats: Option<&DiskStats>,
     encoder: &mut DescriptorEncoder<'_>,
 ) -> fmt::Result {
-    let is_on = stats.is_some_and(|stats| !matches!(stats.state, State::Off(_)));
-    let stat = |read: fn(&Totals) -> u64| stats.map_or(0, read);
+    let is_on = stats.is_some_and(|stats| !matches!(stats.state, DiskState::Off(_)));
+    let stat = |read: fn(&DiskStats) -> u64| stats.map_or(0, read);
     let gauges = [
         (
             "edge_disk_on",
@@ -113,10 +113,10 @@ fn encode_gauges(
 
 fn encode_counters(
     disk: &Disk,
-    stats: Option<&Totals>,
+    stats: Option<&DiskStats>,
     encoder: &mut DescriptorEncoder<'_>,
 ) -> fmt::Result {
-    let stat = |read: fn(&Totals) -> u64| stats.map_or(0, read);
+    let stat = |read: fn(&DiskStats) -> u64| stats.map_or(0, read);
     let counters = [
         (
             "edge_disk_recalls",

@@ -9,7 +9,7 @@ use std::time::SystemTime;
 use meridian_config::edge::Edge as EdgeConfig;
 use meridian_config::edge::disk::Disk as Config;
 use meridian_control_node::sys::handover;
-use meridian_edge_disk::{Folder, OpenError, Options, Waiting};
+use meridian_edge_disk::{CacheDir, OpenError, Options, StandbyDir};
 use parking_lot::Mutex;
 use tracing::{info, warn};
 
@@ -20,11 +20,11 @@ pub(super) const UNUSABLE: &str = "the disk cache cannot be used: the edge works
 /// A directory that this process holds.
 #[derive(Debug)]
 pub(crate) struct AcquiredDir {
-    pub(crate) dir: Folder,
+    pub(crate) dir: CacheDir,
     /// Wall-clock time of the previous process's last write.
     pub(super) modified_at: Option<SystemTime>,
     /// A view of the directory from when another process held it.
-    pub(crate) handover: Option<Arc<Waiting>>,
+    pub(crate) handover: Option<Arc<StandbyDir>>,
 }
 
 #[derive(Debug)]
@@ -41,7 +41,7 @@ pub(crate) struct DirManager {
     /// This or another process holds the directory.
     is_in_use: AtomicBool,
     /// Set while another process holds the directory.
-    handover: Mutex<Option<Arc<Waiting>>>,
+    handover: Mutex<Option<Arc<StandbyDir>>>,
 }
 
 impl DirManager {
@@ -70,7 +70,7 @@ impl DirManager {
     pub(super) fn options(&self) -> Options {
         let Config { folder, keep_free, write_rate, readers, .. } = &self.config;
         Options {
-            folder: folder.clone(),
+            dir: folder.clone(),
             capacity: self.capacity(),
             keep_free: keep_free.get(),
             write_rate: write_rate.get(),
@@ -81,7 +81,7 @@ impl DirManager {
     /// Tries to acquire the directory. `None`: it is unavailable for now. Blocks.
     pub(crate) fn try_acquire(&self) -> Option<AcquiredDir> {
         let modified_at = last_modified(&self.config.folder);
-        let opened = Folder::open(&self.options(), &self.owner, self.boot_id);
+        let opened = CacheDir::open(&self.options(), &self.owner, self.boot_id);
         let is_in_use = matches!(opened, Err(OpenError::InUse { .. }));
         self.is_in_use.store(is_in_use || opened.is_ok(), Ordering::Relaxed);
         let is_first_failure = !self.has_failed.swap(opened.is_err(), Ordering::Relaxed);
@@ -106,7 +106,7 @@ impl DirManager {
     /// applied. Blocks.
     pub(crate) fn mark_bypassed(&self) {
         if let Some(handover) = self.handover()
-            && let Err(error) = handover.mark()
+            && let Err(error) = handover.create_marker()
         {
             warn!(%error, "{UNUSABLE}");
             *self.handover.lock() = None;
@@ -117,7 +117,7 @@ impl DirManager {
     fn begin_handover(&self) {
         let mut handover = self.handover.lock();
         if handover.is_none() {
-            match Waiting::begin(&self.options(), &self.owner, self.boot_id) {
+            match StandbyDir::open(&self.options(), &self.owner, self.boot_id) {
                 Ok(started) => *handover = started.map(Arc::new),
                 Err(error) => warn!(%error, "{UNUSABLE}"),
             }
@@ -125,7 +125,7 @@ impl DirManager {
     }
 
     /// The view of the directory that another process holds, if it belongs to this edge.
-    pub(crate) fn handover(&self) -> Option<Arc<Waiting>> {
+    pub(crate) fn handover(&self) -> Option<Arc<StandbyDir>> {
         self.handover.lock().clone()
     }
 
@@ -134,7 +134,7 @@ impl DirManager {
         let AcquiredDir { dir, handover, .. } = acquired;
         *self.handover.lock() = None;
         drop(handover); // the last reference releases the bypass mark
-        dir.forget_passing_over();
+        dir.remove_standby_markers();
     }
 
     /// Whether this or another process holds the directory, so that its content may be used at a

@@ -4,7 +4,7 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
-use meridian_edge_disk::Waiting;
+use meridian_edge_disk::StandbyDir;
 
 /// With more keys than this, the whole disk cache is cleared.
 const MAX_MISSED: usize = 1 << 20;
@@ -13,14 +13,14 @@ const MAX_MISSED: usize = 1 << 20;
 pub(super) struct MissedKeys {
     /// A view of the directory that the other process holds. `None`: none of its content will be
     /// used.
-    handover: Option<Arc<Waiting>>,
+    handover: Option<Arc<StandbyDir>>,
     hashes: HashSet<u64>,
     /// There were more keys than the limit.
     has_overflowed: bool,
 }
 
 impl MissedKeys {
-    pub(super) fn new(handover: Option<Arc<Waiting>>) -> Self {
+    pub(super) fn new(handover: Option<Arc<StandbyDir>>) -> Self {
         Self { handover, ..Self::default() }
     }
 

@@ -42,7 +42,7 @@ impl OpenBodies {
 }
 
 impl RangeHolder for OpenBodies {
-    fn release_gone(&self) {
+    fn release_discarded(&self) {
         self.scan_bodies(&mut self.all.lock());
     }
 }

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
-use meridian_edge_disk::{FileRange, KeptBody};
+use meridian_edge_disk::{FileRange, RecordBody};
 use meridian_edge_rules::coding::Coding;
 use meridian_edge_rules::groups::CACHE_GROUPS;
 use meridian_edge_rules::persisted::PersistedHead;
@@ -179,7 +179,7 @@ pub(super) struct RecordDecoder<'a> {
 /// Decodes the variants of a URL. `None` if this release cannot read the record.
 pub(super) async fn decode(
     meta: &[u8],
-    bodies: Vec<KeptBody>,
+    bodies: Vec<RecordBody>,
     decoder: &RecordDecoder<'_>,
 ) -> Option<Vec<CacheObject>> {
     let (version, meta) = meta.split_first()?;
@@ -203,7 +203,7 @@ impl RecordDecoder<'_> {
         record: &VariantRecord<'_>,
         last_resort: Option<Duration>,
         boot: [u8; 16],
-        bodies: &mut impl Iterator<Item = KeptBody>,
+        bodies: &mut impl Iterator<Item = RecordBody>,
     ) -> Option<CacheObject> {
         let now = self.timestamp.now;
         let elapsed = self.elapsed_since(record.arrived, boot);
@@ -246,7 +246,7 @@ impl RecordDecoder<'_> {
     async fn decode_body(
         &self,
         shape: &BodyLayout,
-        bodies: &mut impl Iterator<Item = KeptBody>,
+        bodies: &mut impl Iterator<Item = RecordBody>,
     ) -> Option<StoredBody> {
         let (length, ranges) = match shape {
             BodyLayout::Whole => return Some(complete_body(bodies.next()?)),
@@ -278,18 +278,18 @@ impl RecordDecoder<'_> {
 }
 
 /// A complete body: a large one stays on disk.
-fn complete_body(body: KeptBody) -> StoredBody {
+fn complete_body(body: RecordBody) -> StoredBody {
     match body {
-        KeptBody::Memory(bytes) => StoredBody::One(bytes),
-        KeptBody::File(file) => StoredBody::Disk(Arc::new(DiskBody::new(file))),
+        RecordBody::Memory(bytes) => StoredBody::One(bytes),
+        RecordBody::File(file) => StoredBody::Disk(Arc::new(DiskBody::new(file))),
     }
 }
 
 /// All bytes of a body.
-async fn load_body(body: KeptBody) -> Option<Vec<Bytes>> {
+async fn load_body(body: RecordBody) -> Option<Vec<Bytes>> {
     let file = match body {
-        KeptBody::Memory(bytes) => return Some(vec![bytes]),
-        KeptBody::File(file) => file,
+        RecordBody::Memory(bytes) => return Some(vec![bytes]),
+        RecordBody::File(file) => file,
     };
     let (mut chunks, mut offset) = (Vec::new(), 0);
     while offset < file.len() {
@@ -362,7 +362,7 @@ pub(super) mod tests {
         let key = CacheKey::from(KEY);
         let reading = Policy::cdn().language;
         let goal = RecordDecoder { key: &key, epochs, stamp: 0, reading, timestamp };
-        let bodies = written.1.iter().map(|chunks| KeptBody::Memory(chunks.concat().into()));
+        let bodies = written.1.iter().map(|chunks| RecordBody::Memory(chunks.concat().into()));
         decode(&written.0, bodies.collect(), &goal).await
     }
 

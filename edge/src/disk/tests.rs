@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use meridian_edge_disk::{Files, Folder, SystemFiles};
+use meridian_edge_disk::{FileSystem, CacheDir, OsFileSystem};
 use meridian_edge_rules::policy::Policy;
 use parking_lot::Condvar;
 
@@ -44,7 +44,7 @@ impl Faulty {
     }
 }
 
-impl Files for Faulty {
+impl FileSystem for Faulty {
     fn read_at(&self, file: &File, into: &mut [u8], at: u64) -> io::Result<usize> {
         let mut guard = self.fault.lock();
         self.changed.wait_while(&mut guard, |fault| *fault == Fault::Hangs);
@@ -53,11 +53,11 @@ impl Files for Faulty {
         if fault == Fault::Reads {
             return Err(io::Error::other("a bad sector"));
         }
-        SystemFiles.read_at(file, into, at)
+        OsFileSystem.read_at(file, into, at)
     }
 
     /// All reads have to ask the disk.
-    fn read_ready(&self, _: &File, _: &mut [u8], _: u64) -> io::Result<usize> {
+    fn read_nowait(&self, _: &File, _: &mut [u8], _: u64) -> io::Result<usize> {
         Err(ErrorKind::WouldBlock.into())
     }
 
@@ -65,7 +65,7 @@ impl Files for Faulty {
         if *self.fault.lock() == Fault::Full {
             return Err(ErrorKind::StorageFull.into());
         }
-        SystemFiles.write_at(file, bytes, at)
+        OsFileSystem.write_at(file, bytes, at)
     }
 }
 
@@ -73,8 +73,8 @@ fn start(dir: &Path) -> (Arc<Faulty>, Arc<Disk>) {
     let config: EdgeConfig = toml::from_str(&format!("{CONFIG}folder = {dir:?}\n")).unwrap();
     let place = DirManager::from_config(&config).unwrap();
     let files = Arc::new(Faulty { fault: Mutex::new(Fault::None), changed: Condvar::new() });
-    let faulty: Arc<dyn Files> = Arc::<Faulty>::clone(&files);
-    let dir = Folder::open_with(&place.options(), "e", place.boot_id, faulty).unwrap();
+    let faulty: Arc<dyn FileSystem> = Arc::<Faulty>::clone(&files);
+    let dir = CacheDir::open_with(&place.options(), "e", place.boot_id, faulty).unwrap();
     let clock: SharedClock = Arc::new(SystemClock);
     let epochs = Epochs::new(EpochLimits { selectors: 100, shards: 1 }, 1);
     let taken = AcquiredDir { dir, modified_at: None, handover: None };

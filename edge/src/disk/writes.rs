@@ -72,7 +72,7 @@ impl Disk {
     pub(crate) fn maintain_writes(&self, store: &Store) {
         let content = self.content.load();
         let Some(content) = &*content else { return };
-        self.admission.set_url_count(content.totals().objects, self.capacity());
+        self.admission.set_url_count(content.stats().objects, self.capacity());
         if self.queued_bytes() == 0 {
             self.is_stalled.store(false, Ordering::Relaxed);
         }
@@ -93,7 +93,7 @@ impl LowerTier<CacheObject> for Disk {
     }
 
     fn admits(&self, stored: &CacheObject) -> bool {
-        let has_spare_room = || self.content.load().as_ref().is_some_and(|it| it.has_spare_room());
+        let has_spare_room = || self.content.load().as_ref().is_some_and(|it| it.has_spare_capacity());
         let admits_any = self.dir.config.min_uses.is_none()
             && stored.head().status.as_u16() < 400
             && self.admission.has_index_capacity()
@@ -109,7 +109,7 @@ impl LowerTier<CacheObject> for Disk {
         let Some(key) = variants.first().map(CacheObject::key) else { return };
         let Some(content) = self.content_for(key) else { return };
         let all = |min: CopyState| variants.iter().all(|stored| stored.copy_state() >= min);
-        if all(CopyState::Current) && (content.has(key.as_bytes()) || self.write_queue.contains(key)) {
+        if all(CopyState::Current) && (content.contains(key.as_bytes()) || self.write_queue.contains(key)) {
             content.touch(key.as_bytes());
             return;
         }

@@ -180,7 +180,7 @@ impl DiskSendfile {
         if self.offset == self.verified {
             self.verified = self.file.len().min(self.offset + CHECK_WINDOW);
             let (sender, receiver) = oneshot::channel();
-            self.file.checked(self.offset..self.verified, move |checked| drop(sender.send(checked)));
+            self.file.prefetch(self.offset..self.verified, move |checked| drop(sender.send(checked)));
             self.verifying = Some(receiver);
         }
         if let Some(verifying) = &mut self.verifying {

@@ -22,7 +22,7 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 use meridian_control_tls::site_tls::{PREFIX as SECRETS, TICKETS};
 use meridian_control_wire::DiskHistory;
 use meridian_control_wire::cursor::Cursor;
-use meridian_edge_disk::{Folder, Journal, JournalError, Past, Source, Waiting};
+use meridian_edge_disk::{CacheDir, Journal, JournalError, JournalContents, JournalSource, StandbyDir};
 use meridian_edge_rules::time::Now;
 use parking_lot::Mutex;
 use serde_json::Value;
@@ -117,7 +117,7 @@ struct SnapshotSource {
     validity: Arc<DiskValidity>,
 }
 
-impl Source for SnapshotSource {
+impl JournalSource for SnapshotSource {
     fn snapshot(&self) -> Option<Vec<Vec<u8>>> {
         // Read first: the purges up to its position are then in the table.
         let meta = self.meta.lock().clone();
@@ -125,16 +125,16 @@ impl Source for SnapshotSource {
         Some(JournalState { seed: epochs.seed(), epochs: epochs.snapshot(), meta }.into_records())
     }
 
-    fn changed(&self, is_writable: bool) {
+    fn on_status_change(&self, is_writable: bool) {
         self.validity.set_off(!is_writable);
     }
 }
 
 /// Parses the journal read at startup. With a control plane, a lost tail is acceptable: the control
 /// plane resends its purges, and detects missing local ones.
-fn load_state(past: Result<Past, JournalError>, has_control: bool) -> Result<Option<JournalState>, String> {
+fn load_state(past: Result<JournalContents, JournalError>, has_control: bool) -> Result<Option<JournalState>, String> {
     let past = past.map_err(|error| error.to_string())?;
-    if let Some(at) = past.ended_at {
+    if let Some(at) = past.truncated_at {
         if !has_control {
             return Err(format!("the journal is damaged after {at} bytes"));
         }
@@ -147,9 +147,9 @@ fn load_state(past: Result<Past, JournalError>, has_control: bool) -> Result<Opt
 }
 
 /// Loads the journal, and fails if another process has applied purges without recording them.
-fn load_complete_state(dir: &Folder, has_control: bool) -> Result<Option<JournalState>, String> {
+fn load_complete_state(dir: &CacheDir, has_control: bool) -> Result<Option<JournalState>, String> {
     let state = load_state(Journal::read(dir), has_control)?;
-    if state.is_some() && dir.was_passed_over() {
+    if state.is_some() && dir.has_standby_marker() {
         return Err("another process of this edge has run without the disk".to_owned());
     }
     Ok(state)
@@ -188,12 +188,12 @@ impl PurgeJournal {
     /// readable, this process continues from there, and may use the disk later: see
     /// [`Self::take_over`]. `sync_timeout` as for [`Self::open`].
     pub(crate) fn for_handover(
-        handover: Option<&Waiting>,
+        handover: Option<&StandbyDir>,
         limits: EpochLimits,
         sync_timeout: Option<Duration>,
         start: &Timestamp,
     ) -> Self {
-        let state = handover.map_or(Ok(None), |handover| load_state(handover.past(), sync_timeout.is_some()));
+        let state = handover.map_or(Ok(None), |handover| load_state(handover.read_journal(), sync_timeout.is_some()));
         match state {
             Ok(Some(JournalState { seed, epochs, meta })) => {
                 let epochs = Epochs::restore(limits, seed, epochs);
@@ -238,7 +238,7 @@ impl PurgeJournal {
     /// request for an old response waits for missed purges; `None`: there is no control plane.
     /// Blocks.
     pub(crate) fn open(
-        dir: &Folder,
+        dir: &CacheDir,
         limits: EpochLimits,
         sync_timeout: Option<Duration>,
         start: &Timestamp,
@@ -258,10 +258,10 @@ impl PurgeJournal {
             }
             None => (Epochs::restore(limits, dir.seed(), purge_all_epochs(start)), JournalMeta::default()),
         };
-        let previous = PreviousState { epochs, meta, has_history, is_same_boot: dir.same_boot() };
+        let previous = PreviousState { epochs, meta, has_history, is_same_boot: dir.is_same_boot() };
         let journal = Self::from_previous(previous, sync_timeout, start);
         journal.start_log(dir);
-        dir.forget_passing_over();
+        dir.remove_standby_markers();
         journal
     }
 
@@ -274,12 +274,12 @@ impl PurgeJournal {
     /// discards the content.
     pub(crate) fn take_over(
         &self,
-        dir: &Folder,
-        handover: Option<&Waiting>,
+        dir: &CacheDir,
+        handover: Option<&StandbyDir>,
         open_content: impl FnOnce(bool) -> bool,
     ) -> bool {
         let last = load_state(Journal::read(dir), true).ok().flatten();
-        let keep_content = handover.is_some_and(|handover| handover.is_followed_by(dir))
+        let keep_content = handover.is_some_and(|handover| handover.is_clean_handover(dir))
             && last.as_ref().is_some_and(|last| self.merge_previous(last));
         if !keep_content && !Journal::remove(dir) || !open_content(keep_content) {
             return false;
@@ -305,11 +305,11 @@ impl PurgeJournal {
             && self.epochs.merge_previous(&last.epochs)
     }
 
-    fn start_log(&self, dir: &Folder) {
+    fn start_log(&self, dir: &CacheDir) {
         let local_settled = Arc::new(AtomicU64::new(self.meta.lock().local_purges));
         let (epochs, validity) = (Arc::downgrade(&self.epochs), Arc::clone(&self.validity));
         let source = SnapshotSource { epochs, meta: Arc::clone(&self.meta), validity };
-        let last = Journal::last(dir); // before taking the locks, on which serving threads may wait
+        let last = Journal::last_number(dir); // before taking the locks, on which serving threads may wait
         let change_lock = self.change_lock.lock();
         let start = |last| Journal::start(dir, last, source);
         self.epochs.attach_log(|| match last.and_then(start) {
@@ -331,7 +331,7 @@ impl PurgeJournal {
         });
         drop(change_lock); // purges do not wait for the disk
         if let Some(log) = self.log.get() {
-            log.journal.wait();
+            log.journal.wait_for_snapshot();
         } else if !Journal::remove(dir) {
             warn!("could not remove the journal: do not start this edge with this folder again");
         }
@@ -474,7 +474,7 @@ impl PurgeJournal {
         }
         let (sender, receiver) = oneshot::channel();
         let (settled, is_stalled) = (Arc::clone(&log.local_settled), Arc::clone(&log.is_stalled));
-        log.journal.synced(move |synced| {
+        log.journal.on_synced(move |synced| {
             // Also after a failed write, so that the control plane can detect that the disk lacks
             // this purge.
             settled.fetch_max(number, Ordering::Relaxed);
@@ -486,7 +486,7 @@ impl PurgeJournal {
             log.is_stalled.store(true, Ordering::Relaxed);
             // The sync may have finished just now, so let the next one clear the flag.
             let is_stalled = Arc::clone(&log.is_stalled);
-            log.journal.synced(move |_synced| is_stalled.store(false, Ordering::Relaxed));
+            log.journal.on_synced(move |_synced| is_stalled.store(false, Ordering::Relaxed));
             warn!(
                 "the disk does not respond: a restart now may bring back responses that an unsafe \
                  method invalidated"

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use meridian_control_node::traces;
 use meridian_control_wire::edge_status::MemoryPressure;
 use meridian_control_wire::node_problem::{NodeProblem, Problems, summarize};
-use meridian_edge_disk::State;
+use meridian_edge_disk::DiskState;
 
 use crate::downstream::error_window::ErrorCounts;
 use crate::downstream::problem_tracker::{ProblemHistory, SiteWindows};
@@ -214,8 +214,8 @@ fn check_memory(edge: &Edge, problems: &mut Problems) {
 fn check_disk(edge: &Edge, problems: &mut Problems) {
     let reason = match edge.disk.as_ref().map(|disk| disk.totals().map(|totals| totals.state)) {
         Some(None) => "its folder is in use, or cannot be opened".to_owned(),
-        Some(Some(State::Off(reason))) => reason,
-        Some(Some(State::Loading | State::On)) | None => return,
+        Some(Some(DiskState::Off(reason))) => reason,
+        Some(Some(DiskState::Loading | DiskState::On)) | None => return,
     };
     problems.add("disk_off", "", format_args!("the disk cache is off: {reason}"));
 }

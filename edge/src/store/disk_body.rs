@@ -71,7 +71,7 @@ impl DiskBody {
 
     /// Whether the file was evicted or released. The response may be elsewhere on the disk by now.
     pub(crate) fn is_unavailable(&self) -> bool {
-        self.file.load().as_ref().is_none_or(|file| file.is_gone())
+        self.file.load().as_ref().is_none_or(|file| file.is_discarded())
     }
 
     /// Whether these bytes are verified and in the page cache.
@@ -85,7 +85,7 @@ impl DiskBody {
     /// the clock.
     pub(crate) fn can_sendfile(&self, now: u64) -> bool {
         let file = self.file.load();
-        if !file.as_ref().is_some_and(|file| file.was_whole()) {
+        if !file.as_ref().is_some_and(|file| file.is_verified()) {
             return false;
         }
         if now < self.resident_until.load(Ordering::Relaxed) {
@@ -102,7 +102,7 @@ impl DiskBody {
     pub(crate) async fn prefetch(&self, part: Range<u64>, limit: Duration) -> bool {
         let Some(file) = self.file() else { return false };
         let (sender, receiver) = oneshot::channel();
-        file.checked(part, move |checked| drop(sender.send(checked)));
+        file.prefetch(part, move |checked| drop(sender.send(checked)));
         matches!(timeout(limit, receiver).await, Ok(Ok(Ok(()))))
     }
 

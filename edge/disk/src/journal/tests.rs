@@ -9,8 +9,8 @@ use std::sync::{Arc, Mutex};
 use tempfile::TempDir;
 
 use super::*;
-use crate::files::{Files, SystemFiles};
-use crate::folder::Options;
+use crate::file_system::{FileSystem, OsFileSystem};
+use crate::cache_dir::Options;
 use crate::format::VERSION;
 
 const BOOT: [u8; 16] = [1; 16];
@@ -20,44 +20,44 @@ const OTHER_BOOT: [u8; 16] = [2; 16];
 #[derive(Debug, Default)]
 struct Stubborn(AtomicBool, AtomicUsize, AtomicBool);
 
-impl Files for Stubborn {
+impl FileSystem for Stubborn {
     fn write_at(&self, file: &File, bytes: &[u8], at: u64) -> io::Result<()> {
         if self.0.load(Ordering::Relaxed) {
             self.1.fetch_add(1, Ordering::Relaxed);
             return Err(io::Error::from_raw_os_error(5));
         }
-        SystemFiles.write_at(file, bytes, at)
+        OsFileSystem.write_at(file, bytes, at)
     }
 
-    fn sync_folder(&self, folder: &Path) -> io::Result<()> {
+    fn sync_dir(&self, folder: &Path) -> io::Result<()> {
         if self.2.load(Ordering::Relaxed) {
             return Err(io::Error::from_raw_os_error(5));
         }
-        SystemFiles.sync_folder(folder)
+        OsFileSystem.sync_dir(folder)
     }
 }
 
-fn open_with(folder: &Path, boot: [u8; 16], files: Arc<dyn Files>) -> Folder {
-    let folder = folder.to_owned();
-    let options = Options { folder, capacity: 1 << 30, keep_free: 0, write_rate: 0, readers: 1 };
-    Folder::open_with(&options, "e", boot, files).unwrap()
+fn open_with(dir: &Path, boot: [u8; 16], files: Arc<dyn FileSystem>) -> CacheDir {
+    let dir = dir.to_owned();
+    let options = Options { dir, capacity: 1 << 30, keep_free: 0, write_rate: 0, readers: 1 };
+    CacheDir::open_with(&options, "e", boot, files).unwrap()
 }
 
-fn open(folder: &TempDir, boot: [u8; 16]) -> Folder {
-    open_with(folder.path(), boot, Arc::new(SystemFiles))
+fn open(folder: &TempDir, boot: [u8; 16]) -> CacheDir {
+    open_with(folder.path(), boot, Arc::new(OsFileSystem))
 }
 
 /// All records so far, whether the journal is refused, and the number of snapshots.
 #[derive(Clone, Default)]
 struct Told(Arc<Mutex<Vec<Vec<u8>>>>, Arc<AtomicBool>, Arc<AtomicUsize>);
 
-impl Source for Told {
+impl JournalSource for Told {
     fn snapshot(&self) -> Option<Vec<Vec<u8>>> {
         self.2.fetch_add(1, Ordering::Relaxed);
         Some(self.0.lock().unwrap().clone())
     }
 
-    fn changed(&self, works: bool) {
+    fn on_status_change(&self, works: bool) {
         self.1.store(!works, Ordering::Relaxed);
     }
 }
@@ -75,7 +75,7 @@ impl Told {
 
 fn sync(journal: &Journal) -> Result<(), JournalError> {
     let (tell, told) = channel();
-    journal.synced(move |synced| tell.send(synced).unwrap());
+    journal.on_synced(move |synced| tell.send(synced).unwrap());
     told.recv().unwrap()
 }
 
@@ -84,7 +84,7 @@ fn file_of_three(folder: &TempDir) -> (Vec<Vec<u8>>, PathBuf) {
     let told = Told::default();
     for process in 0..3_u8 {
         let folder = open(folder, BOOT);
-        assert_eq!(Journal::read(&folder).unwrap(), Past { records: told.all(), ended_at: None });
+        assert_eq!(Journal::read(&folder).unwrap(), JournalContents { records: told.all(), truncated_at: None });
         let journal = Journal::begin(&folder, told.clone()).unwrap();
         for n in 0..4_u8 {
             told.add(&journal, &vec![process; usize::from(n) * 7]);
@@ -100,15 +100,15 @@ fn each_process_finds_what_the_last_one_added() {
     let (records, file) = file_of_three(&folder);
     assert!(file.exists() && !folder.path().join("2.journal").exists());
     let folder = open(&folder, BOOT);
-    assert!(folder.closed_well());
+    assert!(folder.closed_cleanly());
     assert_eq!(Journal::read(&folder).unwrap().records, records);
 }
 
 /// The file of three processes, its records, and the sums of its folder.
-fn whole_file() -> (Vec<u8>, Vec<Vec<u8>>, Sums) {
+fn whole_file() -> (Vec<u8>, Vec<Vec<u8>>, Checksums) {
     let folder = tempfile::tempdir().unwrap();
     let (records, file) = file_of_three(&folder);
-    (fs::read(&file).unwrap(), records, open(&folder, BOOT).sums())
+    (fs::read(&file).unwrap(), records, open(&folder, BOOT).checksums())
 }
 
 #[test]
@@ -117,7 +117,7 @@ fn a_cut_journal_ends_earlier_or_is_an_error() {
     for len in 0..whole.len() {
         // Cut by a killed process, or by a power failure.
         for is_same_boot in [true, false] {
-            if let Ok(past) = past(&whole[..len], sums, is_same_boot) {
+            if let Ok(past) = decode_contents(&whole[..len], sums, is_same_boot) {
                 assert_eq!(past.records, records[..past.records.len()]);
                 assert!(past.records.len() >= 8, "the snapshot is whole");
                 found += 1;
@@ -130,12 +130,12 @@ fn a_cut_journal_ends_earlier_or_is_an_error() {
 #[test]
 fn a_changed_byte_never_changes_a_record() {
     let (whole, records, sums) = whole_file();
-    for at in HEAD..whole.len() {
+    for at in HEADER_LEN..whole.len() {
         let mut bytes = whole.clone();
         bytes[at] ^= 1 << (at % 8);
-        if let Ok(past) = past(&bytes, sums, false) {
+        if let Ok(past) = decode_contents(&bytes, sums, false) {
             assert_eq!(past.records, records[..past.records.len()]);
-            assert!(past.records.len() >= 8 && past.ended_at.is_some());
+            assert!(past.records.len() >= 8 && past.truncated_at.is_some());
         }
     }
 }
@@ -173,14 +173,14 @@ fn a_long_journal_begins_anew() {
 fn no_start_relies_on_a_journal_that_the_disk_refused() {
     let folder = tempfile::tempdir().unwrap();
     let (told, disk) = (Told::default(), Arc::new(Stubborn::default()));
-    let opened = open_with(folder.path(), BOOT, Arc::clone(&disk) as Arc<dyn Files>);
+    let opened = open_with(folder.path(), BOOT, Arc::clone(&disk) as Arc<dyn FileSystem>);
     let journal = Journal::begin(&opened, told.clone()).unwrap();
     told.add(&journal, b"a");
     sync(&journal).unwrap();
     disk.0.store(true, Ordering::Relaxed);
     told.add(&journal, b"b");
     assert!(matches!(sync(&journal), Err(JournalError::Off)));
-    assert_eq!(numbers(&opened).unwrap(), [0; 0]);
+    assert_eq!(list_numbers(&opened).unwrap(), [0; 0]);
     told.add(&journal, b"c");
     assert!(sync(&journal).is_err());
     while disk.1.load(Ordering::Relaxed) < 4 {
@@ -206,7 +206,7 @@ fn no_start_relies_on_a_journal_that_the_disk_refused() {
 fn no_start_relies_on_a_journal_that_only_half_began() {
     let folder = tempfile::tempdir().unwrap();
     let (told, disk) = (Told::default(), Arc::new(Stubborn::default()));
-    let opened = open_with(folder.path(), BOOT, Arc::clone(&disk) as Arc<dyn Files>);
+    let opened = open_with(folder.path(), BOOT, Arc::clone(&disk) as Arc<dyn FileSystem>);
     disk.2.store(true, Ordering::Relaxed);
     let _journal = Journal::begin(&opened, told.clone()).unwrap();
     while told.2.load(Ordering::Relaxed) < 3 {
@@ -217,7 +217,7 @@ fn no_start_relies_on_a_journal_that_only_half_began() {
     while disk.1.load(Ordering::Relaxed) < 2 {
         thread::yield_now();
     }
-    assert_eq!(numbers(&opened).unwrap(), [0; 0]);
+    assert_eq!(list_numbers(&opened).unwrap(), [0; 0]);
 }
 
 #[test]
@@ -230,13 +230,13 @@ fn journals_of_all_versions_open() {
             fs::copy(entry.path(), folder.path().join(entry.file_name())).unwrap();
         }
         let options = Options {
-            folder: folder.path().to_owned(),
+            dir: folder.path().to_owned(),
             capacity: 1 << 30,
             keep_free: 0,
             write_rate: 0,
             readers: 1,
         };
-        let opened = Folder::open(&options, "golden", OTHER_BOOT).unwrap();
+        let opened = CacheDir::open(&options, "golden", OTHER_BOOT).unwrap();
         let file = golden.join("1.journal");
         if !file.exists() {
             let told = Told::default();

@@ -8,8 +8,8 @@ use std::sync::{Arc, OnceLock};
 use proptest::prelude::*;
 
 use super::{BOOT, Quick, bytes_of, is_there, open, open_with, options, read, write};
-use crate::content::Content;
-use crate::folder::Folder;
+use crate::store::DiskStore;
+use crate::cache_dir::CacheDir;
 
 const KEYS: [(&str, &[usize]); 5] =
     [("a", &[40]), ("b", &[0, 500, 3_000]), ("c", &[70_000]), ("d", &[900]), ("e", &[1])];
@@ -91,9 +91,9 @@ fn without_checksums_another_body_is_read() {
         bytes[place + 1_000] ^= 1;
         fs::write(&segment, bytes).unwrap();
         let options = options(folder.path());
-        let opened = Folder::open_with(&options, "edge", BOOT, Arc::new(Quick)).unwrap();
+        let opened = CacheDir::open_with(&options, "edge", BOOT, Arc::new(Quick)).unwrap();
         let opened = if is_blind { opened.blind() } else { opened };
-        let content = Content::start(&opened, &options, None).unwrap();
+        let content = DiskStore::start(&opened, &options, None).unwrap();
         content.flush();
         let found = read(&content, "b").map(|kept| bytes_of(&kept.bodies[2]).unwrap());
         assert_eq!(found.is_some_and(|found| found != body), is_blind);

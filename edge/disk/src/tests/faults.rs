@@ -10,8 +10,8 @@ use std::sync::{Arc, Condvar, Mutex};
 use rustix::io::Errno;
 
 use super::{BOOT, LONG, is_there, open, open_with, options, read, write};
-use crate::content::{Content, State};
-use crate::files::{Files, SystemFiles};
+use crate::store::{DiskStore, DiskState};
+use crate::file_system::{FileSystem, OsFileSystem};
 
 /// A disk with faults that a test switches on and off.
 #[derive(Debug, Default)]
@@ -30,42 +30,42 @@ fn fail(with: &Mutex<Option<Errno>>) -> io::Result<()> {
     with.lock().unwrap().map_or(Ok(()), |errno| Err(errno.into()))
 }
 
-impl Files for Faulty {
+impl FileSystem for Faulty {
     fn write_at(&self, file: &File, bytes: &[u8], at: u64) -> io::Result<()> {
         fail(&self.writes)?;
-        SystemFiles.write_at(file, bytes, at)
+        OsFileSystem.write_at(file, bytes, at)
     }
 
     fn sync(&self, _: &File) -> io::Result<()> {
         fail(&self.syncs)
     }
 
-    fn sync_folder(&self, _: &Path) -> io::Result<()> {
+    fn sync_dir(&self, _: &Path) -> io::Result<()> {
         Ok(())
     }
 
     fn read_at(&self, file: &File, into: &mut [u8], at: u64) -> io::Result<usize> {
         fail(&self.reads)?;
         drop(self.answers.wait_while(self.hangs.lock().unwrap(), |hangs| *hangs).unwrap());
-        SystemFiles.read_at(file, into, at)
+        OsFileSystem.read_at(file, into, at)
     }
 
     /// All reads have to ask the disk.
-    fn read_ready(&self, _: &File, _: &mut [u8], _: u64) -> io::Result<usize> {
+    fn read_nowait(&self, _: &File, _: &mut [u8], _: u64) -> io::Result<usize> {
         Err(Errno::AGAIN.into())
     }
 
-    fn free_room(&self, folder: &Path) -> io::Result<u64> {
+    fn free_space(&self, folder: &Path) -> io::Result<u64> {
         match self.free.load(Ordering::Relaxed) {
-            0 => SystemFiles.free_room(folder),
+            0 => OsFileSystem.free_space(folder),
             free => Ok(free),
         }
     }
 }
 
-fn faulty(folder: &Path) -> (Arc<Faulty>, Content) {
+fn faulty(folder: &Path) -> (Arc<Faulty>, DiskStore) {
     let files = Arc::new(Faulty::default());
-    let content = open_with(&options(folder), BOOT, Arc::clone(&files) as Arc<dyn Files>);
+    let content = open_with(&options(folder), BOOT, Arc::clone(&files) as Arc<dyn FileSystem>);
     (files, content)
 }
 
@@ -82,8 +82,8 @@ fn a_failed_write_costs_its_records_and_writing_goes_on_later() {
         // Refused if the first one has failed already.
         content.write(super::record("replaced", 1, &[200]));
         content.flush();
-        assert!(!content.has(b"lost") && !content.has(b"replaced"));
-        assert!(matches!(content.totals().state, State::Off(_)));
+        assert!(!content.contains(b"lost") && !content.contains(b"replaced"));
+        assert!(matches!(content.stats().state, DiskState::Off(_)));
         assert!(!content.write(super::record("refused", 1, &[1])));
         // On a full disk the oldest segment goes, so that there is room.
         assert_eq!(is_there(&content, "first", &[100]), errno == Errno::IO);
@@ -92,10 +92,10 @@ fn a_failed_write_costs_its_records_and_writing_goes_on_later() {
         write(&content, "later", &[100]);
         content.flush();
         assert!(is_there(&content, "later", &[100]));
-        assert_eq!(content.totals().state, State::On);
+        assert_eq!(content.stats().state, DiskState::On);
         drop(content);
         let content = open(folder.path());
-        assert!(is_there(&content, "later", &[100]) && !content.has(b"replaced"));
+        assert!(is_there(&content, "later", &[100]) && !content.contains(b"replaced"));
         assert_eq!(is_there(&content, "first", &[100]), errno == Errno::IO);
     }
 }
@@ -128,15 +128,15 @@ fn a_failed_read_is_a_miss_and_many_give_up_the_segment() {
     keys.iter().for_each(|key| write(&content, key, &[100]));
     content.flush();
     *files.reads.lock().unwrap() = Some(Errno::IO);
-    assert!(!is_there(&content, &keys[0], &[100]) && !content.has(keys[0].as_bytes()));
+    assert!(!is_there(&content, &keys[0], &[100]) && !content.contains(keys[0].as_bytes()));
     *files.reads.lock().unwrap() = None;
     assert!(is_there(&content, &keys[1], &[100]));
     content.beat();
-    assert_eq!(content.totals().objects, 11);
+    assert_eq!(content.stats().objects, 11);
     *files.reads.lock().unwrap() = Some(Errno::IO);
     assert!(keys[2..9].iter().all(|key| !is_there(&content, key, &[100])));
     content.beat();
-    assert_eq!(content.totals().objects, 0);
+    assert_eq!(content.stats().objects, 0);
     assert!(!folder.path().join("1.segment").exists());
     write(&content, "later", &[100]);
     content.flush();
@@ -173,7 +173,7 @@ fn room_is_left_for_others() {
     let folder = tempfile::tempdir().unwrap();
     let files = Arc::new(Faulty::default());
     let options = crate::Options { keep_free: 1 << 30, ..options(folder.path()) };
-    let content = open_with(&options, BOOT, Arc::clone(&files) as Arc<dyn Files>);
+    let content = open_with(&options, BOOT, Arc::clone(&files) as Arc<dyn FileSystem>);
     files.free.store(2 << 30, Ordering::Relaxed);
     write(&content, "first", &[100]);
     content.flush();
@@ -182,11 +182,11 @@ fn room_is_left_for_others() {
     write(&content, "second", &[100]);
     content.flush();
     // The older one went for the others, which was not enough.
-    assert!(!content.has(b"first") && !content.has(b"second"));
-    assert!(matches!(content.totals().state, State::Off(why) if why.contains("1048576 bytes")));
+    assert!(!content.contains(b"first") && !content.contains(b"second"));
+    assert!(matches!(content.stats().state, DiskState::Off(why) if why.contains("1048576 bytes")));
     files.free.store(2 << 30, Ordering::Relaxed);
     write(&content, "third", &[100]);
     content.flush();
     assert!(read(&content, "third").is_some());
-    assert_eq!(content.totals().state, State::On);
+    assert_eq!(content.stats().state, DiskState::On);
 }

@@ -4,33 +4,33 @@ use std::fs;
 use std::sync::Arc;
 
 use super::{BOOT, is_there, open, options, write};
-use crate::Content;
-use crate::files::SystemFiles;
-use crate::folder::{Folder, OpenError};
+use crate::DiskStore;
+use crate::file_system::OsFileSystem;
+use crate::cache_dir::{CacheDir, OpenError};
 
 #[test]
 fn a_folder_keeps_its_identity_and_knows_how_the_last_process_ended() {
     let folder = tempfile::tempdir().unwrap();
     let options = options(&folder.path().join("a/b"));
-    let first = Folder::open(&options, "edge", BOOT).unwrap();
-    assert!(first.closed_well() && first.same_boot() && first.set_aside().is_none());
+    let first = CacheDir::open(&options, "edge", BOOT).unwrap();
+    assert!(first.closed_cleanly() && first.is_same_boot() && first.aside_path().is_none());
     let (id, seed) = (first.id(), first.seed());
     assert_eq!(first.starts(), 1);
-    assert!(matches!(Folder::open(&options, "edge", BOOT), Err(OpenError::InUse(_))));
+    assert!(matches!(CacheDir::open(&options, "edge", BOOT), Err(OpenError::InUse(_))));
     drop(first);
-    let second = Folder::open(&options, "edge", BOOT).unwrap();
-    assert!(second.closed_well() && second.same_boot());
+    let second = CacheDir::open(&options, "edge", BOOT).unwrap();
+    assert!(second.closed_cleanly() && second.is_same_boot());
     assert_eq!((second.id(), second.seed(), second.starts()), (id, seed, 2));
     // A part that does not end, as if the process was killed.
     second.begin_writing();
     drop(second);
-    let third = Folder::open(&options, "edge", [2; 16]).unwrap();
-    assert!(!third.closed_well() && !third.same_boot() && third.starts() == 3);
-    let other = Folder::open_with(
+    let third = CacheDir::open(&options, "edge", [2; 16]).unwrap();
+    assert!(!third.closed_cleanly() && !third.is_same_boot() && third.starts() == 3);
+    let other = CacheDir::open_with(
         &self::options(&folder.path().join("other")),
         "edge",
         BOOT,
-        Arc::new(SystemFiles),
+        Arc::new(OsFileSystem),
     );
     assert_ne!(other.unwrap().id(), id);
 }
@@ -39,19 +39,19 @@ fn a_folder_keeps_its_identity_and_knows_how_the_last_process_ended() {
 fn a_closed_folder_is_free_while_its_bodies_are_read() {
     let folder = tempfile::tempdir().unwrap();
     let options = options(folder.path());
-    let first = Folder::open(&options, "edge", BOOT).unwrap();
-    let content = Content::open(&first, &options).unwrap();
+    let first = CacheDir::open(&options, "edge", BOOT).unwrap();
+    let content = DiskStore::open(&first, &options).unwrap();
     write(&content, "key", &[100_000]);
     content.flush();
     let kept = super::read(&content, "key").unwrap();
-    assert!(matches!(Folder::open(&options, "edge", BOOT), Err(OpenError::InUse(_))));
+    assert!(matches!(CacheDir::open(&options, "edge", BOOT), Err(OpenError::InUse(_))));
     content.close();
     assert!(
         !content.write(super::record("late", 1, &[1])) && super::read(&content, "key").is_none()
     );
-    let second = Folder::open(&options, "edge", BOOT).unwrap();
-    assert!(second.closed_well());
-    assert!(matches!(Content::open(&first, &options), Err(OpenError::InUse(_))));
+    let second = CacheDir::open(&options, "edge", BOOT).unwrap();
+    assert!(second.closed_cleanly());
+    assert!(matches!(DiskStore::open(&first, &options), Err(OpenError::InUse(_))));
     drop((first, kept, second));
     assert!(is_there(&open(folder.path()), "key", &[100_000]));
 }
@@ -81,9 +81,9 @@ fn folders_of_others_are_set_aside_whole() {
     ];
     for (n, (what, change)) in steps.into_iter().enumerate() {
         change();
-        let opened = Folder::open(&options, "other", BOOT).unwrap();
+        let opened = CacheDir::open(&options, "other", BOOT).unwrap();
         let aside = folder.path().join(format!("aside-{}", n + 1));
-        assert_eq!((opened.set_aside(), opened.starts()), (Some(&*aside), 1), "{what}");
+        assert_eq!((opened.aside_path(), opened.starts()), (Some(&*aside), 1), "{what}");
     }
     assert!(!folder.path().join("1.segment").exists() && folder.path().join("notes.txt").exists());
     assert!(folder.path().join("shopping.list").exists());
@@ -92,6 +92,6 @@ fn folders_of_others_are_set_aside_whole() {
     for n in 5..=8 {
         fs::create_dir(folder.path().join(format!("aside-{n}"))).unwrap();
     }
-    let refused = Folder::open(&options, "edge", BOOT).unwrap_err();
+    let refused = CacheDir::open(&options, "edge", BOOT).unwrap_err();
     assert!(refused.to_string().ends_with("remove those named aside-N"), "{refused}");
 }

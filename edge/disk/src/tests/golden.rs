@@ -8,8 +8,8 @@ use std::path::Path;
 use bytes::Bytes;
 
 use super::{BOOT, bytes_of, options, read, record};
-use crate::content::Content;
-use crate::folder::Folder;
+use crate::store::DiskStore;
+use crate::cache_dir::CacheDir;
 use crate::format::VERSION;
 use crate::record::Record;
 
@@ -31,17 +31,17 @@ fn record_of(key: &str, lens: &[usize]) -> Record {
     Record { bodies, ..record(key, 1, &[]) }
 }
 
-fn is_whole(content: &Content, key: &str, lens: &[usize]) -> bool {
+fn is_whole(content: &DiskStore, key: &str, lens: &[usize]) -> bool {
     let found = read(content, key).unwrap();
     let bodies: Option<Vec<_>> = found.bodies.iter().map(bytes_of).collect();
     let want: Vec<_> = lens.iter().map(|&len| body(key, len)).collect();
     found.stamp == 1 && found.meta == format!("meta of {key}") && bodies == Some(want)
 }
 
-fn content(folder: &Path) -> Content {
-    let opened = Folder::open(&options(folder), "golden", BOOT).unwrap();
-    assert_eq!(opened.set_aside(), None);
-    let content = Content::start(&opened, &options(folder), None).unwrap();
+fn content(folder: &Path) -> DiskStore {
+    let opened = CacheDir::open(&options(folder), "golden", BOOT).unwrap();
+    assert_eq!(opened.aside_path(), None);
+    let content = DiskStore::start(&opened, &options(folder), None).unwrap();
     content.flush();
     content
 }
@@ -71,6 +71,6 @@ fn folders_of_all_versions_open() {
             RECORDS.iter().all(|(key, lens)| is_whole(&content, key, lens)),
             "version {version}"
         );
-        assert!(!content.has(b"dropped"));
+        assert!(!content.contains(b"dropped"));
     }
 }

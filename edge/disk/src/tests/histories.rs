@@ -9,9 +9,9 @@ use rustix::io::Errno;
 use super::faults::Faulty;
 use super::restarts::copy_of;
 use super::{BOOT, body, bytes_of, open, open_with, options, read, record, write};
-use crate::content::Content;
-use crate::files::Files;
-use crate::folder::Options;
+use crate::store::DiskStore;
+use crate::file_system::FileSystem;
+use crate::cache_dir::Options;
 
 #[derive(Debug, Clone)]
 enum Step {
@@ -50,11 +50,11 @@ struct Model {
 }
 
 impl Model {
-    fn check(&self, content: &Content, key: u8) {
+    fn check(&self, content: &DiskStore, key: u8) {
         let last = self.last.get(&key);
         let Some(kept) = read(content, &key.to_string()) else {
             assert!(
-                last.is_none() || !self.is_complete || content.has(key.to_string().as_bytes()),
+                last.is_none() || !self.is_complete || content.contains(key.to_string().as_bytes()),
                 "{key} is lost"
             );
             return;
@@ -64,10 +64,10 @@ impl Model {
         assert!(bytes_of(&kept.bodies[0]) == Some(body(&format!("{key} {version}"), len)));
     }
 
-    fn check_all(&self, content: &Content) {
+    fn check_all(&self, content: &DiskStore) {
         content.flush();
         (0..10).for_each(|key| self.check(content, key));
-        let there = (0..10).filter(|key: &u8| content.has(key.to_string().as_bytes())).count();
+        let there = (0..10).filter(|key: &u8| content.contains(key.to_string().as_bytes())).count();
         assert!(there == self.last.len() || !self.is_complete);
     }
 }
@@ -77,10 +77,10 @@ fn play(steps: Vec<Step>, capacity: u64) {
     let disk = Arc::new(Faulty::default());
     let start = |folder: &tempfile::TempDir| {
         let options = Options { capacity, ..options(folder.path()) };
-        open_with(&options, BOOT, Arc::clone(&disk) as Arc<dyn Files>)
+        open_with(&options, BOOT, Arc::clone(&disk) as Arc<dyn FileSystem>)
     };
     // The longest pause after an error.
-    let mend = |content: &Content| {
+    let mend = |content: &DiskStore| {
         *disk.writes.lock().unwrap() = None;
         (0..64).for_each(|_| content.beat());
     };
@@ -136,8 +136,8 @@ fn a_key_is_known_while_it_goes_from_the_queue_to_the_index() {
         let key = number.to_string();
         write(&content, &key, &[1]);
         let is_committed = (0..MAX_LOOKS).any(|_| {
-            assert!((0..50).all(|_| content.has(key.as_bytes())), "{key} is lost");
-            content.totals().objects > number
+            assert!((0..50).all(|_| content.contains(key.as_bytes())), "{key} is lost");
+            content.stats().objects > number
         });
         assert!(is_committed, "{key} is not written");
     }

@@ -7,15 +7,15 @@ use std::sync::Arc;
 use rustix::io::Errno;
 
 use super::{BOOT, bytes_of, open_with, options, read, write};
-use crate::files::Files;
-use crate::kept::KeptBody;
+use crate::file_system::FileSystem;
+use crate::stored_record::RecordBody;
 
 /// Fails every non-blocking read.
 #[derive(Debug)]
 struct Refusing(Errno);
 
-impl Files for Refusing {
-    fn read_ready(&self, _: &File, _: &mut [u8], _: u64) -> io::Result<usize> {
+impl FileSystem for Refusing {
+    fn read_nowait(&self, _: &File, _: &mut [u8], _: u64) -> io::Result<usize> {
         Err(self.0.into())
     }
 }
@@ -28,7 +28,7 @@ fn without_nowait_a_verified_body_is_ready_for_a_second() {
         write(&content, "large", &[200_000]);
         content.flush();
         let kept = read(&content, "large").unwrap();
-        let KeptBody::File(file) = &kept.bodies[0] else { panic!("it is in memory") };
+        let RecordBody::File(file) = &kept.bodies[0] else { panic!("it is in memory") };
         for _ in 0..2 {
             content.beat();
             assert!(!file.is_ready(&(0..200_000)), "{errno}");

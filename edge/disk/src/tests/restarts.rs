@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 use std::sync::Arc;
 
 use super::{BOOT, Quick, is_there, open, open_with, options, read, record, write};
-use crate::files::Files;
+use crate::file_system::FileSystem;
 
 const LENS: [&[usize]; 5] = [&[10], &[], &[0, 300, 65_536], &[65_537, 5], &[300_000]];
 
@@ -25,12 +25,12 @@ fn records_come_back() {
             &format!("key {n}"),
             lens
         )));
-        assert_eq!(content.totals().objects, 5);
+        assert_eq!(content.stats().objects, 5);
     }
     let content = open(folder.path());
     assert!(LENS.iter().enumerate().all(|(n, lens)| is_there(&content, &format!("key {n}"), lens)));
-    assert_eq!((content.totals().objects, content.totals().errors), (5, 0));
-    assert!(read(&content, "key 5").is_none() && !content.has(b"key 5"));
+    assert_eq!((content.stats().objects, content.stats().errors), (5, 0));
+    assert!(read(&content, "key 5").is_none() && !content.contains(b"key 5"));
 }
 
 #[test]
@@ -46,12 +46,12 @@ fn the_last_word_on_a_key_counts() {
     content.remove(b"removed late");
     content.remove(b"back");
     write(&content, "back", &[8]);
-    assert!(!content.has(b"removed") && !content.has(b"removed late") && content.has(b"back"));
-    let check = |content: &crate::Content| {
+    assert!(!content.contains(b"removed") && !content.contains(b"removed late") && content.contains(b"back"));
+    let check = |content: &crate::DiskStore| {
         content.flush();
         assert!(is_there(content, "replaced", &[7]) && is_there(content, "back", &[8]));
         assert!(read(content, "removed").is_none() && read(content, "removed late").is_none());
-        assert_eq!(content.totals().objects, 2);
+        assert_eq!(content.stats().objects, 2);
     };
     check(&content);
     drop(content);
@@ -63,7 +63,7 @@ fn the_last_word_on_a_key_counts() {
 #[derive(Debug)]
 struct Forgetful;
 
-impl Files for Forgetful {
+impl FileSystem for Forgetful {
     fn write_at(&self, file: &File, bytes: &[u8], at: u64) -> io::Result<()> {
         // A batch of one entry without length.
         if bytes.len() == 48 && bytes.ends_with(&[0; 4]) {
@@ -75,7 +75,7 @@ impl Files for Forgetful {
 
 #[test]
 fn dropped_keys_come_back_if_that_is_not_noted() {
-    let disks: [(Arc<dyn Files>, bool); 2] =
+    let disks: [(Arc<dyn FileSystem>, bool); 2] =
         [(Arc::new(Quick), false), (Arc::new(Forgetful), true)];
     for (files, comes_back) in disks {
         let folder = tempfile::tempdir().unwrap();
@@ -85,9 +85,9 @@ fn dropped_keys_come_back_if_that_is_not_noted() {
         content.flush();
         content.remove(b"key");
         content.flush();
-        assert!(!content.has(b"key"));
+        assert!(!content.contains(b"key"));
         drop(content);
-        assert_eq!(start().has(b"key"), comes_back);
+        assert_eq!(start().contains(b"key"), comes_back);
     }
 }
 
@@ -99,13 +99,13 @@ fn what_was_cleared_is_gone_for_good() {
     content.flush();
     write(&content, "waiting", &[100]);
     content.clear().unwrap();
-    assert!(!content.has(b"old") && !content.has(b"waiting"));
-    assert_eq!((content.oldest_stamp(), content.totals().bytes), (None, 0));
+    assert!(!content.contains(b"old") && !content.contains(b"waiting"));
+    assert_eq!((content.oldest_stamp(), content.stats().bytes), (None, 0));
     write(&content, "new", &[100]);
     drop(content);
     let content = open(folder.path());
     assert!(is_there(&content, "new", &[100]));
-    assert_eq!(content.totals().objects, 1);
+    assert_eq!(content.stats().objects, 1);
 }
 
 #[test]
@@ -130,7 +130,7 @@ fn the_oldest_stamp_is_known_from_queue_to_file() {
 #[derive(Debug)]
 struct Sticky;
 
-impl Files for Sticky {
+impl FileSystem for Sticky {
     fn unlink(&self, path: &Path) -> io::Result<()> {
         let is_kept = path.extension().is_some_and(|kind| kind == "segment");
         if is_kept { Err(io::ErrorKind::PermissionDenied.into()) } else { Quick.unlink(path) }
@@ -148,7 +148,7 @@ fn what_could_not_be_removed_does_not_come_back() {
     assert!(folder.path().join("1.segment").exists());
     for objects in 0..2 {
         let content = open(folder.path());
-        assert_eq!((content.totals().objects, content.has(b"old")), (objects, false));
+        assert_eq!((content.stats().objects, content.contains(b"old")), (objects, false));
         write(&content, "new", &[10]);
     }
 }
@@ -166,7 +166,7 @@ fn older_records_stay_away_when_a_newer_segment_is_given_up() {
     fs::write(folder.path().join("2.segment"), "damaged").unwrap();
     for _ in 0..2 {
         let content = open(folder.path());
-        assert!(!content.has(b"replaced") && !content.has(b"removed"));
+        assert!(!content.contains(b"replaced") && !content.contains(b"removed"));
         assert!(is_there(&content, "kept", &[10]));
     }
 }
@@ -198,9 +198,9 @@ fn a_power_failure_costs_what_was_not_synced() {
         for boot in 2..4 {
             let content = open_with(&options(copy.path()), [boot; 16], Arc::new(Quick));
             // Known before anything was read; what had been replaced is not back.
-            assert!(!content.has(b"lost") && !content.has(b"replaced"));
+            assert!(!content.contains(b"lost") && !content.contains(b"replaced"));
             assert!(is_there(&content, "synced", &[100_000]));
-            assert_eq!(content.totals().objects, 1);
+            assert_eq!(content.stats().objects, 1);
         }
     }
 }

@@ -6,16 +6,16 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
 use super::{BOOT, Quick, body, bytes_of, is_there, open, open_with, options, read, record, write};
-use crate::content::Content;
-use crate::files::{Files, SystemFiles, make_folder};
-use crate::folder::Options;
-use crate::kept::KeptBody;
+use crate::store::DiskStore;
+use crate::file_system::{FileSystem, OsFileSystem, create_dir};
+use crate::cache_dir::Options;
+use crate::stored_record::RecordBody;
 
 /// A record of 100 kB; a segment has three.
 const LENS: [usize; 1] = [100_000];
 
 /// Writes more than fits, after `first`.
-fn overflow(content: &Content) {
+fn overflow(content: &DiskStore) {
     for n in 0..250 {
         write(content, &format!("key {n}"), &LENS);
         if n % 50 == 49 {
@@ -33,15 +33,15 @@ fn the_oldest_go_and_what_was_used_survives() {
     content.flush();
     assert!(is_there(&content, "used", &[20_000]));
     overflow(&content);
-    assert!(content.has(b"used") && !content.has(b"unused") && !content.has(b"key 0"));
+    assert!(content.contains(b"used") && !content.contains(b"unused") && !content.contains(b"key 0"));
     assert!((0..=249).rev().take(130).all(|n| is_there(&content, &format!("key {n}"), &LENS)));
     assert_eq!(content.oldest_stamp(), Some(1));
-    let bytes = content.totals().bytes;
+    let bytes = content.stats().bytes;
     assert!((13 << 20..=16 << 20).contains(&bytes), "{bytes}");
     drop(content);
     let content = open(folder.path());
-    assert!(is_there(&content, "used", &[20_000]) && !content.has(b"unused"));
-    assert!(content.totals().written == 0 && content.totals().bytes <= 16 << 20);
+    assert!(is_there(&content, "used", &[20_000]) && !content.contains(b"unused"));
+    assert!(content.stats().written == 0 && content.stats().bytes <= 16 << 20);
 }
 
 #[test]
@@ -57,9 +57,9 @@ fn what_is_used_does_not_keep_purges_for_good() {
             content.touch(b"used");
         }
         // There is room for 200.
-        assert!(n != 300 || content.has(b"used"));
+        assert!(n != 300 || content.contains(b"used"));
     }
-    assert!(!content.has(b"used") && content.oldest_stamp() > Some(1));
+    assert!(!content.contains(b"used") && content.oldest_stamp() > Some(1));
 }
 
 #[test]
@@ -73,15 +73,15 @@ fn it_can_become_smaller_and_larger() {
         content.flush();
     };
     fill("first");
-    assert!(content.totals().bytes > 8 << 20);
+    assert!(content.stats().bytes > 8 << 20);
     content.resize(4 << 20);
     content.beat();
     content.flush();
-    let bytes = content.totals().bytes;
-    assert!(bytes <= 4 << 20 && content.has(b"first 249"), "{bytes}");
+    let bytes = content.stats().bytes;
+    assert!(bytes <= 4 << 20 && content.contains(b"first 249"), "{bytes}");
     content.resize(16 << 20);
     fill("second");
-    assert!(content.totals().bytes > 8 << 20);
+    assert!(content.stats().bytes > 8 << 20);
 }
 
 #[test]
@@ -90,10 +90,10 @@ fn records_that_are_too_large_or_too_many_are_refused() {
     let content = open(folder.path());
     write(&content, "key", &[10]);
     content.flush();
-    assert!(!content.renew(record("key", 1, &[2 << 20])) && is_there(&content, "key", &[10]));
+    assert!(!content.rewrite(record("key", 1, &[2 << 20])) && is_there(&content, "key", &[10]));
     assert!(!content.write(record("key", 1, &[2 << 20])));
     // It was superseded.
-    assert!(!content.has(b"key") && content.totals().dropped == 2);
+    assert!(!content.contains(b"key") && content.stats().dropped == 2);
     drop(content);
     let options = Options { write_rate: 100, ..options(folder.path()) };
     let content = open_with(&options, BOOT, Arc::new(Quick));
@@ -109,20 +109,20 @@ fn records_that_are_too_large_or_too_many_are_refused() {
 }
 
 /// Reads a large body after its segment has gone, as a slow client does.
-fn reads_right_after_all(folder: &Path, files: Arc<dyn Files>) -> bool {
+fn reads_right_after_all(folder: &Path, files: Arc<dyn FileSystem>) -> bool {
     let content = open_with(&options(folder), BOOT, files);
     write(&content, "slow", &LENS);
     content.flush();
     let kept = read(&content, "slow").unwrap();
-    let KeptBody::File(range) = &kept.bodies[0] else { panic!("a file") };
-    assert!(!range.is_gone() && range.len() == 100_000);
+    let RecordBody::File(range) = &kept.bodies[0] else { panic!("a file") };
+    assert!(!range.is_discarded() && range.len() == 100_000);
     overflow(&content);
     overflow(&content);
-    assert!(range.is_gone());
+    assert!(range.is_discarded());
     // Without a checksum, as `sendfile` does after the first look.
     let mut sent = vec![0; 100_000];
     let file = File::from(range.as_fd().try_clone_to_owned().unwrap());
-    let read = SystemFiles.read_at(&file, &mut sent, range.offset()).unwrap();
+    let read = OsFileSystem.read_at(&file, &mut sent, range.offset()).unwrap();
     let is_right = read == sent.len() && sent == body("slow", 100_000);
     assert_eq!(bytes_of(&kept.bodies[0]).is_some(), is_right);
     is_right
@@ -140,16 +140,16 @@ struct Reusing {
     old: Mutex<Vec<PathBuf>>,
 }
 
-impl Files for Reusing {
+impl FileSystem for Reusing {
     fn unlink(&self, path: &Path) -> io::Result<()> {
         if path.extension().is_some_and(|kind| kind == "segment") {
             let bin = path.with_file_name("bin");
-            make_folder(&bin)?;
+            create_dir(&bin)?;
             let old = bin.join(path.file_name().unwrap());
             self.old.lock().unwrap().push(old.clone());
-            return SystemFiles.rename(path, &old);
+            return OsFileSystem.rename(path, &old);
         }
-        SystemFiles.unlink(path)
+        OsFileSystem.unlink(path)
     }
 
     fn create(&self, path: &Path) -> io::Result<File> {
@@ -158,10 +158,10 @@ impl Files for Reusing {
         match is_segment && !olds.is_empty() {
             true => {
                 let old = olds.remove(0);
-                SystemFiles.rename(&old, path)?;
+                OsFileSystem.rename(&old, path)?;
                 OpenOptions::new().read(true).write(true).open(path)
             }
-            false => SystemFiles.create(path),
+            false => OsFileSystem.create(path),
         }
     }
 }
@@ -179,8 +179,8 @@ fn large_bodies_can_be_checked_and_read_in_parts() {
     write(&content, "key", &[5, 300_000]);
     content.flush();
     let kept = read(&content, "key").unwrap();
-    let KeptBody::File(range) = &kept.bodies[1] else { panic!("a file") };
-    assert!(!range.was_whole(), "only its beginning was read");
+    let RecordBody::File(range) = &kept.bodies[1] else { panic!("a file") };
+    assert!(!range.is_verified(), "only its beginning was read");
     let body = body("key", 300_000);
     let part = |from: u64, to: u64| {
         let (send, receive) = std::sync::mpsc::channel();
@@ -193,11 +193,11 @@ fn large_bodies_can_be_checked_and_read_in_parts() {
         let read = part(from as u64, to as u64).unwrap();
         assert_eq!(read, body[from..to], "{from} to {to}");
     }
-    assert!(range.was_whole());
+    assert!(range.is_verified());
     assert!(part(1, 300_001).is_err() && part(9, 8).is_err());
     for _ in 0..2 {
         let (send, receive) = std::sync::mpsc::channel();
-        range.checked(100_000..200_000, move |checked| send.send(checked).unwrap());
+        range.prefetch(100_000..200_000, move |checked| send.send(checked).unwrap());
         receive.recv_timeout(super::LONG).unwrap().unwrap();
     }
 }

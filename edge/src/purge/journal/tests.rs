@@ -9,7 +9,7 @@ use std::path::Path;
 use std::sync::mpsc::channel;
 use std::time::SystemTime;
 
-use meridian_edge_disk::{Files, Options, SystemFiles};
+use meridian_edge_disk::{FileSystem, Options, OsFileSystem};
 use proptest::prelude::*;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -42,7 +42,7 @@ fn later(moment: Timestamp, seconds: u64) -> Timestamp {
 #[derive(Debug, Default)]
 struct Forgetful(Mutex<HashMap<u64, u64>>, Mutex<()>, AtomicBool);
 
-impl Files for Forgetful {
+impl FileSystem for Forgetful {
     fn sync(&self, file: &File) -> io::Result<()> {
         let _answers = self.1.lock();
         if self.2.load(Ordering::Relaxed) {
@@ -53,19 +53,19 @@ impl Files for Forgetful {
         Ok(())
     }
 
-    fn sync_folder(&self, _folder: &Path) -> io::Result<()> {
+    fn sync_dir(&self, _folder: &Path) -> io::Result<()> {
         Ok(())
     }
 
     fn write_at(&self, file: &File, bytes: &[u8], at: u64) -> io::Result<()> {
-        SystemFiles.write_at(file, bytes, at)
+        OsFileSystem.write_at(file, bytes, at)
     }
 }
 
-fn open(folder: &Path, boot: u8, files: &Arc<Forgetful>) -> Folder {
-    let folder = folder.to_owned();
-    let options = Options { folder, capacity: 1 << 30, keep_free: 0, write_rate: 0, readers: 1 };
-    Folder::open_with(&options, "e", [boot; 16], Arc::clone(files) as _).unwrap()
+fn open(dir: &Path, boot: u8, files: &Arc<Forgetful>) -> CacheDir {
+    let dir = dir.to_owned();
+    let options = Options { dir, capacity: 1 << 30, keep_free: 0, write_rate: 0, readers: 1 };
+    CacheDir::open_with(&options, "e", [boot; 16], Arc::clone(files) as _).unwrap()
 }
 
 fn runtime() -> Runtime {
@@ -220,7 +220,7 @@ impl World {
         let Some(log) = self.journal.log.get() else { return };
         self.files.2.store(true, Ordering::Relaxed);
         let (tell, told) = channel();
-        log.journal.synced(move |_synced| tell.send(()).unwrap());
+        log.journal.on_synced(move |_synced| tell.send(()).unwrap());
         told.recv().unwrap();
         self.files.2.store(false, Ordering::Relaxed);
     }
@@ -403,12 +403,12 @@ fn a_disk_that_becomes_free_later_gets_all_that_is_known() {
 }
 
 /// The folder while another process has it.
-fn wait_for(folder: &TempDir, owner: &str) -> Option<Waiting> {
-    let folder = folder.path().to_owned();
-    let options = Options { folder, capacity: 1 << 30, keep_free: 0, write_rate: 0, readers: 1 };
-    assert!(Folder::open(&options, owner, [0; 16]).is_err());
-    let waiting = Waiting::begin(&options, owner, [0; 16]).unwrap();
-    waiting.iter().for_each(|waiting| waiting.mark().unwrap());
+fn wait_for(dir: &TempDir, owner: &str) -> Option<StandbyDir> {
+    let dir = dir.path().to_owned();
+    let options = Options { dir, capacity: 1 << 30, keep_free: 0, write_rate: 0, readers: 1 };
+    assert!(CacheDir::open(&options, owner, [0; 16]).is_err());
+    let waiting = StandbyDir::open(&options, owner, [0; 16]).unwrap();
+    waiting.iter().for_each(|waiting| waiting.create_marker().unwrap());
     waiting
 }
 
@@ -456,7 +456,7 @@ fn a_disk_is_handed_over_with_the_purges_of_both_processes() {
         old.record_cursor(&cursor(1));
         let stamp = old.epochs.stamp().epoch();
         let (sync, told) = channel();
-        old.log.get().unwrap().journal.synced(move |synced| sync.send(synced.is_ok()).unwrap());
+        old.log.get().unwrap().journal.on_synced(move |synced| sync.send(synced.is_ok()).unwrap());
         assert!(told.recv().unwrap());
 
         let before = wait_for(&folder, "e");
