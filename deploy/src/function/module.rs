@@ -9,9 +9,9 @@ use meridian_config::text::text_in;
 use meridian_config::units::CodeName;
 use meridian_edge::code_parts::{CodeParts, MAX_CODE_SIZE, hash_code, list_parts, split_code};
 use meridian_edge::suggest_bundling;
-use meridian_edge_function::call::{Code, ScriptError};
+use meridian_edge_function::call::{FunctionCode, ScriptError};
 use meridian_edge_function::limits::Limits;
-use meridian_edge_function::pool::{Functions, Options};
+use meridian_edge_function::pool::{FunctionPool, Options};
 use serde_json::json;
 use sha2::{Digest, Sha256};
 
@@ -55,8 +55,8 @@ impl Module {
     }
 
     /// The code for the engine.
-    pub(super) fn code(&self, env: BTreeMap<String, String>) -> Arc<Code> {
-        Arc::new(Code {
+    pub(super) fn code(&self, env: BTreeMap<String, String>) -> Arc<FunctionCode> {
+        Arc::new(FunctionCode {
             site: "test".to_owned(),
             file: self.file.clone(),
             hash: self.hash,
@@ -67,7 +67,7 @@ impl Module {
 
     /// Loads the code here, before any edge has to.
     pub(crate) async fn check(&self) -> Result<(), CommandError> {
-        let functions = Functions::new(Options::new(Limits::default()));
+        let functions = FunctionPool::new(Options::new(Limits::default()));
         let loaded = functions.check(&self.code(BTreeMap::new())).await;
         loaded.map_err(|error| CommandError::Usage(told(&self.file, &error)))
     }
@@ -134,7 +134,7 @@ pub(crate) fn loadable(file: &Path) -> Result<PathBuf, CommandError> {
 
 /// Where code is wrong, and why.
 pub(super) fn told(file: &str, error: &ScriptError) -> String {
-    let at = error.place.as_ref().map(|place| format!(":{}:{}", place.line, place.column));
+    let at = error.position.as_ref().map(|place| format!(":{}:{}", place.line, place.column));
     format!("{file}{}: {}{}", at.unwrap_or_default(), error.message, suggest_bundling(file))
 }
 

@@ -15,10 +15,10 @@ use meridian_edge::standalone::{
     LocalCache, check_options, format_request_cf, is_at_origin, remove_client_headers,
 };
 use meridian_edge_function::call::{
-    CacheCall, Call, CallBody, Failure, FetchOptions, Host, Later, Level, Outcome, Reply,
+    CacheCall, FunctionRequest, FunctionBody, FunctionError, FetchOptions, Host, HostFuture, LogLevel, CallOutcome, FunctionResponse,
 };
 use meridian_edge_function::limits::Limits;
-use meridian_edge_function::pool::{Functions, Options};
+use meridian_edge_function::pool::{FunctionPool, Options};
 use meridian_edge_function::stream::BodyStream;
 use parking_lot::Mutex;
 
@@ -51,8 +51,8 @@ pub(super) fn trial(args: &FunctionTestArgs) -> Result<(), CommandError> {
     });
     runtime(1)?.block_on(async {
         module.check().await?;
-        let functions = Functions::new(Options::new(Limits::default()));
-        let Outcome { result, cost } = functions.call(&code, call, Arc::clone(&around) as _).await;
+        let functions = FunctionPool::new(Options::new(Limits::default()));
+        let CallOutcome { result, cost } = functions.call(&code, call, Arc::clone(&around) as _).await;
         notice(&format!("{:.2} ms of CPU time", cost.cpu.as_secs_f64() * 1e3));
         let reply = result.map_err(|failure| CommandError::Failed(failed(&failure)))?;
         print_reply(reply, &around).await?;
@@ -61,12 +61,12 @@ pub(super) fn trial(args: &FunctionTestArgs) -> Result<(), CommandError> {
     })
 }
 
-fn failed(failure: &Failure) -> String {
-    format!("the function returned no response ({}): {failure}", failure.word())
+fn failed(failure: &FunctionError) -> String {
+    format!("the function returned no response ({}): {failure}", failure.label())
 }
 
 /// The request that the arguments mean.
-fn call(args: &FunctionTestArgs) -> Result<Call, CommandError> {
+fn call(args: &FunctionTestArgs) -> Result<FunctionRequest, CommandError> {
     let url = typed::url(&args.url).map_err(CommandError::Usage)?;
     let url = if url.starts_with('/') { format!("{HERE}{url}") } else { url };
     let parsed: http::Uri =
@@ -85,10 +85,10 @@ fn call(args: &FunctionTestArgs) -> Result<Call, CommandError> {
     let method = Method::from_bytes(method.as_bytes()).map_err(|_invalid| {
         CommandError::Usage(format!("--method {method:?}: is not an HTTP method"))
     })?;
-    let body = args.data.clone().map_or(CallBody::Empty, |data| CallBody::Bytes(data.into()));
+    let body = args.data.clone().map_or(FunctionBody::Empty, |data| FunctionBody::Bytes(data.into()));
     let client = Some(Ipv4Addr::LOCALHOST.into());
     let cf = Some(format_request_cf("LOCAL", http::Version::HTTP_11, None, None));
-    Ok(Call { method, url, headers, body, client, cf, options: FetchOptions::default() })
+    Ok(FunctionRequest { method, url, headers, body, client, cf, options: FetchOptions::default() })
 }
 
 fn parsed_field(field: &str) -> Option<(HeaderName, HeaderValue)> {
@@ -114,22 +114,22 @@ impl Around {
     }
 
     /// Keeps a body, which the function may pass on.
-    fn keep(&self, body: Bytes) -> CallBody {
+    fn keep(&self, body: Bytes) -> FunctionBody {
         if body.is_empty() {
-            return CallBody::Empty;
+            return FunctionBody::Empty;
         }
         let mut bodies = self.bodies.lock();
         let number = u32::try_from(bodies.len()).unwrap_or(u32::MAX);
         bodies.insert(number, body);
-        CallBody::Passed(number)
+        FunctionBody::Handle(number)
     }
 
-    fn open(&self, body: CallBody) -> BodyStream {
+    fn open(&self, body: FunctionBody) -> BodyStream {
         match body {
-            CallBody::Empty => Bytes::new().into(),
-            CallBody::Bytes(bytes) => bytes.into(),
-            CallBody::Passed(number) => self.body(number).unwrap_or_default().into(),
-            CallBody::Stream(stream) => stream,
+            FunctionBody::Empty => Bytes::new().into(),
+            FunctionBody::Bytes(bytes) => bytes.into(),
+            FunctionBody::Handle(number) => self.body(number).unwrap_or_default().into(),
+            FunctionBody::Stream(stream) => stream,
         }
     }
 
@@ -150,7 +150,7 @@ impl Around {
         Ok(None)
     }
 
-    async fn fetched(&self, mut call: Call) -> Result<Reply, String> {
+    async fn fetched(&self, mut call: FunctionRequest) -> Result<FunctionResponse, String> {
         notice(&format!("fetch {} {}", call.method, call.url));
         let url: http::Uri = call.url.parse().map_err(|error| format!("{}: {error}", call.url))?;
         check_options(&call, &print_warning)?;
@@ -158,7 +158,7 @@ impl Around {
         if external.is_some() {
             remove_client_headers(&mut call, &self.client, &print_warning);
         }
-        let Call { method, mut headers, body, .. } = call;
+        let FunctionRequest { method, mut headers, body, .. } = call;
         let target = url.path_and_query().map_or("/", |target| target.as_str());
         let body = self.open(body).read_all(MAX_UPLOAD).await?;
         let (status, mut fields, body) = match external.as_ref().or(self.origin.as_ref()) {
@@ -173,7 +173,7 @@ impl Around {
             }
         };
         fields.remove(http::header::TRANSFER_ENCODING);
-        Ok(Reply { status, headers: fields, body: self.keep(body) })
+        Ok(FunctionResponse { status, headers: fields, body: self.keep(body) })
     }
 }
 
@@ -204,7 +204,7 @@ fn lines(headers: &HeaderMap) -> String {
 }
 
 /// Prints the response as HTTP/1.1 writes it, and its body line by line as it arrives.
-async fn print_reply(reply: Reply, around: &Around) -> Result<(), CommandError> {
+async fn print_reply(reply: FunctionResponse, around: &Around) -> Result<(), CommandError> {
     write_text(&format!("{}\n{}", reply.status, lines(&reply.headers)))?;
     let mut body = around.open(reply.body);
     let mut pending = if body.remaining() == Some(0) { Vec::new() } else { vec![b'\n'] };
@@ -219,13 +219,13 @@ async fn print_reply(reply: Reply, around: &Around) -> Result<(), CommandError> 
 }
 
 impl Host for Around {
-    fn fetch(&self, call: Call) -> Later<'_, Result<Reply, String>> {
+    fn fetch(&self, call: FunctionRequest) -> HostFuture<'_, Result<FunctionResponse, String>> {
         Box::pin(self.fetched(call))
     }
 
-    fn use_cache(&self, call: CacheCall) -> Later<'_, Result<Option<Reply>, String>> {
+    fn use_cache(&self, call: CacheCall) -> HostFuture<'_, Result<Option<FunctionResponse>, String>> {
         let found = self.cache.lock().run(call, &print_warning).map(|reply| match reply.body {
-            CallBody::Bytes(bytes) => Reply { body: self.keep(bytes), ..reply },
+            FunctionBody::Bytes(bytes) => FunctionResponse { body: self.keep(bytes), ..reply },
             _ => reply,
         });
         Box::pin(async { Ok(found) })
@@ -235,11 +235,11 @@ impl Host for Around {
         Ok(self.body(number).ok_or("there is no such body")?.into())
     }
 
-    fn log(&self, level: Level, line: String) {
+    fn log(&self, level: LogLevel, line: String) {
         match level {
-            Level::Info => notice(&line),
-            Level::Debug | Level::Warn | Level::Error => {
-                notice(&format!("{}: {line}", level.word()))
+            LogLevel::Info => notice(&line),
+            LogLevel::Debug | LogLevel::Warn | LogLevel::Error => {
+                notice(&format!("{}: {line}", level.label()))
             }
         }
     }
@@ -253,7 +253,7 @@ mod tests {
     use crate::cli::function::FunctionCommand;
     use crate::cli::{Cli, Command};
 
-    fn called(words: &[&str]) -> Result<Call, CommandError> {
+    fn called(words: &[&str]) -> Result<FunctionRequest, CommandError> {
         let words = ["meridian", "function", "test", "a.js"].iter().chain(words);
         let Command::Function(args) = Cli::try_parse_from(words).unwrap().command else { panic!() };
         let FunctionCommand::Test(args) = &args.command else { panic!() };

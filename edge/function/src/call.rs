@@ -1,4 +1,4 @@
-//! What goes into a function and comes out of it, and what it may ask its host for.
+//! The inputs and outputs of a function, and the host interface that it calls.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -12,12 +12,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::stream::BodyStream;
 
-/// A result that needs time.
-pub type Later<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
+/// A boxed future.
+pub type HostFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// The code of a function.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Code {
+pub struct FunctionCode {
     /// The site that it belongs to. No process serves two sites.
     pub site: String,
     /// Its file name in messages.
@@ -30,7 +30,7 @@ pub struct Code {
     pub source: Arc<str>,
 }
 
-impl fmt::Debug for Code {
+impl fmt::Debug for FunctionCode {
     /// Without `env`, which has secrets.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { site, file, .. } = self;
@@ -38,22 +38,22 @@ impl fmt::Debug for Code {
     }
 }
 
-/// A request: that of a client, or one that a function makes.
+/// A client's request, or a subrequest that a function makes.
 #[derive(Debug)]
-pub struct Call {
+pub struct FunctionRequest {
     /// Its method.
     pub method: Method,
-    /// Its whole URL.
+    /// Its absolute URL.
     pub url: String,
-    /// Its fields.
+    /// Its headers.
     pub headers: HeaderMap,
     /// Its body.
-    pub body: CallBody,
+    pub body: FunctionBody,
     /// The address of the client.
     pub client: Option<IpAddr>,
     /// JSON text: `request.cf` of a client's request, or the `cf` option of a fetch.
     pub cf: Option<String>,
-    /// What a function says of a request that it makes.
+    /// The options of a subrequest.
     pub options: FetchOptions,
 }
 
@@ -71,26 +71,26 @@ pub struct FetchOptions {
 
 /// The body of a request or response.
 #[derive(Debug)]
-pub enum CallBody {
-    /// None.
+pub enum FunctionBody {
+    /// No body.
     Empty,
-    /// All of it.
+    /// A complete body in memory.
     Bytes(Bytes),
-    /// One that the host has under this number: the function passes it on without having seen it.
-    Passed(u32),
-    /// One that the function is still writing. A host passes its own by number.
+    /// The handle of a body that the host holds. The function passes it on without reading it.
+    Handle(u32),
+    /// A body that the function is still writing. A host passes its own bodies by handle.
     Stream(BodyStream),
 }
 
-/// A response: that of a function, or one that it has fetched.
+/// A function's response, or the response to its subrequest.
 #[derive(Debug)]
-pub struct Reply {
+pub struct FunctionResponse {
     /// Its status.
     pub status: StatusCode,
-    /// Its fields.
+    /// Its headers.
     pub headers: HeaderMap,
     /// Its body.
-    pub body: CallBody,
+    pub body: FunctionBody,
 }
 
 /// A call of the Cache API.
@@ -112,60 +112,60 @@ pub enum CacheAction {
     /// Returns the cached response, if any.
     Match,
     /// Caches a response, whose body is empty or in memory.
-    Put(Reply),
+    Put(FunctionResponse),
     /// Returns any response if there was one to delete.
     Delete,
 }
 
-/// What became of a call.
+/// The result of calling a function.
 #[derive(Debug)]
-pub struct Outcome {
+pub struct CallOutcome {
     /// The response of the function.
-    pub result: Result<Reply, Failure>,
-    /// What that took.
-    pub cost: Cost,
+    pub result: Result<FunctionResponse, FunctionError>,
+    /// The resources that the call used.
+    pub cost: CallCost,
 }
 
-/// What a call took, until it was answered.
+/// The resources that a call used until its response.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Cost {
-    /// Processor time.
+pub struct CallCost {
+    /// CPU time.
     pub cpu: Duration,
 }
 
 /// Why a function gave no response.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Failure {
-    /// It threw this, or returned no response.
+pub enum FunctionError {
+    /// It threw this error, or returned no response.
     Threw(String),
-    /// It needed too much time.
-    Stopped(&'static str),
-    /// It needed too much memory.
-    Memory(&'static str),
-    /// It had too much to do, and was not called.
+    /// It exceeded a time limit.
+    TimedOut(&'static str),
+    /// It exceeded the memory limit.
+    OutOfMemory(&'static str),
+    /// It was overloaded, and was not called.
     Shed(&'static str),
     /// Its process ended, or could not start.
-    Lost(&'static str),
+    ProcessLost(&'static str),
 }
 
-impl Failure {
+impl FunctionError {
     /// The kind of failure, in one word.
-    pub const fn word(&self) -> &'static str {
+    pub const fn label(&self) -> &'static str {
         match self {
             Self::Threw(_) => "threw",
-            Self::Stopped(_) => "stopped",
-            Self::Memory(_) => "memory",
+            Self::TimedOut(_) => "stopped",
+            Self::OutOfMemory(_) => "memory",
             Self::Shed(_) => "shed",
-            Self::Lost(_) => "lost",
+            Self::ProcessLost(_) => "lost",
         }
     }
 }
 
-impl fmt::Display for Failure {
+impl fmt::Display for FunctionError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Threw(why) => f.write_str(why),
-            Self::Stopped(why) | Self::Memory(why) | Self::Shed(why) | Self::Lost(why) => {
+            Self::TimedOut(why) | Self::OutOfMemory(why) | Self::Shed(why) | Self::ProcessLost(why) => {
                 f.write_str(why)
             }
         }
@@ -175,33 +175,33 @@ impl fmt::Display for Failure {
 /// Why code cannot be loaded.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ScriptError {
-    /// What is wrong with it.
+    /// The error message.
     pub message: String,
-    /// Where, if that is known.
-    pub place: Option<Place>,
+    /// The position in the code, if known.
+    pub position: Option<SourcePosition>,
 }
 
 impl fmt::Display for ScriptError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if let Some(Place { line, column }) = self.place {
+        if let Some(SourcePosition { line, column }) = self.position {
             write!(f, "{line}:{column}: ")?;
         }
         f.write_str(&self.message)
     }
 }
 
-/// A place in the code, from 1.
+/// A 1-based position in the code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Place {
+pub struct SourcePosition {
     /// The line.
     pub line: u32,
     /// The column.
     pub column: u32,
 }
 
-/// How important a line of the log is.
+/// The severity of a log line.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Level {
+pub enum LogLevel {
     /// `console.debug`
     Debug,
     /// `console.log` and `console.info`
@@ -212,7 +212,7 @@ pub enum Level {
     Error,
 }
 
-impl Level {
+impl LogLevel {
     /// The level that a process sends as this number.
     pub(crate) const fn from_number(number: u8) -> Self {
         match number {
@@ -224,7 +224,7 @@ impl Level {
     }
 
     /// Its name.
-    pub const fn word(self) -> &'static str {
+    pub const fn label(self) -> &'static str {
         match self {
             Self::Debug => "debug",
             Self::Info => "info",
@@ -234,24 +234,24 @@ impl Level {
     }
 }
 
-/// What a function may ask for while it handles a request, and after that: it runs to its end, whether or not its
-/// response is still wanted.
+/// The services that a function can use during and after a request. It runs to completion even if
+/// its response is no longer wanted.
 pub trait Host: Send + Sync {
-    /// Answers a request that the function makes. An error is thrown in the function.
-    fn fetch(&self, call: Call) -> Later<'_, Result<Reply, String>>;
+    /// Performs a subrequest. An error is thrown in the function.
+    fn fetch(&self, request: FunctionRequest) -> HostFuture<'_, Result<FunctionResponse, String>>;
 
     /// Carries out a call of the Cache API. An error is thrown in the function.
-    fn use_cache(&self, call: CacheCall) -> Later<'_, Result<Option<Reply>, String>>;
+    fn use_cache(&self, call: CacheCall) -> HostFuture<'_, Result<Option<FunctionResponse>, String>>;
 
-    /// Opens a body that the host has, without its content codings.
+    /// Opens a body that the host holds, with its content codings decoded.
     ///
     /// # Errors
     /// If it was already used.
-    fn open_body(&self, number: u32) -> Result<BodyStream, String>;
+    fn open_body(&self, handle: u32) -> Result<BodyStream, String>;
 
     /// The function has cloned this body, and may open it or pass it on several times.
-    fn share_body(&self, _number: u32) {}
+    fn share_body(&self, _handle: u32) {}
 
-    /// A line of the function's log.
-    fn log(&self, level: Level, line: String);
+    /// Writes a line to the function's log.
+    fn log(&self, level: LogLevel, line: String);
 }

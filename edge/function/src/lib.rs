@@ -1,24 +1,25 @@
 //! JavaScript functions of sites: `export default { async fetch(request, env, ctx) { ... } }`.
 //!
-//! An edge calls a function through [`pool`]. The code runs in QuickJS, in a process of its own for each function,
-//! without any rights but to talk to the edge: so neither a script nor a memory error that it provokes harms the edge
-//! or another site.
+//! An edge calls a function through [`pool`]. The code runs in QuickJS, in one sandboxed process
+//! per function that can only communicate with the edge. So neither a script nor a memory error
+//! that it provokes can harm the edge or another site.
 //!
-//! - [`call`] what goes in and comes out, and what a function may ask its host for
-//! - [`limits`] how much it may use
+//! - [`call`] inputs, outputs and the host interface
+//! - [`limits`] resource limits
 //! - [`stream`] bodies in chunks
-//! - [`pool`] the side of the edge: processes, turns, time
-//! - [`worker`] the side of the process: the engine, and the web platform as scripts see it
+//! - [`pool`] the edge's side: processes, scheduling, timeouts
+//! - [`worker`] the process's side: the engine and the web platform APIs
 //! - `wire` the messages between both
-//! - [`sys`] what differs between operating systems
+//! - [`sys`] OS-specific code
 //!
 //! # Invariants
-//! - A process serves one function of one site: to end it costs no other site a request.
-//! - Work is done in turns: a batch of tasks to the process, then its answer. A long task is paused after each turn. A
-//!   process that does not answer within a request's CPU limit is killed.
-//! - What a process sends is not trusted.
+//! - A process serves one function of one site, so killing it affects no other site.
+//! - Work is done in turns: the edge sends a batch of tasks, and the process replies. A long task
+//!   is paused after each turn. A process that does not reply within a request's CPU limit is
+//!   killed.
+//! - Messages from a process are untrusted.
 //!
-//! Absent on purpose: HTTP, caching, where code comes from.
+//! This crate does not handle HTTP, caching or the distribution of code.
 
 pub mod call;
 pub mod limits;

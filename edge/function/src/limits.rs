@@ -1,57 +1,57 @@
-//! How much a function may use.
+//! Resource limits of functions.
 
 use std::time::Duration;
 
-/// Limits of each function, at each core.
+/// The limits of each function, per core.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Limits {
     /// How long it runs before it yields to the edge.
     pub turn: Duration,
     /// CPU time for a request, or for each chunk of a stream.
-    pub total: Duration,
-    /// Processor time to load its code.
-    pub start: Duration,
-    /// Time for a request, with all that it waits for.
-    pub time: Duration,
-    /// Memory of its objects, for all its requests at a time.
+    pub cpu: Duration,
+    /// CPU time to load its code.
+    pub load_cpu: Duration,
+    /// Wall-clock time for a request, including waits.
+    pub timeout: Duration,
+    /// Heap size, shared by all its concurrent requests.
     pub memory: usize,
     /// The share of a core that it may use, over a second.
-    pub share: f64,
-    /// Bytes of a body that it reads or writes in one piece. Streams have no limit.
-    pub body: usize,
-    /// Requests that it may make for one request.
-    pub fetches: usize,
-    /// Lines that it may log for a request.
-    pub lines: usize,
-    /// Requests that may wait for it, and as many again that it works on.
-    pub waiting: usize,
-    /// Responses that it streams at a time.
-    pub streams: usize,
-    /// Time between two chunks of such a response.
+    pub cpu_share: f64,
+    /// Max size of a buffered body. Streams have no limit.
+    pub max_body: usize,
+    /// Max subrequests per request.
+    pub max_fetches: usize,
+    /// Max log lines per request.
+    pub max_log_lines: usize,
+    /// Max queued requests, and also max running requests.
+    pub max_waiting: usize,
+    /// Max concurrent streamed responses.
+    pub max_streams: usize,
+    /// Max time between two chunks of a streamed response.
     pub stream_idle: Duration,
-    /// Functions that run at a time. More take turns, at the cost of starting them again.
-    pub functions: usize,
-    /// A function that was not used for as long is ended.
-    pub idle: Duration,
+    /// Max functions running at a time. Further ones replace idle ones, which then have to restart.
+    pub max_running: usize,
+    /// A function is stopped after it has been unused for this long.
+    pub idle_timeout: Duration,
 }
 
 impl Default for Limits {
     fn default() -> Self {
         Self {
             turn: Duration::from_millis(10),
-            total: Duration::from_secs(2),
-            start: Duration::from_secs(5),
-            time: Duration::from_secs(30),
+            cpu: Duration::from_secs(2),
+            load_cpu: Duration::from_secs(5),
+            timeout: Duration::from_secs(30),
             memory: 128 << 20,
-            share: 0.5,
-            body: 1 << 20,
-            fetches: 8,
-            lines: 100,
-            waiting: 256,
-            streams: 1_024,
+            cpu_share: 0.5,
+            max_body: 1 << 20,
+            max_fetches: 8,
+            max_log_lines: 100,
+            max_waiting: 256,
+            max_streams: 1_024,
             stream_idle: Duration::from_secs(300),
-            functions: 16,
-            idle: Duration::from_secs(60),
+            max_running: 16,
+            idle_timeout: Duration::from_secs(60),
         }
     }
 }

@@ -1,17 +1,18 @@
-//! The side of the edge: which process runs a function, and how much of a core it has used.
+//! The edge's side: which process runs a function, and how much CPU it has used.
 //!
-//! - [`driver`] one function with its requests, which it gets as [`order`] · [`process`] its process · [`share`] its
-//!   share of a core
+//! - [`driver`] drives one function, and receives its requests as [`command`] messages
+//! - [`process`] its worker process
+//! - [`cpu_budget`] its CPU budget
 //!
 //! # Invariants
-//! - A request is given to a process once. One that no process has begun may go to another.
-//! - Nothing is started before a function is used.
+//! - A request runs at most once. One that no process has started may be moved to another.
+//! - No process is started before a function is used.
 
 mod driver;
 mod options;
-mod order;
+mod command;
 mod process;
-mod share;
+mod cpu_budget;
 
 pub use crate::pool::options::{Options, Workers};
 
@@ -24,50 +25,50 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use crate::call::{Call, Code, Cost, Failure, Host, Outcome, ScriptError};
+use crate::call::{FunctionRequest, FunctionCode, CallCost, FunctionError, Host, CallOutcome, ScriptError};
 use crate::pool::driver::drive;
-use crate::pool::order::{Answered, Checked, Job, Order, QUEUE_FULL};
-use crate::pool::share::Share;
+use crate::pool::command::{CallResult, CheckResult, Job, DriverCommand, QUEUE_FULL};
+use crate::pool::cpu_budget::CpuBudget;
 
-/// How often code is tried if its process does not start.
-const TRIES: usize = 10;
+/// Max attempts to check code if its process does not start.
+const MAX_START_ATTEMPTS: usize = 10;
 
 /// The functions of one core.
-pub struct Functions {
+pub struct FunctionPool {
     options: Arc<Options>,
     state: Mutex<State>,
 }
 
 #[derive(Default)]
 struct State {
-    running: Vec<Running>,
-    /// By site: a function that is started again has used what it had used.
-    shares: HashMap<String, Arc<Share>>,
-    /// Those that drive processes. They end with this.
+    running: Vec<FunctionHandle>,
+    /// CPU budgets by site, so that restarting a function does not reset its usage.
+    shares: HashMap<String, Arc<CpuBudget>>,
+    /// The driver tasks, which are aborted when the pool is dropped.
     drivers: JoinSet<()>,
 }
 
-/// A function with its process.
+/// A handle to a running function.
 #[derive(Clone)]
-struct Running {
-    code: Arc<Code>,
-    orders: mpsc::Sender<Order>,
-    /// One for each request that is not answered.
+struct FunctionHandle {
+    code: Arc<FunctionCode>,
+    commands: mpsc::Sender<DriverCommand>,
+    /// Each request in flight holds a clone.
     users: Arc<()>,
-    used: Instant,
+    used_at: Instant,
 }
 
-impl Running {
+impl FunctionHandle {
     fn is_idle(&self) -> bool {
         Arc::strong_count(&self.users) == 1
     }
 }
 
-fn failed(failure: Failure) -> Outcome {
-    Outcome { result: Err(failure), cost: Cost::default() }
+fn failed_outcome(failure: FunctionError) -> CallOutcome {
+    CallOutcome { result: Err(failure), cost: CallCost::default() }
 }
 
-impl Functions {
+impl FunctionPool {
     /// Starts no process yet.
     pub fn new(options: Options) -> Self {
         Self { options: Arc::new(options), state: Mutex::default() }
@@ -77,48 +78,49 @@ impl Functions {
         self.state.lock()
     }
 
-    /// Loads code, as before its first request.
+    /// Checks that the code loads, as before its first request.
     ///
     /// # Errors
-    /// What is wrong with it.
-    pub async fn check(&self, code: &Arc<Code>) -> Result<(), ScriptError> {
-        for _ in 0..TRIES {
-            let Some(running) = self.running(code, Instant::now()) else { continue };
+    /// Why it cannot be loaded.
+    pub async fn check(&self, code: &Arc<FunctionCode>) -> Result<(), ScriptError> {
+        for _ in 0..MAX_START_ATTEMPTS {
+            let Some(running) = self.get_or_start(code, Instant::now()) else { continue };
             let (reply, checked) = oneshot::channel();
-            if running.orders.send(Order::Check(reply)).await.is_err() {
-                self.forget(&running);
+            if running.commands.send(DriverCommand::Check(reply)).await.is_err() {
+                self.remove(&running);
                 continue;
             }
-            if let Ok(Checked::Loaded(result)) = checked.await {
+            if let Ok(CheckResult::Loaded(result)) = checked.await {
                 return result;
             }
         }
         let message =
             "it could not be checked: its worker process cannot start on this machine".to_owned();
-        Err(ScriptError { message, place: None })
+        Err(ScriptError { message, position: None })
     }
 
-    /// Lets a function handle a request. It goes on to its end, within its limits, if the result is not waited for.
-    pub async fn call(&self, code: &Arc<Code>, call: Call, host: Arc<dyn Host>) -> Outcome {
-        let (mut call, mut host, queued) = (call, host, Instant::now());
+    /// Runs a function for a request. If this future is dropped, the function still runs to
+    /// completion, within its limits.
+    pub async fn call(&self, code: &Arc<FunctionCode>, call: FunctionRequest, host: Arc<dyn Host>) -> CallOutcome {
+        let (mut call, mut host, queued_at) = (call, host, Instant::now());
         loop {
-            let Some(running) = self.running(code, queued) else {
+            let Some(running) = self.get_or_start(code, queued_at) else {
                 let why = "too many other functions are running (functions.max_running)";
-                return failed(Failure::Shed(why));
+                return failed_outcome(FunctionError::Shed(why));
             };
-            let (reply, answered) = oneshot::channel();
-            let job = Job { call, host, reply, queued, user: Arc::clone(&running.users) };
-            match running.orders.try_send(Order::Call(Box::new(job))) {
-                Ok(()) => match answered.await {
-                    Ok(Answered::Done(outcome)) => return outcome,
-                    Ok(Answered::Again(job)) => Job { call, host, .. } = *job,
-                    Err(_gone) => return failed(Failure::Lost("its process was killed")),
+            let (reply, result) = oneshot::channel();
+            let job = Job { call, host, reply, queued_at, user: Arc::clone(&running.users) };
+            match running.commands.try_send(DriverCommand::Call(Box::new(job))) {
+                Ok(()) => match result.await {
+                    Ok(CallResult::Done(outcome)) => return outcome,
+                    Ok(CallResult::Retry(job)) => Job { call, host, .. } = *job,
+                    Err(_gone) => return failed_outcome(FunctionError::ProcessLost("its process was killed")),
                 },
-                Err(TrySendError::Closed(Order::Call(job))) => {
-                    self.forget(&running);
+                Err(TrySendError::Closed(DriverCommand::Call(job))) => {
+                    self.remove(&running);
                     Job { call, host, .. } = *job;
                 }
-                Err(_full) => return failed(QUEUE_FULL),
+                Err(_full) => return failed_outcome(QUEUE_FULL),
             }
         }
     }
@@ -130,46 +132,47 @@ impl Functions {
         drivers.join_all().await;
     }
 
-    fn find_share(&self, state: &mut State, site: &str) -> Arc<Share> {
+    fn find_share(&self, state: &mut State, site: &str) -> Arc<CpuBudget> {
         if let Some(share) = state.shares.get(site) {
             return Arc::clone(share);
         }
         let now = Instant::now();
-        state.shares.retain(|_, share| Arc::strong_count(share) > 1 || !share.is_unused(now));
-        let share = Arc::new(Share::new(self.options.limits.share, now));
+        state.shares.retain(|_, share| Arc::strong_count(share) > 1 || !share.is_full(now));
+        let share = Arc::new(CpuBudget::new(self.options.limits.cpu_share, now));
         state.shares.insert(site.to_owned(), Arc::clone(&share));
         share
     }
 
-    /// The process for this code, which may be a new one. `None`: all are at work for other functions.
-    fn running(&self, code: &Arc<Code>, now: Instant) -> Option<Running> {
+    /// The process for this code, started if needed. `None` if all slots are busy with other
+    /// functions.
+    fn get_or_start(&self, code: &Arc<FunctionCode>, now: Instant) -> Option<FunctionHandle> {
         let mut state = self.state();
-        let is_same = |one: &Running| Arc::ptr_eq(&one.code, code) || one.code == *code;
-        if let Some(running) = state.running.iter_mut().find(|one| is_same(one)) {
-            running.used = now;
+        let is_same = |handle: &FunctionHandle| Arc::ptr_eq(&handle.code, code) || handle.code == *code;
+        if let Some(running) = state.running.iter_mut().find(|handle| is_same(handle)) {
+            running.used_at = now;
             running.code = Arc::clone(code); // comparing megabytes of source once is enough
             return Some(running.clone());
         }
-        if state.running.len() >= self.options.limits.functions {
+        if state.running.len() >= self.options.limits.max_running {
             // Only streams last longer than `time`, and they must not keep other sites out.
             let is_unused =
-                |one: &Running| one.is_idle() || one.used + self.options.limits.time < now;
-            let unused = state.running.iter().enumerate().filter(|(_, one)| is_unused(one));
+                |handle: &FunctionHandle| handle.is_idle() || handle.used_at + self.options.limits.timeout < now;
+            let unused = state.running.iter().enumerate().filter(|(_, handle)| is_unused(handle));
             let oldest =
-                unused.min_by_key(|(_, one)| (!one.is_idle(), one.used)).map(|(at, _)| at)?;
+                unused.min_by_key(|(_, handle)| (!handle.is_idle(), handle.used_at)).map(|(at, _)| at)?;
             state.running.swap_remove(oldest); // its driver ends with the last sender
         }
         while state.drivers.try_join_next().is_some() {}
         let share = self.find_share(&mut state, &code.site);
-        let (orders, received) = mpsc::channel(self.options.limits.waiting.max(1));
+        let (commands, received) = mpsc::channel(self.options.limits.max_waiting.max(1));
         state.drivers.spawn(drive(Arc::clone(code), Arc::clone(&self.options), share, received));
-        let running = Running { code: Arc::clone(code), orders, users: Arc::default(), used: now };
+        let running = FunctionHandle { code: Arc::clone(code), commands, users: Arc::default(), used_at: now };
         state.running.push(running.clone());
         Some(running)
     }
 
-    /// Its process takes no more requests.
-    fn forget(&self, gone: &Running) {
-        self.state().running.retain(|one| !one.orders.same_channel(&gone.orders));
+    /// Removes a function whose process accepts no more requests.
+    fn remove(&self, stopped: &FunctionHandle) {
+        self.state().running.retain(|handle| !handle.commands.same_channel(&stopped.commands));
     }
 }

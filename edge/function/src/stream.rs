@@ -12,7 +12,7 @@ pub type Chunk = Result<Option<Bytes>, String>;
 
 type Source = dyn FnMut(&mut Context<'_>) -> Poll<Chunk> + Send;
 
-/// See the module. Dropping it cancels its source.
+/// A streamed body. Dropping it cancels its source.
 pub struct BodyStream {
     /// Never locked: request bodies must be `Sync`.
     source: Mutex<Box<Source>>,

@@ -1,4 +1,4 @@
-//! What differs between operating systems. The feature `portable` selects the code for macOS on Linux.
+//! OS-specific code. The feature `portable` selects the code for macOS on Linux.
 
 #[cfg(all(target_os = "linux", not(feature = "portable")))]
 mod linux;

@@ -1,8 +1,10 @@
 //! Messages between an edge and the process of a function, over a socket pair.
 //!
-//! The edge sends one [`ToWorker`], and the process answers with one [`Turn`]: all that has happened since.
+//! The edge sends one [`ToWorker`], and the process replies with one [`Turn`], which holds all
+//! events since.
 //!
-//! Headers are one string of `\nname:value` lines, whose characters are their bytes. Scripts search and edit it as it is.
+//! Headers are one string of `\nname:value` lines, with one character per byte. Scripts search and
+//! edit that string directly.
 
 use std::fmt;
 use std::io;
@@ -13,25 +15,25 @@ use http::{HeaderMap, HeaderName, HeaderValue};
 use serde::de::{DeserializeOwned, Error, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::call::{Call, CallBody, FetchOptions, Reply};
+use crate::call::{FunctionRequest, FunctionBody, FetchOptions, FunctionResponse};
 
-/// Bytes of the length in front of each message.
-pub(crate) const HEAD: usize = 4;
+/// Bytes of the length prefix of each message.
+pub(crate) const PREFIX_LEN: usize = 4;
 /// Max bytes in a chunk of a stream.
 pub(crate) const MAX_CHUNK: usize = 64 << 10;
 /// A turn ends after the event that makes it larger than this.
 pub(crate) const MAX_TURN_BYTES: usize = 1 << 20;
 /// How much larger than `functions.body` an event may be.
 pub(crate) const MAX_HEAD_BYTES: usize = 4 << 20;
-/// More than the numbers and lengths in any task or event.
+/// An upper bound of the bytes for numbers and lengths in any task or event.
 const FIXED_BYTES: usize = 128;
 
-/// The number that the edge has given to a request.
+/// The id that the edge has assigned to a request.
 pub(crate) type Ticket = u32;
-/// The number that the process has given to something that a script waits for.
-pub(crate) type AskId = u32;
+/// The id that the process has assigned to an operation that a script waits for.
+pub(crate) type OpId = u32;
 
-/// From the edge.
+/// A message from the edge.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum ToWorker {
     /// The first message.
@@ -40,17 +42,17 @@ pub(crate) enum ToWorker {
     Run(Vec<Task>),
     /// The paused task gets another turn.
     Resume,
-    /// It has reached a limit.
+    /// The paused task has reached a limit and must stop.
     Stop,
 }
 
-/// Something that lets a script run until it waits again.
+/// An input that runs a script until it waits again.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Task {
     /// A request for the function.
-    Begin { ticket: Ticket, request: Asked },
-    /// What a script waited for.
-    Settle { ticket: Ticket, ask: AskId, result: Result<Given, String> },
+    Begin { ticket: Ticket, request: WireRequest },
+    /// The result of an operation that a script waits for.
+    Settle { ticket: Ticket, op_id: OpId, result: Result<OpOutput, String> },
 }
 
 /// What a process needs to load a function.
@@ -62,7 +64,7 @@ pub(crate) struct Load {
     pub(crate) limits: WorkerLimits,
 }
 
-/// The limits that the process itself observes.
+/// The limits that the process enforces itself.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub(crate) struct WorkerLimits {
     pub(crate) turn: Duration,
@@ -71,10 +73,10 @@ pub(crate) struct WorkerLimits {
     pub(crate) lines: usize,
 }
 
-/// What a script gets.
+/// The result of an operation.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) enum Given {
-    Reply(Answer),
+pub(crate) enum OpOutput {
+    Reply(WireResponse),
     Text(Blob),
     Bytes { data: Blob, is_last: bool },
     Nothing,
@@ -82,7 +84,7 @@ pub(crate) enum Given {
 
 /// A request.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Asked {
+pub(crate) struct WireRequest {
     pub(crate) method: String,
     pub(crate) url: String,
     pub(crate) headers: String,
@@ -93,7 +95,7 @@ pub(crate) struct Asked {
 
 /// A response.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Answer {
+pub(crate) struct WireResponse {
     pub(crate) status: u16,
     pub(crate) headers: String,
     pub(crate) body: Payload,
@@ -101,83 +103,83 @@ pub(crate) struct Answer {
 
 /// See [`crate::call::CacheCall`].
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct CacheWant {
+pub(crate) struct WireCacheCall {
     pub(crate) name: Option<String>,
     pub(crate) url: String,
     pub(crate) headers: String,
-    pub(crate) response: Option<Answer>,
+    pub(crate) response: Option<WireResponse>,
     pub(crate) is_delete: bool,
 }
 
-/// See [`CallBody`].
+/// See [`FunctionBody`].
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Payload {
     Empty,
     Bytes(Blob),
     Passed(u32),
-    /// Opened by this [`Want::Stream`].
-    Stream(AskId),
+    /// Opened by this [`Operation::Stream`].
+    Stream(OpId),
 }
 
-/// From the process: what happened since the last message of the edge.
+/// A message from the process: the events since the edge's last message.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Turn {
-    /// The processor time of this turn.
-    pub(crate) took: Duration,
-    /// That of the process since its start.
-    pub(crate) total: Duration,
+    /// The CPU time of this turn.
+    pub(crate) cpu_time: Duration,
+    /// The CPU time of the process since its start.
+    pub(crate) total_cpu_time: Duration,
     /// The last task has not ended.
     pub(crate) is_paused: bool,
     /// The process should not get further requests: it has stopped a script, or its memory grows.
-    pub(crate) is_spent: bool,
+    pub(crate) is_retiring: bool,
     pub(crate) events: Vec<Event>,
 }
 
 /// Something that a script has done.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Event {
-    /// The code is loaded, or cannot be.
-    Loaded(Result<(), Thrown>),
+    /// The result of loading the code.
+    Loaded(Result<(), ThrownError>),
     /// The next task has run for this wall-clock time. Its events follow.
     Task { ticket: Ticket, elapsed: Duration },
-    /// A line of the log; the levels are in the order of [`crate::call::Level`].
+    /// A line of the log; the levels are in the order of [`crate::call::LogLevel`].
     Log { level: u8, text: String },
-    /// A script waits for something.
-    Ask { ticket: Ticket, ask: AskId, want: Want },
-    /// It does not any more.
-    Withdraw { ticket: Ticket, ask: AskId },
+    /// A script has started an operation.
+    StartOp { ticket: Ticket, op_id: OpId, operation: Operation },
+    /// It has cancelled an operation.
+    CancelOp { ticket: Ticket, op_id: OpId },
     /// It has cloned a body of the edge.
     ShareBody { ticket: Ticket, number: u32 },
     /// It needs no more chunks from this reader.
     CloseReader { ticket: Ticket, reader: u32 },
     /// The response to a request.
-    Answer { ticket: Ticket, answer: Answer },
-    /// There is none.
+    Respond { ticket: Ticket, response: WireResponse },
+    /// The request has failed without a response.
     Fail { ticket: Ticket, fault: Fault },
 }
 
 /// An error in the code.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) struct Thrown {
+pub(crate) struct ThrownError {
     pub(crate) message: String,
-    pub(crate) place: Option<(u32, u32)>,
+    pub(crate) position: Option<(u32, u32)>,
 }
 
-/// What a script can wait for.
+/// An asynchronous operation that a script can wait for.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) enum Want {
+pub(crate) enum Operation {
     /// `is_response`: the result goes to the client, and not to the script.
     Fetch {
-        request: Box<Asked>,
+        request: Box<WireRequest>,
         is_response: bool,
     },
-    Cache(Box<CacheWant>),
-    /// All of a body of the edge.
+    Cache(Box<WireCacheCall>),
+    /// Reads an entire body that the edge holds.
     Body {
         number: u32,
         is_text: bool,
     },
-    /// Its next chunk. A new reader begins at the start.
+    /// Reads the next chunk of such a body. A new reader begins at the start.
     Chunk {
         number: u32,
         reader: u32,
@@ -185,7 +187,7 @@ pub(crate) enum Want {
     /// Opens a body for [`Self::Write`]. The wait ends when its receiver is gone; withdrawing it closes the body.
     Stream,
     Write {
-        stream: AskId,
+        stream: OpId,
         data: Blob,
         is_last: bool,
     },
@@ -203,7 +205,7 @@ pub(crate) enum Fault {
     Memory,
 }
 
-/// Bytes that are copied in one piece.
+/// Bytes that are serialised as one block.
 #[derive(Clone, PartialEq, Eq, Default)]
 pub(crate) struct Blob(pub(crate) Bytes);
 
@@ -221,8 +223,8 @@ impl Serialize for Blob {
 
 impl<'de> Deserialize<'de> for Blob {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        struct Copied;
-        impl Visitor<'_> for Copied {
+        struct BlobVisitor;
+        impl Visitor<'_> for BlobVisitor {
             type Value = Blob;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -233,17 +235,17 @@ impl<'de> Deserialize<'de> for Blob {
                 Ok(Blob(Bytes::copy_from_slice(bytes)))
             }
         }
-        deserializer.deserialize_bytes(Copied)
+        deserializer.deserialize_bytes(BlobVisitor)
     }
 }
 
 impl Payload {
-    fn of(body: &CallBody) -> Self {
+    fn from_body(body: &FunctionBody) -> Self {
         match body {
-            CallBody::Empty => Self::Empty,
-            CallBody::Bytes(bytes) => Self::Bytes(Blob(bytes.clone())),
-            CallBody::Passed(number) => Self::Passed(*number),
-            CallBody::Stream(_) => Self::Passed(u32::MAX), // no host sends one: using it fails
+            FunctionBody::Empty => Self::Empty,
+            FunctionBody::Bytes(bytes) => Self::Bytes(Blob(bytes.clone())),
+            FunctionBody::Handle(number) => Self::Passed(*number),
+            FunctionBody::Stream(_) => Self::Passed(u32::MAX), // no host sends one: using it fails
         }
     }
 
@@ -252,13 +254,13 @@ impl Payload {
     }
 }
 
-impl Asked {
-    pub(crate) fn of(call: &Call) -> Self {
+impl WireRequest {
+    pub(crate) fn from_request(call: &FunctionRequest) -> Self {
         Self {
             method: call.method.as_str().to_owned(),
             url: call.url.clone(),
             headers: format_headers(&call.headers),
-            body: Payload::of(&call.body),
+            body: Payload::from_body(&call.body),
             cf: call.cf.clone(),
             options: FetchOptions::default(),
         }
@@ -268,13 +270,13 @@ impl Asked {
         let FetchOptions { assigned_headers, cache, .. } = &self.options;
         let texts = [&self.method, &self.url, &self.headers].into_iter();
         let texts = texts.chain(&self.cf).chain(cache).chain(assigned_headers);
-        texts.map(|text| text.len() + HEAD).sum::<usize>() + self.body.size()
+        texts.map(|text| text.len() + PREFIX_LEN).sum::<usize>() + self.body.size()
     }
 }
 
-impl Answer {
-    pub(crate) fn of(reply: &Reply) -> Self {
-        let (headers, body) = (format_headers(&reply.headers), Payload::of(&reply.body));
+impl WireResponse {
+    pub(crate) fn from_response(reply: &FunctionResponse) -> Self {
+        let (headers, body) = (format_headers(&reply.headers), Payload::from_body(&reply.body));
         Self { status: reply.status.as_u16(), headers, body }
     }
 
@@ -293,9 +295,9 @@ impl Task {
         let size = match self {
             Self::Begin { request, .. } => request.size(),
             Self::Settle { result, .. } => match result {
-                Ok(Given::Reply(answer)) => answer.size(),
-                Ok(Given::Text(data) | Given::Bytes { data, .. }) => data.0.len(),
-                Ok(Given::Nothing) | Err(_) => 0,
+                Ok(OpOutput::Reply(response)) => response.size(),
+                Ok(OpOutput::Text(data) | OpOutput::Bytes { data, .. }) => data.0.len(),
+                Ok(OpOutput::Nothing) | Err(_) => 0,
             },
         };
         size + FIXED_BYTES
@@ -320,11 +322,11 @@ impl Event {
         match self {
             Self::Loaded(_) | Self::Log { .. } => None,
             Self::Task { ticket, .. }
-            | Self::Ask { ticket, .. }
-            | Self::Withdraw { ticket, .. }
+            | Self::StartOp { ticket, .. }
+            | Self::CancelOp { ticket, .. }
             | Self::ShareBody { ticket, .. }
             | Self::CloseReader { ticket, .. }
-            | Self::Answer { ticket, .. }
+            | Self::Respond { ticket, .. }
             | Self::Fail { ticket, .. } => Some(*ticket),
         }
     }
@@ -332,12 +334,12 @@ impl Event {
     pub(crate) fn estimate_size(&self) -> usize {
         let size = match self {
             Self::Log { text, .. } | Self::Fail { fault: Fault::Threw(text), .. } => text.len(),
-            Self::Answer { answer, .. } => answer.size(),
-            Self::Ask { want: Want::Fetch { request, .. }, .. } => request.size(),
-            Self::Ask { want: Want::Write { data, .. }, .. } => data.0.len(),
-            Self::Ask { want: Want::Cache(want), .. } => {
-                let texts = [&want.url, &want.headers].into_iter().chain(&want.name);
-                texts.map(String::len).chain(want.response.as_ref().map(Answer::size)).sum()
+            Self::Respond { response, .. } => response.size(),
+            Self::StartOp { operation: Operation::Fetch { request, .. }, .. } => request.size(),
+            Self::StartOp { operation: Operation::Write { data, .. }, .. } => data.0.len(),
+            Self::StartOp { operation: Operation::Cache(operation), .. } => {
+                let texts = [&operation.url, &operation.headers].into_iter().chain(&operation.name);
+                texts.map(String::len).chain(operation.response.as_ref().map(WireResponse::size)).sum()
             }
             _ => 0,
         };
@@ -360,7 +362,7 @@ fn format_headers(headers: &HeaderMap) -> String {
 }
 
 /// # Errors
-/// If HTTP does not allow one of them.
+/// If a header is invalid in HTTP.
 pub(crate) fn parse_headers(text: String) -> Result<HeaderMap, String> {
     let bytes: Bytes = match text.is_ascii() {
         true => text.into(),
@@ -381,26 +383,26 @@ pub(crate) fn parse_headers(text: String) -> Result<HeaderMap, String> {
     Ok(headers)
 }
 
-/// A message with its length in front.
+/// Encodes a message with its length prefix.
 ///
 /// # Errors
-/// If it has more than 4 GiB.
-pub(crate) fn framed(message: &impl Serialize) -> io::Result<Vec<u8>> {
+/// If it is larger than 4 GiB.
+pub(crate) fn encode_frame(message: &impl Serialize) -> io::Result<Vec<u8>> {
     let mut frame = Vec::with_capacity(16 << 10);
-    frame.resize(HEAD, 0);
+    frame.resize(PREFIX_LEN, 0);
     let mut frame = postcard::to_extend(message, frame).map_err(io::Error::other)?;
-    let length = u32::try_from(frame.len() - HEAD).map_err(io::Error::other)?;
-    if let Some(head) = frame.first_chunk_mut::<HEAD>() {
-        *head = length.to_le_bytes();
+    let length = u32::try_from(frame.len() - PREFIX_LEN).map_err(io::Error::other)?;
+    if let Some(prefix) = frame.first_chunk_mut::<PREFIX_LEN>() {
+        *prefix = length.to_le_bytes();
     }
     Ok(frame)
 }
 
-/// The message in a frame, without its length.
+/// Decodes a frame without its length prefix.
 ///
 /// # Errors
-/// If it is no such message.
-pub(crate) fn message<T: DeserializeOwned>(frame: &[u8]) -> io::Result<T> {
+/// If it is not a valid message of this type.
+pub(crate) fn decode_frame<T: DeserializeOwned>(frame: &[u8]) -> io::Result<T> {
     match postcard::take_from_bytes(frame) {
         Ok((message, [])) => Ok(message),
         Ok(_) => Err(io::Error::new(io::ErrorKind::InvalidData, "message too large")),
@@ -415,15 +417,15 @@ mod tests {
     #[test]
     fn messages_come_back() {
         let (headers, body) = ("\nx-a:é".to_owned(), Payload::Bytes(Blob("a".into())));
-        let answer = Event::Answer { ticket: 7, answer: Answer { status: 200, headers, body } };
+        let answer = Event::Respond { ticket: 7, response: WireResponse { status: 200, headers, body } };
         let turn = Turn { events: vec![answer], ..Turn::default() };
-        let frame = framed(&turn).unwrap();
-        let (head, rest) = frame.split_first_chunk::<HEAD>().unwrap();
+        let frame = encode_frame(&turn).unwrap();
+        let (head, rest) = frame.split_first_chunk::<PREFIX_LEN>().unwrap();
         assert_eq!(u32::from_le_bytes(*head) as usize, rest.len());
-        let back: Turn = message(rest).unwrap();
+        let back: Turn = decode_frame(rest).unwrap();
         assert_eq!(format!("{back:?}"), format!("{turn:?}"));
         for cut in 0..rest.len() {
-            assert!(message::<Turn>(&rest[..cut]).is_err(), "{cut}");
+            assert!(decode_frame::<Turn>(&rest[..cut]).is_err(), "{cut}");
         }
     }
 

@@ -1,16 +1,20 @@
-//! The process of a function: it reads a message, lets the script work until that waits, and answers.
+//! The worker process of a function: it reads a message, runs the script until it waits, and
+//! replies.
 //!
-//! - [`confine`] gives up all rights · [`isolate`] the engine with one function · [`bridge`] what the web platform in
-//!   `src/web` needs of this process · [`link`] turns
+//! - [`sandbox`] drops all privileges
+//! - [`isolate`] the engine with one function
+//! - [`bridge`] the native functions that the web platform in `src/web` calls
+//! - [`connection`] the connection to the edge
 //!
-//! Absent on purpose: clocks that wait, sockets, threads. Whatever a script waits for is the business of the edge.
+//! A worker has no timers, network sockets or threads. The edge performs every operation that a
+//! script waits for.
 
 mod bridge;
-pub(crate) mod confine;
+pub(crate) mod sandbox;
 mod crypto;
 mod html;
 mod isolate;
-mod link;
+mod connection;
 mod platform;
 mod text;
 mod urls;
@@ -24,17 +28,17 @@ use std::rc::Rc;
 
 use crate::wire::{Event, ToWorker};
 use crate::worker::isolate::Isolate;
-use crate::worker::link::Link;
+use crate::worker::connection::EdgeConnection;
 
 /// Runs a function for the edge that has started this process, with a socket as its standard input.
 pub fn run() -> ExitCode {
     let socket = io::stdin().as_fd().try_clone_to_owned().map(UnixStream::from);
     let Some(socket) = socket.ok().filter(|socket| socket.peer_addr().is_ok()) else {
-        let told = writeln!(
+        let written = writeln!(
             io::stderr(),
             "meridian function-worker: internal command that edges start to run site functions"
         );
-        return ExitCode::from(if told.is_ok() { 2 } else { 1 });
+        return ExitCode::from(if written.is_ok() { 2 } else { 1 });
     };
     match serve(socket) {
         Ok(()) => ExitCode::SUCCESS,
@@ -43,11 +47,11 @@ pub fn run() -> ExitCode {
 }
 
 fn serve(socket: UnixStream) -> io::Result<()> {
-    let link = Rc::new(Link::new(socket)?);
+    let link = Rc::new(EdgeConnection::new(socket)?);
     let Some(ToWorker::Load(load)) = link.receive_message()? else { return Ok(()) };
-    confine::confine(&link.socket(), load.limits.memory)?;
-    link.turn.set(load.limits.turn);
-    // The process ends with it.
+    sandbox::drop_privileges(&link.socket(), load.limits.memory)?;
+    link.turn_len.set(load.limits.turn);
+    // Never dropped: the process exits when it is no longer needed.
     let isolate = Isolate::load(*load, &link).map(ManuallyDrop::new);
     link.push_event(Event::Loaded(isolate.as_ref().map(|_| ()).map_err(Clone::clone)));
     link.send_turn(false, false)?;

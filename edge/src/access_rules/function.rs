@@ -33,7 +33,7 @@ use std::sync::{Arc, OnceLock};
 use http::{HeaderMap, Method, Request, Response, StatusCode};
 use meridian_control_node::client_body::ClientBody;
 use meridian_edge_access::countries::Country;
-use meridian_edge_function::call::{Call, CallBody, Failure, FetchOptions, Outcome as Ended};
+use meridian_edge_function::call::{FunctionRequest, FunctionBody, FunctionError, FetchOptions, CallOutcome as Ended};
 use parking_lot::Mutex;
 
 use crate::access_rules::function::bodies::BodyTable;
@@ -124,8 +124,8 @@ impl CallSetup<'_> {
         let (method, http) = (request.method().clone(), request.version());
         let (bodies, body) =
             BodyTable::with_client_body(request.into_body(), &headers.visible, core.edge.functions.max_body);
-        let has_body = !matches!(body, CallBody::Empty);
-        let call = Call {
+        let has_body = !matches!(body, FunctionBody::Empty);
+        let call = FunctionRequest {
             method: method.clone(),
             url: [scheme, "://", &authority, &target].concat(),
             headers: headers.visible.clone(),
@@ -188,10 +188,10 @@ fn describe_client(
 }
 
 /// Calls the function, and builds the response from its result.
-async fn call_function(visit: Arc<Invocation>, version: Option<Arc<FunctionVersion>>, call: Call) -> Response<Body> {
+async fn call_function(visit: Arc<Invocation>, version: Option<Arc<FunctionVersion>>, call: FunctionRequest) -> Response<Body> {
     let core = &visit.core;
     let Some(version) = version else {
-        let why = Failure::Lost("the code of the function has not arrived yet");
+        let why = FunctionError::ProcessLost("the code of the function has not arrived yet");
         return handle_failure(&visit, &why).await;
     };
     let host = Arc::clone(&visit) as _;
@@ -207,7 +207,7 @@ async fn call_function(visit: Arc<Invocation>, version: Option<Arc<FunctionVersi
     match reply {
         Ok(response) => visit.count_response(response),
         Err(failure) => {
-            visit.write_log(&format!("{}: {failure}", failure.word()));
+            visit.write_log(&format!("{}: {failure}", failure.label()));
             handle_failure(&visit, &failure).await
         }
     }
@@ -215,7 +215,7 @@ async fn call_function(visit: Arc<Invocation>, version: Option<Arc<FunctionVersi
 
 /// If the function has failed, serves the request without it where that is allowed, or returns an
 /// error.
-async fn handle_failure(visit: &Invocation, failure: &Failure) -> Response<Body> {
+async fn handle_failure(visit: &Invocation, failure: &FunctionError) -> Response<Body> {
     let Invocation { core, site, .. } = visit;
     let may_pass = site.function.as_deref().is_some_and(SiteFunction::passes_on_error);
     if may_pass
@@ -228,13 +228,13 @@ async fn handle_failure(visit: &Invocation, failure: &Failure) -> Response<Body>
         return (visit.handler)(core, site, request, state, access).await;
     }
     let (status, detail) = match failure {
-        Failure::Shed(_) => {
+        FunctionError::Shed(_) => {
             (StatusCode::SERVICE_UNAVAILABLE, "the function of this site is overloaded")
         }
-        Failure::Stopped(_) | Failure::Memory(_) => {
+        FunctionError::TimedOut(_) | FunctionError::OutOfMemory(_) => {
             (StatusCode::INTERNAL_SERVER_ERROR, "the function of this site has reached a limit")
         }
-        Failure::Threw(_) | Failure::Lost(_) => {
+        FunctionError::Threw(_) | FunctionError::ProcessLost(_) => {
             (StatusCode::INTERNAL_SERVER_ERROR, "the function of this site has failed")
         }
     };

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant, SystemTime};
 
 use meridian_config::units::CodeName;
-use meridian_edge_function::call::Failure;
+use meridian_edge_function::call::FunctionError;
 use parking_lot::Mutex;
 
 use crate::functions::last_fetches::LastFetches;
@@ -54,13 +54,13 @@ impl FunctionOutcome {
         }
     }
 
-    pub(crate) const fn from_error(failure: &Failure) -> Self {
+    pub(crate) const fn from_error(failure: &FunctionError) -> Self {
         match failure {
-            Failure::Threw(_) => Self::Threw,
-            Failure::Stopped(_) => Self::Stopped,
-            Failure::Memory(_) => Self::Memory,
-            Failure::Shed(_) => Self::Shed,
-            Failure::Lost(_) => Self::Lost,
+            FunctionError::Threw(_) => Self::Threw,
+            FunctionError::TimedOut(_) => Self::Stopped,
+            FunctionError::OutOfMemory(_) => Self::Memory,
+            FunctionError::Shed(_) => Self::Shed,
+            FunctionError::ProcessLost(_) => Self::Lost,
         }
     }
 }

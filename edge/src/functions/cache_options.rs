@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use http::{HeaderValue, Method, StatusCode};
 use meridian_control_wire::tag::canonical;
-use meridian_edge_function::call::Call;
+use meridian_edge_function::call::FunctionRequest;
 use meridian_edge_rules::policy::RuleOverrides;
 use meridian_edge_rules::storable::NotStorable;
 use serde_json::{Map, Value};
@@ -42,7 +42,7 @@ impl CacheOptions {
     ///
     /// # Errors
     /// If a value is invalid.
-    pub(crate) fn parse(call: &Call, warn: &dyn Fn(&str)) -> Result<Option<Self>, String> {
+    pub(crate) fn parse(call: &FunctionRequest, warn: &dyn Fn(&str)) -> Result<Option<Self>, String> {
         if call.cf.is_none() && call.options.cache.is_none() {
             return Ok(None);
         }

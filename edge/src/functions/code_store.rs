@@ -48,7 +48,7 @@ impl fmt::Display for CodeError {
 }
 
 impl From<ScriptError> for CodeError {
-    fn from(ScriptError { message, place: position }: ScriptError) -> Self {
+    fn from(ScriptError { message, position }: ScriptError) -> Self {
         let location = position.as_ref().map(|position| (position.line, position.column));
         Self { message, line: location.map(|location| location.0), column: location.map(|location| location.1) }
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use meridian_config::edge::functions::Functions as Config;
 use meridian_edge_function::limits::Limits;
-use meridian_edge_function::pool::{Functions, Options, Workers};
+use meridian_edge_function::pool::{FunctionPool, Options, Workers};
 
 use crate::functions::runtime::{MAX_FETCHES, Runtime};
 use crate::functions::code_store::CodeStore;
@@ -28,19 +28,19 @@ fn to_usize(number: NonZeroU32) -> usize {
 fn build_limits(config: &Config) -> Limits {
     Limits {
         turn: config.turn.get(),
-        total: config.cpu.get(),
-        start: config.start.get(),
-        time: config.time.get(),
+        cpu: config.cpu.get(),
+        load_cpu: config.start.get(),
+        timeout: config.time.get(),
         memory: config.memory.to_usize(),
-        share: config.share.get(),
-        body: config.body.to_usize(),
-        fetches: usize::try_from(MAX_FETCHES).unwrap_or(usize::MAX),
-        lines: to_usize(config.log_lines),
-        waiting: to_usize(config.max_waiting),
-        streams: to_usize(config.max_streams),
+        cpu_share: config.share.get(),
+        max_body: config.body.to_usize(),
+        max_fetches: usize::try_from(MAX_FETCHES).unwrap_or(usize::MAX),
+        max_log_lines: to_usize(config.log_lines),
+        max_waiting: to_usize(config.max_waiting),
+        max_streams: to_usize(config.max_streams),
         stream_idle: config.stream_timeout.get(),
-        functions: usize::from(config.max_running.get()),
-        idle: config.idle_timeout.get(),
+        max_running: usize::from(config.max_running.get()),
+        idle_timeout: config.idle_timeout.get(),
     }
 }
 
@@ -48,7 +48,7 @@ impl EdgeFunctions {
     /// No process is started before a function is used.
     pub(crate) fn new(cores: usize, config: &Config, code_store: &Arc<CodeStore>) -> Self {
         let options = Options::new(build_limits(config)).require_sandbox(!config.allow_unsandboxed);
-        let new_runtime = |_| Arc::new(Functions::new(options.clone())) as Arc<dyn Runtime>;
+        let new_runtime = |_| Arc::new(FunctionPool::new(options.clone())) as Arc<dyn Runtime>;
         let (code_store, workers) = (Arc::clone(code_store), options.workers.clone());
         let (runtimes, max_body) = ((0..cores).map(new_runtime).collect(), config.body.to_usize());
         Self { runtimes, loader: new_runtime(cores), code_store, workers, max_body }

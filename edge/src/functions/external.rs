@@ -6,7 +6,7 @@
 use http::Uri;
 use http::header::{self, HeaderMap, HeaderName};
 use meridian_config::origin_url::{OriginUrl, Transport};
-use meridian_edge_function::call::Call;
+use meridian_edge_function::call::FunctionRequest;
 
 /// Whether `url` has the scheme, host and port of `origin`.
 pub fn is_at_origin(url: &Uri, origin: &OriginUrl) -> bool {
@@ -35,7 +35,7 @@ fn is_routine(name: &HeaderName) -> bool {
 }
 
 /// Removes the headers that `call` has only copied from the `client`, apart from harmless ones.
-pub fn remove_client_headers(call: &mut Call, client: &HeaderMap, warn: &dyn Fn(&str)) {
+pub fn remove_client_headers(call: &mut FunctionRequest, client: &HeaderMap, warn: &dyn Fn(&str)) {
     let assigned = &call.options.assigned_headers;
     let is_assigned = |name: &str| assigned.iter().any(|assigned| assigned == name);
     // A copy through an object assigns all headers, also those that a script has no reason to name.

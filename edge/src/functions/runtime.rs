@@ -2,36 +2,36 @@
 
 use std::sync::Arc;
 
-use meridian_edge_function::call::{Call, Code, Host, Later, Outcome, ScriptError};
-use meridian_edge_function::pool::Functions;
+use meridian_edge_function::call::{FunctionRequest, FunctionCode, Host, HostFuture, CallOutcome, ScriptError};
+use meridian_edge_function::pool::FunctionPool;
 
 /// Requests that functions may make for one client's request.
 pub(crate) const MAX_FETCHES: u32 = 8;
 
 pub(crate) trait Runtime: Send + Sync {
     /// Loads the code.
-    fn check<'a>(&'a self, code: &'a Arc<Code>) -> Later<'a, Result<(), ScriptError>>;
+    fn check<'a>(&'a self, code: &'a Arc<FunctionCode>) -> HostFuture<'a, Result<(), ScriptError>>;
 
     /// Runs the code for a request.
     fn call<'a>(
         &'a self,
-        code: &'a Arc<Code>,
-        call: Call,
+        code: &'a Arc<FunctionCode>,
+        call: FunctionRequest,
         host: Arc<dyn Host>,
-    ) -> Later<'a, Outcome>;
+    ) -> HostFuture<'a, CallOutcome>;
 }
 
-impl Runtime for Functions {
-    fn check<'a>(&'a self, code: &'a Arc<Code>) -> Later<'a, Result<(), ScriptError>> {
+impl Runtime for FunctionPool {
+    fn check<'a>(&'a self, code: &'a Arc<FunctionCode>) -> HostFuture<'a, Result<(), ScriptError>> {
         Box::pin(Self::check(self, code))
     }
 
     fn call<'a>(
         &'a self,
-        code: &'a Arc<Code>,
-        call: Call,
+        code: &'a Arc<FunctionCode>,
+        call: FunctionRequest,
         host: Arc<dyn Host>,
-    ) -> Later<'a, Outcome> {
+    ) -> HostFuture<'a, CallOutcome> {
         Box::pin(Self::call(self, code, call, host))
     }
 }

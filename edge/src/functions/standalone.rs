@@ -6,7 +6,7 @@ use std::time::UNIX_EPOCH;
 use bytes::Bytes;
 use http::HeaderMap;
 use meridian_control_node::sys;
-use meridian_edge_function::call::{CacheAction, CacheCall, Call, CallBody, Reply};
+use meridian_edge_function::call::{CacheAction, CacheCall, FunctionRequest, FunctionBody, FunctionResponse};
 use meridian_edge_rules::exchange::{ExchangeTimes, ResponseView};
 use meridian_edge_rules::identity::Identity;
 use meridian_edge_rules::policy::Policy;
@@ -25,7 +25,7 @@ pub use crate::functions::request_cf::format_request_cf;
 ///
 /// # Errors
 /// If one is invalid.
-pub fn check_options(call: &Call, warn: &dyn Fn(&str)) -> Result<(), String> {
+pub fn check_options(call: &FunctionRequest, warn: &dyn Fn(&str)) -> Result<(), String> {
     CacheOptions::parse(call, warn).map(drop)
 }
 
@@ -38,7 +38,7 @@ pub struct LocalCache(BTreeMap<Key, Vec<(StoredHead, Bytes)>>);
 
 impl LocalCache {
     /// Runs one operation.
-    pub fn run(&mut self, call: CacheCall, warn: &dyn Fn(&str)) -> Option<Reply> {
+    pub fn run(&mut self, call: CacheCall, warn: &dyn Fn(&str)) -> Option<FunctionResponse> {
         let now = Now { mono: sys::now(), wall: UNIX_EPOCH + sys::wall() };
         let (variants, request) =
             (self.0.entry((call.name, call.url)).or_default(), remove_encodings(call.headers));
@@ -49,7 +49,7 @@ impl LocalCache {
                 (head.ttl(now) > 0).then(|| build_reply(head, body))
             }
             CacheAction::Put(reply) => {
-                let body = if let CallBody::Bytes(body) = &reply.body {
+                let body = if let FunctionBody::Bytes(body) = &reply.body {
                     body.clone()
                 } else {
                     Bytes::new()
@@ -70,7 +70,7 @@ impl LocalCache {
 /// As at a site without rules, for an anonymous client.
 fn build_entry_head(
     request: &HeaderMap,
-    reply: Reply,
+    reply: FunctionResponse,
     now: Now,
 ) -> Result<StoredHead, &'static str> {
     let (identity, policy) = (&Identity::default(), build_entry_policy(&Policy::cdn(), false));
@@ -84,10 +84,10 @@ fn build_entry_head(
     Ok(draft.finish(|| headers).into_head())
 }
 
-fn build_reply(head: &StoredHead, body: &Bytes) -> Reply {
-    Reply {
+fn build_reply(head: &StoredHead, body: &Bytes) -> FunctionResponse {
+    FunctionResponse {
         status: head.status,
         headers: head.headers.clone(),
-        body: CallBody::Bytes(body.clone()),
+        body: FunctionBody::Bytes(body.clone()),
     }
 }

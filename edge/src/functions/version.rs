@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use meridian_config::site_function::Function;
 use meridian_config::units::CodeName;
-use meridian_edge_function::call::Code;
+use meridian_edge_function::call::FunctionCode;
 use sha2::{Digest, Sha256};
 
 use crate::functions::code_parts::hash_code;
@@ -23,9 +23,9 @@ impl SourceCode {
     }
 
     /// Builds the code for the runtime. `file` is its name in error messages.
-    pub(crate) fn to_function_code(&self, site: &str, file: &str, config: Option<&Function>) -> Arc<Code> {
+    pub(crate) fn to_function_code(&self, site: &str, file: &str, config: Option<&Function>) -> Arc<FunctionCode> {
         let values = config.into_iter().flat_map(|config| config.env.iter().chain(&config.secrets));
-        Arc::new(Code {
+        Arc::new(FunctionCode {
             site: site.to_owned(),
             file: file.to_owned(),
             hash: Sha256::digest(self.source.as_bytes()).into(),
@@ -37,7 +37,7 @@ impl SourceCode {
 
 pub(crate) struct FunctionVersion {
     pub(crate) name: CodeName,
-    pub(crate) code: Arc<Code>,
+    pub(crate) code: Arc<FunctionCode>,
     pub(crate) counters: Arc<VersionCounters>,
     /// Whether it may use the Cache API. Requests for other code need no purge stamp.
     pub(crate) uses_cache_api: bool,

@@ -1,7 +1,8 @@
-//! One function: its process, and when that runs.
+//! Drives one function: loads its process and schedules its turns.
 //!
-//! All tasks that are ready go to the process in one message. It answers when they are done or `functions.turn` is over, even in
-//! the middle of a task, and continues only when the site's CPU share allows.
+//! All ready tasks go to the process in one message. It replies when they are done or
+//! `functions.turn` is over, even in the middle of a task, and continues only when the site's CPU
+//! share allows.
 
 mod reader;
 mod session;
@@ -14,31 +15,31 @@ use std::time::Duration;
 use tokio::sync::mpsc::{self, error::TryRecvError};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
-use crate::call::{Code, Failure, Place, ScriptError};
+use crate::call::{FunctionCode, FunctionError, SourcePosition, ScriptError};
 use crate::limits::Limits;
 use crate::pool::driver::sessions::{CPU_EXCEEDED, Sessions};
 use crate::pool::options::Options;
-use crate::pool::order::{Checked, Job, Order, QUEUE_FULL};
-use crate::pool::process::{Ended, Process};
-use crate::pool::share::Share;
-use crate::wire::{Asked, Event, Load, Task, Ticket, ToWorker, Turn, WorkerLimits};
+use crate::pool::command::{CheckResult, Job, DriverCommand, QUEUE_FULL};
+use crate::pool::process::{WorkerError, Process};
+use crate::pool::cpu_budget::CpuBudget;
+use crate::wire::{WireRequest, Event, Load, Task, Ticket, ToWorker, Turn, WorkerLimits};
 
 /// Turns by which a process may exceed its CPU limit in code that cannot yield, before it is killed.
-const GRACE: u32 = 5;
-/// How long nothing is started again if that has failed.
-const PAUSE: Duration = Duration::from_secs(1);
+const GRACE_TURNS: u32 = 5;
+/// Delay before another start attempt after a process failed to start.
+const RESTART_DELAY: Duration = Duration::from_secs(1);
 /// Max wait of a new request for a function that has used up its CPU share.
 const MAX_THROTTLED: Duration = Duration::from_secs(5);
-/// How often timeouts are checked meanwhile.
+/// How often timeouts are checked while it is throttled.
 const THROTTLE_STEP: Duration = Duration::from_millis(50);
 /// Max new requests in a batch. Tasks that do not fit into the turn are sent again.
 const MAX_BATCH: usize = 64;
 
 struct Driver<'a> {
     limits: Limits,
-    share: Arc<Share>,
+    share: Arc<CpuBudget>,
     process: Process,
-    orders: &'a mut mpsc::Receiver<Order>,
+    commands: &'a mut mpsc::Receiver<DriverCommand>,
     /// Requests that have not begun.
     queue: VecDeque<Box<Job>>,
     sessions: Sessions,
@@ -48,17 +49,17 @@ struct Driver<'a> {
 }
 
 /// Why a function cannot run.
-enum NotLoaded {
-    Broken(ScriptError),
+enum LoadError {
+    Script(ScriptError),
     NoProcess,
 }
 
 /// Runs a function until it is not used any more.
 pub(super) async fn drive(
-    code: Arc<Code>,
+    code: Arc<FunctionCode>,
     options: Arc<Options>,
-    share: Arc<Share>,
-    mut orders: mpsc::Receiver<Order>,
+    share: Arc<CpuBudget>,
+    mut commands: mpsc::Receiver<DriverCommand>,
 ) {
     let mut sessions = Sessions::new(options.limits.clone());
     match load_code(&code, &options, &share, &mut sessions).await {
@@ -67,7 +68,7 @@ pub(super) async fn drive(
                 limits: options.limits.clone(),
                 share,
                 process,
-                orders: &mut orders,
+                commands: &mut commands,
                 queue: VecDeque::new(),
                 sessions,
                 last_ticket: 0,
@@ -76,54 +77,54 @@ pub(super) async fn drive(
             if let Err(why) = driver.run().await {
                 tracing::warn!(site = code.site, %why, "function process killed");
                 let why = "its process was killed because of another request";
-                driver.sessions.fail_all(&Failure::Lost(why));
+                driver.sessions.fail_all(&FunctionError::ProcessLost(why));
             }
             driver.return_queue();
         }
-        Err(why) => refuse(&why, options.limits.idle, &mut orders).await,
+        Err(why) => reject_commands(&why, options.limits.idle_timeout, &mut commands).await,
     }
-    orders.close();
-    while let Some(order) = orders.recv().await {
-        order.send_back();
+    commands.close();
+    while let Some(command) = commands.recv().await {
+        command.send_back();
     }
 }
 
 async fn load_code(
-    code: &Code,
+    code: &FunctionCode,
     options: &Options,
-    share: &Share,
+    share: &CpuBudget,
     sessions: &mut Sessions,
-) -> Result<Process, NotLoaded> {
-    let Limits { turn, start, time, memory, body, lines, .. } = options.limits;
+) -> Result<Process, LoadError> {
+    let Limits { turn, load_cpu, timeout, memory, max_body, max_log_lines, .. } = options.limits;
     let failed = |why: &dyn std::fmt::Display| {
         tracing::warn!(site = code.site, %why, "function process failed to start");
-        NotLoaded::NoProcess
+        LoadError::NoProcess
     };
-    let refuse =
-        |why: &str| NotLoaded::Broken(ScriptError { message: why.to_owned(), place: None });
-    options.check_sandbox().map_err(refuse)?;
+    let script_error =
+        |why: &str| LoadError::Script(ScriptError { message: why.to_owned(), position: None });
+    options.check_sandbox().map_err(script_error)?;
     let mut process = Process::start(options).await.map_err(|error| failed(&error))?;
     let mut message = ToWorker::Load(Box::new(Load {
         file: code.file.clone(),
         source: code.source.to_string(),
         env: code.env.clone(),
-        limits: WorkerLimits { turn, memory, body, lines },
+        limits: WorkerLimits { turn, memory, body: max_body, lines: max_log_lines },
     }));
-    let (mut used, deadline) = (Duration::ZERO, Instant::now() + time.max(start));
-    while used <= start && Instant::now() < deadline {
-        let turn = match process.run_turn(&message, start + turn * GRACE, time.max(start)).await {
+    let (mut used, deadline) = (Duration::ZERO, Instant::now() + timeout.max(load_cpu));
+    while used <= load_cpu && Instant::now() < deadline {
+        let turn = match process.run_turn(&message, load_cpu + turn * GRACE_TURNS, timeout.max(load_cpu)).await {
             Ok(turn) => turn,
-            Err(Ended::Late) => break,
-            Err(Ended::Gone(error)) => return Err(failed(&error)),
+            Err(WorkerError::TimedOut) => break,
+            Err(WorkerError::Disconnected(error)) => return Err(failed(&error)),
         };
-        share.use_up(Instant::now(), turn.took);
-        used += turn.took;
+        share.consume(Instant::now(), turn.cpu_time);
+        used += turn.cpu_time;
         for event in turn.events {
             match event {
                 Event::Loaded(Ok(())) => return Ok(process),
                 Event::Loaded(Err(thrown)) => {
-                    let place = thrown.place.map(|(line, column)| Place { line, column });
-                    return Err(NotLoaded::Broken(ScriptError { message: thrown.message, place }));
+                    let position = thrown.position.map(|(line, column)| SourcePosition { line, column });
+                    return Err(LoadError::Script(ScriptError { message: thrown.message, position }));
                 }
                 Event::Log { level, text } => sessions.log(level, text),
                 _ => {}
@@ -131,54 +132,54 @@ async fn load_code(
         }
         message = ToWorker::Resume;
     }
-    let max = start.as_millis();
+    let max = load_cpu.as_millis();
     let message = format!("it needs more than {max} ms of CPU time to load (functions.start)");
-    Err(refuse(&message))
+    Err(script_error(&message))
 }
 
-/// Answers without a process.
-async fn refuse(why: &NotLoaded, idle: Duration, orders: &mut mpsc::Receiver<Order>) {
-    let end = Instant::now() + if matches!(why, NotLoaded::Broken(_)) { idle } else { PAUSE };
+/// Rejects commands for a while after loading has failed.
+async fn reject_commands(why: &LoadError, idle: Duration, commands: &mut mpsc::Receiver<DriverCommand>) {
+    let end = Instant::now() + if matches!(why, LoadError::Script(_)) { idle } else { RESTART_DELAY };
     let mut checks = Vec::new();
-    while let Ok(Some(order)) = timeout_at(end, orders.recv()).await {
-        match (order, why) {
-            (Order::Check(reply), NotLoaded::Broken(error)) => {
-                drop(reply.send(Checked::Loaded(Err(error.clone()))));
+    while let Ok(Some(command)) = timeout_at(end, commands.recv()).await {
+        match (command, why) {
+            (DriverCommand::Check(reply), LoadError::Script(error)) => {
+                drop(reply.send(CheckResult::Loaded(Err(error.clone()))));
             }
-            (Order::Check(reply), NotLoaded::NoProcess) => checks.push(reply), // to be tried again
-            (Order::Call(job), NotLoaded::Broken(error)) => {
-                job.refuse(Failure::Threw(error.to_string()));
+            (DriverCommand::Check(reply), LoadError::NoProcess) => checks.push(reply), // to be retried
+            (DriverCommand::Call(job), LoadError::Script(error)) => {
+                job.reject(FunctionError::Threw(error.to_string()));
             }
-            (Order::Call(job), NotLoaded::NoProcess) => {
-                job.refuse(Failure::Lost("its process does not start"));
+            (DriverCommand::Call(job), LoadError::NoProcess) => {
+                job.reject(FunctionError::ProcessLost("its process does not start"));
             }
         }
     }
     for reply in checks {
-        drop(reply.send(Checked::Again));
+        drop(reply.send(CheckResult::Retry));
     }
 }
 
 impl Driver<'_> {
-    async fn run(&mut self) -> Result<(), Ended> {
-        let mut used = Instant::now();
+    async fn run(&mut self) -> Result<(), WorkerError> {
+        let mut used_at = Instant::now();
         loop {
             self.wait_for_share().await;
             let tasks = self.take_batch();
             if !tasks.is_empty() {
                 self.run_batch(tasks).await?;
                 self.sessions.fail_stuck();
-                used = Instant::now();
+                used_at = Instant::now();
                 continue;
             }
-            let (idle, is_retired) = (used + self.limits.idle, self.sessions.is_retired());
+            let (idle, is_retired) = (used_at + self.limits.idle_timeout, self.sessions.is_retired());
             if self.sessions.is_empty() && (is_retired || Instant::now() >= idle) {
                 return Ok(());
             }
             let wake = self.sessions.find_next_timeout().unwrap_or(idle);
             tokio::select! {
                 biased;
-                order = self.orders.recv(), if !is_retired => self.accept_order(order),
+                command = self.commands.recv(), if !is_retired => self.accept_command(command),
                 () = self.sessions.wait_for_result() => {}
                 () = sleep_until(wake) => {}
             }
@@ -189,9 +190,9 @@ impl Driver<'_> {
     async fn wait_for_share(&mut self) {
         loop {
             while !self.sessions.is_retired() {
-                match self.orders.try_recv() {
+                match self.commands.try_recv() {
                     Err(TryRecvError::Empty) => break,
-                    order => self.accept_order(order.ok()),
+                    command => self.accept_command(command.ok()),
                 }
             }
             let now = Instant::now();
@@ -202,10 +203,10 @@ impl Driver<'_> {
             let delay = self.share.find_delay(now);
             let (max, why) = match delay {
                 Some(_) => (MAX_THROTTLED, "it has used up its CPU share (functions.share)"),
-                None => (self.limits.time, "other requests kept it busy (functions.time)"),
+                None => (self.limits.timeout, "other requests kept it busy (functions.time)"),
             };
-            while let Some(job) = self.queue.pop_front_if(|job| job.queued + max < now) {
-                job.refuse(Failure::Shed(why));
+            while let Some(job) = self.queue.pop_front_if(|job| job.queued_at + max < now) {
+                job.reject(FunctionError::Shed(why));
             }
             let Some(delay) = delay else { return };
             sleep(delay.min(THROTTLE_STEP)).await;
@@ -213,33 +214,33 @@ impl Driver<'_> {
     }
 
     /// `None`: the pool has dropped this function.
-    fn accept_order(&mut self, order: Option<Order>) {
-        match order {
+    fn accept_command(&mut self, command: Option<DriverCommand>) {
+        match command {
             None => self.sessions.retire(),
-            Some(Order::Check(reply)) => drop(reply.send(Checked::Loaded(Ok(())))),
-            Some(Order::Call(job)) if self.queue.len() < self.limits.waiting => {
+            Some(DriverCommand::Check(reply)) => drop(reply.send(CheckResult::Loaded(Ok(())))),
+            Some(DriverCommand::Call(job)) if self.queue.len() < self.limits.max_waiting => {
                 self.queue.push_back(job);
             }
-            Some(Order::Call(job)) => job.refuse(QUEUE_FULL),
+            Some(DriverCommand::Call(job)) => job.reject(QUEUE_FULL),
         }
     }
 
-    /// Leaves the waiting requests, and all further ones, to a new process.
+    /// Returns the queued requests, and all further ones, to the pool for a new process.
     fn return_queue(&mut self) {
-        self.orders.close();
-        self.queue.drain(..).map(Order::Call).for_each(Order::send_back);
-        while let Ok(order) = self.orders.try_recv() {
-            order.send_back();
+        self.commands.close();
+        self.queue.drain(..).map(DriverCommand::Call).for_each(DriverCommand::send_back);
+        while let Ok(command) = self.commands.try_recv() {
+            command.send_back();
         }
     }
 
     fn take_batch(&mut self) -> Vec<Task> {
         let mut tasks = self.sessions.take_results();
         let results = tasks.len();
-        let room = self.limits.waiting.saturating_sub(self.sessions.count_running());
-        for job in self.queue.iter().take(room.min(MAX_BATCH)) {
+        let capacity = self.limits.max_waiting.saturating_sub(self.sessions.count_running());
+        for job in self.queue.iter().take(capacity.min(MAX_BATCH)) {
             self.last_ticket = self.last_ticket.checked_add(1).unwrap_or(1);
-            tasks.push(Task::Begin { ticket: self.last_ticket, request: Asked::of(&job.call) });
+            tasks.push(Task::Begin { ticket: self.last_ticket, request: WireRequest::from_request(&job.call) });
         }
         self.prefers_new = !self.prefers_new;
         if self.prefers_new {
@@ -249,17 +250,17 @@ impl Driver<'_> {
     }
 
     /// Runs as many tasks as begin within one turn, each to its end.
-    async fn run_batch(&mut self, tasks: Vec<Task>) -> Result<(), Ended> {
+    async fn run_batch(&mut self, tasks: Vec<Task>) -> Result<(), WorkerError> {
         let message = ToWorker::Run(tasks);
         let mut result = self.run_turn(&message).await;
         let ToWorker::Run(mut tasks) = message else { return Ok(()) };
         // If the process has died, any of them may have run.
-        let begun = result.as_ref().map_or(usize::MAX, Turn::count_tasks).clamp(1, tasks.len());
-        self.sessions.return_results(tasks.drain(begun..));
+        let started = result.as_ref().map_or(usize::MAX, Turn::count_tasks).clamp(1, tasks.len());
+        self.sessions.return_results(tasks.drain(started..));
         let now = Instant::now();
         for task in &tasks {
             match *task {
-                Task::Settle { ticket, ask, .. } => self.sessions.end_wait(ticket, ask),
+                Task::Settle { ticket, op_id, .. } => self.sessions.end_wait(ticket, op_id),
                 Task::Begin { ticket, .. } => {
                     let Some(job) = self.queue.pop_front() else { continue };
                     self.sessions.begin(ticket, *job, now);
@@ -280,25 +281,25 @@ impl Driver<'_> {
                 if self.sessions.may_resume() { ToWorker::Resume } else { ToWorker::Stop };
             result = self.run_turn(&message).await;
             if matches!((&message, &result), (ToWorker::Stop, Ok(Turn { is_paused: true, .. }))) {
-                return Err(Ended::Late);
+                return Err(WorkerError::TimedOut);
             }
         }
     }
 
-    async fn run_turn(&mut self, message: &ToWorker) -> Result<Turn, Ended> {
-        let Limits { turn, total, time, .. } = self.limits;
-        let (begun, limit) = (Instant::now(), total + turn * GRACE);
-        let result = self.process.run_turn(message, limit, time).await;
-        let took = result.as_ref().map_or_else(|_| begun.elapsed().min(limit), |turn| turn.took);
-        self.share.use_up(Instant::now(), took);
+    async fn run_turn(&mut self, message: &ToWorker) -> Result<Turn, WorkerError> {
+        let Limits { turn, cpu, timeout, .. } = self.limits;
+        let (started_at, limit) = (Instant::now(), cpu + turn * GRACE_TURNS);
+        let result = self.process.run_turn(message, limit, timeout).await;
+        let elapsed = result.as_ref().map_or_else(|_| started_at.elapsed().min(limit), |turn| turn.cpu_time);
+        self.share.consume(Instant::now(), elapsed);
         result
     }
 
-    /// The process has ended in one of these tasks.
-    fn fail_suspects(&mut self, tasks: &[Task], ended: &Ended) {
+    /// Fails the requests of the tasks that may have been running when the process died.
+    fn fail_suspects(&mut self, tasks: &[Task], ended: &WorkerError) {
         let failure = match ended {
-            Ended::Late => CPU_EXCEEDED,
-            Ended::Gone(_) => Failure::Lost("its process has ended"),
+            WorkerError::TimedOut => CPU_EXCEEDED,
+            WorkerError::Disconnected(_) => FunctionError::ProcessLost("its process has ended"),
         };
         for task in tasks {
             self.sessions.abandon(task.ticket(), failure.clone());

@@ -1,4 +1,4 @@
-//! How functions run: their limits, and the program of their processes.
+//! Pool options: the limits of functions, and the program that their processes run.
 
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use crate::limits::Limits;
 use crate::sys;
 
-/// How functions run.
+/// The options of a pool.
 #[derive(Debug, Clone)]
 pub struct Options {
     pub(crate) limits: Limits,
@@ -31,31 +31,32 @@ impl Workers {
     }
 
     /// Lists a process until the entry is dropped.
-    pub(super) fn add(&self, pid: u32) -> Listed {
+    pub(super) fn register(&self, pid: u32) -> PidGuard {
         self.0.lock().push(pid);
-        Listed { workers: self.clone(), pid }
+        PidGuard { workers: self.clone(), pid }
     }
 }
 
 /// An entry of [`Workers`].
-pub(super) struct Listed {
+pub(super) struct PidGuard {
     workers: Workers,
     pid: u32,
 }
 
-impl Drop for Listed {
+impl Drop for PidGuard {
     fn drop(&mut self) {
         self.workers.0.lock().retain(|pid| *pid != self.pid);
     }
 }
 
 impl Options {
-    /// With processes of this program, which has to call [`crate::worker::run`] if its argument is `function-worker`.
+    /// Uses this program for workers. It must call [`crate::worker::run`] if its argument is
+    /// `function-worker`.
     pub fn new(limits: Limits) -> Self {
         Self::with_program(limits, sys::find_program(), ["function-worker"])
     }
 
-    /// With processes of another program, which has to call [`crate::worker::run`].
+    /// Uses another program for workers. It must call [`crate::worker::run`].
     pub fn with_program<A: Into<OsString>>(
         limits: Limits,
         program: impl Into<PathBuf>,
@@ -66,7 +67,8 @@ impl Options {
         Self { limits, program, arguments, needs_sandbox: false, workers }
     }
 
-    /// Whether to refuse all code on a system without a sandbox. Commands that run their user's own file do not.
+    /// Whether to reject all code on a system without a sandbox. Commands that run their user's own
+    /// file do not.
     #[must_use]
     pub fn require_sandbox(self, needs_sandbox: bool) -> Self {
         Self { needs_sandbox, ..self }

@@ -1,7 +1,7 @@
-//! The process of a function, as the edge sees it: a message, and a [`Turn`] as its answer.
+//! The edge's handle to a worker process: it sends a message and receives a [`Turn`].
 //!
-//! The process pauses a script when its turn is over. This side does not rely on that: it looks at the clock of the
-//! process, and kills it.
+//! The process pauses a script when its turn is over. The edge does not rely on that: it polls the
+//! process's CPU time, and kills it if needed.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -15,108 +15,109 @@ use tokio::net::UnixStream;
 use tokio::process::{Child, Command};
 use tokio::time::{Instant, timeout};
 
-use crate::pool::options::{Listed, Options};
+use crate::pool::options::{PidGuard, Options};
 use crate::sys::read_cpu_time;
-use crate::wire::{HEAD, MAX_HEAD_BYTES, MAX_TURN_BYTES, ToWorker, Turn, framed, message};
+use crate::wire::{PREFIX_LEN, MAX_HEAD_BYTES, MAX_TURN_BYTES, ToWorker, Turn, encode_frame, decode_frame};
 
 /// Large enough to read most turns with one system call.
 const READ_BUFFER: usize = 32 << 10;
-/// Shortest time between two looks at the clock of a process.
-const LOOK: Duration = Duration::from_millis(1);
-/// If the kernel does not tell its processor time, a process has this many times as much time.
-const PATIENCE: u32 = 20;
+/// Min interval between two reads of a process's CPU time.
+const MIN_POLL_INTERVAL: Duration = Duration::from_millis(1);
+/// If the kernel does not report CPU time, a process gets this many times as much wall-clock time.
+const WALL_CLOCK_FACTOR: u32 = 20;
 
-/// See the module. It is killed when it is dropped.
+/// A worker process. It is killed when dropped.
 pub(super) struct Process {
     child: Child,
     socket: BufReader<UnixStream>,
-    /// Its processor time, as it says.
-    total: Duration,
-    /// Length limit of what it sends.
-    longest: usize,
-    _listed: Option<Listed>,
+    /// Its total CPU time, as reported by itself.
+    cpu_total: Duration,
+    /// Max length of a message from it.
+    max_frame_len: usize,
+    _pid_guard: Option<PidGuard>,
 }
 
-/// Why there are no more turns.
+/// Why a process can run no more turns.
 #[derive(Debug)]
-pub(super) enum Ended {
-    /// It used more processor time than it may.
-    Late,
-    /// It ended itself, or sent what is no turn.
-    Gone(io::Error),
+pub(super) enum WorkerError {
+    /// It exceeded its CPU or wall-clock limit.
+    TimedOut,
+    /// It exited, or sent an invalid message.
+    Disconnected(io::Error),
 }
 
-impl std::fmt::Display for Ended {
+impl std::fmt::Display for WorkerError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Self::Late => f.write_str("it did not stop in time"),
-            Self::Gone(error) => error.fmt(f),
+            Self::TimedOut => f.write_str("it did not stop in time"),
+            Self::Disconnected(error) => error.fmt(f),
         }
     }
 }
 
 impl Process {
-    /// Starts a process without the environment and the files of this one.
+    /// Starts a process that inherits neither the environment nor the open files.
     pub(super) async fn start(options: &Options) -> io::Result<Self> {
-        let (socket, theirs) = StdStream::pair()?;
+        let (socket, child_socket) = StdStream::pair()?;
         let mut command = Command::new(&options.program);
         command.arg0("meridian").args(&options.arguments).env_clear().kill_on_drop(true);
-        command.stdin(OwnedFd::from(theirs)).stdout(Stdio::null()).stderr(Stdio::null());
-        // To start one takes a millisecond, in which other requests would wait.
+        command.stdin(OwnedFd::from(child_socket)).stdout(Stdio::null()).stderr(Stdio::null());
+        // Spawning takes a millisecond, which would block other requests.
         let child = tokio::task::spawn_blocking(move || command.spawn()).await??;
         socket.set_nonblocking(true)?;
-        let longest = options.limits.body + MAX_HEAD_BYTES + 2 * MAX_TURN_BYTES;
+        let max_frame_len = options.limits.max_body + MAX_HEAD_BYTES + 2 * MAX_TURN_BYTES;
         let socket = BufReader::with_capacity(READ_BUFFER, UnixStream::from_std(socket)?);
-        let listed = child.id().map(|pid| options.workers.add(pid));
-        Ok(Self { child, socket, total: Duration::ZERO, longest, _listed: listed })
+        let pid_guard = child.id().map(|pid| options.workers.register(pid));
+        Ok(Self { child, socket, cpu_total: Duration::ZERO, max_frame_len, _pid_guard: pid_guard })
     }
 
-    /// Sends a message, and waits for what comes of it: `limit` of processor time, and `time` in any case.
+    /// Sends a message and waits for the reply, within both a CPU time limit and a wall-clock
+    /// limit.
     pub(super) async fn run_turn(
         &mut self,
-        sent: &ToWorker,
-        limit: Duration,
-        time: Duration,
-    ) -> Result<Turn, Ended> {
-        let frame = framed(sent).map_err(Ended::Gone)?;
-        let (begun, pid, before) = (Instant::now(), self.child.id(), self.total);
+        message: &ToWorker,
+        cpu_limit: Duration,
+        max_time: Duration,
+    ) -> Result<Turn, WorkerError> {
+        let frame = encode_frame(message).map_err(WorkerError::Disconnected)?;
+        let (started_at, pid, before) = (Instant::now(), self.child.id(), self.cpu_total);
         let turn = {
-            let mut exchange = pin!(exchange(&mut self.socket, &frame, self.longest));
-            let mut wait = limit.min(time);
+            let mut exchange = pin!(exchange(&mut self.socket, &frame, self.max_frame_len));
+            let mut wait = cpu_limit.min(max_time);
             loop {
                 if let Ok(turn) = timeout(wait, &mut exchange).await {
-                    break turn.map_err(Ended::Gone)?;
+                    break turn.map_err(WorkerError::Disconnected)?;
                 }
-                // What it says of its own time may be wrong, but then it gains one turn at most.
+                // It may misreport its CPU time, but gains at most one turn that way.
                 let used =
                     pid.and_then(read_cpu_time).map(|now| now.saturating_sub(before.min(now)));
-                let used = used.unwrap_or_else(|| begun.elapsed() / PATIENCE);
-                let left = limit.saturating_sub(used);
-                let rest = time.saturating_sub(begun.elapsed());
-                if left.is_zero() || rest.is_zero() {
-                    return Err(Ended::Late);
+                let used = used.unwrap_or_else(|| started_at.elapsed() / WALL_CLOCK_FACTOR);
+                let cpu_left = cpu_limit.saturating_sub(used);
+                let time_left = max_time.saturating_sub(started_at.elapsed());
+                if cpu_left.is_zero() || time_left.is_zero() {
+                    return Err(WorkerError::TimedOut);
                 }
-                wait = left.min(rest).max(LOOK);
+                wait = cpu_left.min(time_left).max(MIN_POLL_INTERVAL);
             }
         };
-        self.total = turn.total;
-        Ok(Turn { took: turn.took.min(begun.elapsed()), ..turn })
+        self.cpu_total = turn.total_cpu_time;
+        Ok(Turn { cpu_time: turn.cpu_time.min(started_at.elapsed()), ..turn })
     }
 }
 
 async fn exchange(
     socket: &mut BufReader<UnixStream>,
     frame: &[u8],
-    longest: usize,
+    max_frame_len: usize,
 ) -> io::Result<Turn> {
     socket.write_all(frame).await?;
-    let mut head = [0; HEAD];
-    socket.read_exact(&mut head).await?;
-    let length = usize::try_from(u32::from_le_bytes(head)).map_err(io::Error::other)?;
-    if length > longest {
+    let mut prefix = [0; PREFIX_LEN];
+    socket.read_exact(&mut prefix).await?;
+    let length = usize::try_from(u32::from_le_bytes(prefix)).map_err(io::Error::other)?;
+    if length > max_frame_len {
         return Err(io::Error::other(format!("it wants to send {length} bytes")));
     }
-    let mut answer = vec![0; length];
-    socket.read_exact(&mut answer).await?;
-    message(&answer)
+    let mut reply = vec![0; length];
+    socket.read_exact(&mut reply).await?;
+    decode_frame(&reply)
 }

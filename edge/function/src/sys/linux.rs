@@ -14,8 +14,8 @@ use seccompiler::{
     SeccompRule,
 };
 
-/// The folder that lists the file descriptors of this process.
-pub(crate) const OPEN_FILES: &str = "/proc/self/fd";
+/// The directory that lists the file descriptors of this process.
+pub(crate) const FD_DIR: &str = "/proc/self/fd";
 
 /// The running program, even if another version has replaced its file.
 pub(crate) fn find_program() -> PathBuf {
@@ -40,19 +40,19 @@ pub(crate) fn read_address_space() -> Option<u64> {
 
 /// From here on, the kernel allows only memory, time, random numbers and `socket`.
 pub(crate) fn enter_sandbox(socket: RawFd) -> io::Result<()> {
-    let filter = filter(socket).map_err(io::Error::other)?;
+    let filter = build_filter(socket).map_err(io::Error::other)?;
     seccompiler::apply_filter_all_threads(&filter).map_err(io::Error::other)
 }
 
-/// An argument of a system call: its number, the bits that count, and their value.
+/// A condition on a system call argument: its index, a bit mask, and the required value.
 type Argument = (u8, u64, u64);
 
-fn filter(socket: RawFd) -> Result<BpfProgram, seccompiler::BackendError> {
+fn build_filter(socket: RawFd) -> Result<BpfProgram, seccompiler::BackendError> {
     let number = |fd: RawFd| u64::try_from(fd).unwrap_or(u64::MAX);
     let on = |fd: RawFd| vec![(0, u64::MAX, number(fd))];
     let (data, cpu) = (vec![(2, EXECUTABLE, 0)], Resource::Cpu as u64);
-    let own = u64::from(std::process::id());
-    let some: [(i64, Vec<Vec<Argument>>); 13] = [
+    let pid = u64::from(std::process::id());
+    let restricted: [(i64, Vec<Vec<Argument>>); 13] = [
         (libc::SYS_read, vec![on(socket)]),
         (libc::SYS_readv, vec![on(socket)]),
         (libc::SYS_recvfrom, vec![on(socket)]),
@@ -65,21 +65,21 @@ fn filter(socket: RawFd) -> Result<BpfProgram, seccompiler::BackendError> {
         (libc::SYS_prlimit64, vec![vec![(0, u64::MAX, 0), (1, u64::MAX, cpu)]]),
         (libc::SYS_getrlimit, vec![]),
         (libc::SYS_setrlimit, vec![vec![(0, u64::MAX, cpu)]]),
-        (libc::SYS_tgkill, vec![vec![(0, u64::MAX, own)]]), // to abort
+        (libc::SYS_tgkill, vec![vec![(0, u64::MAX, pid)]]), // to abort
     ];
     let mut rules: BTreeMap<i64, Vec<SeccompRule>> =
-        ANY.iter().map(|call| (*call, vec![])).collect();
-    for (call, ways) in some {
-        rules.insert(call, ways.into_iter().map(rule).collect::<Result<_, _>>()?);
+        ALWAYS_ALLOWED.iter().map(|call| (*call, vec![])).collect();
+    for (call, alternatives) in restricted {
+        rules.insert(call, alternatives.into_iter().map(build_rule).collect::<Result<_, _>>()?);
     }
-    let refused = SeccompAction::Errno(libc::EPERM.unsigned_abs());
+    let denied = SeccompAction::Errno(libc::EPERM.unsigned_abs());
     let arch = std::env::consts::ARCH.try_into()?;
-    SeccompFilter::new(rules, refused, SeccompAction::Allow, arch)?.try_into()
+    SeccompFilter::new(rules, denied, SeccompAction::Allow, arch)?.try_into()
 }
 
-fn rule(arguments: Vec<Argument>) -> Result<SeccompRule, seccompiler::BackendError> {
+fn build_rule(arguments: Vec<Argument>) -> Result<SeccompRule, seccompiler::BackendError> {
     let condition = |(index, mask, value): Argument| {
-        // File descriptors and the like have 32 bits; what is above them is left over from other calls.
+        // File descriptors and similar arguments have 32 bits; the upper bits may hold garbage.
         SeccompCondition::new(index, SeccompCmpArgLen::Dword, SeccompCmpOp::MaskedEq(mask), value)
     };
     SeccompRule::new(arguments.into_iter().map(condition).collect::<Result<_, _>>()?)
@@ -87,8 +87,8 @@ fn rule(arguments: Vec<Argument>) -> Result<SeccompRule, seccompiler::BackendErr
 
 const EXECUTABLE: u64 = 4; // PROT_EXEC
 
-/// Memory, time, random numbers, and the end of the process.
-const ANY: [i64; 20] = [
+/// System calls for memory, time, random numbers and exiting.
+const ALWAYS_ALLOWED: [i64; 20] = [
     libc::SYS_brk,
     libc::SYS_clock_getres,
     libc::SYS_clock_gettime,

@@ -5,8 +5,8 @@ use std::os::fd::RawFd;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// The folder that lists the file descriptors of this process.
-pub(crate) const OPEN_FILES: &str = "/dev/fd";
+/// The directory that lists the file descriptors of this process.
+pub(crate) const FD_DIR: &str = "/dev/fd";
 
 /// The file of the running program. Another version may replace it.
 pub(crate) fn find_program() -> PathBuf {
@@ -23,7 +23,7 @@ pub(crate) fn read_address_space() -> Option<u64> {
     None
 }
 
-/// There is none. The edge has decided that workers may run without it.
+/// There is no sandbox. The edge has already decided that workers may run without one.
 pub(crate) fn enter_sandbox(_socket: RawFd) -> io::Result<()> {
     Ok(())
 }

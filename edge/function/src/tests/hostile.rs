@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use crate::call::{Failure, ScriptError};
+use crate::call::{FunctionError, ScriptError};
 use crate::limits::Limits;
-use crate::pool::{Functions, Options};
+use crate::pool::{FunctionPool, Options};
 use crate::tests::world::{World, code, generous, request};
-use crate::wire::{Turn, framed, message};
+use crate::wire::{Turn, encode_frame, decode_frame};
 
 #[tokio::test]
 async fn programs_that_talk_otherwise_are_ended() {
@@ -19,17 +19,17 @@ async fn programs_that_talk_otherwise_are_ended() {
     ];
     for (program, arguments) in rows {
         let limits = Limits {
-            start: Duration::from_millis(500),
-            time: Duration::from_millis(500),
+            load_cpu: Duration::from_millis(500),
+            timeout: Duration::from_millis(500),
             ..generous()
         };
-        let functions = Functions::new(Options::with_program(limits, program, arguments));
+        let functions = FunctionPool::new(Options::with_program(limits, program, arguments));
         let shop = code("shop", "export default { fetch() {} };");
         let outcome =
             World::echo().call(&functions, &shop, request("GET http://shop.example/")).await;
         let failure = outcome.result.unwrap_err();
         assert!(
-            matches!(failure, Failure::Lost(_) | Failure::Threw(_)),
+            matches!(failure, FunctionError::ProcessLost(_) | FunctionError::Threw(_)),
             "{program} {arguments:?}: {failure:?}"
         );
     }
@@ -38,7 +38,7 @@ async fn programs_that_talk_otherwise_are_ended() {
 #[tokio::test]
 async fn what_does_not_start_is_not_the_fault_of_the_code() {
     let functions =
-        Functions::new(Options::with_program(generous(), "/there/is/no/such/program", [""; 0]));
+        FunctionPool::new(Options::with_program(generous(), "/there/is/no/such/program", [""; 0]));
     let checked = functions.check(&code("shop", "export default { fetch() {} };")).await;
     assert!(
         matches!(&checked, Err(ScriptError { message, .. }) if message.contains("worker process cannot start")),
@@ -48,7 +48,7 @@ async fn what_does_not_start_is_not_the_fault_of_the_code() {
 
 #[test]
 fn no_bytes_do_harm() {
-    let good = framed(&Turn::default()).unwrap();
+    let good = encode_frame(&Turn::default()).unwrap();
     let mut seed = 0x9e37_79b9_7f4a_7c15_u64;
     for round in 0..20_000_usize {
         let mut bytes = if round % 2 == 0 { good[4..].to_vec() } else { Vec::new() };
@@ -59,7 +59,7 @@ fn no_bytes_do_harm() {
             bytes.push(seed.to_le_bytes()[0]);
         }
         let length = bytes.len();
-        let turn = message::<Turn>(&bytes);
+        let turn = decode_frame::<Turn>(&bytes);
         assert!(turn.map_or(0, |turn| turn.events.len()) <= length, "no more than was sent");
     }
 }

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use crate::call::Failure;
+use crate::call::FunctionError;
 use crate::limits::Limits;
 use crate::tests::world::{World, code, failure, functions, generous, request};
 
 /// Little for a request.
 fn tight() -> Limits {
-    Limits { turn: Duration::from_millis(30), total: Duration::from_millis(150), ..generous() }
+    Limits { turn: Duration::from_millis(30), cpu: Duration::from_millis(150), ..generous() }
 }
 
 /// Endless or far too long, in scripts and in functions of the engine.
@@ -52,8 +52,8 @@ async fn endless_scripts_are_stopped_and_neighbours_are_not() {
             world.call(&functions, &neighbour, request("GET http://neighbour.example/")),
         );
         let failure = stopped.result.expect_err(script);
-        let is_right = matches!(failure, Failure::Stopped(_) | Failure::Memory(_));
-        assert!(is_right, "{script}: {}: {failure}", failure.word());
+        let is_right = matches!(failure, FunctionError::TimedOut(_) | FunctionError::OutOfMemory(_));
+        assert!(is_right, "{script}: {}: {failure}", failure.label());
         assert!(answered.result.is_ok(), "beside {script}: {answered:?}");
     }
 }
@@ -72,7 +72,7 @@ async fn memory_is_limited() {
         let source =
             format!("export default {{ async fetch() {{ {script} return new Response(); }} }};");
         let failure = failure(generous(), &source).await;
-        assert!(matches!(failure, Failure::Memory(_)), "{script}: {}: {failure}", failure.word());
+        assert!(matches!(failure, FunctionError::OutOfMemory(_)), "{script}: {}: {failure}", failure.label());
     }
 }
 
@@ -87,12 +87,12 @@ async fn recursion_has_an_end_that_can_be_caught() {
     assert!(["RangeError", "InternalError"].contains(&body.as_str()), "{body}");
     let nested = "const list = '['.repeat(1e6); export default { fetch() { return Response.json(JSON.parse(list)); } };";
     let failure = failure(generous(), nested).await;
-    assert!(matches!(failure, Failure::Threw(_)), "{failure:?}");
+    assert!(matches!(failure, FunctionError::Threw(_)), "{failure:?}");
 }
 
 #[tokio::test]
 async fn bodies_fetches_and_time_are_limited() {
-    let limits = Limits { body: 1_000, fetches: 2, ..generous() };
+    let limits = Limits { max_body: 1_000, max_fetches: 2, ..generous() };
     let rows = [
         ("return new Response('a'.repeat(1001));", "bodies of at most 1000 bytes"),
         ("return new Response(await request.text());", "more than 1000 bytes"),
@@ -108,7 +108,7 @@ async fn bodies_fetches_and_time_are_limited() {
         let outcome = world.call(&functions, &code("shop", &source), request(&asked)).await;
         let failure = outcome.result.unwrap_err();
         assert!(
-            matches!(&failure, Failure::Threw(why) if why.contains(want)),
+            matches!(&failure, FunctionError::Threw(why) if why.contains(want)),
             "{script}: {failure:?}"
         );
     }
@@ -120,10 +120,10 @@ async fn bodies_fetches_and_time_are_limited() {
 
     let slow =
         "export default { async fetch() { await new Promise((done) => setTimeout(done, 1e9)); } };";
-    let brief = Limits { time: Duration::from_secs(5), ..generous() };
+    let brief = Limits { timeout: Duration::from_secs(5), ..generous() };
     let failure = failure(brief, slow).await;
     assert!(
-        matches!(failure, Failure::Stopped("it took too long (functions.time)")),
+        matches!(failure, FunctionError::TimedOut("it took too long (functions.time)")),
         "{failure:?}"
     );
 }
@@ -131,7 +131,7 @@ async fn bodies_fetches_and_time_are_limited() {
 #[tokio::test]
 async fn a_function_that_uses_its_share_has_to_wait() {
     let busy = "export default { fetch() { return new Response(); } };";
-    let limits = Limits { share: 1e-6, ..generous() }; // loading alone uses it up for hours
+    let limits = Limits { cpu_share: 1e-6, ..generous() }; // loading alone uses it up for hours
     let (world, functions, busy) = (World::echo(), functions(limits), code("busy", busy));
     let outcome = world.call(&functions, &busy, request("GET http://busy.example/")).await;
     assert!(outcome.result.unwrap_err().to_string().contains("functions.share"));
@@ -139,7 +139,7 @@ async fn a_function_that_uses_its_share_has_to_wait() {
 
 #[tokio::test]
 async fn more_functions_than_processes_take_turns() {
-    let limits = Limits { functions: 2, ..generous() };
+    let limits = Limits { max_running: 2, ..generous() };
     let (world, functions) = (World::echo(), functions(limits));
     for round in 0..2 {
         for name in ["a", "b", "c"] {

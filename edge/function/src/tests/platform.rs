@@ -1,6 +1,6 @@
 //! The web platform, by a script that checks it from within.
 
-use crate::call::{Failure, Place};
+use crate::call::{FunctionError, SourcePosition};
 use crate::tests::world::{World, code, functions, generous, reply};
 
 #[tokio::test]
@@ -79,7 +79,7 @@ async fn errors_in_code_have_their_place() {
     for (source, want, line) in rows {
         let error = functions.check(&code("shop", source)).await.unwrap_err();
         assert!(error.message.contains(want), "{source}: {error}");
-        assert_eq!(line, line.and(error.place).map(|Place { line, .. }| line), "{source}: {error}");
+        assert_eq!(line, line.and(error.position).map(|SourcePosition { line, .. }| line), "{source}: {error}");
     }
     assert_eq!(functions.check(&code("shop", "export default { fetch() {} };")).await, Ok(()));
 }
@@ -100,7 +100,7 @@ async fn what_a_function_throws_is_told() {
         let source = format!("export default {{ {handler} }};");
         let failure = crate::tests::world::failure(generous(), &source).await;
         assert!(
-            matches!(&failure, Failure::Threw(why) if why.contains(want)),
+            matches!(&failure, FunctionError::Threw(why) if why.contains(want)),
             "{handler}: {failure:?}"
         );
     }

@@ -11,7 +11,7 @@ use std::thread::JoinHandle;
 use crate::sys::HAS_SANDBOX;
 #[cfg(target_os = "linux")]
 use crate::tests::world::{World, code, functions_named, generous};
-use crate::worker::confine::confine;
+use crate::worker::sandbox::drop_privileges;
 
 /// The argument of the process that tries.
 const TRIES: &str = "tries-everything";
@@ -41,7 +41,7 @@ fn process_that_tries_everything() {
     }
     let mut socket = UnixStream::from(std::io::stdin().as_fd().try_clone_to_owned().unwrap());
     let before = possible();
-    confine(&socket, 32 << 20).unwrap();
+    drop_privileges(&socket, 32 << 20).unwrap();
     let after = possible();
     writeln!(socket, "{before}\n{after}").unwrap();
     std::process::exit(0); // the test's own end needs more rights

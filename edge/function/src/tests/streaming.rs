@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::call::{CallBody, Code, Failure};
+use crate::call::{FunctionBody, FunctionCode, FunctionError};
 use crate::limits::Limits;
-use crate::pool::Functions;
+use crate::pool::FunctionPool;
 use crate::stream::BodyStream;
 use crate::tests::world::{World, code, failure, functions, generous, reply, request};
 
@@ -18,16 +18,16 @@ const EVENTS: &str = r#"let subscriber, count = 0, pull = () => {};
         return new Response(new ReadableStream(source), { headers: { "content-type": "text/event-stream" } });
     } };"#;
 
-struct Events(Arc<World>, Functions, Arc<Code>);
+struct Events(Arc<World>, FunctionPool, Arc<FunctionCode>);
 
 impl Events {
     fn new(limits: Limits) -> Self {
         Self(World::echo(), functions(limits), code("shop", EVENTS))
     }
 
-    async fn subscribe(&self) -> Result<BodyStream, Failure> {
+    async fn subscribe(&self) -> Result<BodyStream, FunctionError> {
         match self.0.call(&self.1, &self.2, request("GET http://a/open")).await.result?.body {
-            CallBody::Stream(stream) => Ok(stream),
+            FunctionBody::Stream(stream) => Ok(stream),
             other => panic!("{other:?}"),
         }
     }
@@ -58,7 +58,7 @@ async fn a_failed_stream_is_never_complete() {
     assert!(events.0.lines()[0].contains("a streamed body failed: RangeError: broken"));
 
     let early = "export default { fetch: () => new Response(new ReadableStream({ pull() { throw 'early'; } })) };";
-    assert_eq!(failure(generous(), early).await, Failure::Threw("early".to_owned()));
+    assert_eq!(failure(generous(), early).await, FunctionError::Threw("early".to_owned()));
 }
 
 #[tokio::test]
@@ -77,7 +77,7 @@ async fn a_slow_client_holds_the_script_back_and_cancels_it() {
 
 #[tokio::test]
 async fn streams_have_their_own_limit_and_timeout() {
-    let events = Events::new(Limits { waiting: 1, streams: 2, ..generous() });
+    let events = Events::new(Limits { max_waiting: 1, max_streams: 2, ..generous() });
     let _open = [events.subscribe().await.unwrap(), events.subscribe().await.unwrap()];
     assert!(events.subscribe().await.unwrap_err().to_string().contains("functions.max_streams"));
     assert_eq!(events.run("1 + 1").await, "2");
@@ -108,20 +108,20 @@ async fn html_is_rewritten_across_chunks() {
             .onDocument({ end(end) { end.append("end"); } })
             .transform(await fetch(request));
     } };"#;
-    let functions = functions(Limits { body: 1_000, memory: 8 << 20, ..generous() });
+    let functions = functions(Limits { max_body: 1_000, memory: 8 << 20, ..generous() });
     let (_, _, body) = world.answer(&functions, &code("shop", source), "GET http://a/").await;
     assert!(body == "<p><a href=\"y\">É€</a>!</p>\n".repeat(6_000) + "end", "{:.200}", body);
 }
 
 #[tokio::test]
 async fn an_old_stream_does_not_keep_other_functions_out() {
-    let events = Events::new(Limits { functions: 1, ..generous() });
+    let events = Events::new(Limits { max_running: 1, ..generous() });
     let _open = events.subscribe().await.unwrap();
     let other = code("other", "export default { fetch: () => new Response() };");
     let call = async || events.0.call(&events.1, &other, request("GET http://b/")).await.result;
     assert!(call().await.unwrap_err().to_string().contains("functions.max_running"));
     tokio::time::pause();
-    tokio::time::advance(generous().time).await;
+    tokio::time::advance(generous().timeout).await;
     tokio::time::resume();
     assert!(call().await.is_ok());
 }

@@ -93,8 +93,8 @@ async fn nothing_fails_silently() {
         let source = format!(
             "{module}; export default {{ fetch(request, env, ctx) {{ {handler}; return new Response(); }} }};"
         );
-        let (turn, total) = (Duration::from_millis(50), Duration::from_millis(500));
-        let (world, functions) = (World::echo(), functions(Limits { turn, total, ..generous() }));
+        let (turn, cpu) = (Duration::from_millis(50), Duration::from_millis(500));
+        let (world, functions) = (World::echo(), functions(Limits { turn, cpu, ..generous() }));
         let outcome = world.call(&functions, &code("a", &source), request("GET http://a/")).await;
         assert!(outcome.result.is_ok(), "{source}: {outcome:?}");
         functions.finish().await;
@@ -107,7 +107,7 @@ async fn nothing_fails_silently() {
 #[tokio::test]
 async fn a_timeout_signal_ends_with_its_request() {
     let source = "export default { fetch: (request) => fetch(request, { signal: AbortSignal.timeout(1e9) }) };";
-    let (world, functions) = (World::echo(), functions(Limits { waiting: 1, ..generous() }));
+    let (world, functions) = (World::echo(), functions(Limits { max_waiting: 1, ..generous() }));
     for _ in 0..2 {
         world.answer(&functions, &code("a", source), "GET http://a/").await;
     }

@@ -6,22 +6,22 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, Method, StatusCode};
 
-use crate::call::{CacheCall, Call, CallBody, Code, Failure, Host, Later, Level, Outcome, Reply};
+use crate::call::{CacheCall, FunctionRequest, FunctionBody, FunctionCode, FunctionError, Host, HostFuture, LogLevel, CallOutcome, FunctionResponse};
 use crate::limits::Limits;
-use crate::pool::{Functions, Options};
+use crate::pool::{FunctionPool, Options};
 use crate::stream::BodyStream;
 use crate::tests::WORKER;
 
 /// The number of the body of a client.
 const OF_CLIENT: u32 = 0;
 
-type Answers = dyn Fn(&Call) -> Result<Reply, String> + Send + Sync;
+type Answers = dyn Fn(&FunctionRequest) -> Result<FunctionResponse, String> + Send + Sync;
 
 /// An origin, and what came there.
 pub(super) struct World {
     answers: Box<Answers>,
     bodies: Mutex<Vec<Bytes>>,
-    asked: Mutex<Vec<Call>>,
+    asked: Mutex<Vec<FunctionRequest>>,
     lines: Mutex<Vec<String>>,
 }
 
@@ -30,30 +30,30 @@ pub(super) fn generous() -> Limits {
     let long = Duration::from_secs(20);
     Limits {
         turn: long,
-        total: long,
-        start: long,
-        time: 3 * long,
-        share: 1_000.0,
+        cpu: long,
+        load_cpu: long,
+        timeout: 3 * long,
+        cpu_share: 1_000.0,
         memory: 32 << 20,
         ..Limits::default()
     }
 }
 
 /// Functions whose processes are this program.
-pub(super) fn functions(limits: Limits) -> Functions {
+pub(super) fn functions(limits: Limits) -> FunctionPool {
     functions_named(limits, "any")
 }
 
 /// The same, with one more argument to find them by.
-pub(super) fn functions_named(limits: Limits, name: &str) -> Functions {
+pub(super) fn functions_named(limits: Limits, name: &str) -> FunctionPool {
     let program = std::env::current_exe().unwrap();
     let test = ["--exact", "--nocapture", "tests::function_worker", WORKER, name];
-    Functions::new(Options::with_program(limits, program, test))
+    FunctionPool::new(Options::with_program(limits, program, test))
 }
 
-pub(super) fn code(site: &str, source: &str) -> Arc<Code> {
+pub(super) fn code(site: &str, source: &str) -> Arc<FunctionCode> {
     let env = [("GREETING", "hello"), ("SECRET", "hunter2")];
-    Arc::new(Code {
+    Arc::new(FunctionCode {
         site: site.to_owned(),
         file: format!("{site}.js"),
         hash: aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, source.as_bytes())
@@ -66,7 +66,7 @@ pub(super) fn code(site: &str, source: &str) -> Arc<Code> {
 }
 
 /// `GET http://shop.example/a x-a:b`: a request with fields. What follows an empty line is its body.
-pub(super) fn request(text: &str) -> Call {
+pub(super) fn request(text: &str) -> FunctionRequest {
     let (head, body) =
         text.split_once("\n\n").map_or((text, None), |(head, body)| (head, Some(body)));
     let mut words = head.split_whitespace();
@@ -74,12 +74,12 @@ pub(super) fn request(text: &str) -> Call {
     let fields = words.map(|word| word.split_once(':').unwrap());
     let headers =
         fields.map(|(name, value)| (name.parse::<HeaderName>().unwrap(), value.parse().unwrap()));
-    Call {
+    FunctionRequest {
         method: method.parse().unwrap(),
         url,
         headers: headers.collect(),
-        body: body.map_or(CallBody::Empty, |body| {
-            CallBody::Bytes(Bytes::copy_from_slice(body.as_bytes()))
+        body: body.map_or(FunctionBody::Empty, |body| {
+            FunctionBody::Bytes(Bytes::copy_from_slice(body.as_bytes()))
         }),
         client: None,
         cf: Some(r#"{"country":"NL"}"#.to_owned()),
@@ -88,14 +88,14 @@ pub(super) fn request(text: &str) -> Call {
 }
 
 /// `200 x-a:b`: a response with fields. What follows an empty line is its body.
-pub(super) fn reply(text: &str) -> Reply {
+pub(super) fn reply(text: &str) -> FunctionResponse {
     let call = request(&format!("GET {text}"));
-    Reply { status: call.url.parse().unwrap(), headers: call.headers, body: call.body }
+    FunctionResponse { status: call.url.parse().unwrap(), headers: call.headers, body: call.body }
 }
 
 impl World {
     pub(super) fn new(
-        answers: impl Fn(&Call) -> Result<Reply, String> + Send + Sync + 'static,
+        answers: impl Fn(&FunctionRequest) -> Result<FunctionResponse, String> + Send + Sync + 'static,
     ) -> Arc<Self> {
         let (bodies, asked, lines) =
             (Mutex::new(vec![Bytes::new()]), Mutex::default(), Mutex::default());
@@ -110,13 +110,13 @@ impl World {
     /// Lets a function answer. The body of the request stays here.
     pub(super) async fn call(
         self: &Arc<Self>,
-        functions: &Functions,
-        code: &Arc<Code>,
-        mut call: Call,
-    ) -> Outcome {
-        if let CallBody::Bytes(bytes) = &call.body {
+        functions: &FunctionPool,
+        code: &Arc<FunctionCode>,
+        mut call: FunctionRequest,
+    ) -> CallOutcome {
+        if let FunctionBody::Bytes(bytes) = &call.body {
             self.bodies.lock().unwrap()[0] = bytes.clone();
-            call.body = CallBody::Passed(OF_CLIENT);
+            call.body = FunctionBody::Handle(OF_CLIENT);
         }
         functions.call(code, call, Arc::clone(self) as _).await
     }
@@ -124,24 +124,24 @@ impl World {
     /// The same, for functions that answer: status, fields and body.
     pub(super) async fn answer(
         self: &Arc<Self>,
-        functions: &Functions,
-        code: &Arc<Code>,
+        functions: &FunctionPool,
+        code: &Arc<FunctionCode>,
         asked: &str,
     ) -> (StatusCode, HeaderMap, String) {
         let outcome = self.call(functions, code, request(asked)).await;
         let reply = outcome
             .result
-            .unwrap_or_else(|failure| panic!("{asked}: {}: {failure}", failure.word()));
+            .unwrap_or_else(|failure| panic!("{asked}: {}: {failure}", failure.label()));
         (reply.status, reply.headers, self.text(&buffer_stream(reply.body).await.unwrap()))
     }
 
     /// A body that this has, or that a function has made.
-    pub(super) fn text(&self, body: &CallBody) -> String {
+    pub(super) fn text(&self, body: &FunctionBody) -> String {
         let bytes = match body {
-            CallBody::Empty => Bytes::new(),
-            CallBody::Bytes(bytes) => bytes.clone(),
-            CallBody::Passed(number) => self.bodies.lock().unwrap()[*number as usize].clone(),
-            CallBody::Stream(_) => "(a stream)".into(),
+            FunctionBody::Empty => Bytes::new(),
+            FunctionBody::Bytes(bytes) => bytes.clone(),
+            FunctionBody::Handle(number) => self.bodies.lock().unwrap()[*number as usize].clone(),
+            FunctionBody::Stream(_) => "(a stream)".into(),
         };
         String::from_utf8(bytes.to_vec()).unwrap()
     }
@@ -149,7 +149,7 @@ impl World {
     /// The requests that functions have made, as method, URL and body.
     pub(super) fn asked(&self) -> Vec<String> {
         let asked = self.asked.lock().unwrap();
-        let shown = |call: &Call| format!("{} {} {}", call.method, call.url, self.text(&call.body));
+        let shown = |call: &FunctionRequest| format!("{} {} {}", call.method, call.url, self.text(&call.body));
         asked.iter().map(shown).map(|text| text.trim_end().to_owned()).collect()
     }
 
@@ -164,30 +164,30 @@ impl World {
     }
 }
 
-async fn buffer_stream(body: CallBody) -> Result<CallBody, String> {
+async fn buffer_stream(body: FunctionBody) -> Result<FunctionBody, String> {
     match body {
-        CallBody::Stream(stream) => stream.read_all(usize::MAX).await.map(CallBody::Bytes),
+        FunctionBody::Stream(stream) => stream.read_all(usize::MAX).await.map(FunctionBody::Bytes),
         other => Ok(other),
     }
 }
 
 impl Host for World {
-    fn fetch(&self, call: Call) -> Later<'_, Result<Reply, String>> {
+    fn fetch(&self, call: FunctionRequest) -> HostFuture<'_, Result<FunctionResponse, String>> {
         Box::pin(async move {
-            let call = Call { body: buffer_stream(call.body).await?, ..call };
+            let call = FunctionRequest { body: buffer_stream(call.body).await?, ..call };
             let answer = (self.answers)(&call);
             self.asked.lock().unwrap().push(call);
             let mut reply = answer?;
-            if let CallBody::Bytes(bytes) = reply.body {
+            if let FunctionBody::Bytes(bytes) = reply.body {
                 let mut bodies = self.bodies.lock().unwrap();
-                reply.body = CallBody::Passed(bodies.len().try_into().unwrap());
+                reply.body = FunctionBody::Handle(bodies.len().try_into().unwrap());
                 bodies.push(bytes);
             }
             Ok(reply)
         })
     }
 
-    fn use_cache(&self, _call: CacheCall) -> Later<'_, Result<Option<Reply>, String>> {
+    fn use_cache(&self, _call: CacheCall) -> HostFuture<'_, Result<Option<FunctionResponse>, String>> {
         Box::pin(async { Ok(None) })
     }
 
@@ -195,15 +195,15 @@ impl Host for World {
         Ok(self.bodies.lock().unwrap()[number as usize].clone().into())
     }
 
-    fn log(&self, level: Level, line: String) {
-        self.lines.lock().unwrap().push(format!("{}: {line}", level.word()));
+    fn log(&self, level: LogLevel, line: String) {
+        self.lines.lock().unwrap().push(format!("{}: {line}", level.label()));
     }
 }
 
 /// What a function that is called once has failed with.
-pub(super) async fn failure(limits: Limits, source: &str) -> Failure {
+pub(super) async fn failure(limits: Limits, source: &str) -> FunctionError {
     let (world, functions) = (World::echo(), functions(limits));
-    let call = Call { method: Method::GET, ..request("GET http://shop.example/") };
+    let call = FunctionRequest { method: Method::GET, ..request("GET http://shop.example/") };
     let outcome = world.call(&functions, &code("shop", source), call).await;
     outcome.result.map(|reply| world.text(&reply.body)).expect_err(source)
 }

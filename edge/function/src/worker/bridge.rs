@@ -1,9 +1,11 @@
-//! The functions by which the platform in `src/web` reaches the edge, as the methods of one object.
+//! The native functions through which the platform in `src/web` reaches the edge, as methods of one
+//! object.
 //!
-//! What a script wants is recorded, and goes to the edge at the end of the turn.
+//! A script's operations are recorded, and sent to the edge at the end of the turn.
 //!
 //! # Invariants
-//! - Bytes come from scripts in base64, which the engine makes quickly: to look into their arrays would be `unsafe`.
+//! - Scripts pass bytes in base64, which the engine encodes quickly: reading their arrays directly
+//!   would need `unsafe`.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -15,51 +17,51 @@ use rquickjs::{Ctx, Exception, IntoJs, Object, Result, TypedArray, Value};
 
 use crate::call::FetchOptions;
 use crate::wire::{
-    Answer, AskId, Asked, Blob, CacheWant, Event, Fault, MAX_CHUNK, MAX_HEAD_BYTES, Payload,
-    Ticket, Want, WorkerLimits,
+    WireResponse, OpId, WireRequest, Blob, WireCacheCall, Event, Fault, MAX_CHUNK, MAX_HEAD_BYTES, Payload,
+    Ticket, Operation, WorkerLimits,
 };
-use crate::worker::link::Link;
+use crate::worker::connection::EdgeConnection;
 use crate::worker::{html, text};
 
-/// Length limit of a line of the log.
-const LONGEST_LINE: usize = 4 << 10;
-/// Limit of the waits that one task begins. No script that means well comes near it.
-const MAX_ASKS: usize = 1_000;
+/// Max length of a log line.
+const MAX_LINE_LEN: usize = 4 << 10;
+/// Max operations that one task may start. Legitimate scripts stay far below it.
+const MAX_OPS: usize = 1_000;
 
-/// See the module.
+/// The state behind the host object.
 pub(super) struct Bridge {
-    pub(super) link: Rc<Link>,
+    pub(super) link: Rc<EdgeConnection>,
     pub(super) limits: WorkerLimits,
-    next: Cell<AskId>,
-    /// Waits and log lines of the running task.
-    asks: Cell<usize>,
-    lines: Cell<usize>,
+    next_op_id: Cell<OpId>,
+    /// The number of operations and log lines of the running task.
+    ops: Cell<usize>,
+    log_lines: Cell<usize>,
     /// The platform wants to run once more when the task has no microtasks left.
     pub(super) has_deferred: Cell<bool>,
 }
 
 impl Bridge {
-    pub(super) fn new(link: Rc<Link>, limits: WorkerLimits) -> Self {
-        let (asks, lines, has_deferred) = Default::default();
-        Self { link, limits, next: Cell::new(1), asks, lines, has_deferred }
+    pub(super) fn new(link: Rc<EdgeConnection>, limits: WorkerLimits) -> Self {
+        let (ops, log_lines, has_deferred) = Default::default();
+        Self { link, limits, next_op_id: Cell::new(1), ops, log_lines, has_deferred }
     }
 
     pub(super) fn begin_task(&self, ticket: Ticket) {
-        self.asks.set(0);
-        self.lines.set(0);
+        self.ops.set(0);
+        self.log_lines.set(0);
         self.link.begin_task(ticket);
     }
 
     pub(super) fn log(&self, level: u8, mut text: String) {
         // One too many, so that the edge reports the limit.
-        if self.lines.replace(self.lines.get().saturating_add(1)) <= self.limits.lines {
-            text.truncate(text.floor_char_boundary(LONGEST_LINE));
+        if self.log_lines.replace(self.log_lines.get().saturating_add(1)) <= self.limits.lines {
+            text.truncate(text.floor_char_boundary(MAX_LINE_LEN));
             self.link.push_event(Event::Log { level, text });
         }
     }
 
     pub(super) fn fail(&self, ticket: Ticket, mut why: String, is_memory: bool) {
-        why.truncate(why.floor_char_boundary(LONGEST_LINE));
+        why.truncate(why.floor_char_boundary(MAX_LINE_LEN));
         let fault = if is_memory { Fault::Memory } else { Fault::Threw(why) };
         self.link.push_event(Event::Fail { ticket, fault });
     }
@@ -72,31 +74,32 @@ impl Bridge {
         Ok(())
     }
 
-    fn ask(&self, ctx: &Ctx<'_>, ticket: Ticket, want: Want) -> Result<AskId> {
-        if self.asks.replace(self.asks.get().saturating_add(1)) >= MAX_ASKS {
+    fn start_op(&self, ctx: &Ctx<'_>, ticket: Ticket, operation: Operation) -> Result<OpId> {
+        if self.ops.replace(self.ops.get().saturating_add(1)) >= MAX_OPS {
             return Err(Exception::throw_range(ctx, "too many timers and requests at once"));
         }
         if self.link.ticket.get() == 0 {
             self.log(2, "a fetch or timer that starts while the module loads never ends".into());
         }
-        let ask = self.next.replace(self.next.get().wrapping_add(1));
-        self.push_checked(ctx, Event::Ask { ticket, ask, want })?;
-        Ok(ask)
+        let op_id = self.next_op_id.replace(self.next_op_id.get().wrapping_add(1));
+        self.push_checked(ctx, Event::StartOp { ticket, op_id, operation })?;
+        Ok(op_id)
     }
 
     /// Lets the result of a fetch go straight to the client, if this task has started nothing else.
-    fn forward_fetch(&self, fetch: AskId) -> bool {
+    fn forward_fetch(&self, fetch: OpId) -> bool {
         for event in &mut *self.link.task_events() {
-            if let Event::Ask { ticket, ask, want: Want::Fetch { is_response, .. } } = event {
+            if let Event::StartOp { ticket, op_id, operation: Operation::Fetch { is_response, .. } } = event {
                 *is_response =
-                    (*ticket, *ask, 1) == (self.link.ticket.get(), fetch, self.asks.get());
+                    (*ticket, *op_id, 1) == (self.link.ticket.get(), fetch, self.ops.get());
                 return *is_response;
             }
         }
         false
     }
 
-    /// A body as the platform hands it over: null, a number of the edge, text, `{ base64 }` or `{ stream }`.
+    /// Parses a body from the platform: null, a handle of the edge, text, `{ base64 }` or
+    /// `{ stream }`.
     fn parse_body(&self, body: &Value<'_>) -> Result<Payload> {
         if body.is_null() {
             return Ok(Payload::Empty);
@@ -107,7 +110,7 @@ impl Bridge {
         let bytes = match body.as_object() {
             None => Bytes::from(body.get::<String>()?),
             Some(object) => match object.get::<_, Option<String>>("base64")? {
-                Some(base64) => text::octets(body.ctx(), &base64)?.into(),
+                Some(base64) => text::decode_base64(body.ctx(), &base64)?.into(),
                 None => return Ok(Payload::Stream(object.get("stream")?)),
             },
         };
@@ -140,8 +143,8 @@ macro_rules! define {
     }};
 }
 
-/// The object with all functions.
-pub(super) fn host<'js>(ctx: &Ctx<'js>, bridge: &Rc<Bridge>) -> Result<Object<'js>> {
+/// Builds the object with all native functions.
+pub(super) fn build_host<'js>(ctx: &Ctx<'js>, bridge: &Rc<Bridge>) -> Result<Object<'js>> {
     let host = Object::new(ctx.clone())?;
     host.set("maxBody", bridge.limits.body)?;
     host.set("maxChunk", MAX_CHUNK)?;
@@ -160,14 +163,14 @@ fn define_tasks<'js>(host: &Object<'js>, bridge: &Rc<Bridge>) -> Result<()> {
     });
     define!(host, bridge, "sleep", move |ctx: Ctx<'js>, ticket, ms: f64, is_weak| {
         let time = Duration::try_from_secs_f64(ms / 1e3).unwrap_or_default();
-        bridge.ask(&ctx, ticket, Want::Sleep { time, is_weak })
+        bridge.start_op(&ctx, ticket, Operation::Sleep { time, is_weak })
     });
-    define!(host, bridge, "withdraw", move |ticket, ask| {
-        bridge.link.push_event(Event::Withdraw { ticket, ask });
+    define!(host, bridge, "withdraw", move |ticket, op_id| {
+        bridge.link.push_event(Event::CancelOp { ticket, op_id });
     });
     define!(host, bridge, "answer", move |ticket, status, headers, body: Value<'js>| {
-        let answer = Answer { status, headers, body: bridge.parse_body(&body)? };
-        bridge.push_checked(body.ctx(), Event::Answer { ticket, answer })
+        let response = WireResponse { status, headers, body: bridge.parse_body(&body)? };
+        bridge.push_checked(body.ctx(), Event::Respond { ticket, response })
     });
     define!(host, bridge, "fail", move |ticket, why: rquickjs::String<'js>, is_memory| {
         why.to_string_lossy().map(|why| bridge.fail(ticket, why, is_memory))
@@ -190,34 +193,34 @@ fn define_requests<'js>(host: &Object<'js>, bridge: &Rc<Bridge>) -> Result<()> {
             options.cache = more.get("cache")?;
             cf = more.get("cf")?;
         }
-        let request = Asked { method, url, headers, body: bridge.parse_body(&body)?, cf, options };
-        let want = Want::Fetch { request: Box::new(request), is_response: false };
-        bridge.ask(body.ctx(), ticket, want)
+        let request = WireRequest { method, url, headers, body: bridge.parse_body(&body)?, cf, options };
+        let want = Operation::Fetch { request: Box::new(request), is_response: false };
+        bridge.start_op(body.ctx(), ticket, want)
     });
     define!(host, bridge, "forward", move |ask| bridge.forward_fetch(ask));
     define!(host, bridge, "useCache", move |ticket, call: Object<'js>| {
-        let parse_response = |response: Object<'js>| -> Result<Answer> {
+        let parse_response = |response: Object<'js>| -> Result<WireResponse> {
             let body = bridge.parse_body(&response.get("body")?)?;
-            Ok(Answer { status: response.get("status")?, headers: response.get("headers")?, body })
+            Ok(WireResponse { status: response.get("status")?, headers: response.get("headers")?, body })
         };
-        let want = CacheWant {
+        let want = WireCacheCall {
             name: call.get("name")?,
             url: call.get("url")?,
             headers: call.get("headers")?,
             response: call.get::<_, More<'js>>("response")?.map(parse_response).transpose()?,
             is_delete: call.get("isDelete")?,
         };
-        bridge.ask(call.ctx(), ticket, Want::Cache(Box::new(want)))
+        bridge.start_op(call.ctx(), ticket, Operation::Cache(Box::new(want)))
     });
     Ok(())
 }
 
 fn define_bodies<'js>(host: &Object<'js>, bridge: &Rc<Bridge>) -> Result<()> {
     define!(host, bridge, "readBody", move |ctx: Ctx<'js>, ticket, number, is_text| {
-        bridge.ask(&ctx, ticket, Want::Body { number, is_text })
+        bridge.start_op(&ctx, ticket, Operation::Body { number, is_text })
     });
     define!(host, bridge, "readChunk", move |ctx: Ctx<'js>, ticket, number, reader| {
-        bridge.ask(&ctx, ticket, Want::Chunk { number, reader })
+        bridge.start_op(&ctx, ticket, Operation::Chunk { number, reader })
     });
     define!(host, bridge, "closeReader", move |ticket, reader| {
         bridge.link.push_event(Event::CloseReader { ticket, reader });
@@ -226,15 +229,15 @@ fn define_bodies<'js>(host: &Object<'js>, bridge: &Rc<Bridge>) -> Result<()> {
         bridge.link.push_event(Event::ShareBody { ticket, number });
     });
     define!(host, bridge, "openStream", move |ctx: Ctx<'js>, ticket| {
-        bridge.ask(&ctx, ticket, Want::Stream)
+        bridge.start_op(&ctx, ticket, Operation::Stream)
     });
     define!(host, bridge, "writeChunk", move |ctx: Ctx<'js>,
                                               ticket,
                                               stream,
                                               data: String,
                                               is_last| {
-        let data = Blob(text::octets(&ctx, &data)?.into());
-        bridge.ask(&ctx, ticket, Want::Write { stream, data, is_last })
+        let data = Blob(text::decode_base64(&ctx, &data)?.into());
+        bridge.start_op(&ctx, ticket, Operation::Write { stream, data, is_last })
     });
     Ok(())
 }

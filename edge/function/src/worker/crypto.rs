@@ -18,7 +18,7 @@ use rquickjs::{Object, Result};
 use crate::worker::crypto::hash::Hash;
 use crate::worker::text::Octets;
 
-/// Of random or derived bytes in one call.
+/// Max random or derived bytes in one call.
 const MAX_OUTPUT: usize = 65_536;
 
 pub(super) fn define(host: &Object<'_>) -> Result<()> {

@@ -1,10 +1,11 @@
-//! `HTMLRewriter`: the handlers of a script change HTML.
+//! `HTMLRewriter`: lets a script's handlers change HTML.
 //!
-//! Two parsers read each chunk. The first lists what there are handlers for. The script calls them one after the other, and
-//! may wait for each. Then the second makes their changes. So no script holds a part of a parser.
+//! Each chunk is parsed twice. The first pass lists the nodes that have handlers. The script calls
+//! those in order, and may await each. The second pass then applies their changes. So a script
+//! never holds a reference into a parser.
 //!
 //! # Invariants
-//! - Both readings come to the same parts in the same order: changes are not read.
+//! - Both passes visit the same nodes in the same order: changes are not parsed.
 
 use std::borrow::Cow;
 use std::cell::{Cell, RefCell};
@@ -22,33 +23,34 @@ use lol_html::{
 use rquickjs::function::Func;
 use rquickjs::{Array, Ctx, Exception, IntoJs, Object, Result, TypedArray, Value};
 
-use crate::worker::text::octets;
+use crate::worker::text::decode_base64;
 
-/// Memory of the parser, which is no memory of the script.
-const MEMORY: usize = 4 << 20;
-/// Memory of all parts of a chunk until the script has them, and of each besides its text.
-const OF_PARTS: usize = 16 << 20;
-const OF_PART: usize = 256;
+/// Max memory of a parser, which is outside the script's heap.
+const MAX_PARSER_MEMORY: usize = 4 << 20;
+/// Max memory for the matches of one chunk until the script has them, and the overhead of each
+/// besides its text.
+const MAX_MATCH_MEMORY: usize = 16 << 20;
+const MATCH_OVERHEAD: usize = 256;
 
-type Failure = Box<dyn std::error::Error + Send + Sync>;
-type HandlerResult = std::result::Result<(), Failure>;
+type HandlerError = Box<dyn std::error::Error + Send + Sync>;
+type HandlerResult = std::result::Result<(), HandlerError>;
 
 pub(super) fn define(host: &Object<'_>) -> Result<()> {
     host.set("openRewriter", Func::from(open_rewriter))
 }
 
-/// Something that there are handlers for.
-struct Part {
+/// A node that has handlers.
+struct Match {
     /// The selector of the handlers. Those of the document follow the last one.
     rule: usize,
     kind: &'static str,
-    /// Tells elements apart; 0: it is none.
+    /// Identifies the element; 0 for other nodes.
     element: usize,
-    /// What the script sees of it.
+    /// The properties that the script sees.
     data: Vec<String>,
 }
 
-impl<'js> IntoJs<'js> for Part {
+impl<'js> IntoJs<'js> for Match {
     fn into_js(self, ctx: &Ctx<'js>) -> Result<Value<'js>> {
         let array = Array::new(ctx.clone())?;
         array.set(0, self.rule)?;
@@ -61,46 +63,46 @@ impl<'js> IntoJs<'js> for Part {
     }
 }
 
-/// A change: what to do, and with what.
+/// A change: the action and its two arguments.
 type Change = (String, String, String);
 
-/// One reading of a document.
-struct Reading {
-    /// What it has come to, if there are no changes yet.
-    found: RefCell<Vec<Part>>,
-    /// The memory that is left for that.
-    room: Cell<usize>,
-    /// The changes for each part.
+/// One parsing pass over a document.
+struct Pass {
+    /// The matches collected by the first pass.
+    matches: RefCell<Vec<Match>>,
+    /// The memory left for matches.
+    budget: Cell<usize>,
+    /// In the second pass, the changes for each match.
     changes: Option<RefCell<IntoIter<Vec<String>>>>,
     elements: Cell<usize>,
 }
 
-impl Reading {
+impl Pass {
     fn new(changes: Option<Vec<Vec<String>>>) -> Rc<Self> {
         Rc::new(Self {
-            found: RefCell::default(),
-            room: Cell::new(OF_PARTS),
+            matches: RefCell::default(),
+            budget: Cell::new(MAX_MATCH_MEMORY),
             changes: changes.map(|changes| RefCell::new(changes.into_iter())),
             elements: Cell::new(0),
         })
     }
 
-    /// Comes to a part, and says what to change there.
-    fn at(
+    /// Visits a node: the first pass records it, the second returns its changes.
+    fn visit(
         &self,
         rule: usize,
         kind: &'static str,
         element: usize,
         data: impl FnOnce() -> Vec<String>,
-    ) -> std::result::Result<Vec<Change>, Failure> {
+    ) -> std::result::Result<Vec<Change>, HandlerError> {
         if let Some(changes) = &self.changes {
-            return Ok(triples(changes.borrow_mut().next().unwrap_or_default()));
+            return Ok(parse_changes(changes.borrow_mut().next().unwrap_or_default()));
         }
         let data = data();
-        let size = data.iter().fold(OF_PART, |sum, text| sum + text.len());
-        let room = self.room.get().checked_sub(size);
-        self.room.set(room.ok_or("the HTML has too many parts that match a handler")?);
-        self.found.borrow_mut().push(Part { rule, kind, element, data });
+        let size = data.iter().fold(MATCH_OVERHEAD, |sum, text| sum + text.len());
+        let budget = self.budget.get().checked_sub(size);
+        self.budget.set(budget.ok_or("the HTML has too many parts that match a handler")?);
+        self.matches.borrow_mut().push(Match { rule, kind, element, data });
         Ok(Vec::new())
     }
 
@@ -110,21 +112,21 @@ impl Reading {
     }
 }
 
-/// The changes that a script has written one after the other.
-fn triples(flat: Vec<String>) -> Vec<Change> {
+/// Splits a script's flat list of strings into changes.
+fn parse_changes(flat: Vec<String>) -> Vec<Change> {
     let mut flat = flat.into_iter();
     let mut changes = Vec::new();
-    while let (Some(verb), Some(one), Some(other)) = (flat.next(), flat.next(), flat.next()) {
-        changes.push((verb, one, other));
+    while let (Some(action), Some(first), Some(second)) = (flat.next(), flat.next(), flat.next()) {
+        changes.push((action, first, second));
     }
     changes
 }
 
-fn kind(of: &str) -> ContentType {
-    if of == "html" { ContentType::Html } else { ContentType::Text }
+fn kind(name: &str) -> ContentType {
+    if name == "html" { ContentType::Html } else { ContentType::Text }
 }
 
-/// The changes that several parts of a document have in common.
+/// Applies the changes that several node types have in common.
 macro_rules! change_content {
     ($part:expr, $verb:expr, $content:expr, $kind:expr) => {
         match $verb {
@@ -136,90 +138,90 @@ macro_rules! change_content {
     };
 }
 
-fn element(element: &mut Element<'_, '_>, reading: &Rc<Reading>, rule: usize) -> HandlerResult {
-    let known = element.user_data().downcast_ref::<usize>().copied();
-    let number = known.unwrap_or_else(|| reading.next_element());
-    let changes = reading.at(rule, "element", number, || described(element))?;
-    for (verb, one, other) in &changes {
-        match verb.as_str() {
-            "setAttribute" => element.set_attribute(one, other)?,
-            "removeAttribute" => element.remove_attribute(one),
-            "tagName" => element.set_tag_name(one)?,
-            "prepend" => element.prepend(one, kind(other)),
-            "append" => element.append(one, kind(other)),
-            "setInnerContent" => element.set_inner_content(one, kind(other)),
+fn handle_element(element: &mut Element<'_, '_>, pass: &Rc<Pass>, rule: usize) -> HandlerResult {
+    let existing = element.user_data().downcast_ref::<usize>().copied();
+    let number = existing.unwrap_or_else(|| pass.next_element());
+    let changes = pass.visit(rule, "element", number, || describe_element(element))?;
+    for (action, first, second) in &changes {
+        match action.as_str() {
+            "setAttribute" => element.set_attribute(first, second)?,
+            "removeAttribute" => element.remove_attribute(first),
+            "tagName" => element.set_tag_name(first)?,
+            "prepend" => element.prepend(first, kind(second)),
+            "append" => element.append(first, kind(second)),
+            "setInnerContent" => element.set_inner_content(first, kind(second)),
             "removeAndKeepContent" => element.remove_and_keep_content(),
-            verb => change_content!(element, verb, one, other),
+            action => change_content!(element, action, first, second),
         }
     }
-    if known.is_none() {
+    if existing.is_none() {
         element.set_user_data(number);
         if let Some(handlers) = element.end_tag_handlers() {
-            let reading = Rc::clone(reading);
+            let pass = Rc::clone(pass);
             handlers
-                .push(Box::new(move |end: &mut EndTag<'_>| end_tag(end, &reading, rule, number)));
+                .push(Box::new(move |end: &mut EndTag<'_>| handle_end_tag(end, &pass, rule, number)));
         }
     }
     Ok(())
 }
 
-fn described(element: &Element<'_, '_>) -> Vec<String> {
+fn describe_element(element: &Element<'_, '_>) -> Vec<String> {
     let attributes = element.attributes().iter();
     let attributes = attributes.flat_map(|attribute| [attribute.name(), attribute.value()]);
     let has_end = if element.can_have_content() { "yes" } else { "" };
-    let about = [element.tag_name(), element.namespace_uri().to_owned(), has_end.to_owned()];
-    about.into_iter().chain(attributes).collect()
+    let info = [element.tag_name(), element.namespace_uri().to_owned(), has_end.to_owned()];
+    info.into_iter().chain(attributes).collect()
 }
 
-fn end_tag(end: &mut EndTag<'_>, reading: &Reading, rule: usize, element: usize) -> HandlerResult {
-    for (verb, one, other) in reading.at(rule, "endTag", element, || vec![end.name()])? {
-        match verb.as_str() {
-            "name" => end.set_name(one),
-            verb => change_content!(end, verb, &one, &other),
+fn handle_end_tag(end: &mut EndTag<'_>, pass: &Pass, rule: usize, element: usize) -> HandlerResult {
+    for (action, first, second) in pass.visit(rule, "endTag", element, || vec![end.name()])? {
+        match action.as_str() {
+            "name" => end.set_name(first),
+            action => change_content!(end, action, &first, &second),
         }
     }
     Ok(())
 }
 
-fn text(text: &mut TextChunk<'_>, reading: &Reading, rule: usize) -> HandlerResult {
+fn handle_text(text: &mut TextChunk<'_>, pass: &Pass, rule: usize) -> HandlerResult {
     let is_last = if text.last_in_text_node() { "yes" } else { "" };
     let data = || vec![text.as_str().to_owned(), is_last.to_owned()];
-    for (verb, one, other) in reading.at(rule, "text", 0, data)? {
-        change_content!(text, verb.as_str(), &one, &other);
+    for (action, first, second) in pass.visit(rule, "text", 0, data)? {
+        change_content!(text, action.as_str(), &first, &second);
     }
     Ok(())
 }
 
-fn comment(comment: &mut Comment<'_>, reading: &Reading, rule: usize) -> HandlerResult {
-    for (verb, one, other) in reading.at(rule, "comments", 0, || vec![comment.text()])? {
-        match verb.as_str() {
-            "text" => comment.set_text(&one)?,
-            verb => change_content!(comment, verb, &one, &other),
+fn handle_comment(comment: &mut Comment<'_>, pass: &Pass, rule: usize) -> HandlerResult {
+    for (action, first, second) in pass.visit(rule, "comments", 0, || vec![comment.text()])? {
+        match action.as_str() {
+            "text" => comment.set_text(&first)?,
+            action => change_content!(comment, action, &first, &second),
         }
     }
     Ok(())
 }
 
-fn doctype(doctype: &mut Doctype<'_>, reading: &Reading, rule: usize) -> HandlerResult {
+fn handle_doctype(doctype: &mut Doctype<'_>, pass: &Pass, rule: usize) -> HandlerResult {
     let data = [doctype.name(), doctype.public_id(), doctype.system_id()];
     let data = || data.map(Option::unwrap_or_default).to_vec();
-    if !reading.at(rule, "doctype", 0, data)?.is_empty() {
+    if !pass.visit(rule, "doctype", 0, data)?.is_empty() {
         doctype.remove();
     }
     Ok(())
 }
 
-fn end(end: &mut DocumentEnd<'_>, reading: &Reading, rule: usize) -> HandlerResult {
-    for (_append, one, other) in reading.at(rule, "end", 0, Vec::new)? {
-        end.append(&one, kind(&other));
+fn handle_end(end: &mut DocumentEnd<'_>, pass: &Pass, rule: usize) -> HandlerResult {
+    for (_append, first, second) in pass.visit(rule, "end", 0, Vec::new)? {
+        end.append(&first, kind(&second));
     }
     Ok(())
 }
 
-/// What a script has handlers for.
+/// The selectors and node types that a script has handlers for.
 struct Rules {
     selectors: Vec<Selector>,
-    /// For each selector, and then for the document, the kinds of parts.
+    /// The node types for each selector, and then for the document.
     kinds: Vec<String>,
 }
 
@@ -237,38 +239,38 @@ impl Rules {
     }
 
     /// The handlers for elements of the selector `rule`.
-    fn of_elements<'h>(&self, rule: usize, reading: &Rc<Reading>) -> ElementContentHandlers<'h> {
+    fn element_handlers<'h>(&self, rule: usize, pass: &Rc<Pass>) -> ElementContentHandlers<'h> {
         let mut handlers = ElementContentHandlers::default();
         for kind in self.kinds.get(rule).into_iter().flat_map(|kinds| kinds.split(' ')) {
-            let reading = Rc::clone(reading);
+            let pass = Rc::clone(pass);
             handlers = match kind {
                 "element" => {
-                    handlers.element(move |one: &mut Element<'_, '_>| element(one, &reading, rule))
+                    handlers.element(move |node: &mut Element<'_, '_>| handle_element(node, &pass, rule))
                 }
                 "comments" => {
-                    handlers.comments(move |one: &mut Comment<'_>| comment(one, &reading, rule))
+                    handlers.comments(move |node: &mut Comment<'_>| handle_comment(node, &pass, rule))
                 }
-                "text" => handlers.text(move |one: &mut TextChunk<'_>| text(one, &reading, rule)),
+                "text" => handlers.text(move |node: &mut TextChunk<'_>| handle_text(node, &pass, rule)),
                 _ => handlers,
             };
         }
         handlers
     }
 
-    /// Those for the document.
-    fn of_document<'h>(&self, reading: &Rc<Reading>) -> DocumentContentHandlers<'h> {
+    /// The handlers for the document.
+    fn document_handlers<'h>(&self, pass: &Rc<Pass>) -> DocumentContentHandlers<'h> {
         let (rule, mut handlers) = (self.selectors.len(), DocumentContentHandlers::default());
         for kind in self.kinds.get(rule).into_iter().flat_map(|kinds| kinds.split(' ')) {
-            let reading = Rc::clone(reading);
+            let pass = Rc::clone(pass);
             handlers = match kind {
                 "doctype" => {
-                    handlers.doctype(move |one: &mut Doctype<'_>| doctype(one, &reading, rule))
+                    handlers.doctype(move |node: &mut Doctype<'_>| handle_doctype(node, &pass, rule))
                 }
                 "comments" => {
-                    handlers.comments(move |one: &mut Comment<'_>| comment(one, &reading, rule))
+                    handlers.comments(move |node: &mut Comment<'_>| handle_comment(node, &pass, rule))
                 }
-                "text" => handlers.text(move |one: &mut TextChunk<'_>| text(one, &reading, rule)),
-                "end" => handlers.end(move |one: &mut DocumentEnd<'_>| end(one, &reading, rule)),
+                "text" => handlers.text(move |node: &mut TextChunk<'_>| handle_text(node, &pass, rule)),
+                "end" => handlers.end(move |node: &mut DocumentEnd<'_>| handle_end(node, &pass, rule)),
                 _ => handlers,
             };
         }
@@ -278,10 +280,10 @@ impl Rules {
     fn build_parser(
         &self,
         charset: Option<&str>,
-        reading: &Rc<Reading>,
+        pass: &Rc<Pass>,
         output: impl FnMut(&[u8]) + 'static,
     ) -> Parser {
-        let memory = MemorySettings::new().with_max_allowed_memory_usage(MEMORY);
+        let memory = MemorySettings::new().with_max_allowed_memory_usage(MAX_PARSER_MEMORY);
         let mut settings = Settings::new().with_memory_settings(memory);
         let encoding = charset.and_then(|label| Encoding::for_label(label.as_bytes()));
         settings = match encoding.and_then(AsciiCompatibleEncoding::new) {
@@ -289,10 +291,10 @@ impl Rules {
             None => settings.with_adjust_charset_on_meta_tag(true),
         };
         for (rule, selector) in self.selectors.iter().enumerate() {
-            let handlers = self.of_elements(rule, reading);
+            let handlers = self.element_handlers(rule, pass);
             settings = settings.append_element_content_handler((Cow::Borrowed(selector), handlers));
         }
-        settings = settings.append_document_content_handler(self.of_document(reading));
+        settings = settings.append_document_content_handler(self.document_handlers(pass));
         Parser(Cell::new(Some(HtmlRewriter::new(settings, Box::new(output)))))
     }
 }
@@ -309,14 +311,15 @@ impl Parser {
             return Err(Exception::throw_type(ctx, "the document has ended"));
         };
         let result = match base64 {
-            Some(base64) => parser.write(&octets(ctx, &base64)?).map(|()| self.0.set(Some(parser))),
+            Some(base64) => parser.write(&decode_base64(ctx, &base64)?).map(|()| self.0.set(Some(parser))),
             None => parser.end(),
         };
         result.map_err(|error| Exception::throw_type(ctx, &error.to_string()))
     }
 }
 
-/// An object with `scan(chunk)`, which lists the parts, and `rewrite(chunk, changes)`, which returns the output.
+/// An object with `scan(chunk)`, which lists the matches, and `rewrite(chunk, changes)`, which
+/// returns the output.
 fn open_rewriter<'js>(
     ctx: Ctx<'js>,
     selectors: Vec<String>,
@@ -324,21 +327,21 @@ fn open_rewriter<'js>(
     charset: Option<String>,
 ) -> Result<Object<'js>> {
     let (rules, rewriter) = (Rules::new(&ctx, &selectors, kinds)?, Object::new(ctx)?);
-    let reading = Reading::new(None);
-    let parser = rules.build_parser(charset.as_deref(), &reading, |_unchanged| {});
+    let pass = Pass::new(None);
+    let parser = rules.build_parser(charset.as_deref(), &pass, |_unchanged| {});
     let scan = move |ctx: Ctx<'js>, chunk| {
-        reading.room.set(OF_PARTS);
-        parser.write_chunk(&ctx, chunk).map(|()| reading.found.take())
+        pass.budget.set(MAX_MATCH_MEMORY);
+        parser.write_chunk(&ctx, chunk).map(|()| pass.matches.take())
     };
     rewriter.set("scan", Func::from(scan))?;
 
-    let (reading, output) = (Reading::new(Some(Vec::new())), Rc::new(RefCell::new(Vec::new())));
+    let (pass, output) = (Pass::new(Some(Vec::new())), Rc::new(RefCell::new(Vec::new())));
     let sink = Rc::clone(&output);
-    let parser = rules.build_parser(charset.as_deref(), &reading, move |part| {
+    let parser = rules.build_parser(charset.as_deref(), &pass, move |part| {
         sink.borrow_mut().extend_from_slice(part);
     });
     let rewrite = move |ctx: Ctx<'js>, chunk, changes: Vec<Vec<String>>| {
-        if let Some(pending) = &reading.changes {
+        if let Some(pending) = &pass.changes {
             pending.replace(changes.into_iter());
         }
         parser.write_chunk(&ctx, chunk)?;

@@ -1,7 +1,7 @@
-//! The engine with one function. All its requests share it, a task at a time.
+//! The JavaScript engine with one function. All its requests share it, one task at a time.
 //!
-//! A script that reaches a limit is stopped by an exception that it cannot catch. Where the engine does not look at the
-//! time, as in some functions of its own, the edge ends this process.
+//! A script that reaches a limit is stopped by an uncatchable exception. Where the engine does not
+//! check for interrupts, as in some built-in functions, the edge kills this process.
 
 use std::mem::ManuallyDrop;
 use std::rc::Rc;
@@ -14,27 +14,27 @@ use rquickjs::{
     Runtime, Value,
 };
 
-use crate::wire::{Answer, Asked, Given, Load, Payload, Task, Thrown};
+use crate::wire::{WireResponse, WireRequest, OpOutput, Load, Payload, Task, ThrownError};
 use crate::worker::bridge::{self, Bridge};
-use crate::worker::link::{Link, read_cpu_time};
+use crate::worker::connection::{EdgeConnection, read_cpu_time};
 use crate::worker::{platform, text};
 
 /// Stack for recursion, well below the 8 MiB that processes have.
-const STACK: usize = 1 << 20;
+const STACK_SIZE: usize = 1 << 20;
 /// Measuring the memory visits all objects, so scripts get this many times as much CPU time before it is repeated.
 const MEASURE_RATIO: u32 = 40;
-/// What the engine says if memory is over.
+/// The engine's message when it runs out of memory.
 const OUT_OF_MEMORY: &str = "out of memory";
 
 type Entry = Persistent<Function<'static>>;
 
-/// See the module.
 pub(super) struct Isolate {
     /// Exports of `web/main.js`.
     serve: Entry,
     settle: Entry,
     run_deferred: Entry,
-    /// The engine aborts if it is taken down in the middle of something, and the process ends anyway.
+    /// Never dropped: the engine aborts if it is freed in the middle of an operation, and the
+    /// process exits anyway.
     context: ManuallyDrop<Context>,
     bridge: Rc<Bridge>,
     /// The memory in use after loading.
@@ -45,20 +45,20 @@ pub(super) struct Isolate {
 
 impl Isolate {
     /// Loads a function.
-    pub(super) fn load(load: Load, link: &Rc<Link>) -> Result<Self, Thrown> {
-        let no_engine = |error: Error| Thrown { message: error.to_string(), place: None };
+    pub(super) fn load(load: Load, link: &Rc<EdgeConnection>) -> Result<Self, ThrownError> {
+        let no_engine = |error: Error| ThrownError { message: error.to_string(), position: None };
         // glibc's allocator would return memory to the kernel after each batch.
         let runtime = Runtime::new_with_alloc(RustAllocator).map_err(no_engine)?;
         runtime.set_memory_limit(load.limits.memory);
-        runtime.set_max_stack_size(STACK);
+        runtime.set_max_stack_size(STACK_SIZE);
         platform::allow_imports(&runtime);
         let bridge = Rc::new(Bridge::new(Rc::clone(link), load.limits));
         let link = Rc::clone(link);
         runtime.set_interrupt_handler(Some(Box::new(move || link.yield_if_due())));
         let context = ManuallyDrop::new(Context::full(&runtime).map_err(no_engine)?);
         let web = context.with(|ctx| {
-            let web = platform::load(&ctx, bridge::host(&ctx, &bridge)).catch(&ctx);
-            web.map(|web| Persistent::save(&ctx, web)).map_err(|error| thrown(&error, ""))
+            let web = platform::load(&ctx, bridge::build_host(&ctx, &bridge)).catch(&ctx);
+            web.map(|web| Persistent::save(&ctx, web)).map_err(|error| convert_exception(&error, ""))
         })?;
         let find_entry = |name: &str| {
             let entry = context.with(|ctx| {
@@ -69,7 +69,7 @@ impl Isolate {
         watch_promises(&runtime, find_entry("trackRejection")?, find_entry("trackAdoption")?);
         let (start, file) = (find_entry("start")?, load.file.clone());
         context.with(|ctx| {
-            load_module(&ctx, start, load).catch(&ctx).map_err(|error| thrown(&error, &file))
+            load_module(&ctx, start, load).catch(&ctx).map_err(|error| convert_exception(&error, &file))
         })?;
         let mut isolate = Self {
             serve: find_entry("serve")?,
@@ -88,18 +88,18 @@ impl Isolate {
     /// Runs tasks until the turn is over. One that was paused is the last.
     pub(super) fn run_batch(&self, tasks: Vec<Task>) {
         let link = &self.bridge.link;
-        let turn = link.count.get();
+        let turn = link.turns_sent.get();
         self.context.with(|ctx| {
             for task in tasks {
                 let ticket = task.ticket();
                 self.bridge.begin_task(ticket);
                 if let Err(error) = self.run_task(&ctx, task).catch(&ctx) {
-                    let why = thrown(&error, "").message;
+                    let why = convert_exception(&error, "").message;
                     let is_memory = why.contains(OUT_OF_MEMORY);
                     self.bridge.fail(ticket, why, is_memory);
                 }
                 self.run_microtasks(&ctx);
-                if !link.end_task() || link.count.get() != turn {
+                if !link.end_task() || link.turns_sent.get() != turn {
                     break;
                 }
             }
@@ -107,28 +107,29 @@ impl Isolate {
     }
 
     fn run_task(&self, ctx: &Ctx<'_>, task: Task) -> rquickjs::Result<()> {
-        let (ask, result) = match task {
-            Task::Begin { ticket, request: Asked { method, url, headers, body, cf, .. } } => {
+        let (op_id, result) = match task {
+            Task::Begin { ticket, request: WireRequest { method, url, headers, body, cf, .. } } => {
                 let serve = self.serve.clone().restore(ctx)?;
                 return serve.call((ticket, method, url, headers, body, cf));
             }
-            Task::Settle { ask, result, .. } => (ask, result),
+            Task::Settle { op_id, result, .. } => (op_id, result),
         };
         let settle = self.settle.clone().restore(ctx)?;
         match result {
-            Err(why) => settle.call((ask, why)),
-            Ok(Given::Nothing) => settle.call((ask,)),
-            Ok(Given::Text(data)) => settle.call((ask, (), &*text::utf8(&data.0))),
-            Ok(Given::Bytes { data, is_last }) => {
-                settle.call((ask, (), Payload::Bytes(data), is_last))
+            Err(why) => settle.call((op_id, why)),
+            Ok(OpOutput::Nothing) => settle.call((op_id,)),
+            Ok(OpOutput::Text(data)) => settle.call((op_id, (), &*text::decode_utf8(&data.0))),
+            Ok(OpOutput::Bytes { data, is_last }) => {
+                settle.call((op_id, (), Payload::Bytes(data), is_last))
             }
-            Ok(Given::Reply(Answer { status, headers, body })) => {
-                settle.call((ask, (), status, headers, body))
+            Ok(OpOutput::Reply(WireResponse { status, headers, body })) => {
+                settle.call((op_id, (), status, headers, body))
             }
         }
     }
 
-    /// Leaves none behind, even of a stopped script: they would run as another request.
+    /// Runs all microtasks, even those of a stopped script: leftovers would run as part of another
+    /// request.
     fn run_microtasks(&self, ctx: &Ctx<'_>) {
         loop {
             let result = match ctx.drain_jobs() {
@@ -141,7 +142,7 @@ impl Isolate {
             if let Err(error) = result.catch(ctx)
                 && !self.bridge.link.is_stopped.get()
             {
-                self.bridge.log(3, format!("uncaught: {}", thrown(&error, "").message));
+                self.bridge.log(3, format!("uncaught: {}", convert_exception(&error, "").message));
             }
         }
     }
@@ -205,8 +206,8 @@ fn load_module<'js>(ctx: &Ctx<'js>, start: Entry, load: Load) -> rquickjs::Resul
     start.restore(ctx)?.call((handler, env))
 }
 
-/// What was thrown, with its place in `file`.
-fn thrown(error: &CaughtError<'_>, file: &str) -> Thrown {
+/// Converts an exception, with its position in `file`.
+fn convert_exception(error: &CaughtError<'_>, file: &str) -> ThrownError {
     // Without memory for an error, the engine throws null or leaves out the message.
     let is_memory = match error {
         CaughtError::Value(value) => value.is_null(),
@@ -218,33 +219,33 @@ fn thrown(error: &CaughtError<'_>, file: &str) -> Thrown {
         CaughtError::Error(error) => matches!(error, Error::Allocation),
     };
     if is_memory {
-        return Thrown { message: format!("{OUT_OF_MEMORY} (functions.memory)"), place: None };
+        return ThrownError { message: format!("{OUT_OF_MEMORY} (functions.memory)"), position: None };
     }
     let CaughtError::Exception(exception) = error else {
-        return Thrown { message: error.to_string().trim_end().to_owned(), place: None };
+        return ThrownError { message: error.to_string().trim_end().to_owned(), position: None };
     };
     let name: Option<String> = exception.as_object().get("name").ok();
     let (name, message) = (name.unwrap_or_default(), exception.message().unwrap_or_default());
-    let place = exception.stack().and_then(|stack| place(&stack, file));
-    Thrown { message: format!("{name}: {message}"), place }
+    let position = exception.stack().and_then(|stack| parse_position(&stack, file));
+    ThrownError { message: format!("{name}: {message}"), position }
 }
 
 /// The first `file:line:column` of a stack.
-fn place(stack: &str, file: &str) -> Option<(u32, u32)> {
+fn parse_position(stack: &str, file: &str) -> Option<(u32, u32)> {
     let (_, rest) = stack.split_once(&format!("{file}:")).filter(|_| !file.is_empty())?;
-    let mut numbers = rest.split(|mark: char| !mark.is_ascii_digit());
+    let mut numbers = rest.split(|c: char| !c.is_ascii_digit());
     Some((numbers.next()?.parse().ok()?, numbers.next()?.parse().ok()?))
 }
 
 #[cfg(test)]
 mod tests {
-    use super::place;
+    use super::parse_position;
 
     #[test]
     fn places_are_those_of_the_file() {
         let stack = "    at f (web/url.js:1:2)\n    at fetch (shop.js:13:5)\n    at shop.js:20:1\n";
-        assert_eq!(place(stack, "shop.js"), Some((13, 5)));
-        assert_eq!(place("    at shop.js:7", "shop.js"), None);
-        assert_eq!(place(stack, ""), None);
+        assert_eq!(parse_position(stack, "shop.js"), Some((13, 5)));
+        assert_eq!(parse_position("    at shop.js:7", "shop.js"), None);
+        assert_eq!(parse_position(stack, ""), None);
     }
 }

@@ -11,7 +11,7 @@ use rquickjs::{Ctx, Error, Exception, Module, Object, Result, Runtime};
 
 use crate::worker::{crypto, text, urls};
 
-/// The modules in `src/web`, by their names in stacks.
+/// The modules in `src/web`, by their names in stack traces.
 const MODULES: &[(&str, &str)] = &[
     ("web/algorithms.js", include_str!("../web/algorithms.js")),
     ("web/blob.js", include_str!("../web/blob.js")),
@@ -55,7 +55,7 @@ const MODULES: &[(&str, &str)] = &[
 /// The name of the modules that [`load_module`] creates.
 const IMPORTER: &str = "web/import";
 
-/// Evaluates the platform: the names of its globals are there afterwards. The result has what this process calls.
+/// Evaluates the platform, which defines its globals. Returns the exports that this process calls.
 pub(super) fn load<'js>(ctx: &Ctx<'js>, host: Result<Object<'js>>) -> Result<Object<'js>> {
     let host = host?;
     compression::define(&host)?;
@@ -81,8 +81,8 @@ pub(super) fn allow_imports(runtime: &Runtime) {
     runtime.set_loader(Imports, Imports);
 }
 
-fn source(name: &str) -> Option<&'static str> {
-    MODULES.iter().find(|(known, _)| *known == name).map(|(_, source)| *source)
+fn find_source(name: &str) -> Option<&'static str> {
+    MODULES.iter().find(|(module, _)| *module == name).map(|(_, source)| *source)
 }
 
 struct Imports;
@@ -102,8 +102,8 @@ impl Resolver for Imports {
             let why = format!("cannot import {name:?}: the only Node.js module is node:buffer");
             return Err(Exception::throw_type(ctx, &why));
         }
-        let own = name.strip_prefix("./").filter(|_| base == IMPORTER || source(base).is_some());
-        own.map(|name| format!("web/{name}")).ok_or_else(|| {
+        let relative = name.strip_prefix("./").filter(|_| base == IMPORTER || find_source(base).is_some());
+        relative.map(|name| format!("web/{name}")).ok_or_else(|| {
             let why = format!(
                 "cannot import {name:?}: a function is one file. Bundle it first, for example with \
                  `npx esbuild {base} --bundle --format=esm`"
@@ -120,6 +120,6 @@ impl Loader for Imports {
         name: &str,
         _attributes: Option<ImportAttributes<'js>>,
     ) -> Result<Module<'js, Declared>> {
-        Module::declare(ctx.clone(), name, source(name).ok_or_else(|| Error::new_loading(name))?)
+        Module::declare(ctx.clone(), name, find_source(name).ok_or_else(|| Error::new_loading(name))?)
     }
 }

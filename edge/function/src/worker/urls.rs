@@ -5,19 +5,19 @@ use rquickjs::{Object, Result};
 use url::{Url, form_urlencoded, quirks};
 
 pub(super) fn define(host: &Object<'_>) -> Result<()> {
-    host.set("url", Func::from(parse))?;
-    host.set("change", Func::from(change))?;
-    host.set("query", Func::from(query))?;
-    host.set("form", Func::from(form))
+    host.set("url", Func::from(parse_url))?;
+    host.set("change", Func::from(set_part))?;
+    host.set("query", Func::from(parse_query))?;
+    host.set("form", Func::from(encode_form))
 }
 
-/// The parts of a URL, in the order of `PARTS` in `src/web/url.js`. `None`: it is none.
-fn parse(text: String, base: Option<String>) -> Option<Vec<String>> {
+/// The parts of a URL, in the order of `PARTS` in `src/web/url.js`. `None` if it is invalid.
+fn parse_url(text: String, base: Option<String>) -> Option<Vec<String>> {
     let base = base.map(|base| Url::parse(&base)).transpose().ok()?;
-    Url::options().base_url(base.as_ref()).parse(&text).ok().map(|url| parts(&url))
+    Url::options().base_url(base.as_ref()).parse(&text).ok().map(|url| split_url(&url))
 }
 
-fn parts(url: &Url) -> Vec<String> {
+fn split_url(url: &Url) -> Vec<String> {
     let part = [
         quirks::href,
         quirks::protocol,
@@ -34,8 +34,8 @@ fn parts(url: &Url) -> Vec<String> {
     all.chain([quirks::origin(url)]).collect()
 }
 
-/// The parts of a URL of which one has changed. A value that does not fit changes nothing.
-fn change(url: String, name: String, value: String) -> Option<Vec<String>> {
+/// Sets one part of a URL, and returns all parts. An invalid value changes nothing.
+fn set_part(url: String, name: String, value: String) -> Option<Vec<String>> {
     let mut url = Url::parse(&url).ok()?;
     match name.as_str() {
         "protocol" => drop(quirks::set_protocol(&mut url, &value)),
@@ -49,16 +49,16 @@ fn change(url: String, name: String, value: String) -> Option<Vec<String>> {
         "hash" => quirks::set_hash(&mut url, &value),
         _ => return None,
     }
-    Some(parts(&url))
+    Some(split_url(&url))
 }
 
-/// Name, value, name, value.
-fn query(text: String) -> Vec<String> {
+/// Parses a query into alternating names and values.
+fn parse_query(text: String) -> Vec<String> {
     let pairs = form_urlencoded::parse(text.as_bytes());
     pairs.flat_map(|(name, value)| [name.into_owned(), value.into_owned()]).collect()
 }
 
-fn form(pairs: Vec<String>) -> String {
+fn encode_form(pairs: Vec<String>) -> String {
     let mut form = form_urlencoded::Serializer::new(String::new());
     let mut pairs = pairs.iter();
     while let (Some(name), Some(value)) = (pairs.next(), pairs.next()) {
@@ -84,13 +84,13 @@ mod tests {
         ];
         for (name, value, want) in rows {
             let url = "https://a.example:8443/p?q=1#h".to_owned();
-            assert_eq!(change(url, name.to_owned(), value.to_owned()).unwrap()[0], want, "{name}");
+            assert_eq!(set_part(url, name.to_owned(), value.to_owned()).unwrap()[0], want, "{name}");
         }
-        assert!(parse("/a".to_owned(), None).is_none());
+        assert!(parse_url("/a".to_owned(), None).is_none());
         assert_eq!(
-            parse("../a".to_owned(), Some("http://h/b/c/d".to_owned())).unwrap()[0],
+            parse_url("../a".to_owned(), Some("http://h/b/c/d".to_owned())).unwrap()[0],
             "http://h/b/a"
         );
-        assert_eq!(form(query("a=1+2&b=%26&a=".to_owned())), "a=1+2&b=%26&a=");
+        assert_eq!(encode_form(parse_query("a=1+2&b=%26&a=".to_owned())), "a=1+2&b=%26&a=");
     }
 }

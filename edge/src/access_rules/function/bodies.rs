@@ -14,7 +14,7 @@ use http::{HeaderMap, HeaderValue};
 use http_body::{Body as HttpBody, Frame, SizeHint};
 use http_body_util::BodyExt;
 use meridian_control_node::client_body::{ClientBody, ClientGone};
-use meridian_edge_function::call::CallBody;
+use meridian_edge_function::call::FunctionBody;
 use meridian_edge_function::stream::BodyStream;
 use parking_lot::Mutex;
 
@@ -74,30 +74,30 @@ impl BodyTable {
         body: ClientBody,
         headers: &HeaderMap,
         max_buffered: usize,
-    ) -> (Self, CallBody) {
+    ) -> (Self, FunctionBody) {
         let bodies = Self { entries: Mutex::default(), max_buffered };
         let body = match body.is_end_stream() {
-            true => CallBody::Empty,
+            true => FunctionBody::Empty,
             false => bodies.add(TakenBody::Client(body), headers),
         };
         (bodies, body)
     }
 
     /// Adds the body of a response with these headers.
-    pub(super) fn add_response(&self, body: Body, headers: &HeaderMap) -> CallBody {
+    pub(super) fn add_response(&self, body: Body, headers: &HeaderMap) -> FunctionBody {
         if body.is_end_stream() {
-            return CallBody::Empty;
+            return FunctionBody::Empty;
         }
         self.add(TakenBody::Response(body), headers)
     }
 
-    fn add(&self, body: TakenBody, headers: &HeaderMap) -> CallBody {
+    fn add(&self, body: TakenBody, headers: &HeaderMap) -> FunctionBody {
         let codings = headers.get_all(CONTENT_ENCODING).iter().cloned().collect();
         let mut entries = self.entries.lock();
         let id = u32::try_from(entries.len()).unwrap_or(u32::MAX);
         entries.reserve_exact(1); // most requests have one
         entries.push(Entry { slot: Slot::Single(Some(body)), codings });
-        CallBody::Passed(id)
+        FunctionBody::Handle(id)
     }
 
     /// Lets a body be used several times.
@@ -121,14 +121,14 @@ impl BodyTable {
     /// Takes a body that the function sends in a request.
     pub(super) fn take_for_request(
         &self,
-        body: CallBody,
+        body: FunctionBody,
         headers: &mut HeaderMap,
     ) -> Result<ClientBody, &'static str> {
         let taken = match body {
-            CallBody::Empty => return Ok(ClientBody::None),
-            CallBody::Bytes(bytes) => TakenBody::Stream(bytes.into()),
-            CallBody::Stream(stream) => TakenBody::Stream(stream),
-            CallBody::Passed(id) => self.take(id, headers)?,
+            FunctionBody::Empty => return Ok(ClientBody::None),
+            FunctionBody::Bytes(bytes) => TakenBody::Stream(bytes.into()),
+            FunctionBody::Stream(stream) => TakenBody::Stream(stream),
+            FunctionBody::Handle(id) => self.take(id, headers)?,
         };
         Ok(taken.into_request_body())
     }

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use http::header::{ACCEPT_ENCODING, CONTENT_ENCODING, HeaderMap};
 use http::{Method, Response, Uri};
 use meridian_config::control_loss::ControlLoss;
-use meridian_edge_function::call::{CallBody, Reply};
+use meridian_edge_function::call::{FunctionBody, FunctionResponse};
 use meridian_edge_rules::cache_status::CacheStatus;
 use meridian_edge_rules::decide::Lookup;
 use meridian_edge_rules::exchange::{ExchangeTimes, RequestView, ResponseView};
@@ -120,7 +120,7 @@ impl CacheSlot<'_> {
     pub(super) async fn put(
         &self,
         request: HeaderMap,
-        mut reply: Reply,
+        mut reply: FunctionResponse,
     ) -> Result<(), &'static str> {
         let Self { core, site, .. } = *self;
         let (edge, now, request) = (&core.edge, core.now(), remove_encodings(request));
@@ -129,7 +129,7 @@ impl CacheSlot<'_> {
             return Err("the request is an outage rehearsal");
         }
         let ticket = core.issue_ticket(&key);
-        let bytes = if let CallBody::Bytes(bytes) = &reply.body { bytes } else { &Bytes::new() };
+        let bytes = if let FunctionBody::Bytes(bytes) = &reply.body { bytes } else { &Bytes::new() };
         // The next client may not accept the encoding that the function chose.
         let bytes = decode_bytes(bytes, &reply.headers, edge.functions.max_body)
             .map_err(|_why| "its body cannot be decoded within functions.body")?;

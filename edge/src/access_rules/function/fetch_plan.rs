@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use http::header::{AUTHORIZATION, HeaderMap, HeaderName};
 use http::{Method, Uri};
-use meridian_edge_function::call::Call;
+use meridian_edge_function::call::FunctionRequest;
 use meridian_edge_rules::identity::is_credential_header;
 use url::Url;
 
@@ -72,7 +72,7 @@ impl Caller<'_> {
 
     /// # Errors
     /// If the host is not allowed, or an option is invalid.
-    pub(super) fn plan_fetch(&self, call: &mut Call, url: &Uri) -> Result<FetchPlan, String> {
+    pub(super) fn plan_fetch(&self, call: &mut FunctionRequest, url: &Uri) -> Result<FetchPlan, String> {
         let Self { headers: client_headers, warn, .. } = *self;
         let authority = url.authority().map_or("", |authority| authority.as_str());
         let (site, is_external) = match self.find_external(url)? {

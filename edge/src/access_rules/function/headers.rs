@@ -13,7 +13,7 @@ use std::sync::Arc;
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use http::{Method, Request, Version};
 use meridian_control_node::trace_context::{TRACEPARENT, TRACESTATE};
-use meridian_edge_function::call::Call;
+use meridian_edge_function::call::FunctionRequest;
 use meridian_edge_rules::cdn_loop::CDN_LOOP;
 use sha2::{Digest, Sha256};
 
@@ -158,7 +158,7 @@ impl ClientHeaders {
     }
 
     /// Reports the headers that the function has set in `call`, and that [`Self::for_fetch`] drops.
-    pub(super) fn report_dropped(&self, call: &Call, handles_ranges: bool, warn: &dyn Fn(&str)) {
+    pub(super) fn report_dropped(&self, call: &FunctionRequest, handles_ranges: bool, warn: &dyn Fn(&str)) {
         for name in
             call.options.assigned_headers.iter().filter_map(|name| name.parse::<HeaderName>().ok())
         {

@@ -9,7 +9,7 @@ use meridian_config::site_function::KeyUrl;
 use meridian_control_node::client_body::ClientBody;
 use meridian_edge_access::target::split_query;
 use meridian_edge_function::call::{
-    CacheAction, CacheCall, Call, CallBody, Host, Later, Level, Reply,
+    CacheAction, CacheCall, FunctionRequest, FunctionBody, Host, HostFuture, LogLevel, FunctionResponse,
 };
 use meridian_edge_function::stream::BodyStream;
 use parking_lot::{Mutex, MutexGuard};
@@ -206,7 +206,7 @@ impl Invocation {
         access
     }
 
-    async fn run_fetch(&self, mut call: Call) -> Result<Reply, String> {
+    async fn run_fetch(&self, mut call: FunctionRequest) -> Result<FunctionResponse, String> {
         self.calls().has_fetched = true;
         if !self.subrequest.fetches.try_increment() {
             return Err(format!("a request may fetch at most {MAX_FETCHES} times"));
@@ -281,7 +281,7 @@ impl Invocation {
         Some(format!("{}{target}", normalize_authority(&self.authority)))
     }
 
-    async fn run_cache_call(&self, call: CacheCall) -> Result<Option<Reply>, String> {
+    async fn run_cache_call(&self, call: CacheCall) -> Result<Option<FunctionResponse>, String> {
         let Self { core, site, .. } = self;
         let sources = self
             .subrequest
@@ -313,16 +313,16 @@ impl Invocation {
                 }
                 None
             }
-            CacheAction::Delete => slot.delete().then(|| Reply {
+            CacheAction::Delete => slot.delete().then(|| FunctionResponse {
                 status: StatusCode::NO_CONTENT,
                 headers: HeaderMap::new(),
-                body: CallBody::Empty,
+                body: FunctionBody::Empty,
             }),
         })
     }
 
     /// Hands a response to the function.
-    fn receive(&self, response: Response<Body>) -> Reply {
+    fn receive(&self, response: Response<Body>) -> FunctionResponse {
         let (head, body) = response.into_parts();
         let mut headers = head.headers;
         remove_internal(&mut headers);
@@ -332,16 +332,16 @@ impl Invocation {
             calls.body_headers.record(&headers);
         }
         let body = self.bodies.add_response(body, &headers);
-        Reply { status: head.status, headers, body }
+        FunctionResponse { status: head.status, headers, body }
     }
 }
 
 impl Host for Invocation {
-    fn fetch(&self, call: Call) -> Later<'_, Result<Reply, String>> {
+    fn fetch(&self, call: FunctionRequest) -> HostFuture<'_, Result<FunctionResponse, String>> {
         Box::pin(self.run_fetch(call))
     }
 
-    fn use_cache(&self, call: CacheCall) -> Later<'_, Result<Option<Reply>, String>> {
+    fn use_cache(&self, call: CacheCall) -> HostFuture<'_, Result<Option<FunctionResponse>, String>> {
         Box::pin(self.run_cache_call(call))
     }
 
@@ -353,11 +353,11 @@ impl Host for Invocation {
         self.bodies.share(id);
     }
 
-    fn log(&self, level: Level, line: String) {
+    fn log(&self, level: LogLevel, line: String) {
         match level {
-            Level::Info => self.write_log(&line),
-            Level::Debug | Level::Warn | Level::Error => {
-                self.write_log(&format!("{}: {line}", level.word()));
+            LogLevel::Info => self.write_log(&line),
+            LogLevel::Debug | LogLevel::Warn | LogLevel::Error => {
+                self.write_log(&format!("{}: {line}", level.label()));
             }
         }
     }

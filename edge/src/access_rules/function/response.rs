@@ -12,7 +12,7 @@ use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use http::{Method, Response, StatusCode};
 use http_body::Body as _;
 use meridian_control_node::http1::writer::set_content_length;
-use meridian_edge_function::call::{CallBody, Failure, Reply};
+use meridian_edge_function::call::{FunctionBody, FunctionError, FunctionResponse};
 use meridian_edge_rules::derived::vary_by_coding;
 use meridian_edge_rules::hop_by_hop::{is_hop_by_hop, remove_hop_by_hop};
 use meridian_edge_rules::ranges::{RangeSelection, select_ranges, unsatisfied_range};
@@ -36,12 +36,12 @@ const SERVER_TIMING: HeaderName = HeaderName::from_static("server-timing");
 /// If the function returned a body that it does not have.
 pub(super) async fn build_response(
     visit: &Invocation,
-    reply: Reply,
+    reply: FunctionResponse,
     cpu_time: Duration,
-) -> Result<Response<Body>, Failure> {
-    let Reply { status, mut headers, body } = reply;
+) -> Result<Response<Body>, FunctionError> {
+    let FunctionResponse { status, mut headers, body } = reply;
     remove_edge_headers(visit, &mut headers);
-    let is_created = matches!(body, CallBody::Bytes(_) | CallBody::Stream(_));
+    let is_created = matches!(body, FunctionBody::Bytes(_) | FunctionBody::Stream(_));
     let body = take_body(visit, body, &mut headers).await?;
     if is_created {
         visit.remove_body_headers(&mut headers);
@@ -81,21 +81,21 @@ fn remove_edge_headers(visit: &Invocation, headers: &mut HeaderMap) {
 
 async fn take_body(
     visit: &Invocation,
-    body: CallBody,
+    body: FunctionBody,
     headers: &mut HeaderMap,
-) -> Result<Body, Failure> {
+) -> Result<Body, FunctionError> {
     Ok(match body {
-        CallBody::Empty => Body::empty(),
-        CallBody::Bytes(bytes) => Body::full(bytes),
-        CallBody::Stream(stream) => Body::from_function(stream),
-        CallBody::Passed(number) => {
-            match visit.bodies.take(number, headers).map_err(Failure::Lost)? {
+        FunctionBody::Empty => Body::empty(),
+        FunctionBody::Bytes(bytes) => Body::full(bytes),
+        FunctionBody::Stream(stream) => Body::from_function(stream),
+        FunctionBody::Handle(number) => {
+            match visit.bodies.take(number, headers).map_err(FunctionError::ProcessLost)? {
                 TakenBody::Response(body) => body,
                 TakenBody::Stream(stream) => Body::from_function(stream),
                 // Many clients read nothing before they have sent everything.
                 echoed @ TakenBody::Client(_) => {
                     let all = echoed.into_stream().read_all(visit.bodies.max_buffered).await;
-                    Body::full(all.map_err(Failure::Threw)?)
+                    Body::full(all.map_err(FunctionError::Threw)?)
                 }
             }
         }

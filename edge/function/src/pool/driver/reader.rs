@@ -6,22 +6,21 @@ use std::task::Poll;
 use bytes::{Bytes, BytesMut};
 
 use crate::stream::BodyStream;
-use crate::wire::{Blob, Given, MAX_CHUNK};
+use crate::wire::{Blob, OpOutput, MAX_CHUNK};
 
-/// See the module.
-pub(super) struct Reader {
+pub(super) struct BodyReader {
     body: BodyStream,
-    /// What did not fit into the last chunk, or the error that follows it.
+    /// The data that did not fit into the last chunk, or the error that follows it.
     rest: Result<Bytes, String>,
 }
 
-impl Reader {
+impl BodyReader {
     pub(super) const fn new(body: BodyStream) -> Self {
         Self { body, rest: Ok(Bytes::new()) }
     }
 
-    /// Returns what has arrived, and waits only if that is nothing.
-    pub(super) async fn read_chunk(&mut self) -> Result<Given, String> {
+    /// Returns the available data, and waits only if there is none.
+    pub(super) async fn read_chunk(&mut self) -> Result<OpOutput, String> {
         let mut data = BytesMut::new();
         let is_last = poll_fn(|context| {
             loop {
@@ -44,6 +43,6 @@ impl Reader {
             Poll::Ready(Ok(false))
         })
         .await?;
-        Ok(Given::Bytes { data: Blob(data.freeze()), is_last })
+        Ok(OpOutput::Bytes { data: Blob(data.freeze()), is_last })
     }
 }

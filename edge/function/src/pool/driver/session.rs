@@ -1,4 +1,4 @@
-//! One request of a function: what its script waits for, and its response.
+//! One request to a function: its pending operations and its response.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,22 +12,22 @@ use tokio::task::AbortHandle;
 use tokio::time::Instant;
 
 use crate::call::{
-    CacheAction, CacheCall, Call, CallBody, Cost, Failure, Host, Later, Level, Outcome, Reply,
+    CacheAction, CacheCall, FunctionRequest, FunctionBody, CallCost, FunctionError, Host, HostFuture, LogLevel, CallOutcome, FunctionResponse,
 };
 use crate::limits::Limits;
-use crate::pool::driver::reader::Reader;
-use crate::pool::order::{Answered, Job};
+use crate::pool::driver::reader::BodyReader;
+use crate::pool::command::{CallResult, Job};
 use crate::stream::BodyStream;
 use crate::wire::{
-    Answer, AskId, Asked, Blob, CacheWant, Given, MAX_CHUNK, Payload, Want, parse_headers,
+    WireResponse, OpId, WireRequest, Blob, WireCacheCall, OpOutput, MAX_CHUNK, Payload, Operation, parse_headers,
 };
 
-/// Limit of what one request may wait for at a time.
+/// Max pending operations of one request.
 const MAX_WAITS: usize = 100;
-/// Limit of the bodies that it has begun to read as streams.
+/// Max bodies that one request reads as streams at a time.
 const MAX_READERS: usize = 16;
 
-/// How to end a wait early.
+/// A pending operation, with what is needed to cancel it.
 pub(super) enum Wait {
     Task(AbortHandle),
     Timer {
@@ -38,21 +38,21 @@ pub(super) enum Wait {
     Ready,
 }
 
-/// What a wait consists of.
+/// The timer or future behind an operation.
 pub(super) enum Work {
     Timer { delay: Duration, is_weak: bool },
-    Future(Later<'static, Result<Done, String>>),
+    Future(HostFuture<'static, Result<WorkResult, String>>),
 }
 
 /// The result of [`Work`].
-pub(super) enum Done {
-    Given(Given),
+pub(super) enum WorkResult {
+    Value(OpOutput),
     /// A chunk, from the reader with this number.
-    Read(Given, u32, Reader),
-    /// This stream has taken a chunk.
-    Written(AskId),
+    Read(OpOutput, u32, BodyReader),
+    /// This stream has accepted a chunk.
+    Written(OpId),
     /// The result of a fetch, which goes to the client without the script.
-    Forwarded(Result<Reply, String>),
+    Forwarded(Result<FunctionResponse, String>),
 }
 
 /// A body that the script writes. It is incomplete if it is dropped before the last chunk.
@@ -63,26 +63,25 @@ struct Output {
     body: Option<BodyStream>,
 }
 
-/// See the module.
 pub(super) struct Session {
     pub(super) host: Arc<dyn Host>,
-    reply: Option<oneshot::Sender<Answered>>,
+    reply: Option<oneshot::Sender<CallResult>>,
     /// Keeps the function in the pool until the response is complete.
     user: Option<Arc<()>>,
-    pub(super) cost: Cost,
+    pub(super) cost: CallCost,
     /// CPU time since the start, or since the last chunk was sent.
     pub(super) cpu: Duration,
     pub(super) deadline: Instant,
-    pub(super) waits: Vec<(AskId, Wait)>,
-    pub(super) readers: BTreeMap<u32, Reader>,
-    outputs: BTreeMap<AskId, Output>,
-    /// The output that goes to the client, and its entry in the count of these.
-    pub(super) stream: Option<(AskId, Arc<()>)>,
+    pub(super) waits: Vec<(OpId, Wait)>,
+    pub(super) readers: BTreeMap<u32, BodyReader>,
+    outputs: BTreeMap<OpId, Output>,
+    /// The output that is streamed to the client, and its share in the count of open streams.
+    pub(super) stream: Option<(OpId, Arc<()>)>,
     fetches: usize,
-    lines: usize,
+    log_lines: usize,
 }
 
-fn run_later(work: impl Future<Output = Result<Done, String>> + Send + 'static) -> Work {
+fn box_work(work: impl Future<Output = Result<WorkResult, String>> + Send + 'static) -> Work {
     Work::Future(Box::pin(work))
 }
 
@@ -92,7 +91,7 @@ impl Session {
             host: job.host,
             reply: Some(job.reply),
             user: Some(job.user),
-            cost: Cost::default(),
+            cost: CallCost::default(),
             cpu: Duration::ZERO,
             deadline,
             waits: Vec::new(),
@@ -100,7 +99,7 @@ impl Session {
             outputs: BTreeMap::new(),
             stream: None,
             fetches: 0,
-            lines: 0,
+            log_lines: 0,
         }
     }
 
@@ -108,155 +107,155 @@ impl Session {
         self.reply.is_none()
     }
 
-    /// Whether nothing is left to do for it.
-    pub(super) fn is_over(&self) -> bool {
+    /// Whether it has responded and has only weak timers left.
+    pub(super) fn is_finished(&self) -> bool {
         self.has_responded()
             && self.waits.iter().all(|(_, wait)| matches!(wait, Wait::Timer { is_weak: true, .. }))
     }
 
     /// Only the first result goes to the caller. A failure that it does not get is logged.
-    pub(super) fn respond(&mut self, result: Result<Reply, Failure>) {
+    pub(super) fn respond(&mut self, result: Result<FunctionResponse, FunctionError>) {
         if self.stream.is_none() {
             self.user = None;
         }
-        let answered = Answered::Done(Outcome { result, cost: self.cost });
+        let outcome = CallResult::Done(CallOutcome { result, cost: self.cost });
         let sent = match self.reply.take() {
-            Some(reply) => reply.send(answered),
-            None => Err(answered),
+            Some(reply) => reply.send(outcome),
+            None => Err(outcome),
         };
-        if let Err(Answered::Done(Outcome { result: Err(failure), .. })) = sent {
-            self.host.log(Level::Error, format!("{}: {failure}", failure.word()));
+        if let Err(CallResult::Done(CallOutcome { result: Err(failure), .. })) = sent {
+            self.host.log(LogLevel::Error, format!("{}: {failure}", failure.label()));
         }
     }
 
     pub(super) fn log(&mut self, level: u8, text: String, max: usize) {
-        self.lines = self.lines.saturating_add(1);
-        if self.lines <= max {
-            self.host.log(Level::from_number(level), text);
-        } else if self.lines == max + 1 {
+        self.log_lines = self.log_lines.saturating_add(1);
+        if self.log_lines <= max {
+            self.host.log(LogLevel::from_number(level), text);
+        } else if self.log_lines == max + 1 {
             let text =
                 format!("a request may log {max} lines (functions.log_lines): the rest is dropped");
-            self.host.log(Level::Warn, text);
+            self.host.log(LogLevel::Warn, text);
         }
     }
 
     /// Removes a wait, and the output that it represents. `time` is left for other work after a streamed response.
-    pub(super) fn remove_wait(&mut self, ask: AskId, time: Duration) -> Option<Wait> {
-        let index = self.waits.iter().position(|(other, _)| *other == ask)?;
-        self.outputs.remove(&ask);
-        if self.stream.take_if(|(stream, _)| *stream == ask).is_some() {
+    pub(super) fn remove_wait(&mut self, op_id: OpId, time: Duration) -> Option<Wait> {
+        let index = self.waits.iter().position(|(other, _)| *other == op_id)?;
+        self.outputs.remove(&op_id);
+        if self.stream.take_if(|(stream, _)| *stream == op_id).is_some() {
             (self.user, self.deadline) = (None, Instant::now() + time);
         }
         Some(self.waits.swap_remove(index).1)
     }
 
-    pub(super) fn parse_reply(&mut self, answer: Answer) -> Result<Reply, String> {
-        let body = self.take_body(answer.body)?;
-        let status = StatusCode::from_u16(answer.status).ok();
+    pub(super) fn parse_reply(&mut self, response: WireResponse) -> Result<FunctionResponse, String> {
+        let body = self.take_body(response.body)?;
+        let status = StatusCode::from_u16(response.status).ok();
         let status = status.filter(|status| !status.is_informational()).ok_or("invalid status")?;
-        Ok(Reply { status, headers: parse_headers(answer.headers)?, body })
+        Ok(FunctionResponse { status, headers: parse_headers(response.headers)?, body })
     }
 
-    fn parse_call(&mut self, asked: Asked) -> Result<Call, String> {
-        let Asked { method, url, headers, body, cf, options } = asked;
+    fn parse_call(&mut self, request: WireRequest) -> Result<FunctionRequest, String> {
+        let WireRequest { method, url, headers, body, cf, options } = request;
         let body = self.take_body(body)?;
         let method = Method::from_bytes(method.as_bytes()).map_err(|error| error.to_string())?;
-        Ok(Call { method, url, headers: parse_headers(headers)?, body, client: None, cf, options })
+        Ok(FunctionRequest { method, url, headers: parse_headers(headers)?, body, client: None, cf, options })
     }
 
-    fn take_body(&mut self, body: Payload) -> Result<CallBody, String> {
+    fn take_body(&mut self, body: Payload) -> Result<FunctionBody, String> {
         Ok(match body {
-            Payload::Empty => CallBody::Empty,
-            Payload::Bytes(Blob(bytes)) => CallBody::Bytes(bytes),
-            Payload::Passed(number) => CallBody::Passed(number),
-            Payload::Stream(ask) => {
-                let body = self.outputs.get_mut(&ask).and_then(|output| output.body.take());
-                CallBody::Stream(body.ok_or("this stream was already sent")?)
+            Payload::Empty => FunctionBody::Empty,
+            Payload::Bytes(Blob(bytes)) => FunctionBody::Bytes(bytes),
+            Payload::Passed(number) => FunctionBody::Handle(number),
+            Payload::Stream(op_id) => {
+                let body = self.outputs.get_mut(&op_id).and_then(|output| output.body.take());
+                FunctionBody::Stream(body.ok_or("this stream was already sent")?)
             }
         })
     }
 
-    /// Checks what the script wants to wait for. An error is thrown in the script.
+    /// Validates an operation that the script starts. An error is thrown in the script.
     pub(super) fn prepare_work(
         &mut self,
-        ask: AskId,
-        want: Want,
+        op_id: OpId,
+        want: Operation,
         limits: &Limits,
     ) -> Result<Work, String> {
         if self.waits.len() >= MAX_WAITS {
             return Err(format!("a request may have at most {MAX_WAITS} pending operations"));
         }
         match want {
-            Want::Sleep { time, is_weak } => Ok(Work::Timer { delay: time, is_weak }),
-            Want::Fetch { request, is_response } => {
+            Operation::Sleep { time, is_weak } => Ok(Work::Timer { delay: time, is_weak }),
+            Operation::Fetch { request, is_response } => {
                 let (host, call) = (Arc::clone(&self.host), self.parse_call(*request));
                 self.fetches += 1;
-                if self.fetches > limits.fetches {
-                    return Err(format!("a request may fetch at most {} times", limits.fetches));
+                if self.fetches > limits.max_fetches {
+                    return Err(format!("a request may fetch at most {} times", limits.max_fetches));
                 }
-                Ok(run_later(async move {
+                Ok(box_work(async move {
                     let result = async { host.fetch(call?).await }.await;
                     match is_response {
-                        true => Ok(Done::Forwarded(result)),
-                        false => Ok(Done::Given(Given::Reply(Answer::of(&result?)))),
+                        true => Ok(WorkResult::Forwarded(result)),
+                        false => Ok(WorkResult::Value(OpOutput::Reply(WireResponse::from_response(&result?)))),
                     }
                 }))
             }
-            Want::Cache(want) => self.prepare_cache_call(*want, limits.body),
-            Want::Body { number, is_text } => {
-                let all = self.host.open_body(number)?.read_all(limits.body);
-                Ok(run_later(async move {
+            Operation::Cache(want) => self.prepare_cache_call(*want, limits.max_body),
+            Operation::Body { number, is_text } => {
+                let all = self.host.open_body(number)?.read_all(limits.max_body);
+                Ok(box_work(async move {
                     let data = Blob(all.await?);
-                    Ok(Done::Given(match is_text {
-                        true => Given::Text(data),
-                        false => Given::Bytes { data, is_last: true },
+                    Ok(WorkResult::Value(match is_text {
+                        true => OpOutput::Text(data),
+                        false => OpOutput::Bytes { data, is_last: true },
                     }))
                 }))
             }
-            Want::Chunk { number, reader: id } => {
+            Operation::Chunk { number, reader: id } => {
                 let mut reader = match self.readers.remove(&id) {
                     Some(reader) => reader,
                     None if self.readers.len() < MAX_READERS => {
-                        Reader::new(self.host.open_body(number)?)
+                        BodyReader::new(self.host.open_body(number)?)
                     }
                     None => return Err(format!("a request may read {MAX_READERS} bodies at once")),
                 };
-                Ok(run_later(async move { Ok(Done::Read(reader.read_chunk().await?, id, reader)) }))
+                Ok(box_work(async move { Ok(WorkResult::Read(reader.read_chunk().await?, id, reader)) }))
             }
-            Want::Stream => Ok(self.open_output(ask)),
-            Want::Write { stream, data: Blob(data), is_last } => {
+            Operation::Stream => Ok(self.open_output(op_id)),
+            Operation::Write { stream, data: Blob(data), is_last } => {
                 const CLOSED: &str = "the receiver has closed the stream";
                 let is_valid = data.len() <= MAX_CHUNK && (is_last || !data.is_empty());
                 let output = self.outputs.get(&stream).filter(|_| is_valid);
                 let sender = output.ok_or(CLOSED)?.sender.clone();
-                Ok(run_later(async move {
+                Ok(box_work(async move {
                     sender.send((data, is_last)).await.map_err(|_closed| CLOSED)?;
-                    Ok(Done::Written(stream))
+                    Ok(WorkResult::Written(stream))
                 }))
             }
         }
     }
 
-    fn prepare_cache_call(&mut self, want: CacheWant, max: usize) -> Result<Work, String> {
-        let CacheWant { name, url, headers, response, is_delete } = want;
+    fn prepare_cache_call(&mut self, want: WireCacheCall, max: usize) -> Result<Work, String> {
+        let WireCacheCall { name, url, headers, response, is_delete } = want;
         let (host, headers) = (Arc::clone(&self.host), parse_headers(headers)?);
-        let action = match response.map(|answer| self.parse_reply(answer)).transpose()? {
+        let action = match response.map(|wire| self.parse_reply(wire)).transpose()? {
             None if is_delete => CacheAction::Delete,
             None => CacheAction::Match,
             Some(reply) => match &reply.body {
-                CallBody::Empty => CacheAction::Put(reply),
-                CallBody::Bytes(bytes) if bytes.len() <= max => CacheAction::Put(reply),
+                FunctionBody::Empty => CacheAction::Put(reply),
+                FunctionBody::Bytes(bytes) if bytes.len() <= max => CacheAction::Put(reply),
                 _ => return Err("this body cannot be cached".to_owned()),
             },
         };
-        Ok(run_later(async move {
+        Ok(box_work(async move {
             let found = host.use_cache(CacheCall { name, url, headers, action }).await?;
-            Ok(Done::Given(found.as_ref().map(Answer::of).map_or(Given::Nothing, Given::Reply)))
+            Ok(WorkResult::Value(found.as_ref().map(WireResponse::from_response).map_or(OpOutput::Nothing, OpOutput::Reply)))
         }))
     }
 
     /// The work ends when the receiver drops the body.
-    fn open_output(&mut self, ask: AskId) -> Work {
+    fn open_output(&mut self, op_id: OpId) -> Work {
         let (sender, mut receiver) = mpsc::channel::<(Bytes, bool)>(1);
         let mut has_ended = false;
         let body = BodyStream::new(None, move |context| {
@@ -269,10 +268,10 @@ impl Session {
                 Ok((!data.is_empty()).then_some(data))
             })
         });
-        self.outputs.insert(ask, Output { sender: sender.clone(), body: Some(body) });
-        run_later(async move {
+        self.outputs.insert(op_id, Output { sender: sender.clone(), body: Some(body) });
+        box_work(async move {
             sender.closed().await;
-            Ok(Done::Given(Given::Nothing))
+            Ok(WorkResult::Value(OpOutput::Nothing))
         })
     }
 }

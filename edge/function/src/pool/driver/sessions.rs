@@ -1,8 +1,9 @@
-//! The running requests of one process: carries out what their scripts do, and collects the results.
+//! The running requests of one process: performs their scripts' operations, and collects the
+//! results.
 //!
 //! # Invariants
-//! - Each request gets one answer, whatever the process does or sends.
-//! - A request is known until nothing is left that its script waits for, or its time is over.
+//! - Each request gets exactly one result, whatever the process does or sends.
+//! - A request is tracked until its script has no pending operations, or it times out.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::io;
@@ -14,50 +15,49 @@ use foldhash::HashMap;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use crate::call::{Failure, Level};
+use crate::call::{FunctionError, LogLevel};
 use crate::limits::Limits;
-use crate::pool::driver::session::{Done, Session, Wait, Work};
-use crate::pool::order::Job;
-use crate::pool::process::Ended;
-use crate::wire::{Answer, AskId, Event, Fault, Given, Payload, Task, Ticket, Turn, Want};
+use crate::pool::driver::session::{WorkResult, Session, Wait, Work};
+use crate::pool::command::Job;
+use crate::pool::process::WorkerError;
+use crate::wire::{WireResponse, OpId, Event, Fault, OpOutput, Payload, Task, Ticket, Turn, Operation};
 
-pub(super) const CPU_EXCEEDED: Failure =
-    Failure::Stopped("it exceeded the CPU time limit (functions.cpu)");
+pub(super) const CPU_EXCEEDED: FunctionError =
+    FunctionError::TimedOut("it exceeded the CPU time limit (functions.cpu)");
 
 /// `web/wait.js` drops timers with this error silently.
 const ENDED: &str = "the request has ended or timed out";
-/// A batch has about this many bytes of results at most.
+/// Approximate max bytes of results in a batch.
 const MAX_BATCH_BYTES: usize = 128 << 10;
 /// A process that has more unread results is killed.
 const MAX_RESULTS: usize = 100_000;
-/// That of `setTimeout`.
+/// The max delay of `setTimeout`.
 const MAX_TIMER: Duration = Duration::from_millis(1 << 31);
 
-struct Finished {
+struct CompletedOp {
     ticket: Ticket,
-    ask: AskId,
-    result: Result<Done, String>,
+    op_id: OpId,
+    result: Result<WorkResult, String>,
 }
 
-/// See the module.
 pub(super) struct Sessions {
     limits: Limits,
     by_ticket: HashMap<Ticket, Box<Session>>,
     /// The request whose task runs, or is paused; 0: none.
     current: Ticket,
-    /// What is left of the CPU time for that task, if its request has ended.
+    /// The CPU time left for that task if its request has ended.
     spare_cpu: Duration,
-    futures: JoinSet<Finished>,
+    futures: JoinSet<CompletedOp>,
     /// Ordered, so that timers with the same delay fire in the order in which they were set.
-    timers: BTreeSet<(Instant, AskId, Ticket)>,
+    timers: BTreeSet<(Instant, OpId, Ticket)>,
     results: VecDeque<Task>,
-    /// No deadline is earlier.
+    /// A lower bound of all deadlines.
     next_deadline: Instant,
     /// Each streamed response holds a clone.
     streams: Arc<()>,
     /// Set when the process takes no more requests: its streams must end by then.
     retired_until: Option<Instant>,
-    /// Lines that were logged outside of any request. The next one reports them.
+    /// Lines logged outside of any request. The next request reports them.
     orphan_lines: Vec<(u8, String)>,
 }
 
@@ -107,15 +107,15 @@ impl Sessions {
 
     pub(super) fn begin(&mut self, ticket: Ticket, job: Job, now: Instant) {
         for (level, text) in self.orphan_lines.drain(..) {
-            job.host.log(Level::from_number(level), text);
+            job.host.log(LogLevel::from_number(level), text);
         }
-        self.by_ticket.insert(ticket, Box::new(Session::new(job, now + self.limits.time)));
+        self.by_ticket.insert(ticket, Box::new(Session::new(job, now + self.limits.timeout)));
     }
 
     pub(super) fn log(&mut self, level: u8, text: String) {
         if let Some(session) = self.by_ticket.get_mut(&self.current) {
-            session.log(level, text, self.limits.lines);
-        } else if self.orphan_lines.len() < self.limits.lines {
+            session.log(level, text, self.limits.max_log_lines);
+        } else if self.orphan_lines.len() < self.limits.max_log_lines {
             self.orphan_lines.push((level, text));
         }
     }
@@ -131,7 +131,7 @@ impl Sessions {
         self.results.drain(..fitting.count()).collect()
     }
 
-    /// Takes back those that the process has not come to.
+    /// Requeues the results that the process did not get to.
     pub(super) fn return_results(&mut self, tasks: impl DoubleEndedIterator<Item = Task>) {
         for task in tasks.rev().filter(|task| matches!(task, Task::Settle { .. })) {
             self.results.push_front(task);
@@ -155,37 +155,37 @@ impl Sessions {
         while let Some(finished) = self.futures.try_join_next() {
             finished.into_iter().for_each(|finished| self.finish_work(finished));
         }
-        while let Some(&(_, ask, ticket)) = self.timers.first().filter(|(time, ..)| *time <= now) {
+        while let Some(&(_, op_id, ticket)) = self.timers.first().filter(|(time, ..)| *time <= now) {
             self.timers.pop_first();
-            self.results.push_back(Task::Settle { ticket, ask, result: Ok(Given::Nothing) });
+            self.results.push_back(Task::Settle { ticket, op_id, result: Ok(OpOutput::Nothing) });
         }
         if now >= self.next_deadline {
-            self.end_overdue(now);
+            self.fail_timed_out(now);
         }
     }
 
-    pub(super) fn apply_turn(&mut self, turn: Turn) -> Result<(), Ended> {
+    pub(super) fn apply_turn(&mut self, turn: Turn) -> Result<(), WorkerError> {
         // Tasks are timed by the wall clock, which needs no system call, and share the turn's CPU time accordingly.
         let elapsed: f64 = turn.list_task_times().map(|time| time.as_secs_f64()).sum();
         let (now, mut touched) = (Instant::now(), Vec::with_capacity(turn.events.len()));
         for event in turn.events {
-            if let Event::Task { ticket, elapsed: own } = event {
+            if let Event::Task { ticket, elapsed: task_time } = event {
                 if std::mem::replace(&mut self.current, ticket) != ticket {
                     self.spare_cpu = self.limits.turn;
                 }
-                self.add_cpu(turn.took.mul_f64((own.as_secs_f64() / elapsed).min(1.0)));
+                self.add_cpu(turn.cpu_time.mul_f64((task_time.as_secs_f64() / elapsed).min(1.0)));
             }
             touched.push(self.apply_event(event, now));
             if self.results.len() > MAX_RESULTS {
-                return Err(Ended::Gone(io::Error::other("it has too many pending operations")));
+                return Err(WorkerError::Disconnected(io::Error::other("it has too many pending operations")));
             }
         }
         if !turn.is_paused {
             self.current = 0;
         }
         touched.dedup();
-        touched.into_iter().for_each(|ticket| self.remove_if_over(ticket));
-        if turn.is_spent {
+        touched.into_iter().for_each(|ticket| self.remove_if_finished(ticket));
+        if turn.is_retiring {
             self.retire();
         }
         Ok(())
@@ -199,46 +199,46 @@ impl Sessions {
         }
     }
 
-    fn remove_if_over(&mut self, ticket: Ticket) {
+    fn remove_if_finished(&mut self, ticket: Ticket) {
         let Some(session) = self.by_ticket.get(&ticket) else { return };
-        if session.is_over() && ticket != self.current {
+        if session.is_finished() && ticket != self.current {
             let timers = self.by_ticket.remove(&ticket).map(|session| session.waits);
-            for (ask, timer) in timers.unwrap_or_default() {
-                self.cancel_wait(ticket, ask, &timer);
-                self.results.push_back(Task::Settle { ticket, ask, result: Err(ENDED.to_owned()) });
+            for (op_id, timer) in timers.unwrap_or_default() {
+                self.cancel_wait(ticket, op_id, &timer);
+                self.results.push_back(Task::Settle { ticket, op_id, result: Err(ENDED.to_owned()) });
             }
-        } else if session.cpu > self.limits.total {
+        } else if session.cpu > self.limits.cpu {
             self.abandon(ticket, CPU_EXCEEDED);
         }
     }
 
-    /// Returns the request that it is about.
+    /// Returns the ticket of the request that the event belongs to.
     fn apply_event(&mut self, event: Event, now: Instant) -> Ticket {
         let ticket = event.ticket().unwrap_or(self.current);
         match event {
             Event::Loaded(_) | Event::Task { .. } => {}
             Event::Log { level, text } => self.log(level, text),
-            Event::Ask { ask, want, .. } => self.start_work(ticket, ask, want, now),
-            Event::Withdraw { ask, .. } => self.end_wait(ticket, ask),
-            Event::Answer { answer, .. } => self.respond(ticket, answer),
+            Event::StartOp { op_id, operation, .. } => self.start_work(ticket, op_id, operation, now),
+            Event::CancelOp { op_id, .. } => self.end_wait(ticket, op_id),
+            Event::Respond { response, .. } => self.respond(ticket, response),
             Event::Fail { fault: Fault::Memory, .. } => {
                 let why = "it exceeded the memory limit (functions.memory)";
-                self.abandon(ticket, Failure::Memory(why));
+                self.abandon(ticket, FunctionError::OutOfMemory(why));
             }
             Event::Fail { fault: Fault::Threw(why), .. } => {
-                self.change_session(ticket, |session| session.respond(Err(Failure::Threw(why))));
+                self.with_session(ticket, |session| session.respond(Err(FunctionError::Threw(why))));
             }
             Event::ShareBody { number, .. } => {
-                self.change_session(ticket, |session| session.host.share_body(number));
+                self.with_session(ticket, |session| session.host.share_body(number));
             }
             Event::CloseReader { reader, .. } => {
-                self.change_session(ticket, |session| drop(session.readers.remove(&reader)));
+                self.with_session(ticket, |session| drop(session.readers.remove(&reader)));
             }
         }
         ticket
     }
 
-    fn change_session(&mut self, ticket: Ticket, change: impl FnOnce(&mut Session)) {
+    fn with_session(&mut self, ticket: Ticket, change: impl FnOnce(&mut Session)) {
         if let Some(session) = self.by_ticket.get_mut(&ticket) {
             change(session);
         }
@@ -248,20 +248,20 @@ impl Sessions {
         self.retired_until.unwrap_or_else(|| Instant::now() + self.limits.stream_idle)
     }
 
-    fn respond(&mut self, ticket: Ticket, answer: Answer) {
-        let stream = match answer.body {
-            Payload::Stream(ask) => Some((ask, self.find_stream_deadline())),
+    fn respond(&mut self, ticket: Ticket, response: WireResponse) {
+        let stream = match response.body {
+            Payload::Stream(op_id) => Some((op_id, self.find_stream_deadline())),
             _ => None,
         };
-        let is_full = self.count_streams() >= self.limits.streams;
+        let is_full = self.count_streams() >= self.limits.max_streams;
         let Some(session) = self.by_ticket.get_mut(&ticket) else { return };
-        let mut result = session.parse_reply(answer).map_err(Failure::Threw);
+        let mut result = session.parse_reply(response).map_err(FunctionError::Threw);
         match stream.filter(|_| result.is_ok() && !session.has_responded()) {
             Some(_) if is_full => {
-                result = Err(Failure::Shed("it has too many open streams (functions.max_streams)"));
+                result = Err(FunctionError::Shed("it has too many open streams (functions.max_streams)"));
             }
-            Some((ask, deadline)) => {
-                session.stream = Some((ask, Arc::clone(&self.streams)));
+            Some((op_id, deadline)) => {
+                session.stream = Some((op_id, Arc::clone(&self.streams)));
                 session.deadline = deadline;
             }
             None => {}
@@ -269,108 +269,109 @@ impl Sessions {
         session.respond(result);
     }
 
-    fn start_work(&mut self, ticket: Ticket, ask: AskId, want: Want, now: Instant) {
+    fn start_work(&mut self, ticket: Ticket, op_id: OpId, want: Operation, now: Instant) {
         let Some(session) = self.by_ticket.get_mut(&ticket) else {
             let Some(current) = self.by_ticket.get_mut(&self.current) else {
-                return self.retire(); // a script that goes on after its end waits forever
+                return self.retire(); // a script that continues after its request has ended waits forever
             };
-            current.waits.push((ask, Wait::Ready));
+            current.waits.push((op_id, Wait::Ready));
             let why = "this belongs to another request, which has ended".to_owned();
-            return self.finish_work(Finished { ticket: self.current, ask, result: Err(why) });
+            return self.finish_work(CompletedOp { ticket: self.current, op_id, result: Err(why) });
         };
         // Decoding takes too long to do it for a whole batch without a pause for other clients.
-        let is_quick = !matches!(want, Want::Body { .. } | Want::Chunk { .. });
-        let result = match session.prepare_work(ask, want, &self.limits) {
+        let may_poll_inline = !matches!(want, Operation::Body { .. } | Operation::Chunk { .. });
+        let result = match session.prepare_work(op_id, want, &self.limits) {
             Err(why) => Err(why),
             Ok(Work::Timer { delay, is_weak }) => {
                 let time = now + delay.min(MAX_TIMER);
-                self.timers.insert((time, ask, ticket));
-                return session.waits.push((ask, Wait::Timer { time, is_weak }));
+                self.timers.insert((time, op_id, ticket));
+                return session.waits.push((op_id, Wait::Timer { time, is_weak }));
             }
             Ok(Work::Future(mut work)) => {
-                // A cache hit is ready at once, and needs no task.
+                // A cache hit is ready immediately, and needs no task.
                 let mut context = Context::from_waker(Waker::noop());
-                let polled = is_quick.then(|| work.as_mut().poll(&mut context));
+                let polled = may_poll_inline.then(|| work.as_mut().poll(&mut context));
                 let Some(Poll::Ready(result)) = polled else {
                     let handle = self
                         .futures
-                        .spawn(async move { Finished { ticket, ask, result: work.await } });
-                    return session.waits.push((ask, Wait::Task(handle)));
+                        .spawn(async move { CompletedOp { ticket, op_id, result: work.await } });
+                    return session.waits.push((op_id, Wait::Task(handle)));
                 };
                 result
             }
         };
-        session.waits.push((ask, Wait::Ready));
-        self.finish_work(Finished { ticket, ask, result });
+        session.waits.push((op_id, Wait::Ready));
+        self.finish_work(CompletedOp { ticket, op_id, result });
     }
 
-    fn finish_work(&mut self, Finished { ticket, ask, result }: Finished) {
+    fn finish_work(&mut self, CompletedOp { ticket, op_id, result }: CompletedOp) {
         let result = match result {
             Err(why) => Err(why),
-            Ok(Done::Given(given)) => Ok(given),
-            Ok(Done::Read(given, id, reader)) => {
-                if matches!(given, Given::Bytes { is_last: false, .. }) {
-                    self.change_session(ticket, |session| drop(session.readers.insert(id, reader)));
+            Ok(WorkResult::Value(value)) => Ok(value),
+            Ok(WorkResult::Read(value, id, reader)) => {
+                if matches!(value, OpOutput::Bytes { is_last: false, .. }) {
+                    self.with_session(ticket, |session| drop(session.readers.insert(id, reader)));
                 }
-                Ok(given)
+                Ok(value)
             }
-            Ok(Done::Written(stream)) => {
+            Ok(WorkResult::Written(stream)) => {
                 let deadline = self.find_stream_deadline();
-                self.change_session(ticket, |session| {
+                self.with_session(ticket, |session| {
                     session.cpu = Duration::ZERO;
-                    if session.stream.as_ref().is_some_and(|(own, _)| *own == stream) {
+                    if session.stream.as_ref().is_some_and(|(open, _)| *open == stream) {
                         session.deadline = deadline;
                     }
                 });
-                Ok(Given::Nothing)
+                Ok(OpOutput::Nothing)
             }
-            Ok(Done::Forwarded(result)) => {
-                let result = result.map_err(|why| Failure::Threw(format!("TypeError: {why}")));
-                self.change_session(ticket, |session| session.respond(result));
-                self.end_wait(ticket, ask);
-                return self.remove_if_over(ticket);
+            Ok(WorkResult::Forwarded(result)) => {
+                let result = result.map_err(|why| FunctionError::Threw(format!("TypeError: {why}")));
+                self.with_session(ticket, |session| session.respond(result));
+                self.end_wait(ticket, op_id);
+                return self.remove_if_finished(ticket);
             }
         };
-        self.results.push_back(Task::Settle { ticket, ask, result });
+        self.results.push_back(Task::Settle { ticket, op_id, result });
     }
 
-    /// The script has got the result, or does not want it any more.
-    pub(super) fn end_wait(&mut self, ticket: Ticket, ask: AskId) {
+    /// Removes an operation whose result the script has received or no longer wants.
+    pub(super) fn end_wait(&mut self, ticket: Ticket, op_id: OpId) {
         let session = self.by_ticket.get_mut(&ticket);
-        if let Some(wait) = session.and_then(|session| session.remove_wait(ask, self.limits.time)) {
-            self.cancel_wait(ticket, ask, &wait);
+        if let Some(wait) = session.and_then(|session| session.remove_wait(op_id, self.limits.timeout)) {
+            self.cancel_wait(ticket, op_id, &wait);
         }
     }
 
-    fn cancel_wait(&mut self, ticket: Ticket, ask: AskId, wait: &Wait) {
+    fn cancel_wait(&mut self, ticket: Ticket, op_id: OpId, wait: &Wait) {
         match wait {
             Wait::Task(handle) => handle.abort(),
-            Wait::Timer { time, .. } => drop(self.timers.remove(&(*time, ask, ticket))),
+            Wait::Timer { time, .. } => drop(self.timers.remove(&(*time, op_id, ticket))),
             Wait::Ready => {}
         }
     }
 
-    /// Returns what its script still waits for.
-    fn remove_failed(&mut self, ticket: Ticket, failure: Failure) -> Vec<(AskId, Wait)> {
+    /// Fails and removes a request. Returns the operations that its script still waits for.
+    fn remove_failed(&mut self, ticket: Ticket, failure: FunctionError) -> Vec<(OpId, Wait)> {
         let Some(mut session) = self.by_ticket.remove(&ticket) else { return Vec::new() };
         session.respond(Err(failure));
-        for (ask, wait) in &session.waits {
-            self.cancel_wait(ticket, *ask, wait);
+        for (op_id, wait) in &session.waits {
+            self.cancel_wait(ticket, *op_id, wait);
         }
         self.results.retain(|task| task.ticket() != ticket);
         session.waits
     }
 
-    /// Leaves a script without what it waits for, so that it does not go on. Only a new process frees its memory.
-    pub(super) fn abandon(&mut self, ticket: Ticket, failure: Failure) {
+    /// Fails a request without settling its operations, so that its script never resumes. Only a
+    /// new process frees its memory.
+    pub(super) fn abandon(&mut self, ticket: Ticket, failure: FunctionError) {
         self.remove_failed(ticket, failure);
         self.retire();
     }
 
-    /// Their scripts get an error for all that they wait for.
-    fn end_overdue(&mut self, now: Instant) {
-        let overdue = self.by_ticket.iter().filter(|(_, session)| session.deadline <= now);
-        let overdue = overdue.map(|(ticket, session)| {
+    /// Fails the requests that have timed out. All their pending operations get an error.
+    fn fail_timed_out(&mut self, now: Instant) {
+        let timed_out = self.by_ticket.iter().filter(|(_, session)| session.deadline <= now);
+        let timed_out = timed_out.map(|(ticket, session)| {
             let why = match (&session.stream, session.has_responded()) {
                 (Some(_), _) if self.is_retired() => "its process was replaced during a stream",
                 (Some(_), _) => "its stream sent nothing for too long (functions.stream_timeout)",
@@ -379,28 +380,29 @@ impl Sessions {
             };
             (*ticket, why)
         });
-        for (ticket, why) in overdue.collect::<Vec<_>>() {
-            for (ask, _) in self.remove_failed(ticket, Failure::Stopped(why)) {
-                self.results.push_back(Task::Settle { ticket, ask, result: Err(ENDED.to_owned()) });
+        for (ticket, why) in timed_out.collect::<Vec<_>>() {
+            for (op_id, _) in self.remove_failed(ticket, FunctionError::TimedOut(why)) {
+                self.results.push_back(Task::Settle { ticket, op_id, result: Err(ENDED.to_owned()) });
             }
         }
-        let earliest_new = now + self.limits.time.min(self.limits.stream_idle);
+        let earliest_new = now + self.limits.timeout.min(self.limits.stream_idle);
         let deadlines = self.by_ticket.values().map(|session| session.deadline);
         self.next_deadline = deadlines.fold(earliest_new, Instant::min);
     }
 
-    /// Requests that wait for each other, or for nothing, would wait until their time is over.
+    /// Fails requests that wait only for each other or for nothing, rather than letting them time
+    /// out.
     pub(super) fn fail_stuck(&mut self) {
         if !self.is_empty()
             && self.results.is_empty()
             && self.by_ticket.values().all(|session| session.waits.is_empty())
         {
             let why = "it ended without a response, and has nothing left to wait for";
-            self.fail_all(&Failure::Threw(why.to_owned()));
+            self.fail_all(&FunctionError::Threw(why.to_owned()));
         }
     }
 
-    pub(super) fn fail_all(&mut self, failure: &Failure) {
+    pub(super) fn fail_all(&mut self, failure: &FunctionError) {
         for (_, mut session) in self.by_ticket.drain() {
             session.respond(Err(failure.clone()));
         }

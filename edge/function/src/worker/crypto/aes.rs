@@ -58,7 +58,8 @@ fn apply_ctr(key: Octets, mut data: Octets, counter: Octets, bits: u32) -> Optio
     Some(data)
 }
 
-/// Only the last `bits` of `counter` count, and wrap around. Fails if a counter would be used twice.
+/// Only the last `bits` of `counter` are incremented, and wrap around. Fails if a counter would be
+/// used twice.
 fn apply_keystream(key: &[u8], data: &mut [u8], counter: u128, bits: u32) -> Option<()> {
     let mask = u128::MAX.checked_shr(u128::BITS.checked_sub(bits)?)?;
     let bytes_through = |block: u128| {

@@ -7,23 +7,21 @@ use std::time::{Duration, Instant};
 
 use rustix::time::{ClockId, clock_gettime};
 
-use crate::wire::{Event, HEAD, MAX_TURN_BYTES, Ticket, ToWorker, Turn, framed, message};
-use crate::worker::confine::Seconds;
+use crate::wire::{Event, PREFIX_LEN, MAX_TURN_BYTES, Ticket, ToWorker, Turn, encode_frame, decode_frame};
+use crate::worker::sandbox::CpuRlimit;
 
 /// Large enough to read most batches with one system call.
 const READ_BUFFER: usize = 128 << 10;
 
-/// See the module.
-pub(super) struct Link {
+pub(super) struct EdgeConnection {
     socket: RefCell<BufReader<UnixStream>>,
-    seconds: RefCell<Seconds>,
+    cpu_rlimit: RefCell<CpuRlimit>,
     events: RefCell<Vec<Event>>,
     /// Their estimated size.
     bytes: Cell<usize>,
-    /// The number of turns that were sent.
-    pub(super) count: Cell<u64>,
+    pub(super) turns_sent: Cell<u64>,
     /// The length of a turn.
-    pub(super) turn: Cell<Duration>,
+    pub(super) turn_len: Cell<Duration>,
     turn_start: Cell<Instant>,
     task_start: Cell<Instant>,
     /// The index of the running task's entry in `events`.
@@ -36,22 +34,23 @@ pub(super) struct Link {
     pub(super) is_stopped: Cell<bool>,
 }
 
-/// The CPU time of this thread, to the nanosecond. That of the process comes in steps of some milliseconds.
+/// The CPU time of this thread, to the nanosecond. The process clock has a resolution of several
+/// milliseconds.
 pub(super) fn read_cpu_time() -> Duration {
     Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap_or_default()
 }
 
-impl Link {
+impl EdgeConnection {
     pub(super) fn new(socket: UnixStream) -> io::Result<Self> {
-        let mut seconds = Seconds::default();
-        seconds.allow(Duration::ZERO)?;
+        let mut cpu_rlimit = CpuRlimit::default();
+        cpu_rlimit.extend(Duration::ZERO)?;
         Ok(Self {
             socket: RefCell::new(BufReader::with_capacity(READ_BUFFER, socket)),
-            seconds: RefCell::new(seconds),
+            cpu_rlimit: RefCell::new(cpu_rlimit),
             events: RefCell::default(),
             bytes: Cell::new(0),
-            count: Cell::new(0),
-            turn: Cell::default(),
+            turns_sent: Cell::new(0),
+            turn_len: Cell::default(),
             turn_start: Cell::new(Instant::now()),
             task_start: Cell::new(Instant::now()),
             task_index: Cell::new(0),
@@ -65,33 +64,34 @@ impl Link {
         RefMut::map(self.socket.borrow_mut(), BufReader::get_mut)
     }
 
-    /// Waits for the message that begins the next turn. `None`: the edge needs this process no more.
+    /// Waits for the message that begins the next turn. `None` if the edge has closed the
+    /// connection.
     pub(super) fn receive_message(&self) -> io::Result<Option<ToWorker>> {
         let mut socket = self.socket.borrow_mut();
         if socket.fill_buf()?.is_empty() {
             return Ok(None);
         }
-        let mut head = [0; HEAD];
-        socket.read_exact(&mut head)?;
-        let length = usize::try_from(u32::from_le_bytes(head)).map_err(io::Error::other)?;
+        let mut prefix = [0; PREFIX_LEN];
+        socket.read_exact(&mut prefix)?;
+        let length = usize::try_from(u32::from_le_bytes(prefix)).map_err(io::Error::other)?;
         let mut frame = vec![0; length];
         socket.read_exact(&mut frame)?;
         self.turn_start.set(Instant::now());
         self.task_start.set(self.turn_start.get());
         self.is_stopped.set(false);
-        message(&frame).map(Some)
+        decode_frame(&frame).map(Some)
     }
 
-    pub(super) fn send_turn(&self, is_paused: bool, is_spent: bool) -> io::Result<()> {
-        let total = read_cpu_time();
-        let took = total.saturating_sub(self.cpu.replace(total));
-        self.seconds.borrow_mut().allow(total)?;
-        let mut turn = Turn { took, total, is_paused, is_spent, events: self.events.take() };
-        let frame = framed(&turn)?;
+    pub(super) fn send_turn(&self, is_paused: bool, is_retiring: bool) -> io::Result<()> {
+        let total_cpu_time = read_cpu_time();
+        let cpu_time = total_cpu_time.saturating_sub(self.cpu.replace(total_cpu_time));
+        self.cpu_rlimit.borrow_mut().extend(total_cpu_time)?;
+        let mut turn = Turn { cpu_time, total_cpu_time, is_paused, is_retiring, events: self.events.take() };
+        let frame = encode_frame(&turn)?;
         turn.events.clear();
         self.events.replace(turn.events);
         self.bytes.set(0);
-        self.count.set(self.count.get() + 1);
+        self.turns_sent.set(self.turns_sent.get() + 1);
         self.socket().write_all(&frame)
     }
 
@@ -108,7 +108,7 @@ impl Link {
         if let Some(Event::Task { elapsed, .. }) = events.get_mut(self.task_index.get()) {
             *elapsed = now - self.task_start.replace(now);
         }
-        now - self.turn_start.get() < self.turn.get()
+        now - self.turn_start.get() < self.turn_len.get()
     }
 
     /// The events of the running task that are not sent yet.
@@ -121,7 +121,7 @@ impl Link {
         if self.bytes.get() > MAX_TURN_BYTES {
             self.pause_task();
         }
-        // A stopped task may still answer other requests, which share a promise with it.
+        // A stopped task may still respond to other requests that share a promise with it.
         if self.bytes.get() <= MAX_TURN_BYTES {
             self.bytes.set(self.bytes.get() + event.estimate_size());
             self.events.borrow_mut().push(event);
@@ -130,7 +130,7 @@ impl Link {
 
     /// The engine calls this regularly. Returns whether it must stop the script.
     pub(super) fn yield_if_due(&self) -> bool {
-        if self.turn_start.get().elapsed() >= self.turn.get() {
+        if self.turn_start.get().elapsed() >= self.turn_len.get() {
             self.pause_task();
         }
         self.is_stopped.get()
