@@ -159,7 +159,7 @@ impl<T: Transport, S: Service> Http2<T, S> {
     /// Lets the connection end after the requests that the client has sent.
     pub fn end_gracefully(&mut self) {
         if self.ending.is_none() {
-            self.protocol.session.end_gracefully();
+            self.protocol.session.graceful_shutdown();
         }
     }
 
@@ -201,7 +201,7 @@ impl<T: Transport, S: Service> Http2<T, S> {
                 self.batch = None;
             }
             let is_sent = self.poll_write(context)?.is_ready();
-            if is_sent && self.protocol.session.is_over() {
+            if is_sent && self.protocol.session.is_finished() {
                 return Poll::Ready(Ok(()));
             }
             let can_go_on = is_sent && (!may_read || self.has_turns());
@@ -235,7 +235,7 @@ impl<T: Transport, S: Service> Http2<T, S> {
             rest = &unread;
         }
         while self.backlog < MAX_BACKLOG
-            && let Some(event) = self.protocol.session.read(&mut rest).map_err(io::Error::other)?
+            && let Some(event) = self.protocol.session.read_event(&mut rest).map_err(io::Error::other)?
         {
             self.act_on(event);
         }
@@ -252,7 +252,7 @@ impl<T: Transport, S: Service> Http2<T, S> {
                 if opened.priority.is_some() {
                     self.limit_unsent();
                 }
-                self.backlog += opened.weight;
+                self.backlog += opened.memory_size;
                 let stream = self.streams.entry(id).insert_entry(Stream::new(request, opened));
                 stream.into_mut().line_up(id, &mut self.queue);
             }
@@ -269,8 +269,8 @@ impl<T: Transport, S: Service> Http2<T, S> {
                 self.line_up(id);
             }
             Event::Reset(id) => self.remove(id),
-            Event::Room(id) => self.line_up(id),
-            Event::RoomForAll => {
+            Event::WindowUpdate(id) => self.line_up(id),
+            Event::WindowUpdateAll => {
                 self.streams
                     .iter_mut()
                     .for_each(|(id, stream)| stream.line_up(*id, &mut self.queue));
@@ -309,7 +309,7 @@ impl<T: Transport, S: Service> Http2<T, S> {
     }
 
     fn has_turns(&self) -> bool {
-        self.queue.has_next(self.protocol.session.has_room())
+        self.queue.has_next(self.protocol.session.has_send_window())
     }
 
     /// Lets streams work, one frame of content at a time, until the output is full.
@@ -321,7 +321,7 @@ impl<T: Transport, S: Service> Http2<T, S> {
             *self.protocol.session.output() = SPARE.take();
         }
         while self.protocol.session.output().len() < FULL
-            && let Some((line, id)) = self.queue.pop(self.protocol.session.has_room())
+            && let Some((line, id)) = self.queue.pop(self.protocol.session.has_send_window())
         {
             let Some(stream) = self.streams.get_mut(&id) else { continue };
             stream.leave(line);

@@ -1,81 +1,82 @@
-//! Reads header blocks (RFC 7541 §6).
+//! The HPACK decoder (RFC 7541 §6).
 
-use crate::frame::{Code, Fault};
+use crate::frame::{Code, ProtocolError};
 use crate::huffman;
-use crate::table::{SIZE, Table, size};
+use crate::table::{DEFAULT_SIZE, Table, entry_size};
 
-const UNREADABLE: Fault = Fault::new(Code::Compression, "a header block cannot be decoded");
-/// A few bytes can refer to a large field again and again.
-pub(crate) const TOO_LARGE: Fault =
-    Fault::new(Code::Calm, "the headers are far above the size limit");
+const DECODE_ERROR: ProtocolError = ProtocolError::new(Code::Compression, "a header block cannot be decoded");
+/// A few bytes can refer to a large header again and again.
+pub(crate) const TOO_LARGE: ProtocolError =
+    ProtocolError::new(Code::EnhanceYourCalm, "the headers are far above the size limit");
 
-/// Passes each field of a block to `field`.
+/// Passes each header of a block to the callback.
 ///
 /// # Errors
-/// If the block is malformed, or its fields are larger than `most`. The table is of no use then.
-pub(crate) fn decode(
+/// If the block is malformed, or its headers exceed the size limit. The table is then unusable.
+pub(crate) fn decode_block(
     table: &mut Table,
     mut block: &[u8],
-    mut most: usize,
-    mut field: impl FnMut(&[u8], &[u8]),
-) -> Result<(), Fault> {
+    mut max_size: usize,
+    mut on_header: impl FnMut(&[u8], &[u8]),
+) -> Result<(), ProtocolError> {
     let block = &mut block;
     while let Some(0x20..0x40) = block.first() {
-        table.resize(number(block, 5).filter(|size| *size <= SIZE).ok_or(UNREADABLE)?);
+        table.resize(decode_integer(block, 5).filter(|size| *size <= DEFAULT_SIZE).ok_or(DECODE_ERROR)?);
     }
-    let mut room = Vec::with_capacity(2 * block.len());
+    let mut buffer = Vec::with_capacity(2 * block.len());
     while let Some(&first) = block.first() {
         let (name, value) = match first {
-            0x80.. => number(block, 7).and_then(|number| table.get(number)),
-            0x40.. => literal(table, block, 6, &mut room),
-            0x20.. => None, // sizes come before all fields
-            _ => literal(table, block, 4, &mut room),
+            0x80.. => decode_integer(block, 7).and_then(|number| table.get(number)),
+            0x40.. => decode_literal(table, block, 6, &mut buffer),
+            0x20.. => None, // size updates must precede all headers
+            _ => decode_literal(table, block, 4, &mut buffer),
         }
-        .ok_or(UNREADABLE)?;
-        most = most.checked_sub(size(name, value)).ok_or(TOO_LARGE)?;
-        field(name, value);
+        .ok_or(DECODE_ERROR)?;
+        max_size = max_size.checked_sub(entry_size(name, value)).ok_or(TOO_LARGE)?;
+        on_header(name, value);
         if let (0x40..0x80, length) = (first, name.len()) {
-            let (name, value) = room.split_at(length);
-            table.add(name, value);
+            let (name, value) = buffer.split_at(length);
+            table.insert(name, value);
         }
     }
     Ok(())
 }
 
-/// Puts the name and the value of a field that is written out into `room`.
-fn literal<'r>(
+/// Decodes the name and the value of a literal header into the buffer.
+fn decode_literal<'r>(
     table: &Table,
     block: &mut &[u8],
     bits: u32,
-    room: &'r mut Vec<u8>,
+    buffer: &'r mut Vec<u8>,
 ) -> Option<(&'r [u8], &'r [u8])> {
-    room.clear();
-    match number(block, bits)? {
-        0 => text(block, room)?,
-        known => room.extend_from_slice(table.get(known)?.0),
+    buffer.clear();
+    match decode_integer(block, bits)? {
+        0 => decode_string(block, buffer)?,
+        index => buffer.extend_from_slice(table.get(index)?.0),
     }
-    let name = room.len();
-    text(block, room)?;
-    Some(room.split_at(name))
+    let name = buffer.len();
+    decode_string(block, buffer)?;
+    Some(buffer.split_at(name))
 }
 
-/// Appends a text (§5.2).
-fn text(block: &mut &[u8], into: &mut Vec<u8>) -> Option<()> {
-    let is_coded = *block.first()? >= 0x80;
-    let length = number(block, 7)?;
+/// Decodes and appends a string literal (§5.2).
+fn decode_string(block: &mut &[u8], out: &mut Vec<u8>) -> Option<()> {
+    let is_huffman = *block.first()? >= 0x80;
+    let length = decode_integer(block, 7)?;
     let text = block.split_off(..length)?;
-    if is_coded {
-        return huffman::decode(text, into);
+    if is_huffman {
+        return huffman::decode(text, out);
     }
-    into.extend_from_slice(text);
+    out.extend_from_slice(text);
     Some(())
 }
 
-/// A number that begins in the last `bits` of a byte (§5.1). No block needs more than four further bytes.
-fn number(block: &mut &[u8], bits: u32) -> Option<usize> {
-    let full = u8::MAX >> (8 - bits);
-    let mut number = usize::from(block.split_off_first()? & full);
-    if number < full.into() {
+/// Decodes an integer with a prefix of `bits` bits (§5.1). No block needs more than four further
+/// bytes.
+fn decode_integer(block: &mut &[u8], bits: u32) -> Option<usize> {
+    let prefix_max = u8::MAX >> (8 - bits);
+    let mut number = usize::from(block.split_off_first()? & prefix_max);
+    if number < prefix_max.into() {
         return Some(number);
     }
     for shift in [0, 7, 14, 21] {
@@ -92,9 +93,9 @@ fn number(block: &mut &[u8], bits: u32) -> Option<usize> {
 mod tests {
     use super::*;
 
-    fn lines(table: &mut Table, block: &[u8], most: usize) -> Result<String, Fault> {
+    fn lines(table: &mut Table, block: &[u8], most: usize) -> Result<String, ProtocolError> {
         let mut lines = Vec::new();
-        decode(table, block, most, |name, value| lines.extend([name, b"=", value, b" "].concat()))?;
+        decode_block(table, block, most, |name, value| lines.extend([name, b"=", value, b" "].concat()))?;
         Ok(String::from_utf8(lines).unwrap())
     }
 
@@ -133,7 +134,7 @@ mod tests {
             ("an endless number", b"\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\x01"),
         ];
         for (what, block) in rows {
-            assert_eq!(lines(&mut Table::new(), block, 1_000), Err(UNREADABLE), "{what}");
+            assert_eq!(lines(&mut Table::new(), block, 1_000), Err(DECODE_ERROR), "{what}");
         }
     }
 

@@ -1,77 +1,78 @@
-//! Writes header blocks (RFC 7541 §6). A field that responses have in common takes one byte from its second use on.
+//! The HPACK encoder (RFC 7541 §6). A header that responses have in common takes one byte from its
+//! second use on.
 //!
-//! Absent on purpose: the Huffman code. It would save a fifth of the few values that are written out.
+//! Absent on purpose: Huffman coding. It would save a fifth of the few literal values.
 
 use http::StatusCode;
 
-use crate::table::{SIZE, Table, size};
+use crate::table::{DEFAULT_SIZE, Table, entry_size};
 
-/// The number of `:status` in the static table.
-const STATUS: usize = 8;
+/// The index of `:status` in the static table.
+const STATUS_INDEX: usize = 8;
 
-/// The blocks of one connection, in their order.
+/// Encodes the header blocks of one connection, in order.
 #[derive(Debug)]
 pub(crate) struct Encoder {
     table: Table,
-    /// The least size of the table since the last block, if its size has changed.
-    least: Option<usize>,
+    /// The min size of the table since the last block, if its size has changed.
+    min_size: Option<usize>,
 }
 
 impl Encoder {
     pub(crate) const fn new() -> Self {
-        Self { table: Table::new(), least: None }
+        Self { table: Table::new(), min_size: None }
     }
 
-    /// The client has room for a table of this size.
+    /// Applies the table size that the client allows.
     pub(crate) fn resize(&mut self, allowed: usize) {
-        let most = allowed.min(SIZE);
-        if most != self.table.most() {
-            self.table.resize(most);
-            self.least = Some(self.least.map_or(most, |least| least.min(most)));
+        let max = allowed.min(DEFAULT_SIZE);
+        if max != self.table.max_size() {
+            self.table.resize(max);
+            self.min_size = Some(self.min_size.map_or(max, |min_size| min_size.min(max)));
         }
     }
 
     /// Begins a block; trailers have no `status`.
-    pub(crate) fn begin(&mut self, into: &mut Vec<u8>, status: Option<StatusCode>) {
-        if let Some(least) = self.least.take() {
-            number(into, 0x20, 5, least);
-            if least < self.table.most() {
-                number(into, 0x20, 5, self.table.most());
+    pub(crate) fn start_block(&mut self, out: &mut Vec<u8>, status: Option<StatusCode>) {
+        if let Some(min_size) = self.min_size.take() {
+            encode_integer(out, 0x20, 5, min_size);
+            if min_size < self.table.max_size() {
+                encode_integer(out, 0x20, 5, self.table.max_size());
             }
         }
         let Some(status) = status else { return };
-        let known = [200, 204, 206, 304, 400, 404, 500].iter().position(|code| status == *code);
-        match known {
-            Some(at) => number(into, 0x80, 7, STATUS + at),
+        let index = [200, 204, 206, 304, 400, 404, 500].iter().position(|code| status == *code);
+        match index {
+            Some(at) => encode_integer(out, 0x80, 7, STATUS_INDEX + at),
             None => {
-                number(into, 0, 4, STATUS);
-                text(into, status.as_str().as_bytes());
+                encode_integer(out, 0, 4, STATUS_INDEX);
+                encode_string(out, status.as_str().as_bytes());
             }
         }
     }
 
-    pub(crate) fn field(&mut self, into: &mut Vec<u8>, name: &[u8], value: &[u8]) {
+    pub(crate) fn encode_header(&mut self, out: &mut Vec<u8>, name: &[u8], value: &[u8]) {
         let (flags, bits) = if name == b"set-cookie" {
-            (0x10, 4) // the length of a block must not tell a secret (§7.1)
-        } else if varies(name) || size(name, value) > self.table.most() / 4 * 3 {
+            (0x10, 4) // the length of a block must not leak a secret (§7.1)
+        } else if is_volatile(name) || entry_size(name, value) > self.table.max_size() / 4 * 3 {
             (0, 4)
-        } else if let Some(known) = self.table.find(name, value) {
-            return number(into, 0x80, 7, known);
+        } else if let Some(index) = self.table.find(name, value) {
+            return encode_integer(out, 0x80, 7, index);
         } else {
-            self.table.add(name, value);
+            self.table.insert(name, value);
             (0x40, 6)
         };
-        let named = in_static_table(name);
-        number(into, flags, bits, named);
-        if named == 0 {
-            text(into, name);
+        let name_index = static_index(name);
+        encode_integer(out, flags, bits, name_index);
+        if name_index == 0 {
+            encode_string(out, name);
         }
-        text(into, value);
+        encode_string(out, value);
     }
 }
 
-/// Whether the next response probably has another value: it would push useful fields out of the table.
-fn varies(name: &[u8]) -> bool {
+/// Whether the next response probably has another value: indexing it would evict useful entries.
+fn is_volatile(name: &[u8]) -> bool {
     matches!(
         name,
         b"age"
@@ -86,8 +87,8 @@ fn varies(name: &[u8]) -> bool {
     ) || name.ends_with(b"-id")
 }
 
-/// The number of a name that responses have; 0: it has to be written out.
-const fn in_static_table(name: &[u8]) -> usize {
+/// The static table index of a response header name; 0: the name must be sent as a literal.
+const fn static_index(name: &[u8]) -> usize {
     match name {
         b"accept-ranges" => 18,
         b"access-control-allow-origin" => 20,
@@ -118,26 +119,26 @@ const fn in_static_table(name: &[u8]) -> usize {
     }
 }
 
-/// A number in the last `bits` of a byte that begins with `flags`, and in further bytes (§5.1).
+/// Encodes an integer with a prefix of `bits` bits, in a byte that begins with `flags` (§5.1).
 #[inline]
-fn number(into: &mut Vec<u8>, flags: u8, bits: u32, number: usize) {
+fn encode_integer(out: &mut Vec<u8>, flags: u8, bits: u32, number: usize) {
     let [low, ..] = number.to_le_bytes();
-    let full = u8::MAX >> (8 - bits);
-    let Some(mut rest) = number.checked_sub(full.into()) else { return into.push(flags | low) };
-    into.push(flags | full);
+    let prefix_max = u8::MAX >> (8 - bits);
+    let Some(mut rest) = number.checked_sub(prefix_max.into()) else { return out.push(flags | low) };
+    out.push(flags | prefix_max);
     loop {
         let [low, ..] = rest.to_le_bytes();
         rest >>= 7;
         if rest == 0 {
-            return into.push(low);
+            return out.push(low);
         }
-        into.push(low | 0x80);
+        out.push(low | 0x80);
     }
 }
 
-fn text(into: &mut Vec<u8>, text: &[u8]) {
-    number(into, 0, 7, text.len());
-    into.extend_from_slice(text);
+fn encode_string(out: &mut Vec<u8>, text: &[u8]) {
+    encode_integer(out, 0, 7, text.len());
+    out.extend_from_slice(text);
 }
 
 #[cfg(test)]
@@ -145,13 +146,13 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::decoder::decode;
+    use crate::decoder::decode_block;
 
     fn block(encoder: &mut Encoder, fields: &[(&str, &str)]) -> Vec<u8> {
         let mut block = Vec::new();
-        encoder.begin(&mut block, None);
+        encoder.start_block(&mut block, None);
         for (name, value) in fields {
-            encoder.field(&mut block, name.as_bytes(), value.as_bytes());
+            encoder.encode_header(&mut block, name.as_bytes(), value.as_bytes());
         }
         block
     }
@@ -160,7 +161,7 @@ mod tests {
     fn names_have_their_numbers() {
         let table = Table::new();
         for (name, _) in (1..=61).filter_map(|number| table.get(number)) {
-            assert!(table.get(in_static_table(name)).is_none_or(|(known, _)| known == name));
+            assert!(table.get(static_index(name)).is_none_or(|(known, _)| known == name));
         }
     }
 
@@ -180,7 +181,7 @@ mod tests {
         let mut encoder = Encoder::new();
         [0, 1 << 16].into_iter().for_each(|size| encoder.resize(size));
         assert_eq!(block(&mut encoder, &[]), [0x20, 0x3f, 0xe1, 0x1f]);
-        encoder.resize(SIZE);
+        encoder.resize(DEFAULT_SIZE);
         assert_eq!(block(&mut encoder, &[]), []);
     }
 
@@ -198,7 +199,7 @@ mod tests {
                 let sent = Vec::from_iter(fields.iter().map(|(name, value)| (&**name, &**value)));
                 let (block, mut read) = (block(&mut encoder, &sent), Vec::new());
                 let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).unwrap();
-                decode(&mut table, &block, usize::MAX, |name, value| read.push((text(name), text(value)))).unwrap();
+                decode_block(&mut table, &block, usize::MAX, |name, value| read.push((text(name), text(value)))).unwrap();
                 prop_assert_eq!(read, fields);
             }
         }

@@ -1,15 +1,15 @@
 //! Frames (RFC 9113 §4, §6) and error codes (§7).
 
-/// What a client begins with (§3.4).
+/// The client's connection preface (§3.4).
 pub(crate) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
-/// Bytes before the payload of a frame.
-pub(crate) const HEAD: usize = 9;
-/// The longest payload that every client takes.
+/// Size of a frame header.
+pub(crate) const HEADER_LEN: usize = 9;
+/// Max payload size that every client accepts.
 pub(crate) const MAX_SENT: usize = 16 << 10;
-/// The longest payload that a client may send.
+/// Max payload size that a client may send.
 pub(crate) const MAX_READ: u32 = 16 << 10;
-/// The highest number of a stream, and the largest window.
-pub(crate) const LARGEST: u32 = u32::MAX >> 1;
+/// Max stream ID, and max window size.
+pub(crate) const MAX_U31: u32 = u32::MAX >> 1;
 
 pub(crate) const DATA: u8 = 0;
 pub(crate) const HEADERS: u8 = 1;
@@ -40,7 +40,7 @@ pub(crate) const NO_RFC7540_PRIORITIES: u16 = 9;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Code {
     /// `NO_ERROR`.
-    Done = 0,
+    NoError = 0,
     /// `PROTOCOL_ERROR`.
     Protocol = 1,
     /// `INTERNAL_ERROR`.
@@ -56,24 +56,24 @@ pub enum Code {
     /// `COMPRESSION_ERROR`.
     Compression = 9,
     /// `ENHANCE_YOUR_CALM`.
-    Calm = 11,
+    EnhanceYourCalm = 11,
 }
 
-/// What a client did that ends its connection.
+/// A protocol violation by the client that ends its connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("{what}")]
-pub struct Fault {
+pub struct ProtocolError {
     pub(crate) code: Code,
     what: &'static str,
 }
 
-impl Fault {
+impl ProtocolError {
     pub(crate) const fn new(code: Code, what: &'static str) -> Self {
         Self { code, what }
     }
 }
 
-/// A whole frame.
+/// A complete frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Frame<'b> {
     pub(crate) kind: u8,
@@ -83,12 +83,12 @@ pub(crate) struct Frame<'b> {
     pub(crate) payload: &'b [u8],
 }
 
-const WRONG_SIZE: Fault = Fault::new(Code::FrameSize, "a frame has a wrong size");
+const WRONG_SIZE: ProtocolError = ProtocolError::new(Code::FrameSize, "a frame has a wrong size");
 
 impl<'b> Frame<'b> {
-    /// Takes the first frame of `bytes`, if all of it is there.
-    pub(crate) fn take(bytes: &mut &'b [u8]) -> Result<Option<Self>, Fault> {
-        let Some((head, rest)) = bytes.split_first_chunk::<HEAD>() else { return Ok(None) };
+    /// Consumes the first frame of `bytes`, if it is complete.
+    pub(crate) fn parse(bytes: &mut &'b [u8]) -> Result<Option<Self>, ProtocolError> {
+        let Some((head, rest)) = bytes.split_first_chunk::<HEADER_LEN>() else { return Ok(None) };
         let [a, b, c, kind, flags, id @ ..] = *head;
         let length = u32::from_be_bytes([0, a, b, c]);
         if length > MAX_READ {
@@ -96,30 +96,30 @@ impl<'b> Frame<'b> {
         }
         let Some((payload, rest)) = rest.split_at_checked(length as usize) else { return Ok(None) };
         *bytes = rest;
-        Ok(Some(Self { kind, flags, id: u32::from_be_bytes(id) & LARGEST, payload }))
+        Ok(Some(Self { kind, flags, id: u32::from_be_bytes(id) & MAX_U31, payload }))
     }
 
-    pub(crate) const fn has(self, flag: u8) -> bool {
+    pub(crate) const fn has_flag(self, flag: u8) -> bool {
         self.flags & flag != 0
     }
 
     /// A payload of exactly `N` bytes.
-    pub(crate) fn exactly<const N: usize>(self) -> Result<[u8; N], Fault> {
+    pub(crate) fn fixed_payload<const N: usize>(self) -> Result<[u8; N], ProtocolError> {
         self.payload.try_into().map_err(|_other| WRONG_SIZE)
     }
 
     /// The payload without padding, and without `skipped` bytes that come first.
-    pub(crate) fn content(self, skipped: usize) -> Result<&'b [u8], Fault> {
+    pub(crate) fn unpadded_payload(self, skipped: usize) -> Result<&'b [u8], ProtocolError> {
         let mut rest = self.payload;
         let padding =
-            if self.has(PADDED) { *rest.split_off_first().ok_or(WRONG_SIZE)? } else { 0 };
+            if self.has_flag(PADDED) { *rest.split_off_first().ok_or(WRONG_SIZE)? } else { 0 };
         let rest = rest.get(skipped..).ok_or(WRONG_SIZE)?;
         let content = rest.len().checked_sub(padding.into()).and_then(|end| rest.get(..end));
-        content.ok_or(Fault::new(Code::Protocol, "a frame is shorter than its padding"))
+        content.ok_or(ProtocolError::new(Code::Protocol, "a frame is shorter than its padding"))
     }
 
     /// The names and values of `SETTINGS`.
-    pub(crate) fn settings(self) -> Result<impl Iterator<Item = (u16, u32)>, Fault> {
+    pub(crate) fn settings(self) -> Result<impl Iterator<Item = (u16, u32)>, ProtocolError> {
         let (settings, []) = self.payload.as_chunks::<6>() else { return Err(WRONG_SIZE) };
         let read = |setting: &[u8; 6]| {
             let [a, b, value @ ..] = *setting;
@@ -128,15 +128,14 @@ impl<'b> Frame<'b> {
         Ok(settings.iter().map(read))
     }
 
-    /// The bytes before its payload.
-    pub(crate) fn head(self) -> [u8; HEAD] {
+    pub(crate) fn encode_header(self) -> [u8; HEADER_LEN] {
         let [.., a, b, c] = self.payload.len().to_be_bytes();
         let [w, x, y, z] = self.id.to_be_bytes();
         [a, b, c, self.kind, self.flags, w, x, y, z]
     }
 
-    pub(crate) fn write(self, into: &mut Vec<u8>) {
-        into.extend_from_slice(&self.head());
-        into.extend_from_slice(self.payload);
+    pub(crate) fn write(self, out: &mut Vec<u8>) {
+        out.extend_from_slice(&self.encode_header());
+        out.extend_from_slice(self.payload);
     }
 }

@@ -1,6 +1,7 @@
 //! Reads the Huffman code of header blocks (RFC 7541 §5.2).
 
-/// The bytes by the length of their codes (Appendix B). The code is canonical, so their order says the rest.
+/// The symbols by code length (Appendix B). The code is canonical, so their order determines the
+/// codes.
 const CODES: [(u32, &[u8]); 21] = [
     (5, b"012aceiost"),
     (6, b" %-./3456789=A_bdfghlmnpru"),
@@ -37,30 +38,31 @@ const CODES: [(u32, &[u8]); 21] = [
     (30, b"\x0a\x0d\x16"),
 ];
 
-/// Appends the text. `None`: it has the code for the end, or is not padded with up to seven ones.
-pub fn decode(coded: &[u8], into: &mut Vec<u8>) -> Option<()> {
-    // The next bits from the highest one on, and their number.
-    let (mut bits, mut known) = (0_u64, 0);
-    let mut bytes = coded.iter();
+/// Appends the decoded string. `None`: it contains the EOS code, or is not padded with up to seven
+/// ones.
+pub fn decode(encoded: &[u8], out: &mut Vec<u8>) -> Option<()> {
+    // The pending bits, left-aligned, and their count.
+    let (mut bits, mut bit_count) = (0_u64, 0);
+    let mut bytes = encoded.iter();
     loop {
-        while known <= 56
+        while bit_count <= 56
             && let Some(byte) = bytes.next()
         {
-            bits |= u64::from(*byte) << (56 - known);
-            known += 8;
+            bits |= u64::from(*byte) << (56 - bit_count);
+            bit_count += 8;
         }
-        if known < 8 && bits.leading_ones() >= known {
+        if bit_count < 8 && bits.leading_ones() >= bit_count {
             return Some(());
         }
-        let (byte, length) = first(bits)?;
-        known = known.checked_sub(length)?;
+        let (byte, length) = decode_symbol(bits)?;
+        bit_count = bit_count.checked_sub(length)?;
         bits <<= length;
-        into.push(byte);
+        out.push(byte);
     }
 }
 
 /// The byte whose code begins `bits`, and the length of that code.
-fn first(mut bits: u64) -> Option<(u8, u32)> {
+fn decode_symbol(mut bits: u64) -> Option<(u8, u32)> {
     for (length, bytes) in CODES {
         let nth = usize::try_from(bits >> (64 - length)).ok()?;
         match bytes.get(nth) {

@@ -1,12 +1,14 @@
 //! The server's side of HTTP/2 (RFC 9113): bytes in, events and bytes out.
 //!
-//! - [`session`] a connection: streams, windows, limits · [`window`] what the client may send
-//! - [`request`] headers as a request · [`target`] escaping of its path · [`priority`] its urgency (RFC 9218)
+//! - [`session`] a connection: streams, windows, limits · [`window`] receive flow control
+//! - [`request`] builds a request from headers · [`target`] escapes its path · [`priority`] its
+//!   urgency (RFC 9218)
 //! - [`frame`] frames and error codes
-//! - [`decoder`], [`encoder`] header blocks (RFC 7541), with their [`table`] and the [`huffman`] code
+//! - [`decoder`], [`encoder`] HPACK (RFC 7541), with its [`table`] and the [`huffman`] code
 //!
-//! Nodes have their own, because h2 keeps 20 kB of buffers for an idle connection, needs a header map and a task for
-//! each response, and refuses targets that browsers send. Connections to origins use h2.
+//! Nodes have their own implementation, because h2 keeps 20 kB of buffers for an idle connection,
+//! needs a header map and a task for each response, and rejects targets that browsers send.
+//! Connections to origins use h2.
 //!
 //! Absent on purpose: sockets and clocks; push; the priority tree, which RFC 9113 has deprecated.
 
@@ -21,7 +23,7 @@ mod table;
 pub mod target;
 pub mod window;
 
-pub use crate::frame::{Code, Fault};
+pub use crate::frame::{Code, ProtocolError};
 pub use crate::request::HeaderLimits;
-pub use crate::session::reading::{Content, Event, Opened};
+pub use crate::session::receive::{BodyInfo, Event, StreamInfo};
 pub use crate::session::{Limits, Session};

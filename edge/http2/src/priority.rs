@@ -10,12 +10,13 @@ pub struct Priority {
 }
 
 impl Priority {
-    /// For requests without one. Their responses take turns, so that a large one delays no other.
-    pub const UNSTATED: Self = Self { urgency: 3, is_incremental: true };
+    /// For requests without a priority. Their responses are interleaved, so that a large one delays
+    /// no other.
+    pub const DEFAULT: Self = Self { urgency: 3, is_incremental: true };
 
     /// Unknown and invalid parameters are ignored (§4).
     pub fn parse(value: &[u8]) -> Self {
-        let mut priority = Self { is_incremental: false, ..Self::UNSTATED };
+        let mut priority = Self { is_incremental: false, ..Self::DEFAULT };
         for member in value.split(|byte| *byte == b',') {
             match member.split(|byte| *byte == b';').next().unwrap_or_default().trim_ascii() {
                 [b'u', b'=', digit @ b'0'..=b'7'] => priority.urgency = digit - b'0',

@@ -1,4 +1,4 @@
-//! The fields of a header block as a request or as trailers, unless they are malformed (RFC 9113 §8.2, §8.3).
+//! Builds a request or trailers from a header block, unless it is malformed (RFC 9113 §8.2, §8.3).
 
 use std::cell::RefCell;
 use std::mem::{swap, take};
@@ -11,8 +11,9 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Uri, Version};
 use crate::priority::Priority;
 use crate::target::{escape_target, is_path};
 
-/// Whether a field is about a connection, which HTTP/2 does not allow (§8.2.2). `TE` may be `trailers` in requests.
-pub(crate) const fn is_of_connection(name: &[u8]) -> bool {
+/// Whether a header is connection-specific, which HTTP/2 does not allow (§8.2.2). `TE` may be
+/// `into_trailers` in requests.
+pub(crate) const fn is_connection_header(name: &[u8]) -> bool {
     matches!(
         name,
         b"connection"
@@ -34,24 +35,25 @@ pub struct HeaderLimits {
     pub count: usize,
 }
 
-/// Extension of a request whose headers exceed [`HeaderLimits::count`]. The rest was dropped, so it must be refused.
+/// Extension of a request whose headers exceed [`HeaderLimits::count`]. The rest was dropped, so it
+/// must be rejected.
 #[derive(Debug, Clone, Copy)]
 pub struct TooManyHeaders;
 
-/// Why there is no request.
+/// Why a header block is not a valid request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Invalid {
-    /// It breaks a rule of the protocol.
+pub enum RequestError {
+    /// It violates the protocol.
     Malformed,
     /// It exceeds [`HeaderLimits::size`].
     TooLarge,
 }
 
 /// What a header line adds to its name and value in HTTP/1.1.
-const LINE: usize = ": \r\n".len();
+const LINE_OVERHEAD: usize = ": \r\n".len();
 const COOKIE_SEPARATOR: &[u8] = b"; ";
 /// Memory for a header, apart from its text.
-const ENTRY: usize = 128;
+const ENTRY_OVERHEAD: usize = 128;
 
 thread_local! {
     /// Buffer for values, one after the other, which saves an allocation for each. It is reused when no request
@@ -66,16 +68,16 @@ fn copy_value(value: &[u8]) -> Bytes {
     })
 }
 
-/// Applies the rules and limits of HTTP/2 to a request of HTTP/3, which has the same ones (RFC 9114 §4.2). Returns
-/// the length of its content, if it states one.
+/// Applies the rules and limits of HTTP/2 to an HTTP/3 request, which has the same ones (RFC 9114
+/// §4.2). Returns its `Content-Length`, if any.
 ///
 /// # Errors
-/// If it has to be refused.
+/// If it must be rejected.
 pub fn check_request(
     request: &mut Request<()>,
     limits: HeaderLimits,
-) -> Result<Option<u64>, Invalid> {
-    let mut fields = Fields::up_to(limits);
+) -> Result<Option<u64>, RequestError> {
+    let mut block = HeaderBlock::new(limits);
     let (uri, method) = (request.uri(), request.method().as_str());
     let pseudo = [
         (":method", Some(method)),
@@ -86,50 +88,50 @@ pub fn check_request(
     let measure = |(name, value): (&str, Option<&str>)| {
         Some(measure_pseudo(name.as_bytes(), value?.as_bytes()))
     };
-    fields.size = pseudo.into_iter().filter_map(measure).sum();
+    block.size = pseudo.into_iter().filter_map(measure).sum();
     for (name, value) in request.headers() {
-        fields.add(name.as_str().as_bytes(), value.as_bytes());
+        block.push(name.as_str().as_bytes(), value.as_bytes());
     }
-    if fields.is_too_large() {
-        return Err(Invalid::TooLarge);
+    if block.is_too_large() {
+        return Err(RequestError::TooLarge);
     }
-    fields.move_into(request)
+    block.move_into(request)
 }
 
-/// The fields of one block.
+/// The headers of one block.
 #[derive(Debug, Default)]
-pub(crate) struct Fields {
+pub(crate) struct HeaderBlock {
     method: Option<Method>,
     target: Parts,
-    usual: HeaderMap,
+    regular: HeaderMap,
     /// All cookies: clients send each in a header of its own (§8.2.3).
     cookies: Option<Vec<u8>>,
     pub(crate) priority: Option<Priority>,
-    /// Whether there is any pseudo-field.
-    pub(crate) is_of_request: bool,
+    /// Whether there is any pseudo-header.
+    pub(crate) has_pseudo: bool,
     is_malformed: bool,
     limits: HeaderLimits,
     size: usize,
-    /// Of regular headers.
+    /// Number of regular headers.
     count: usize,
 }
 
-impl Fields {
-    pub(crate) fn up_to(limits: HeaderLimits) -> Self {
+impl HeaderBlock {
+    pub(crate) fn new(limits: HeaderLimits) -> Self {
         Self { limits, ..Self::default() }
     }
 
-    pub(crate) fn add(&mut self, name: &[u8], value: &[u8]) {
+    pub(crate) fn push(&mut self, name: &[u8], value: &[u8]) {
         self.size += match name {
             [b':', ..] => {
-                self.is_of_request = true;
+                self.has_pseudo = true;
                 measure_pseudo(name, value)
             }
             b"cookie" if self.cookies.is_some() => COOKIE_SEPARATOR.len() + value.len(),
-            _ => name.len() + value.len() + LINE,
+            _ => name.len() + value.len() + LINE_OVERHEAD,
         };
         if !self.is_too_large() && !self.is_malformed {
-            self.is_malformed = self.take(name, value).is_none();
+            self.is_malformed = self.parse_header(name, value).is_none();
         }
     }
 
@@ -138,27 +140,27 @@ impl Fields {
     }
 
     /// Roughly the memory of its request.
-    pub(crate) fn weight(&self) -> usize {
-        self.size + ENTRY * self.usual.len()
+    pub(crate) fn memory_size(&self) -> usize {
+        self.size + ENTRY_OVERHEAD * self.regular.len()
     }
 
-    fn take(&mut self, name: &[u8], value: &[u8]) -> Option<()> {
+    fn parse_header(&mut self, name: &[u8], value: &[u8]) -> Option<()> {
         match name {
             [b':', ..] if self.count > 0 => None,
-            b":method" => once(&mut self.method, Method::from_bytes(value).ok()?),
-            b":scheme" => once(&mut self.target.scheme, Scheme::try_from(value).ok()?),
-            b":authority" => once(
+            b":method" => set_once(&mut self.method, Method::from_bytes(value).ok()?),
+            b":scheme" => set_once(&mut self.target.scheme, Scheme::try_from(value).ok()?),
+            b":authority" => set_once(
                 &mut self.target.authority,
                 Authority::from_maybe_shared(copy_value(value)).ok()?,
             ),
-            b":path" if is_path(value) => once(&mut self.target.path_and_query, parse_path(value)?),
-            _ => self.take_regular(name, trim_spaces(value)),
+            b":path" if is_path(value) => set_once(&mut self.target.path_and_query, parse_path(value)?),
+            _ => self.parse_regular(name, trim_spaces(value)),
         }
     }
 
-    fn take_regular(&mut self, name: &[u8], value: &[u8]) -> Option<()> {
+    fn parse_regular(&mut self, name: &[u8], value: &[u8]) -> Option<()> {
         match name {
-            _ if is_of_connection(name) && !(name == b"te" && is_trailers(value)) => None,
+            _ if is_connection_header(name) && !(name == b"te" && is_trailers(value)) => None,
             b"cookie" => {
                 match &mut self.cookies {
                     Some(cookies) => {
@@ -181,16 +183,17 @@ impl Fields {
         if name == b"priority" {
             self.priority = Some(Priority::parse(value));
         }
-        // These refuse a colon or a capital in a name, and a line break, but not a quote in a name.
+        // These constructors reject a colon or an uppercase letter in a name, and a line break, but
+        // not a quote in a name.
         let name = HeaderName::from_lowercase(name).ok().filter(|_| !name.contains(&b'"'))?;
-        self.usual
+        self.regular
             .try_append(name, HeaderValue::from_maybe_shared(copy_value(value)).ok()?)
             .ok()
             .map(drop)
     }
 
-    /// The request, and the length of its content if it says one.
-    pub(crate) fn request(mut self) -> Option<(Request<()>, Option<u64>)> {
+    /// The request, and its `Content-Length`, if any.
+    pub(crate) fn into_request(mut self) -> Option<(Request<()>, Option<u64>)> {
         let (method, mut target) = (self.method.take()?, take(&mut self.target));
         let has_path = method != Method::CONNECT;
         if [target.scheme.is_some(), target.path_and_query.is_some()] != [has_path; 2] {
@@ -207,38 +210,38 @@ impl Fields {
         Some((request, length))
     }
 
-    /// Gives the regular headers to `request`, and returns the length that they state.
-    fn move_into(&mut self, request: &mut Request<()>) -> Result<Option<u64>, Invalid> {
+    /// Moves the regular headers into `request`, and returns their `Content-Length`.
+    fn move_into(&mut self, request: &mut Request<()>) -> Result<Option<u64>, RequestError> {
         if self.is_malformed {
-            return Err(Invalid::Malformed);
+            return Err(RequestError::Malformed);
         }
         if let Some(cookies) = self.cookies.take() {
             let cookies = HeaderValue::from_maybe_shared(copy_value(trim_spaces(&cookies)))
-                .map_err(|_byte| Invalid::Malformed)?;
-            self.usual.try_insert(COOKIE, cookies).map_err(|_full| Invalid::Malformed)?;
+                .map_err(|_byte| RequestError::Malformed)?;
+            self.regular.try_insert(COOKIE, cookies).map_err(|_full| RequestError::Malformed)?;
         }
         if self.count > self.limits.count {
             request.extensions_mut().insert(TooManyHeaders);
         }
-        swap(request.headers_mut(), &mut self.usual);
-        let mut lengths = request.headers().get_all(CONTENT_LENGTH).iter().map(decimal);
+        swap(request.headers_mut(), &mut self.regular);
+        let mut lengths = request.headers().get_all(CONTENT_LENGTH).iter().map(parse_decimal);
         let Some(first) = lengths.next() else { return Ok(None) };
-        first.filter(|_| lengths.all(|other| other == first)).map(Some).ok_or(Invalid::Malformed)
+        first.filter(|_| lengths.all(|other| other == first)).map(Some).ok_or(RequestError::Malformed)
     }
 
     /// Without cookies, which trailers must not have (RFC 9110 §6.5.1).
-    pub(crate) fn trailers(self) -> Option<HeaderMap> {
+    pub(crate) fn into_trailers(self) -> Option<HeaderMap> {
         let fits = !self.is_too_large() && self.count <= self.limits.count;
-        (fits && !self.is_malformed && !self.is_of_request).then_some(self.usual)
+        (fits && !self.is_malformed && !self.has_pseudo).then_some(self.regular)
     }
 }
 
-/// The share of a pseudo-field in a head of HTTP/1.1.
+/// The size that a pseudo-header would take in an HTTP/1.1 head.
 const fn measure_pseudo(name: &[u8], value: &[u8]) -> usize {
     match name {
         b":method" => value.len() + " ".len(),
         b":path" => value.len() + " HTTP/1.1\r\n".len(),
-        b":authority" => value.len() + "host".len() + LINE,
+        b":authority" => value.len() + "host".len() + LINE_OVERHEAD,
         _ => "\r\n".len(), // the empty line
     }
 }
@@ -261,12 +264,12 @@ const fn is_trailers(value: &[u8]) -> bool {
     value.eq_ignore_ascii_case(b"trailers")
 }
 
-/// `None`: there is one already.
-fn once<T>(place: &mut Option<T>, value: T) -> Option<()> {
-    place.replace(value).is_none().then_some(())
+/// `None`: the value was already set.
+fn set_once<T>(slot: &mut Option<T>, value: T) -> Option<()> {
+    slot.replace(value).is_none().then_some(())
 }
 
-fn decimal(value: &HeaderValue) -> Option<u64> {
+fn parse_decimal(value: &HeaderValue) -> Option<u64> {
     let digits = value.to_str().ok().filter(|text| text.bytes().all(|byte| byte.is_ascii_digit()));
     digits?.parse().ok()
 }
@@ -279,11 +282,11 @@ mod tests {
 
     /// The target and the length of a request with these fields.
     fn read(lines: &str) -> Option<(String, Option<u64>)> {
-        let mut fields = Fields::up_to(LIMITS);
+        let mut fields = HeaderBlock::new(LIMITS);
         for (name, value) in lines.split(' ').filter_map(|line| line.split_once('=')) {
-            fields.add(name.as_bytes(), value.as_bytes());
+            fields.push(name.as_bytes(), value.as_bytes());
         }
-        fields.request().map(|(request, length)| (request.uri().to_string(), length))
+        fields.into_request().map(|(request, length)| (request.uri().to_string(), length))
     }
 
     #[test]
@@ -326,7 +329,7 @@ mod tests {
     }
 
     /// The result for a request of HTTP/3 with these headers.
-    fn check(headers: &[(&'static str, &str)]) -> Result<Request<()>, Invalid> {
+    fn check(headers: &[(&'static str, &str)]) -> Result<Request<()>, RequestError> {
         let mut request = Request::new(());
         for (name, value) in headers {
             request.headers_mut().append(*name, value.parse().unwrap());
@@ -341,7 +344,7 @@ mod tests {
         assert!(request.extensions().get::<TooManyHeaders>().is_none());
         assert_eq!(request.headers().len(), 3);
         assert_eq!(request.headers()["cookie"], ["a=b"; 150].join("; "));
-        assert_eq!(check(&[("cookie", "a=b"); 200]).unwrap_err(), Invalid::TooLarge);
+        assert_eq!(check(&[("cookie", "a=b"); 200]).unwrap_err(), RequestError::TooLarge);
     }
 
     #[test]

@@ -1,11 +1,13 @@
-//! One connection: its streams and windows, and what the server sends. [`reading`] has what the client sends.
+//! One connection: its streams and windows, and the frames that the server sends. [`receive`]
+//! handles the client's frames.
 //!
 //! # Invariants
-//! - A stream is here while one of its directions is open, and at most [`Limits::streams`] are.
-//! - No content is sent beyond the windows of the client.
-//! - Each byte of content that has come goes back to the window of the connection, at the latest with its stream.
+//! - A stream is tracked while one of its directions is open, and at most [`Limits::streams`] are.
+//! - No body data is sent beyond the client's windows.
+//! - Each received body byte is returned to the connection's window, at the latest when its stream
+//!   closes.
 
-pub(crate) mod reading;
+pub(crate) mod receive;
 #[cfg(test)]
 mod tests;
 
@@ -16,84 +18,84 @@ use http::StatusCode;
 
 use crate::encoder::Encoder;
 use crate::frame::{self, Code, Frame};
-use crate::request::{HeaderLimits, is_of_connection};
-use crate::table::{Field, Table};
-use crate::window::{CONNECTION_WINDOW, STREAM_WINDOW, Window};
+use crate::request::{HeaderLimits, is_connection_header};
+use crate::table::{HeaderPair, Table};
+use crate::window::{CONNECTION_WINDOW, STREAM_WINDOW, RecvWindow};
 
-/// Each window before the first settings.
-const FIRST_WINDOW: u32 = 65_535;
+/// The size of each window before the first SETTINGS.
+const DEFAULT_WINDOW: u32 = 65_535;
 /// The ping that follows the first `GOAWAY`.
-const LAST_PING: [u8; 8] = *b"goodbye!";
+const SHUTDOWN_PING: [u8; 8] = *b"goodbye!";
 
-/// What a client is told that it may do.
+/// The limits that are advertised to the client.
 #[derive(Debug, Clone, Copy)]
 pub struct Limits {
-    /// Requests at a time.
+    /// Max concurrent requests.
     pub streams: u32,
-    /// Those of each request.
+    /// Limits of each request's headers.
     pub headers: HeaderLimits,
 }
 
-/// See the module.
+/// The protocol state of one HTTP/2 connection.
 #[derive(Debug)]
 pub struct Session {
     limits: Limits,
     output: Vec<u8>,
-    expects: Expects,
-    /// That of the client's header blocks.
+    expected: Expected,
+    /// The HPACK table for decoding the client's header blocks.
     table: Table,
     encoder: Encoder,
     streams: HashMap<u32, Stream, RandomState>,
-    /// The highest number of a stream so far.
-    last: u32,
-    /// Content that the server may send on the connection, and on a new stream.
-    room: i64,
-    first_room: i64,
-    window: Window<CONNECTION_WINDOW>,
-    /// The last streams that the server reset: what was under way is ignored (§5.1).
-    interrupted: VecDeque<u32>,
-    end: End,
-    /// Requests that were cancelled or refused, less those that were answered since.
+    /// The highest stream ID so far.
+    last_id: u32,
+    /// The send window of the connection, and the initial one of a new stream.
+    send_window: i64,
+    initial_window: i64,
+    recv_window: RecvWindow<CONNECTION_WINDOW>,
+    /// The streams that the server reset most recently: their frames in flight are ignored (§5.1).
+    recently_reset: VecDeque<u32>,
+    shutdown: Shutdown,
+    /// Requests that were cancelled or rejected, minus the responses completed since.
     wasted: u32,
 }
 
 #[derive(Debug)]
 struct Stream {
-    /// Content that the server may send. Settings can make it negative.
-    room: i64,
-    window: Window<STREAM_WINDOW>,
-    /// Announced content that has not come yet.
+    /// Bytes that the server may send. SETTINGS can make it negative.
+    send_window: i64,
+    recv_window: RecvWindow<STREAM_WINDOW>,
+    /// Declared body bytes that have not been received yet.
     left: Option<u64>,
-    receives: bool,
-    sends: bool,
+    is_receiving: bool,
+    is_sending: bool,
 }
 
-/// What has to come next.
+/// The input that must come next.
 #[derive(Debug)]
-enum Expects {
+enum Expected {
     Preface,
     Settings,
     Anything,
-    Continuation(Box<Unfinished>),
+    Continuation(Box<PartialBlock>),
 }
 
 /// A header block in several frames.
 #[derive(Debug)]
-struct Unfinished {
+struct PartialBlock {
     id: u32,
     is_last: bool,
     block: Vec<u8>,
-    /// With the heads of its frames, which may be empty.
+    /// Includes the frame headers, since frames may be empty.
     size: usize,
 }
 
-/// How far the end of the connection is.
+/// The state of a graceful shutdown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum End {
-    Far,
-    /// The client is told; requests that are under way are still taken.
+enum Shutdown {
+    NotStarted,
+    /// The first GOAWAY was sent; requests in flight are still accepted.
     Announced,
-    /// Streams above this number are ignored.
+    /// Streams above this ID are ignored.
     After(u32),
 }
 
@@ -103,16 +105,16 @@ impl Session {
         let mut session = Self {
             limits,
             output: Vec::new(),
-            expects: Expects::Preface,
+            expected: Expected::Preface,
             table: Table::new(),
             encoder: Encoder::new(),
             streams: HashMap::default(),
-            last: 0,
-            room: FIRST_WINDOW.into(),
-            first_room: FIRST_WINDOW.into(),
-            window: Window::new(),
-            interrupted: VecDeque::new(),
-            end: End::Far,
+            last_id: 0,
+            send_window: DEFAULT_WINDOW.into(),
+            initial_window: DEFAULT_WINDOW.into(),
+            recv_window: RecvWindow::new(),
+            recently_reset: VecDeque::new(),
+            shutdown: Shutdown::NotStarted,
             wasted: 0,
         };
         let settings = [
@@ -125,8 +127,8 @@ impl Session {
             let ([a, b], [w, x, y, z]) = (name.to_be_bytes(), value.to_be_bytes());
             [a, b, w, x, y, z]
         });
-        session.write(frame::SETTINGS, 0, 0, settings.as_flattened());
-        session.enlarge(0, Some(CONNECTION_WINDOW - FIRST_WINDOW));
+        session.write_frame(frame::SETTINGS, 0, 0, settings.as_flattened());
+        session.send_window_update(0, Some(CONNECTION_WINDOW - DEFAULT_WINDOW));
         session
     }
 
@@ -135,170 +137,172 @@ impl Session {
         &mut self.output
     }
 
-    fn write(&mut self, kind: u8, flags: u8, id: u32, payload: &[u8]) {
+    fn write_frame(&mut self, kind: u8, flags: u8, id: u32, payload: &[u8]) {
         Frame { kind, flags, id, payload }.write(&mut self.output);
     }
 
-    /// Sends the head of a response, interim or final, without the fields that HTTP/2 does not allow. Names are in lower case.
-    pub fn head<'f>(
+    /// Sends the head of a response, interim or final, without the headers that HTTP/2 does not
+    /// allow. Names are in lower case.
+    pub fn send_head<'f>(
         &mut self,
         id: u32,
         status: StatusCode,
-        fields: impl Iterator<Item = Field<'f>>,
+        headers: impl Iterator<Item = HeaderPair<'f>>,
         is_last: bool,
     ) {
-        self.block(id, Some(status), fields, is_last);
+        self.send_header_block(id, Some(status), headers, is_last);
     }
 
-    /// Ends a response with these fields.
-    pub fn trailers<'f>(&mut self, id: u32, fields: impl Iterator<Item = Field<'f>>) {
-        self.block(id, None, fields, true);
+    /// Ends a response with these trailers.
+    pub fn send_trailers<'f>(&mut self, id: u32, headers: impl Iterator<Item = HeaderPair<'f>>) {
+        self.send_header_block(id, None, headers, true);
     }
 
-    fn block<'f>(
+    fn send_header_block<'f>(
         &mut self,
         id: u32,
         status: Option<StatusCode>,
-        fields: impl Iterator<Item = Field<'f>>,
+        headers: impl Iterator<Item = HeaderPair<'f>>,
         is_last: bool,
     ) {
-        if !self.streams.get(&id).is_some_and(|stream| stream.sends) {
+        if !self.streams.get(&id).is_some_and(|stream| stream.is_sending) {
             return;
         }
         let start = self.output.len();
-        self.output.extend_from_slice(&[0; frame::HEAD]);
-        self.encoder.begin(&mut self.output, status);
-        for (name, value) in fields.filter(|(name, _)| !is_of_connection(name)) {
-            self.encoder.field(&mut self.output, name, value);
+        self.output.extend_from_slice(&[0; frame::HEADER_LEN]);
+        self.encoder.start_block(&mut self.output, status);
+        for (name, value) in headers.filter(|(name, _)| !is_connection_header(name)) {
+            self.encoder.encode_header(&mut self.output, name, value);
         }
-        let further =
-            self.output.split_off(self.output.len().min(start + frame::HEAD + frame::MAX_SENT));
-        let ends = |is_so, flag| if is_so { flag } else { 0 };
-        let flags = ends(is_last, frame::END_STREAM) | ends(further.is_empty(), frame::END_HEADERS);
+        let overflow =
+            self.output.split_off(self.output.len().min(start + frame::HEADER_LEN + frame::MAX_SENT));
+        let flag_if = |is_set, flag| if is_set { flag } else { 0 };
+        let flags = flag_if(is_last, frame::END_STREAM) | flag_if(overflow.is_empty(), frame::END_HEADERS);
         if let Some((head, payload)) =
             self.output.get_mut(start..).and_then(<[u8]>::split_first_chunk_mut)
         {
-            *head = Frame { kind: frame::HEADERS, flags, id, payload }.head();
+            *head = Frame { kind: frame::HEADERS, flags, id, payload }.encode_header();
         }
-        let mut further = further.chunks(frame::MAX_SENT).peekable();
-        while let Some(part) = further.next() {
-            self.write(
+        let mut overflow = overflow.chunks(frame::MAX_SENT).peekable();
+        while let Some(part) = overflow.next() {
+            self.write_frame(
                 frame::CONTINUATION,
-                ends(further.peek().is_none(), frame::END_HEADERS),
+                flag_if(overflow.peek().is_none(), frame::END_HEADERS),
                 id,
                 part,
             );
         }
         if is_last {
-            self.has_sent(id);
+            self.close_send(id);
         }
     }
 
     /// Sends one frame with the first of these bytes, and returns their number: 0 if a window is closed. `is_last`:
     /// the response ends with the last of them.
-    pub fn data(&mut self, id: u32, bytes: &[u8], is_last: bool) -> usize {
-        let Some(stream) = self.streams.get_mut(&id).filter(|stream| stream.sends) else {
+    pub fn send_data(&mut self, id: u32, bytes: &[u8], is_last: bool) -> usize {
+        let Some(stream) = self.streams.get_mut(&id).filter(|stream| stream.is_sending) else {
             return 0;
         };
-        let room = usize::try_from(stream.room.min(self.room)).unwrap_or_default();
-        let (now, later) = bytes.split_at(bytes.len().min(room).min(frame::MAX_SENT));
-        let length = now.len() as i64;
-        (stream.room, self.room) = (stream.room - length, self.room - length);
-        if is_last && later.is_empty() {
-            self.write(frame::DATA, frame::END_STREAM, id, now);
-            self.has_sent(id);
-        } else if !now.is_empty() {
-            self.write(frame::DATA, 0, id, now);
+        let send_window = usize::try_from(stream.send_window.min(self.send_window)).unwrap_or_default();
+        let (chunk, rest) = bytes.split_at(bytes.len().min(send_window).min(frame::MAX_SENT));
+        let length = chunk.len() as i64;
+        (stream.send_window, self.send_window) = (stream.send_window - length, self.send_window - length);
+        if is_last && rest.is_empty() {
+            self.write_frame(frame::DATA, frame::END_STREAM, id, chunk);
+            self.close_send(id);
+        } else if !chunk.is_empty() {
+            self.write_frame(frame::DATA, 0, id, chunk);
         }
-        now.len()
+        chunk.len()
     }
 
     /// Whether the window of the connection is open.
-    pub const fn has_room(&self) -> bool {
-        self.room > 0
+    pub const fn has_send_window(&self) -> bool {
+        self.send_window > 0
     }
 
-    fn has_sent(&mut self, id: u32) {
+    fn close_send(&mut self, id: u32) {
         self.wasted = self.wasted.saturating_sub(1);
         match self.streams.get_mut(&id) {
-            Some(stream) if stream.receives => stream.sends = false,
+            Some(stream) if stream.is_receiving => stream.is_sending = false,
             _ => drop(self.close(id)),
         }
     }
 
-    /// Whether the client has not sent all of this request yet.
-    pub fn receives(&self, id: u32) -> bool {
-        self.streams.get(&id).is_some_and(|stream| stream.receives)
+    /// Whether the client is still sending this request.
+    pub fn is_receiving(&self, id: u32) -> bool {
+        self.streams.get(&id).is_some_and(|stream| stream.is_receiving)
     }
 
     /// Ends a stream, if it is still open.
     pub fn reset(&mut self, id: u32, code: Code) {
         if self.close(id) {
-            self.ignore_content(id);
-            self.write(frame::RST_STREAM, 0, id, &(code as u32).to_be_bytes());
+            self.record_reset(id);
+            self.write_frame(frame::RST_STREAM, 0, id, &(code as u32).to_be_bytes());
         }
     }
 
-    fn ignore_content(&mut self, id: u32) {
-        self.interrupted.truncate(self.limits.streams as usize);
-        self.interrupted.push_front(id);
+    fn record_reset(&mut self, id: u32) {
+        self.recently_reset.truncate(self.limits.streams as usize);
+        self.recently_reset.push_front(id);
     }
 
     /// Forgets a stream, and returns whether it was open.
     fn close(&mut self, id: u32) -> bool {
         let Some(stream) = self.streams.remove(&id) else { return false };
-        self.give_back(stream.window.held());
+        self.release_connection_capacity(stream.recv_window.buffered());
         true
     }
 
-    /// Frees the room for streams that have ended.
+    /// Frees the memory of closed streams.
     pub fn trim(&mut self) {
         self.streams.shrink_to_fit();
     }
 
-    /// So many bytes of a request's content have left the memory: the client may send more.
-    pub fn consumed(&mut self, id: u32, bytes: usize) {
+    /// Records that this many bytes of a request body were consumed, so that the client may send
+    /// more.
+    pub fn release_capacity(&mut self, id: u32, bytes: usize) {
         let Some(stream) = self.streams.get_mut(&id) else { return };
-        let bytes = u32::try_from(bytes).unwrap_or(u32::MAX).min(stream.window.held());
-        let increment = stream.window.give(bytes).filter(|_| stream.receives);
-        self.enlarge(id, increment);
-        self.give_back(bytes);
+        let bytes = u32::try_from(bytes).unwrap_or(u32::MAX).min(stream.recv_window.buffered());
+        let increment = stream.recv_window.release(bytes).filter(|_| stream.is_receiving);
+        self.send_window_update(id, increment);
+        self.release_connection_capacity(bytes);
     }
 
-    fn give_back(&mut self, bytes: u32) {
-        let increment = self.window.give(bytes);
-        self.enlarge(0, increment);
+    fn release_connection_capacity(&mut self, bytes: u32) {
+        let increment = self.recv_window.release(bytes);
+        self.send_window_update(0, increment);
     }
 
-    fn enlarge(&mut self, id: u32, increment: Option<u32>) {
+    fn send_window_update(&mut self, id: u32, increment: Option<u32>) {
         if let Some(increment) = increment {
-            self.write(frame::WINDOW_UPDATE, 0, id, &increment.to_be_bytes());
+            self.write_frame(frame::WINDOW_UPDATE, 0, id, &increment.to_be_bytes());
         }
     }
 
-    /// Tells the client to send no further requests. Those that it sends before it knows are still taken: its answer to
-    /// a ping shows when that is (§6.8).
-    pub fn end_gracefully(&mut self) {
-        if self.end == End::Far {
-            self.go_away(frame::LARGEST, Code::Done);
-            self.write(frame::PING, 0, 0, &LAST_PING);
-            self.end = End::Announced;
+    /// Asks the client to send no further requests. Requests that it sent before receiving the
+    /// GOAWAY are still accepted: its acknowledgement of a ping marks that point (§6.8).
+    pub fn graceful_shutdown(&mut self) {
+        if self.shutdown == Shutdown::NotStarted {
+            self.send_goaway(frame::MAX_U31, Code::NoError);
+            self.write_frame(frame::PING, 0, 0, &SHUTDOWN_PING);
+            self.shutdown = Shutdown::Announced;
         }
     }
 
-    /// Takes no further request.
-    fn end_now(&mut self, code: Code) {
-        let last = if let End::After(last) = self.end { last } else { self.last };
-        self.go_away(last, code);
-        self.end = End::After(last);
+    /// Sends the final GOAWAY: no further request is accepted.
+    fn stop_accepting(&mut self, code: Code) {
+        let last_id = if let Shutdown::After(last_id) = self.shutdown { last_id } else { self.last_id };
+        self.send_goaway(last_id, code);
+        self.shutdown = Shutdown::After(last_id);
     }
 
-    fn go_away(&mut self, last: u32, code: Code) {
-        self.write(frame::GOAWAY, 0, 0, [last, code as u32].map(u32::to_be_bytes).as_flattened());
+    fn send_goaway(&mut self, last_id: u32, code: Code) {
+        self.write_frame(frame::GOAWAY, 0, 0, [last_id, code as u32].map(u32::to_be_bytes).as_flattened());
     }
 
     /// Whether no stream is open, and none will be.
-    pub fn is_over(&self) -> bool {
-        matches!(self.end, End::After(_)) && self.streams.is_empty()
+    pub fn is_finished(&self) -> bool {
+        matches!(self.shutdown, Shutdown::After(_)) && self.streams.is_empty()
     }
 }

@@ -1,13 +1,13 @@
-//! The fields that header blocks refer to by number (RFC 7541 §2.3).
+//! The HPACK tables: the headers that header blocks refer to by index (RFC 7541 §2.3).
 
 use std::collections::VecDeque;
 
 /// The size of a dynamic table, unless the other side wants a smaller one.
-pub(crate) const SIZE: usize = 4096;
-/// What a field counts in addition to its name and value (§4.1).
-const OVERHEAD: usize = 32;
+pub(crate) const DEFAULT_SIZE: usize = 4096;
+/// The size of an entry in addition to its name and value (§4.1).
+const ENTRY_OVERHEAD: usize = 32;
 
-/// The static table, from number 1 on (Appendix A).
+/// The static table, from index 1 on (Appendix A).
 const STATIC: [(&str, &str); 61] = [
     (":authority", ""),
     (":method", "GET"),
@@ -73,11 +73,11 @@ const STATIC: [(&str, &str); 61] = [
 ];
 
 /// A name and its value.
-pub(crate) type Field<'t> = (&'t [u8], &'t [u8]);
+pub(crate) type HeaderPair<'t> = (&'t [u8], &'t [u8]);
 
-/// The size of a field, in a table and in the limit of a head.
-pub(crate) const fn size(name: &[u8], value: &[u8]) -> usize {
-    name.len() + value.len() + OVERHEAD
+/// The size of a header, in a table and for the size limit of a head.
+pub(crate) const fn entry_size(name: &[u8], value: &[u8]) -> usize {
+    name.len() + value.len() + ENTRY_OVERHEAD
 }
 
 /// The static table, and the dynamic one of one direction.
@@ -89,77 +89,77 @@ pub(crate) struct Table {
     evicted: usize,
     /// The newest first.
     entries: VecDeque<Entry>,
-    most: usize,
+    max_size: usize,
 }
 
 #[derive(Debug, Clone, Copy)]
 struct Entry {
     /// Counts evicted bytes, too.
     start: usize,
-    name: u16,
-    value: u16,
+    name_len: u16,
+    value_len: u16,
 }
 
 impl Table {
     pub(crate) const fn new() -> Self {
-        Self { text: Vec::new(), evicted: 0, entries: VecDeque::new(), most: SIZE }
+        Self { text: Vec::new(), evicted: 0, entries: VecDeque::new(), max_size: DEFAULT_SIZE }
     }
 
-    /// The size that its dynamic part may have.
-    pub(crate) const fn most(&self) -> usize {
-        self.most
+    /// Max size of the dynamic table.
+    pub(crate) const fn max_size(&self) -> usize {
+        self.max_size
     }
 
-    pub(crate) fn get(&self, number: usize) -> Option<Field<'_>> {
-        let at = number.checked_sub(1)?;
+    pub(crate) fn get(&self, index: usize) -> Option<HeaderPair<'_>> {
+        let at = index.checked_sub(1)?;
         match STATIC.get(at) {
             Some((name, value)) => Some((name.as_bytes(), value.as_bytes())),
-            None => self.field(*self.entries.get(at - STATIC.len())?),
+            None => self.header(*self.entries.get(at - STATIC.len())?),
         }
     }
 
-    fn field(&self, entry: Entry) -> Option<Field<'_>> {
+    fn header(&self, entry: Entry) -> Option<HeaderPair<'_>> {
         let text = self.text.get(entry.start.wrapping_sub(self.evicted)..)?;
-        let (name, rest) = text.split_at_checked(entry.name.into())?;
-        Some((name, rest.get(..entry.value.into())?))
+        let (name, rest) = text.split_at_checked(entry.name_len.into())?;
+        Some((name, rest.get(..entry.value_len.into())?))
     }
 
-    /// The number of this field in the dynamic part.
+    /// The index of this header in the dynamic table.
     pub(crate) fn find(&self, name: &[u8], value: &[u8]) -> Option<usize> {
         let is_same = |entry: &Entry| {
-            usize::from(entry.value) == value.len() && self.field(*entry) == Some((name, value))
+            usize::from(entry.value_len) == value.len() && self.header(*entry) == Some((name, value))
         };
         self.entries.iter().position(is_same).map(|at| at + STATIC.len() + 1)
     }
 
-    /// Adds a field. One that is larger than the table empties it (§4.4).
-    pub(crate) fn add(&mut self, name: &[u8], value: &[u8]) {
-        let rest = self.most.checked_sub(size(name, value));
+    /// Inserts a header. One that is larger than the table empties it (§4.4).
+    pub(crate) fn insert(&mut self, name: &[u8], value: &[u8]) {
+        let rest = self.max_size.checked_sub(entry_size(name, value));
         self.evict_to(rest.unwrap_or_default());
-        if let (Some(_), Ok(of_name), Ok(of_value)) =
+        if let (Some(_), Ok(name_len), Ok(value_len)) =
             (rest, name.len().try_into(), value.len().try_into())
         {
             let start = self.evicted.wrapping_add(self.text.len());
-            self.entries.push_front(Entry { start, name: of_name, value: of_value });
+            self.entries.push_front(Entry { start, name_len, value_len });
             self.text.extend_from_slice(name);
             self.text.extend_from_slice(value);
         }
     }
 
-    pub(crate) fn resize(&mut self, most: usize) {
-        self.most = most;
-        self.evict_to(most);
+    pub(crate) fn resize(&mut self, max_size: usize) {
+        self.max_size = max_size;
+        self.evict_to(max_size);
     }
 
-    fn evict_to(&mut self, most: usize) {
-        let mut gone = 0;
-        while self.text.len() - gone + OVERHEAD * self.entries.len() > most
+    fn evict_to(&mut self, max_size: usize) {
+        let mut removed = 0;
+        while self.text.len() - removed + ENTRY_OVERHEAD * self.entries.len() > max_size
             && let Some(oldest) = self.entries.pop_back()
         {
-            gone += usize::from(oldest.name) + usize::from(oldest.value);
+            removed += usize::from(oldest.name_len) + usize::from(oldest.value_len);
         }
-        self.text.drain(..gone);
-        self.evicted = self.evicted.wrapping_add(gone);
+        self.text.drain(..removed);
+        self.evicted = self.evicted.wrapping_add(removed);
     }
 }
 
@@ -172,7 +172,7 @@ mod tests {
         let mut table = Table::new();
         table.resize(2 * 34);
         for value in [b"1", b"2", b"3"] {
-            table.add(b"x", value);
+            table.insert(b"x", value);
         }
         let values = |table: &Table| {
             Vec::from_iter((62..).map_while(|number| Some(table.get(number)?.1[0])))
@@ -181,7 +181,7 @@ mod tests {
         assert_eq!((table.find(b"x", b"2"), table.find(b"y", b"2")), (Some(63), None));
         table.resize(2 * 34 - 1);
         assert_eq!(values(&table), b"3");
-        table.add(b"x", &[b'4'; 35]);
+        table.insert(b"x", &[b'4'; 35]);
         assert_eq!((values(&table), table.get(0)), (Vec::new(), None));
     }
 }

@@ -1,4 +1,5 @@
-//! Bytes that clients leave unescaped in a request target, although the `http` crate refuses them.
+//! Escapes bytes that clients leave unescaped in a request target, although the `http` crate
+//! rejects them.
 
 /// The escaped form of `byte`, if it needs one in the path, or in the query.
 pub const fn escape_byte(byte: u8, is_in_query: bool) -> Option<&'static [u8]> {

@@ -1,41 +1,42 @@
-//! What a client may send on its connection, or on one stream (RFC 9113 §5.2).
+//! Flow control for the data that a client sends, on its connection or on one stream (RFC 9113
+//! §5.2).
 
 /// Bytes of one request body that may wait in memory.
 pub const STREAM_WINDOW: u32 = 512 << 10;
-/// The same for a connection. It is larger, so that an upload whose origin stalls does not block the others.
+/// Request body bytes of a connection that may wait in memory. It is larger, so that an upload
+/// whose origin stalls does not block the others.
 pub const CONNECTION_WINDOW: u32 = 4 * STREAM_WINDOW;
 
-/// One window.
 #[derive(Debug)]
-pub(crate) struct Window<const SIZE: u32> {
-    /// What the client knows that it may send.
-    allowed: u32,
-    /// What it may send in addition, and does not know yet.
-    owed: u32,
+pub(crate) struct RecvWindow<const SIZE: u32> {
+    /// Bytes that the client may send, as advertised to it.
+    available: u32,
+    /// Released bytes that were not yet advertised in a WINDOW_UPDATE.
+    unannounced: u32,
 }
 
-impl<const SIZE: u32> Window<SIZE> {
+impl<const SIZE: u32> RecvWindow<SIZE> {
     pub(crate) const fn new() -> Self {
-        Self { allowed: SIZE, owed: 0 }
+        Self { available: SIZE, unannounced: 0 }
     }
 
-    /// Counts bytes that have come. `false`: they exceed the window.
-    pub(crate) fn take(&mut self, bytes: u32) -> bool {
-        self.allowed.checked_sub(bytes).map(|rest| self.allowed = rest).is_some()
+    /// Counts received bytes. `false`: they exceed the window.
+    pub(crate) fn consume(&mut self, bytes: u32) -> bool {
+        self.available.checked_sub(bytes).map(|rest| self.available = rest).is_some()
     }
 
-    /// Bytes that have come, and were not given back.
-    pub(crate) const fn held(&self) -> u32 {
-        SIZE - self.allowed - self.owed
+    /// Bytes that were received and not yet released.
+    pub(crate) const fn buffered(&self) -> u32 {
+        SIZE - self.available - self.unannounced
     }
 
-    /// Gives bytes back. Returns the increment, if it is time to tell the client.
-    pub(crate) fn give(&mut self, bytes: u32) -> Option<u32> {
-        self.owed += bytes.min(self.held());
+    /// Releases bytes. Returns the increment, if it is time to send a WINDOW_UPDATE.
+    pub(crate) fn release(&mut self, bytes: u32) -> Option<u32> {
+        self.unannounced += bytes.min(self.buffered());
         // Not a fixed share of the window: a stream that stalls may hold nearly all of it.
-        (self.owed > self.allowed / 2).then(|| {
-            self.allowed += self.owed;
-            std::mem::take(&mut self.owed)
+        (self.unannounced > self.available / 2).then(|| {
+            self.available += self.unannounced;
+            std::mem::take(&mut self.unannounced)
         })
     }
 }

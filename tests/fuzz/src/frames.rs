@@ -104,9 +104,9 @@ fn run_action(session: &mut Session, record: &[u8], bulk: &[u8]) {
             session.head(id, status, iter::once((&b"x"[..], &value[..])), is_last);
         }
         0xf2 => drop(session.data(id, bulk, is_last)),
-        0xf3 => session.consumed(id, bulk.len()),
+        0xf3 => session.release_capacity(id, bulk.len()),
         0xf4 => session.reset(id, Code::Internal),
-        0xf5 => session.end_gracefully(),
+        0xf5 => session.graceful_shutdown(),
         _ => session.trailers(id, iter::once((&b"x"[..], &b"y"[..]))),
     }
 }

@@ -41,7 +41,7 @@ type Headers = Vec<(Bytes, Bytes)>;
 
 pub(crate) fn check_input(input: &[u8]) -> Checked {
     let (mut table, mut reference) = (Table::new(), Some(FrameReader::new()));
-    let (mut encoder, mut allowed) = (Encoder::new(), table::SIZE);
+    let (mut encoder, mut allowed) = (Encoder::new(), table::DEFAULT_SIZE);
     let (mut client_table, mut client) = (Table::new(), Some(FrameReader::new()));
     for record in split_records(input) {
         let Some((&setting, block)) = record.split_first() else { continue };
@@ -71,9 +71,9 @@ pub(crate) fn check_input(input: &[u8]) -> Checked {
     Ok(())
 }
 
-fn decode_block(table: &mut Table, block: &[u8]) -> Result<Headers, frame::Fault> {
+fn decode_block(table: &mut Table, block: &[u8]) -> Result<Headers, frame::ProtocolError> {
     let mut headers = Vec::new();
-    decoder::decode(table, block, MAX_LIST_SIZE, |name, value| {
+    decoder::decode_block(table, block, MAX_LIST_SIZE, |name, value| {
         headers.push((Bytes::copy_from_slice(name), Bytes::copy_from_slice(value)));
     })?;
     Ok(headers)

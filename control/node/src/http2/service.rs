@@ -66,7 +66,7 @@ pub struct Head<'s> {
 impl Head<'_> {
     /// Sends it with these names and values.
     pub fn send<'h>(self, headers: impl Iterator<Item = (&'h [u8], &'h [u8])>) {
-        self.session.head(self.id, self.status, headers, self.is_last);
+        self.session.send_head(self.id, self.status, headers, self.is_last);
     }
 }
 

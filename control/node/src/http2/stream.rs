@@ -13,7 +13,7 @@ use bytes::{Buf as _, Bytes};
 use http::Request;
 use http_body::{Body, Frame};
 use meridian_edge_http2::priority::Priority;
-use meridian_edge_http2::{Code, Content, Opened, Session};
+use meridian_edge_http2::{Code, BodyInfo, StreamInfo, Session};
 
 use crate::http2::queue::{Line, Queue};
 use crate::http2::service::{Head, Service, header_lines};
@@ -67,10 +67,10 @@ pub(super) enum Turn {
 }
 
 impl<S: Service> Stream<S> {
-    pub(super) fn new(request: Request<()>, opened: Opened) -> Self {
-        let upload = match opened.content {
-            Content::None => None,
-            Content::Follows(length) => Some(Upload::new(length)),
+    pub(super) fn new(request: Request<()>, opened: StreamInfo) -> Self {
+        let upload = match opened.body {
+            BodyInfo::None => None,
+            BodyInfo::Expected(length) => Some(Upload::new(length)),
         };
         Self {
             state: State::Asked(request),
@@ -92,14 +92,14 @@ impl<S: Service> Stream<S> {
         if !replace(&mut self.is_ready, true) {
             let line =
                 if matches!(self.state, State::Sending(..)) { Line::Content } else { Line::Head };
-            queue.push(line, id, self.priority.unwrap_or(Priority::UNSTATED));
+            queue.push(line, id, self.priority.unwrap_or(Priority::DEFAULT));
         }
     }
 
     /// The same for the window of the connection.
     pub(super) fn await_window(&mut self, id: u32, queue: &mut Queue) {
         if !replace(&mut self.is_starved, true) {
-            queue.push(Line::Window, id, self.priority.unwrap_or(Priority::UNSTATED));
+            queue.push(Line::Window, id, self.priority.unwrap_or(Priority::DEFAULT));
         }
     }
 
@@ -135,7 +135,7 @@ impl<S: Service> Stream<S> {
         let context = &mut Context::from_waker(&waker);
         let (taken, is_wanted) = self.upload().map_or((0, false), |upload| upload.progress(&waker));
         if taken > 0 {
-            session.consumed(id, taken);
+            session.release_capacity(id, taken);
         }
         if let State::Asked(_) = self.state
             && let State::Asked(request) = replace(&mut self.state, State::Sent)
@@ -174,11 +174,11 @@ impl<S: Service> Stream<S> {
             }
         }
         // An origin may answer before it has all of the request.
-        if is_wanted && session.receives(id) {
+        if is_wanted && session.is_receiving(id) {
             return Turn::Waits;
         }
         if self.upload.is_some() {
-            session.reset(id, Code::Done); // the client may stop sending (RFC 9113 §8.1)
+            session.reset(id, Code::NoError); // the client may stop sending (RFC 9113 §8.1)
         }
         Turn::Done
     }
@@ -190,7 +190,7 @@ fn send_interims(id: u32, session: &mut Session, interims: &Interims, is_final: 
         interims.close();
     }
     for interim in interims.take() {
-        session.head(id, interim.status(), header_lines(interim.headers()), false);
+        session.send_head(id, interim.status(), header_lines(interim.headers()), false);
     }
 }
 
@@ -211,7 +211,7 @@ fn send(
             None => has_ended = true,
             Some(Ok(Ok(bytes))) => *unsent = bytes,
             Some(Ok(Err(trailers))) => {
-                session.trailers(id, header_lines(&trailers.into_trailers().unwrap_or_default()));
+                session.send_trailers(id, header_lines(&trailers.into_trailers().unwrap_or_default()));
                 return Turn::Done;
             }
             Some(Err(_broken)) => {
@@ -221,12 +221,12 @@ fn send(
         }
     }
     let is_last = has_ended || body.is_end_stream();
-    let sent = session.data(id, unsent, is_last);
+    let sent = session.send_data(id, unsent, is_last);
     unsent.advance(sent);
     match (unsent.is_empty(), sent) {
         (true, _) if is_last => Turn::Done,
         (true, _) | (false, 1..) => Turn::Again,
-        (false, 0) if session.has_room() => Turn::Waits,
+        (false, 0) if session.has_send_window() => Turn::Waits,
         (false, 0) => Turn::Starved,
     }
 }

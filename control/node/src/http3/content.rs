@@ -9,7 +9,7 @@ use bytes::{Buf as _, Bytes};
 use h3::server::RequestStream;
 use http::Request;
 use http_body::{Body, Frame, SizeHint};
-use meridian_edge_http2::request::{HeaderLimits, Invalid, check_request};
+use meridian_edge_http2::request::{HeaderLimits, RequestError, check_request};
 
 use crate::client_body::{ClientBody, ClientGone};
 use crate::http3::connection::Connection;
@@ -22,7 +22,7 @@ pub(super) async fn request<C: Connection>(
     stream: RequestStream<Receiving<C>, Bytes>,
     limits: HeaderLimits,
     interims: &Arc<Interims>,
-) -> Result<Request<ClientBody>, Invalid> {
+) -> Result<Request<ClientBody>, RequestError> {
     let left = check_request(&mut head, limits)?;
     let mut content = Content { stream, left, ahead: None, part: Part::Content };
     // The end of the stream usually arrives with the headers. If not, `client_body::detect_body` waits for it.
@@ -31,7 +31,7 @@ pub(super) async fn request<C: Connection>(
     let body = if !has_ended.await {
         ClientBody::of_stream(content, head.headers(), interims)
     } else if left.is_some_and(|left| left > 0) {
-        return Err(Invalid::Malformed);
+        return Err(RequestError::Malformed);
     } else {
         ClientBody::None
     };

@@ -17,7 +17,7 @@ use h3::error::{Code, StreamError};
 use h3::server::{RequestResolver, RequestStream};
 use http::{HeaderName, Request, Response, StatusCode, header};
 use http_body::Body;
-use meridian_edge_http2::request::Invalid;
+use meridian_edge_http2::request::RequestError;
 use quinn::ConnectionError;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -186,8 +186,8 @@ async fn open<C: Connection>(
     let (mut response, content) = stream.split();
     match content::request(head, content, limits.headers, interims).await {
         Ok(request) => return Some((request, response)),
-        Err(Invalid::Malformed) => response.stop_stream(Code::H3_MESSAGE_ERROR),
-        Err(Invalid::TooLarge) => {
+        Err(RequestError::Malformed) => response.stop_stream(Code::H3_MESSAGE_ERROR),
+        Err(RequestError::TooLarge) => {
             let mut refusal = Response::new(ClientBody::None);
             *refusal.status_mut() = StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE;
             drop(send(response, refusal).await);

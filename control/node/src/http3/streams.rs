@@ -218,7 +218,7 @@ impl<C: Connection> BidiStream<Bytes> for Both<C> {
     fn split(mut self) -> (Sending<C>, Receiving<C>) {
         self.sending.state = Progress::Answered;
         if let Some(priority) = self.receiving.frames.priority {
-            let rank = i32::from(Priority::UNSTATED.urgency) - i32::from(priority.urgency);
+            let rank = i32::from(Priority::DEFAULT.urgency) - i32::from(priority.urgency);
             drop(self.sending.stream.set_priority(rank)); // an error: it has ended already
         }
         (self.sending, self.receiving)

@@ -4,9 +4,9 @@ use std::iter;
 
 use proptest::prelude::*;
 
-use super::reading::{Event, WASTED};
+use super::receive::{Event, MAX_WASTED};
 use super::*;
-use crate::decoder::decode;
+use crate::decoder::decode_block;
 use crate::frame::{
     ACK, CONTINUATION, DATA, END_HEADERS, END_STREAM, GOAWAY, HAS_PRIORITY, HEADERS, PADDED, PING,
     PREFACE, PRIORITY, PRIORITY_UPDATE, RST_STREAM, SETTINGS, WINDOW_UPDATE,
@@ -49,9 +49,9 @@ fn connected() -> Session {
 fn events(session: &mut Session, mut bytes: &[u8]) -> Vec<String> {
     let mut said = Vec::new();
     loop {
-        said.push(match session.read(&mut bytes) {
+        said.push(match session.read_event(&mut bytes) {
             Ok(None) => return said,
-            Ok(Some(Event::Request(id, _, opened))) => format!("request {id} {:?}", opened.content),
+            Ok(Some(Event::Request(id, _, opened))) => format!("request {id} {:?}", opened.body),
             Ok(Some(Event::Data(id, bytes, is_last))) => {
                 format!("data {id} {} {is_last}", bytes.len())
             }
@@ -66,7 +66,7 @@ fn events(session: &mut Session, mut bytes: &[u8]) -> Vec<String> {
 fn sent(session: &mut Session) -> Vec<(u8, u8, u32, Vec<u8>)> {
     let output = std::mem::take(session.output());
     let mut bytes = output.as_slice();
-    let frames = iter::from_fn(|| Frame::take(&mut bytes).unwrap());
+    let frames = iter::from_fn(|| Frame::parse(&mut bytes).unwrap());
     let frames = frames.map(|one| (one.kind, one.flags, one.id, one.payload.to_vec())).collect();
     assert!(bytes.is_empty());
     frames
@@ -81,7 +81,7 @@ fn away(last: u32, code: Code) -> (u8, u8, u32, Vec<u8>) {
 }
 
 fn answer(session: &mut Session, id: u32) {
-    session.head(id, StatusCode::OK, iter::empty(), true);
+    session.send_head(id, StatusCode::OK, iter::empty(), true);
 }
 
 #[test]
@@ -143,18 +143,18 @@ fn faults_end_the_connection() {
         ("a short ping", frame(PING, 0, 0, &[0; 7]), Code::FrameSize),
         ("half a setting", frame(SETTINGS, 0, 0, &[0; 3]), Code::FrameSize),
         ("the head of a long frame", vec![0, 0x40, 1, DATA, 0, 0, 0, 0, 3], Code::FrameSize),
-        ("a large window", update(0, frame::LARGEST), Code::FlowControl),
+        ("a large window", update(0, frame::MAX_U31), Code::FlowControl),
         ("a large first window", setting(frame::INITIAL_WINDOW_SIZE, 1 << 31), Code::FlowControl),
         ("an unknown field", frame(HEADERS, WHOLE, 5, b"\xff\x00"), Code::Compression),
         (
             "endless empty continuations",
             [frame(HEADERS, 0, 5, GET), frame(CONTINUATION, 0, 5, &[]).repeat(20_000)].concat(),
-            Code::Calm,
+            Code::EnhanceYourCalm,
         ),
         (
             "one field 9,000 times",
             frame(HEADERS, WHOLE, 5, &[b"\x40\x01x\x01y".as_slice(), &[0xbe; 9_000]].concat()),
-            Code::Calm,
+            Code::EnhanceYourCalm,
         ),
     ];
     for (what, bytes, code) in rows {
@@ -178,7 +178,7 @@ fn a_broken_rule_of_a_stream_ends_only_that() {
         ),
         ("content after the end", frame(DATA, END_STREAM, 1, b"ab").repeat(2), Code::Closed),
         ("an empty increment", update(1, 0), Code::Protocol),
-        ("a large window", update(1, frame::LARGEST), Code::FlowControl),
+        ("a large window", update(1, frame::MAX_U31), Code::FlowControl),
     ];
     for (what, bytes, code) in rows {
         let mut session = connected();
@@ -200,9 +200,9 @@ fn refused_requests_still_fill_the_table() {
         [frame(HEADERS, END_HEADERS, 1, &large), frame(HEADERS, WHOLE, 3, b"\x82\x40\x01a\x01b")];
     assert_eq!(events(&mut session, &frames.concat()), [""; 0]);
     let too_large = (HEADERS, WHOLE, 1, b"\x08\x03431".into());
-    assert_eq!(sent(&mut session), [too_large, reset(1, Code::Done), reset(3, Code::Protocol)]);
+    assert_eq!(sent(&mut session), [too_large, reset(1, Code::NoError), reset(3, Code::Protocol)]);
     let both = frame(HEADERS, WHOLE, 5, &[GET, b"\xbe\xbf"].concat());
-    let Ok(Some(Event::Request(_, request, _))) = session.read(&mut both.as_slice()) else {
+    let Ok(Some(Event::Request(_, request, _))) = session.read_event(&mut both.as_slice()) else {
         panic!()
     };
     assert_eq!(format!("{:?}", request.headers()), r#"{"a": "b", "x": "y"}"#);
@@ -223,17 +223,17 @@ fn a_client_that_only_cancels_loses_its_connection() {
     let cancelled =
         |id| [frame(HEADERS, WHOLE, id, GET), frame(RST_STREAM, 0, id, &[0; 4])].concat();
     let mut session = connected();
-    for id in (1..).step_by(4).take(5 * WASTED as usize) {
+    for id in (1..).step_by(4).take(5 * MAX_WASTED as usize) {
         events(&mut session, &[cancelled(id), frame(HEADERS, WHOLE, id + 2, GET)].concat());
         answer(&mut session, id + 2);
     }
-    assert!(!session.is_over(), "one that cancels every other request keeps it");
+    assert!(!session.is_finished(), "one that cancels every other request keeps it");
     let mut session = connected();
-    let all: Vec<u8> = (1..).step_by(2).take(5 * WASTED as usize).flat_map(cancelled).collect();
+    let all: Vec<u8> = (1..).step_by(2).take(5 * MAX_WASTED as usize).flat_map(cancelled).collect();
     let said = events(&mut session, &all);
     let taken = said.iter().filter(|event| event.starts_with("request")).count();
     assert_eq!((taken, said.last().unwrap().as_str()), (1_004, "Calm"));
-    assert_eq!(sent(&mut session), [away(2_007, Code::Done), away(2_007, Code::Calm)]);
+    assert_eq!(sent(&mut session), [away(2_007, Code::NoError), away(2_007, Code::EnhanceYourCalm)]);
 }
 
 #[test]
@@ -245,15 +245,15 @@ fn content_waits_for_both_windows() {
     );
     let body = vec![0; 100_000];
     let all = |session: &mut Session| -> usize {
-        iter::repeat_with(|| session.data(1, &body, true)).take_while(|sent| *sent > 0).sum()
+        iter::repeat_with(|| session.send_data(1, &body, true)).take_while(|sent| *sent > 0).sum()
     };
-    assert_eq!((all(&mut session), session.has_room()), (10, true));
+    assert_eq!((all(&mut session), session.has_send_window()), (10, true));
     let less = [setting(frame::INITIAL_WINDOW_SIZE, 0), update(1, 15)].concat();
     assert_eq!((events(&mut session, &less), all(&mut session)), (vec!["Room(1)".into()], 5));
     assert_eq!(events(&mut session, &setting(frame::INITIAL_WINDOW_SIZE, 1 << 20)), ["RoomForAll"]);
-    assert_eq!((all(&mut session), session.has_room()), (65_535 - 15, false));
+    assert_eq!((all(&mut session), session.has_send_window()), (65_535 - 15, false));
     assert!(sent(&mut session).iter().all(|frame| frame.3.len() <= frame::MAX_SENT));
-    session.data(1, &[], true);
+    session.send_data(1, &[], true);
     assert_eq!(sent(&mut session), [(DATA, END_STREAM, 1, Vec::new())], "the end needs no room");
 }
 
@@ -265,11 +265,11 @@ fn uploads_that_stall_leave_the_rest_of_the_window_to_others() {
     events(&mut session, &[fill(1), fill(3), upload(5, None)].concat());
     for _ in 0..400 {
         assert_eq!(events(&mut session, &piece(5)), ["data 5 16384 false"]);
-        session.consumed(5, 1 << 14);
+        session.release_capacity(5, 1 << 14);
     }
     assert_eq!(events(&mut session, &piece(1)), ["Reset(1)"], "it exceeds its own window");
     assert_eq!(sent(&mut session).last(), Some(&reset(1, Code::FlowControl)));
-    assert_eq!(session.window.held(), STREAM_WINDOW);
+    assert_eq!(session.recv_window.buffered(), STREAM_WINDOW);
 }
 
 #[test]
@@ -303,14 +303,14 @@ fn long_heads_go_in_several_frames_without_fields_of_connections() {
     let mut session = connected();
     events(&mut session, &frame(HEADERS, WHOLE, 1, GET));
     let long = [b'x'; 40_000];
-    let fields: [Field<'_>; 2] = [(b"connection", b"close"), (b"link", &long)];
-    session.head(1, StatusCode::FOUND, fields.into_iter(), true);
+    let fields: [HeaderPair<'_>; 2] = [(b"connection", b"close"), (b"link", &long)];
+    session.send_head(1, StatusCode::FOUND, fields.into_iter(), true);
     let frames = sent(&mut session);
     let kinds = Vec::from_iter(frames.iter().map(|frame| (frame.0, frame.1)));
     assert_eq!(kinds, [(HEADERS, END_STREAM), (CONTINUATION, 0), (CONTINUATION, END_HEADERS)]);
     let (block, mut read) =
         (Vec::from_iter(frames.into_iter().flat_map(|frame| frame.3)), Vec::new());
-    decode(&mut Table::new(), &block, usize::MAX, |name, value| read.push([name, value].concat()))
+    decode_block(&mut Table::new(), &block, usize::MAX, |name, value| read.push([name, value].concat()))
         .unwrap();
     assert_eq!(read, [b":status302".to_vec(), [b"link".as_slice(), &long].concat()]);
 }
@@ -318,20 +318,20 @@ fn long_heads_go_in_several_frames_without_fields_of_connections() {
 #[test]
 fn a_graceful_end_loses_no_request_that_is_under_way() {
     let mut session = connected();
-    session.end_gracefully();
+    session.graceful_shutdown();
     assert_eq!(
         sent(&mut session),
-        [away(frame::LARGEST, Code::Done), (PING, 0, 0, LAST_PING.into())]
+        [away(frame::MAX_U31, Code::NoError), (PING, 0, 0, SHUTDOWN_PING.into())]
     );
     let frames = [
         frame(HEADERS, WHOLE, 1, GET),
-        frame(PING, ACK, 0, &LAST_PING),
+        frame(PING, ACK, 0, &SHUTDOWN_PING),
         frame(HEADERS, WHOLE, 3, GET),
     ];
     assert_eq!(events(&mut session, &frames.concat()), ["request 1 None"]);
-    assert_eq!((sent(&mut session), session.is_over()), (vec![away(1, Code::Done)], false));
+    assert_eq!((sent(&mut session), session.is_finished()), (vec![away(1, Code::NoError)], false));
     answer(&mut session, 1);
-    assert!(session.is_over());
+    assert!(session.is_finished());
 }
 
 /// Frames that are mostly in order, so that a connection gets far before its fault.
@@ -354,19 +354,19 @@ proptest! {
             let id = next.checked_sub(2 * back).unwrap_or(1);
             next += if back == 0 { 2 } else { 0 };
             let bytes = frame(kind, flags, id, &payload);
-            if session.read(&mut bytes.as_slice()).is_err() {
+            if session.read_event(&mut bytes.as_slice()).is_err() {
                 prop_assert_eq!(sent(&mut session).last().map(|frame| frame.0), Some(GOAWAY));
                 break;
             }
             match action {
-                0 => session.consumed(id, payload.len()),
-                1 => drop(session.data(id, &payload, payload.len().is_multiple_of(2))),
+                0 => session.release_capacity(id, payload.len()),
+                1 => drop(session.send_data(id, &payload, payload.len().is_multiple_of(2))),
                 _ => {}
             }
-            let held: u32 = session.streams.values().map(|stream| stream.window.held()).sum();
-            prop_assert_eq!(session.window.held(), held);
-            prop_assert!(session.streams.len() <= 3 && session.room >= 0);
-            prop_assert!(session.streams.values().all(|stream| stream.receives || stream.sends));
+            let held: u32 = session.streams.values().map(|stream| stream.recv_window.buffered()).sum();
+            prop_assert_eq!(session.recv_window.buffered(), held);
+            prop_assert!(session.streams.len() <= 3 && session.send_window >= 0);
+            prop_assert!(session.streams.values().all(|stream| stream.is_receiving || stream.is_sending));
         }
     }
 
