@@ -1,4 +1,4 @@
-//! A control replica, and the front door that uses it.
+//! Configuration of a control replica and of a front door.
 
 use std::net::{IpAddr, SocketAddr};
 use std::num::{NonZeroU16, NonZeroU32};
@@ -15,16 +15,16 @@ use crate::control::join::Join;
 use crate::control::raft::Raft;
 use crate::control::seeds::Seeds;
 use crate::control::steering::{Dns, Steering};
-use crate::countries::country;
+use crate::countries::country_location;
 use crate::identity::Identity;
 use crate::network::ProxyProtocol;
 use crate::network_set::NetworkSet;
-use crate::places::{Place, named_place};
+use crate::places::{Place, parse_place};
 use crate::shared::traces::Traces;
 use crate::shared::{Location, Log, Peers, Token};
 use crate::tls::{CertificateFiles, Tls};
 use crate::units::{
-    ByteSize, Host, HumanDuration, NodeName, Region, listen_address, some_listen_address,
+    ByteSize, Host, HumanDuration, NodeName, Region, deserialize_listen, deserialize_optional_listen,
 };
 
 pub mod acme;
@@ -54,7 +54,7 @@ pub struct Control {
     /// The listener for the API, metrics and health checks. It must be on loopback unless there is
     /// a `[[token]]`.
     /// Example: `"127.0.0.1:8090"`
-    #[serde(deserialize_with = "listen_address")]
+    #[serde(deserialize_with = "deserialize_listen")]
     pub listen: SocketAddr,
     /// Additional host names for `listen`. On loopback, browsers may otherwise only use an IP
     /// address, `localhost` or this replica's host in `[peers]`, because a web page could reach the
@@ -146,13 +146,14 @@ pub struct Control {
 }
 
 impl Control {
-    /// `encryption_key_file`, or that of `[acme]`. Without either, secrets are stored in cleartext.
+    /// `encryption_key_file`, falling back to the one in `[acme]`. Without either, secrets are
+    /// stored in cleartext.
     pub fn encryption_key_file(&self) -> Option<&Path> {
-        let of_acme = self.acme.as_ref().map(|acme| &acme.encryption_key_file);
-        self.encryption_key_file.as_ref().or(of_acme).map(PathBuf::as_path)
+        let acme_file = self.acme.as_ref().map(|acme| &acme.encryption_key_file);
+        self.encryption_key_file.as_ref().or(acme_file).map(PathBuf::as_path)
     }
 
-    /// How long a call may wait for a majority before it is refused.
+    /// How long a call may wait for a majority before it is rejected.
     pub fn quorum_timeout(&self) -> Duration {
         match self.cp.engine {
             CpEngine::Raft => self.raft.quorum_timeout.get(),
@@ -241,19 +242,19 @@ pub struct Journal {
 
 impl Default for Journal {
     fn default() -> Self {
-        let some = |n: u32| NonZeroU32::new(n).unwrap_or(NonZeroU32::MIN);
+        let count = |n: u32| NonZeroU32::new(n).unwrap_or(NonZeroU32::MIN);
         Self {
-            keep: some(200_000), // minutes at a thousand purges per second; about 50 MB of disk
-            keep_size: ByteSize::mib(64), // a thousand of the largest values of registers
-            max_folded: some(50_000), // about 10 MB of memory
-            key_expiry: HumanDuration::secs(86_400), // a later repetition is a new order
-            max_keys: some(1_000_000), // a day at eleven per second
-            max_registers: some(60_000), // 10,000 sites with histories, certificates and functions
+            keep: count(200_000), // minutes at a thousand purges per second; about 50 MB of disk
+            keep_size: ByteSize::mib(64), // a thousand register values of the max size
+            max_folded: count(50_000), // about 10 MB of memory
+            key_expiry: HumanDuration::secs(86_400), // a later retry counts as a new request
+            max_keys: count(1_000_000), // a day at eleven per second
+            max_registers: count(60_000), // 10,000 sites with histories, certificates and functions
             register_size: ByteSize::kib(64), // a site with long lists takes a few KiB
-            site_revisions: some(20), // as many as the versions of a function
-            max_queue: some(1_024), // one sync writes this many
+            site_revisions: count(20), // same as the versions of a function
+            max_queue: count(1_024), // the max batch of one sync
             page_cache: ByteSize::mib(16), // tables are read at startup and later only written
-            min_free: ByteSize::mib(16), // a full write-ahead log, and its move to the database
+            min_free: ByteSize::mib(16), // a full write-ahead log and its checkpoint
         }
     }
 }
@@ -288,14 +289,14 @@ pub struct Stream {
 
 impl Default for Stream {
     fn default() -> Self {
-        let some = |n: u32| NonZeroU32::new(n).unwrap_or(NonZeroU32::MIN);
+        let count = |n: u32| NonZeroU32::new(n).unwrap_or(NonZeroU32::MIN);
         Self {
             heartbeat: HumanDuration::millis(250), // an edge notices within a second that it is isolated
             batch_delay: HumanDuration::millis(20), // at most 50 reads per second for an edge
-            queue: some(16),                       // a few MiB for an edge that catches up
+            queue: count(16),                       // a few MiB for an edge that catches up
             send_timeout: HumanDuration::secs(5),  // longer than a pause of a busy machine
-            max_wait: HumanDuration::secs(60),     // what clients and proxies tolerate
-            tracked: some(1_024),
+            max_wait: HumanDuration::secs(60),     // the longest that clients and proxies wait
+            tracked: count(1_024),
         }
     }
 }
@@ -313,14 +314,14 @@ pub struct Front {
     pub watch: bool,
     /// The listener that redirects clients. Port 0 selects a free port.
     /// Example: `"127.0.0.1:8080"`
-    #[serde(deserialize_with = "listen_address")]
+    #[serde(deserialize_with = "deserialize_listen")]
     pub listen: SocketAddr,
     /// A listener that browsers stay on: it proxies each request to the nearest edge, including
     /// WebSockets. Browsers that open a page at `listen` are redirected here.
     /// Example: `"127.0.0.1:8081"`
     #[serde(
         default,
-        deserialize_with = "some_listen_address",
+        deserialize_with = "deserialize_optional_listen",
         skip_serializing_if = "Option::is_none"
     )]
     pub site: Option<SocketAddr>,
@@ -359,7 +360,7 @@ pub struct Front {
     /// The admin listener: metrics and health checks. It must be on loopback unless there is a
     /// `[[token]]`.
     /// Example: `"127.0.0.1:9080"`
-    #[serde(deserialize_with = "listen_address")]
+    #[serde(deserialize_with = "deserialize_listen")]
     pub admin: SocketAddr,
     /// Additional host names for `admin`. On loopback, browsers may otherwise only use an IP
     /// address or `localhost`, because a web page could reach the listener under any other name
@@ -376,7 +377,7 @@ pub struct Front {
     /// process, or reach another one that has them too. If it is unset or empty, the front door
     /// opens its own sockets.
     /// Example: `"holder"`
-    #[serde(default, deserialize_with = "unless_empty", skip_serializing_if = "Option::is_none")]
+    #[serde(default, deserialize_with = "deserialize_optional_path", skip_serializing_if = "Option::is_none")]
     pub holder: Option<PathBuf>,
     /// The control replicas, by their names in `[peers]`, in the order in which they are tried.
     /// Example: `["control-1"]`
@@ -422,13 +423,13 @@ pub struct Front {
     /// same as `acme.encryption_key_file` of the replicas. If it is unset or empty, only edges
     /// serve the certificates that the control plane orders, and only they answer ACME challenges.
     /// Example: `"encryption-key"`
-    #[serde(default, deserialize_with = "unless_empty", skip_serializing_if = "Option::is_none")]
+    #[serde(default, deserialize_with = "deserialize_optional_path", skip_serializing_if = "Option::is_none")]
     #[serde(alias = "seal_file")]
     pub encryption_key_file: Option<PathBuf>,
     /// The directory for these certificates and for TLS session secrets, so that HTTPS can start
     /// without the control plane. No other node may use the same one. An empty string means none.
     /// Example: `"state"`
-    #[serde(default, deserialize_with = "unless_empty", skip_serializing_if = "Option::is_none")]
+    #[serde(default, deserialize_with = "deserialize_optional_path", skip_serializing_if = "Option::is_none")]
     pub state: Option<PathBuf>,
     /// See [`Dns`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -455,7 +456,7 @@ const fn default_front_cores() -> NonZeroU16 {
 }
 
 fn default_site_timeout() -> HumanDuration {
-    HumanDuration::secs(300) // edges give up sooner
+    HumanDuration::secs(300) // edges time out sooner
 }
 
 fn default_poll() -> HumanDuration {
@@ -463,8 +464,8 @@ fn default_poll() -> HumanDuration {
 }
 
 /// Reads an empty path as `None`, because an environment variable cannot omit a key.
-fn unless_empty<'de, D: Deserializer<'de>>(from: D) -> Result<Option<PathBuf>, D::Error> {
-    let path = PathBuf::deserialize(from)?;
+fn deserialize_optional_path<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<PathBuf>, D::Error> {
+    let path = PathBuf::deserialize(deserializer)?;
     Ok((!path.as_os_str().is_empty()).then_some(path))
 }
 
@@ -512,15 +513,15 @@ pub struct Limits {
 
 impl Default for Limits {
     fn default() -> Self {
-        let some = |n: u32| NonZeroU32::new(n).unwrap_or(NonZeroU32::MIN);
+        let count = |n: u32| NonZeroU32::new(n).unwrap_or(NonZeroU32::MIN);
         Self {
-            max_connections: some(4_096),
+            max_connections: count(4_096),
             max_header_size: ByteSize::kib(32),
             max_headers: NonZeroU16::new(128).unwrap_or(NonZeroU16::MIN), // proxies add a few
-            max_streams: some(128), // RFC 9113 §6.5.2 advises no less than 100
+            max_streams: count(128), // RFC 9113 §6.5.2 advises no less than 100
             header_timeout: HumanDuration::secs(10),
             body_size: ByteSize::mib(1),
-            max_edges: some(1_000),
+            max_edges: count(1_000),
             call_timeout: HumanDuration::secs(2),
             lame_duck: HumanDuration::secs(0), // useful only if another process takes over
             drain_timeout: HumanDuration::secs(5),
@@ -541,7 +542,7 @@ pub struct Prefix {
 }
 
 impl Prefix {
-    /// The network's address and prefix length, or the rule that it breaks.
+    /// The network's address and prefix length, or why it is invalid.
     pub fn network(&self) -> Result<(IpAddr, u32), String> {
         let rule = "must be a network in CIDR form, such as \"192.0.2.0/24\" or \"2001:db8::/32\"";
         let (address, length) = self.net.split_once('/').ok_or(rule)?;
@@ -561,14 +562,14 @@ impl Prefix {
         Ok((address, length))
     }
 
-    /// The place that the network is at, if it is one of the table.
+    /// The network's place, if it is in the built-in table of places.
     pub fn place(&self) -> Option<&'static Place> {
-        named_place(&self.from)
+        parse_place(&self.from)
     }
 
     /// The location of the network.
     pub fn location(&self) -> Option<Location> {
         let place = self.place().map(|place| place.location);
-        place.or_else(|| country(&self.from)).or_else(|| self.from.parse().ok())
+        place.or_else(|| country_location(&self.from)).or_else(|| self.from.parse().ok())
     }
 }

@@ -18,7 +18,7 @@ pub enum ControlLoss {
 }
 
 impl ControlLoss {
-    /// The token in configuration, `explain` and metrics.
+    /// Its name in the configuration, in `explain` and in metrics.
     pub const fn token(self) -> &'static str {
         match self {
             Self::ServeStale => "serve_stale",
@@ -36,5 +36,5 @@ pub(crate) fn default_max_lag() -> HumanDuration {
 /// The minimum of `max_control_lag`: it must exceed a few heartbeats.
 pub(crate) const MIN_LAG: HumanDuration = HumanDuration::millis(100);
 
-/// The maximum.
+/// The maximum of `max_control_lag`.
 pub(crate) const MAX_LAG: HumanDuration = HumanDuration::secs(365 * 86_400);

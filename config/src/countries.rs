@@ -1,15 +1,15 @@
-//! Locations of countries: for addresses of which only the country is known.
+//! Locations of countries, for addresses that GeoIP resolves only to a country.
 //!
-//! The centre of a country's people, not of its area: most clients are near it. Computed from the
+//! Each is the centre of population, not of area, so most clients are near it. Computed from the
 //! cities of GeoNames (geonames.org, CC BY 4.0), weighted by population.
 
 use crate::shared::Location;
 
 /// The location of the country with the code `code` (ISO 3166-1 alpha-2), in any case.
-pub fn country(code: &str) -> Option<Location> {
+pub fn country_location(code: &str) -> Option<Location> {
     let code = code.to_ascii_uppercase();
-    let found = COUNTRIES.binary_search_by(|(country, ..)| (*country).cmp(&code)).ok()?;
-    COUNTRIES.get(found).map(|(_, latitude, longitude)| Location(*latitude, *longitude))
+    let index = COUNTRIES.binary_search_by(|(country, ..)| (*country).cmp(&code)).ok()?;
+    COUNTRIES.get(index).map(|(_, latitude, longitude)| Location(*latitude, *longitude))
 }
 
 #[rustfmt::skip] // a line for each country would fill pages
@@ -80,24 +80,24 @@ static COUNTRIES: &[(&str, f64, f64)] = &[
 
 #[cfg(test)]
 mod tests {
-    use super::{COUNTRIES, country};
+    use super::{COUNTRIES, country_location};
     use crate::places::{great_circle_km, places};
 
     #[test]
     fn the_nearest_place_of_a_country_is_near_its_people() {
         assert!(COUNTRIES.is_sorted_by(|(one, ..), (next, ..)| one < next));
         for place in places() {
-            assert!(country(place.country).is_some(), "{place:?}");
+            assert!(country_location(place.country).is_some(), "{place:?}");
         }
         let rows = [("DE", "fra"), ("au", "mel"), ("JP", "kix"), ("CH", "zrh"), ("UA", "otp")];
         for (code, want) in rows {
-            let at = country(code).unwrap();
+            let at = country_location(code).unwrap();
             let far = |place: &&crate::places::Place| great_circle_km(at, place.location);
             let nearest = places().iter().min_by(|one, other| far(one).total_cmp(&far(other)));
             assert_eq!(nearest.unwrap().code, want, "{code}");
         }
         for code in ["", "XX", "DEU", "é"] {
-            assert_eq!(country(code), None, "{code}");
+            assert_eq!(country_location(code), None, "{code}");
         }
     }
 }

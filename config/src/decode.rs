@@ -1,13 +1,13 @@
-//! Reads a type from TOML, and reports all errors at once.
+//! Deserializes a type from TOML and reports all errors, not just the first.
 //!
-//! Serde stops at the first error. So the error is recorded, the value skipped or replaced, and
-//! reading starts again until it succeeds. Optional keys are skipped; required ones, and elements
-//! of arrays, whose successors must keep their index, get a substitute of the same kind. Rules that
-//! depend on such a value are not checked later.
+//! Serde stops at the first error. So the error is recorded, the value is skipped or replaced, and
+//! decoding restarts until it succeeds. Optional keys are skipped. Required keys get a placeholder
+//! of the same type, and so do array elements, because later elements must keep their index. Rules
+//! that depend on such a value are not checked afterwards.
 //!
 //! # Invariants
-//! - Ends after a limited number of rounds for any input.
-//! - A substitute never leaves this package without a violation.
+//! - Ends after a bounded number of rounds for any input.
+//! - A placeholder never leaves this crate without a violation.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,88 +22,87 @@ use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
 use crate::document::Document;
-use crate::fault::{Fault, nearest};
+use crate::decode_error::{DecodeError, find_similar};
 use crate::key::{Key, Step};
 use crate::old_names::RENAMED;
 use crate::violation::{KeyPath, Violation};
 
-/// Limit of rounds. Each records an error or tries another substitute.
-const ROUNDS: usize = 1_000;
+/// Max decoding attempts. Each one records an error or tries another placeholder.
+const MAX_ROUNDS: usize = 1_000;
 
-/// The result of reading.
+/// The result of decoding.
 pub(crate) struct Decoded<T> {
-    /// The value, with substitutes for invalid parts; `None` if reading failed.
+    /// The value, with placeholders for invalid parts; `None` if decoding failed.
     pub(crate) value: Option<T>,
-    /// The errors.
-    pub(crate) found: Vec<Violation>,
+    pub(crate) errors: Vec<Violation>,
     /// Keys that were skipped or replaced.
-    aside: BTreeSet<Key>,
+    repaired: BTreeSet<Key>,
 }
 
 impl<T> Decoded<T> {
-    /// Adds the violations of the value's own checks, with keys as `document` spells them. Drops
-    /// those that involve a substitute.
-    pub(crate) fn add_checked(&mut self, document: &Document<'_>, broken: Vec<Violation>) {
-        for mut violation in broken {
+    /// Adds the violations from the value's own checks, with keys spelled as in `document`. Drops
+    /// violations that involve a placeholder.
+    pub(crate) fn add_violations(&mut self, document: &Document<'_>, violations: Vec<Violation>) {
+        for mut violation in violations {
             violation.at = document.respell(&violation.at);
             violation.key = violation.at.to_string();
-            let others = violation.with.iter().map(|key| document.respell(key));
+            let others = violation.related.iter().map(|key| document.respell(key));
             let mut keys = others.chain([violation.at.clone()]);
-            if !keys.any(|key| self.aside.iter().any(|aside| key.touches(aside))) {
-                self.found.push(violation);
+            if !keys.any(|key| self.repaired.iter().any(|repaired| key.overlaps(repaired))) {
+                self.errors.push(violation);
             }
         }
     }
 }
 
-/// Reads a `T`; stops after `max` violations.
+/// Decodes a `T`; stops after `max` violations.
 pub(crate) fn decode<T: DeserializeOwned>(
     file: &str,
     document: &Document<'_>,
     max: usize,
 ) -> Decoded<T> {
-    let mut found = Vec::new();
+    let mut errors = Vec::new();
     let mut repairs = Repairs::new();
     let mut unknown = BTreeMap::new();
     let mut value = None;
-    for _ in 0..ROUNDS {
-        let notes = Notes { repairs: &repairs, unknown: RefCell::default(), max };
-        let root = Node { value: Source::Root(document.root()), at: Key::default(), notes: &notes };
+    for _ in 0..MAX_ROUNDS {
+        let context = Context { repairs: &repairs, unknown: RefCell::default(), max };
+        let root = Node { value: Source::Root(document.root()), at: Key::default(), context: &context };
         let outcome = T::deserialize(root);
-        unknown.append(&mut notes.unknown.into_inner());
+        unknown.append(&mut context.unknown.into_inner());
         match outcome {
-            Ok(read) => {
-                value = Some(read);
+            Ok(decoded) => {
+                value = Some(decoded);
                 break;
             }
-            Err(fault) => match repair(&mut repairs, document, fault) {
-                Repaired::First(key, Some(rule)) => found.push(KeyPath::at(file, &key).lacks(rule)),
-                Repaired::First(key, None) => {
-                    found.push(KeyPath::at(file, &key).misfit("is required".to_owned()));
+            Err(error) => match plan_repair(&mut repairs, document, error) {
+                RepairOutcome::NewError(key, Some(rule)) => errors.push(KeyPath::new(file, &key).error(rule)),
+                RepairOutcome::NewError(key, None) => {
+                    errors.push(KeyPath::new(file, &key).key_error("is required".to_owned()));
                 }
-                Repaired::Again => {}
-                Repaired::Not => break,
+                RepairOutcome::FollowUp => {}
+                RepairOutcome::Failed => break,
             },
         }
-        if found.len() >= max {
+        if errors.len() >= max {
             break;
         }
     }
-    let unknown = unknown.into_iter().take(max.saturating_sub(found.len()));
-    found.extend(unknown.map(|(key, why)| match why {
-        Unwanted::Unknown(known) => KeyPath::at(file, &key).misfit(unknown_key(&key, known)),
-        Unwanted::OldNameOf(new) => KeyPath::at(file, &key).repeats(new),
+    let unknown = unknown.into_iter().take(max.saturating_sub(errors.len()));
+    errors.extend(unknown.map(|(key, reason)| match reason {
+        SkipReason::Unknown(known) => KeyPath::new(file, &key).key_error(describe_unknown_key(&key, known)),
+        SkipReason::OldNameOf(new) => KeyPath::new(file, &key).duplicate_alias(new),
     }));
-    Decoded { value, found, aside: repairs.into_keys().collect() }
+    Decoded { value, errors, repaired: repairs.into_keys().collect() }
 }
 
 /// The message for an unknown key.
-fn unknown_key(key: &Key, known: &[&str]) -> String {
+fn describe_unknown_key(key: &Key, known: &[&str]) -> String {
     let name = match key.steps().last() {
         Some(Step::Name(name)) => name.as_str(),
         Some(Step::Index(_)) | None => "",
     };
-    if let Some(similar) = nearest(name, known) {
+    if let Some(similar) = find_similar(name, known) {
         let similar = find_new_name(similar, known).unwrap_or(similar);
         return format!("unknown key; did you mean `{similar}`?");
     }
@@ -116,71 +115,71 @@ fn find_new_name(name: &str, known: &[&str]) -> Option<&'static str> {
     RENAMED.iter().find(|key| key.old == name && known.contains(&key.new)).map(|key| key.new)
 }
 
-/// Why a key is left out before serde sees it.
-enum Unwanted {
+/// Why a key is skipped before serde sees it.
+enum SkipReason {
     /// The table has only these keys.
     Unknown(&'static [&'static str]),
     /// The table also has the same key under this new name.
     OldNameOf(&'static str),
 }
 
-/// How invalid or missing keys are handled.
+/// How each invalid or missing key is handled in the next round.
 type Repairs = BTreeMap<Key, Repair>;
 
 #[derive(Clone, Copy)]
 enum Repair {
     /// Treated as absent.
     Skip,
-    /// Replaced by the substitute with this index.
-    StandIn(usize),
+    /// Replaced by the placeholder with this index.
+    Placeholder(usize),
 }
 
-enum Repaired {
+enum RepairOutcome {
     /// A new error. Without a rule, the key is missing.
-    First(Key, Option<String>),
+    NewError(Key, Option<String>),
     /// A consequence of an earlier error.
-    Again,
-    /// It cannot be repaired.
-    Not,
+    FollowUp,
+    /// The error cannot be worked around.
+    Failed,
 }
 
-/// Decides how the next round handles `fault`.
-fn repair(repairs: &mut Repairs, document: &Document<'_>, fault: Fault) -> Repaired {
-    let (key, rule) = fault.into_parts();
+/// Decides how the next round handles `error`.
+fn plan_repair(repairs: &mut Repairs, document: &Document<'_>, error: DecodeError) -> RepairOutcome {
+    let (key, rule) = error.into_parts();
     let key = document.respell(&key); // serde reports a missing key by its new name
     let next = match (repairs.get(&key), &rule) {
-        (Some(Repair::StandIn(candidate)), _) => Repair::StandIn(candidate + 1),
-        (_, None) => Repair::StandIn(0), // missing, possibly because it was skipped
-        (None, Some(_)) if key.is_element() => Repair::StandIn(0),
+        (Some(Repair::Placeholder(candidate)), _) => Repair::Placeholder(candidate + 1),
+        (_, None) => Repair::Placeholder(0), // missing, possibly because it was skipped
+        (None, Some(_)) if key.is_element() => Repair::Placeholder(0),
         (None, Some(_)) => Repair::Skip,
-        (Some(Repair::Skip), Some(_)) => return Repaired::Not, // skipped values are not read
+        (Some(Repair::Skip), Some(_)) => return RepairOutcome::Failed, // skipped values are not read
     };
-    if matches!(next, Repair::StandIn(candidate) if candidate >= STAND_INS.len()) {
-        return Repaired::Not;
+    if matches!(next, Repair::Placeholder(candidate) if candidate >= PLACEHOLDERS.len()) {
+        return RepairOutcome::Failed;
     }
-    let known = repairs.keys().any(|aside| key.is_within(aside));
+    let is_follow_up = repairs.keys().any(|repaired| key.is_within(repaired));
     repairs.insert(key.clone(), next);
-    if known {
-        return Repaired::Again;
+    if is_follow_up {
+        return RepairOutcome::FollowUp;
     }
-    Repaired::First(key, rule)
+    RepairOutcome::NewError(key, rule)
 }
 
-/// Substitutes, tried in this order until the type accepts one.
-const STAND_INS: [StandIn; 9] = [
-    StandIn::Text("a"),
-    StandIn::Text("127.0.0.1:1"),
-    StandIn::Text("1s"),
-    StandIn::Text("1MiB"),
-    StandIn::Text("*"),
-    StandIn::Number(1),
-    StandIn::Bool(false),
-    StandIn::Array,
-    StandIn::Table,
+/// Placeholder values, tried in this order until the type accepts one.
+const PLACEHOLDERS: [Placeholder; 9] = [
+    Placeholder::Text("a"),
+    Placeholder::Text("127.0.0.1:1"),
+    Placeholder::Text("1s"),
+    Placeholder::Text("1MiB"),
+    Placeholder::Text("*"),
+    Placeholder::Number(1),
+    Placeholder::Bool(false),
+    Placeholder::Array,
+    Placeholder::Table,
 ];
 
 #[derive(Clone, Copy)]
-enum StandIn {
+enum Placeholder {
     Text(&'static str),
     Number(i64),
     Bool(bool),
@@ -189,58 +188,58 @@ enum StandIn {
 }
 
 /// Data shared within one round.
-struct Notes<'d> {
+struct Context<'d> {
     repairs: &'d Repairs,
-    /// At most `max` keys that were left out.
-    unknown: RefCell<BTreeMap<Key, Unwanted>>,
+    /// The skipped keys, at most `max`.
+    unknown: RefCell<BTreeMap<Key, SkipReason>>,
     max: usize,
 }
 
-impl Notes<'_> {
+impl Context<'_> {
     /// The repairs for keys of the table at `at`, by name.
     fn repairs_within(&self, at: &Key) -> BTreeMap<&str, Repair> {
         let repairs = self.repairs.iter();
         repairs.filter_map(|(key, repair)| Some((key.name_within(at)?, *repair))).collect()
     }
 
-    fn stand_in(&self, key: &Key) -> Option<StandIn> {
+    fn placeholder(&self, key: &Key) -> Option<Placeholder> {
         match self.repairs.get(key) {
-            Some(Repair::StandIn(candidate)) => STAND_INS.get(*candidate).copied(),
+            Some(Repair::Placeholder(candidate)) => PLACEHOLDERS.get(*candidate).copied(),
             Some(Repair::Skip) | None => None,
         }
     }
 
-    fn refuse(&self, key: Key, why: Unwanted) {
+    fn skip_key(&self, key: Key, reason: SkipReason) {
         let mut unknown = self.unknown.borrow_mut();
         if unknown.len() < self.max {
-            unknown.insert(key, why);
+            unknown.insert(key, reason);
         }
     }
 }
 
-/// A value that is being read into a type.
+/// The deserializer for one TOML value.
 struct Node<'d, 't> {
     value: Source<'d, 't>,
     at: Key,
-    notes: &'d Notes<'d>,
+    context: &'d Context<'d>,
 }
 
 #[derive(Clone, Copy)]
 enum Source<'d, 't> {
     Root(&'d DeTable<'t>),
-    Written(&'d DeValue<'t>),
-    StandIn(StandIn),
+    Value(&'d DeValue<'t>),
+    Placeholder(Placeholder),
 }
 
 impl<'d, 't> Node<'d, 't> {
-    /// The entries of a table, with substitutes for those of `fields` that need one.
+    /// The entries of a table, with placeholders for the `fields` that need one.
     fn entries(
         &self,
         table: Option<&'d DeTable<'t>>,
         fields: Option<&'static [&'static str]>,
     ) -> Entries<'d, 't> {
-        let repairs = self.notes.repairs_within(&self.at);
-        let mut left: Vec<(&'d str, Source<'d, 't>)> = Vec::new();
+        let repairs = self.context.repairs_within(&self.at);
+        let mut remaining: Vec<(&'d str, Source<'d, 't>)> = Vec::new();
         for (name, value) in table.into_iter().flatten() {
             let name: &'d str = name.get_ref();
             let new_name = fields.and_then(|known| find_new_name(name, known));
@@ -249,86 +248,86 @@ impl<'d, 't> Node<'d, 't> {
             match (fields, repeated) {
                 _ if repairs.contains_key(name) => {}
                 (Some(known), _) if !known.contains(&name) => {
-                    self.notes.refuse(self.at.name(name), Unwanted::Unknown(known));
+                    self.context.skip_key(self.at.name(name), SkipReason::Unknown(known));
                 }
-                (_, Some(new)) => self.notes.refuse(self.at.name(name), Unwanted::OldNameOf(new)),
-                _ => left.push((name, Source::Written(value.get_ref()))),
+                (_, Some(new)) => self.context.skip_key(self.at.name(name), SkipReason::OldNameOf(new)),
+                _ => remaining.push((name, Source::Value(value.get_ref()))),
             }
         }
         for name in fields.unwrap_or_default() {
-            if let Some(Repair::StandIn(candidate)) = repairs.get(name) {
-                let value = STAND_INS.get(*candidate).copied().unwrap_or(StandIn::Table);
-                left.push((name, Source::StandIn(value)));
+            if let Some(Repair::Placeholder(candidate)) = repairs.get(name) {
+                let value = PLACEHOLDERS.get(*candidate).copied().unwrap_or(Placeholder::Table);
+                remaining.push((name, Source::Placeholder(value)));
             }
         }
-        left.reverse(); // taken from the end
-        Entries { left, value: None, at: self.at.clone(), notes: self.notes }
+        remaining.reverse(); // taken from the end
+        Entries { remaining, value: None, at: self.at.clone(), context: self.context }
     }
 
-    fn elements<'v, V: Visitor<'v>>(
+    fn visit_elements<'v, V: Visitor<'v>>(
         self,
-        written: &'d [Spanned<DeValue<'t>>],
+        values: &'d [Spanned<DeValue<'t>>],
         visitor: V,
-    ) -> Result<V::Value, Fault> {
-        let count = written.len();
-        let mut elements = Elements { left: written.iter().enumerate(), node: self };
+    ) -> Result<V::Value, DecodeError> {
+        let count = values.len();
+        let mut elements = Elements { remaining: values.iter().enumerate(), node: self };
         let value = visitor.visit_seq(&mut elements)?;
-        match elements.left.len() {
+        match elements.remaining.len() {
             0 => Ok(value),
-            left => Err(Fault::custom(format!("must have at most {} elements", count - left))),
+            remaining => Err(DecodeError::custom(format!("must have at most {} elements", count - remaining))),
         }
     }
 
     /// Describes the value for an error. Visiting it would compile every visitor for every kind of value.
-    fn reject_type(&self, expected: &dyn Expected) -> Fault {
+    fn reject_type(&self, expected: &dyn Expected) -> DecodeError {
         let kind = match self.value {
             Source::Root(_)
-            | Source::Written(DeValue::Table(_))
-            | Source::StandIn(StandIn::Table) => Unexpected::Map,
-            Source::Written(DeValue::Array(_)) | Source::StandIn(StandIn::Array) => Unexpected::Seq,
-            Source::Written(DeValue::String(_)) | Source::StandIn(StandIn::Text(_)) => {
+            | Source::Value(DeValue::Table(_))
+            | Source::Placeholder(Placeholder::Table) => Unexpected::Map,
+            Source::Value(DeValue::Array(_)) | Source::Placeholder(Placeholder::Array) => Unexpected::Seq,
+            Source::Value(DeValue::String(_)) | Source::Placeholder(Placeholder::Text(_)) => {
                 Unexpected::Str("")
             }
-            Source::Written(DeValue::Boolean(_)) | Source::StandIn(StandIn::Bool(_)) => {
+            Source::Value(DeValue::Boolean(_)) | Source::Placeholder(Placeholder::Bool(_)) => {
                 Unexpected::Bool(false)
             }
-            Source::Written(DeValue::Integer(_)) | Source::StandIn(StandIn::Number(_)) => {
+            Source::Value(DeValue::Integer(_)) | Source::Placeholder(Placeholder::Number(_)) => {
                 Unexpected::Signed(0)
             }
-            Source::Written(DeValue::Float(_)) => Unexpected::Float(0.0),
-            Source::Written(DeValue::Datetime(_)) => Unexpected::Other("a date or time"),
+            Source::Value(DeValue::Float(_)) => Unexpected::Float(0.0),
+            Source::Value(DeValue::Datetime(_)) => Unexpected::Other("a date or time"),
         };
-        Fault::invalid_type(kind, expected)
+        DecodeError::invalid_type(kind, expected)
     }
 }
 
 impl<'de> Deserializer<'de> for Node<'_, '_> {
-    type Error = Fault;
+    type Error = DecodeError;
 
-    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Fault> {
+    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DecodeError> {
         match self.value {
-            Source::Root(table) | Source::Written(DeValue::Table(table)) => {
+            Source::Root(table) | Source::Value(DeValue::Table(table)) => {
                 visitor.visit_map(self.entries(Some(table), None))
             }
-            Source::Written(DeValue::Array(array)) => self.elements(array, visitor),
-            Source::Written(DeValue::String(text)) => visitor.visit_str(text),
-            Source::Written(DeValue::Boolean(value)) => visitor.visit_bool(*value),
-            Source::Written(DeValue::Integer(digits)) => {
+            Source::Value(DeValue::Array(array)) => self.visit_elements(array, visitor),
+            Source::Value(DeValue::String(text)) => visitor.visit_str(text),
+            Source::Value(DeValue::Boolean(value)) => visitor.visit_bool(*value),
+            Source::Value(DeValue::Integer(digits)) => {
                 match i64::from_str_radix(digits.as_str(), digits.radix()) {
                     Ok(value) => visitor.visit_i64(value),
-                    Err(error) => Err(Fault::custom(format!("is not a whole number: {error}"))),
+                    Err(error) => Err(DecodeError::custom(format!("is not a whole number: {error}"))),
                 }
             }
-            Source::Written(DeValue::Float(digits)) => match digits.as_str().parse() {
+            Source::Value(DeValue::Float(digits)) => match digits.as_str().parse() {
                 Ok(value) => visitor.visit_f64(value),
-                Err(error) => Err(Fault::custom(format!("is not a number: {error}"))),
+                Err(error) => Err(DecodeError::custom(format!("is not a number: {error}"))),
             },
-            Source::Written(DeValue::Datetime(_)) => Err(self.reject_type(&visitor)),
-            Source::StandIn(StandIn::Text(text)) => visitor.visit_str(text),
-            Source::StandIn(StandIn::Number(value)) => visitor.visit_i64(value),
-            Source::StandIn(StandIn::Bool(value)) => visitor.visit_bool(value),
-            Source::StandIn(StandIn::Array) => self.elements(&[], visitor),
-            Source::StandIn(StandIn::Table) => visitor.visit_map(self.entries(None, None)),
+            Source::Value(DeValue::Datetime(_)) => Err(self.reject_type(&visitor)),
+            Source::Placeholder(Placeholder::Text(text)) => visitor.visit_str(text),
+            Source::Placeholder(Placeholder::Number(value)) => visitor.visit_i64(value),
+            Source::Placeholder(Placeholder::Bool(value)) => visitor.visit_bool(value),
+            Source::Placeholder(Placeholder::Array) => self.visit_elements(&[], visitor),
+            Source::Placeholder(Placeholder::Table) => visitor.visit_map(self.entries(None, None)),
         }
     }
 
@@ -337,26 +336,26 @@ impl<'de> Deserializer<'de> for Node<'_, '_> {
         _: &'static str,
         fields: &'static [&'static str],
         visitor: V,
-    ) -> Result<V::Value, Fault> {
+    ) -> Result<V::Value, DecodeError> {
         let table = match self.value {
-            Source::Root(table) | Source::Written(DeValue::Table(table)) => Some(table),
-            Source::StandIn(StandIn::Table) => None,
+            Source::Root(table) | Source::Value(DeValue::Table(table)) => Some(table),
+            Source::Placeholder(Placeholder::Table) => None,
             // Serde would accept an array, but users cannot know the order of the fields.
-            Source::Written(_) | Source::StandIn(_) => return Err(self.reject_type(&visitor)),
+            Source::Value(_) | Source::Placeholder(_) => return Err(self.reject_type(&visitor)),
         };
         visitor.visit_map(self.entries(table, Some(fields)))
     }
 
-    fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Fault> {
-        let written: &[_] = match self.value {
-            Source::Written(DeValue::Array(array)) => array,
-            Source::StandIn(StandIn::Array) => &[],
+    fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DecodeError> {
+        let values: &[_] = match self.value {
+            Source::Value(DeValue::Array(array)) => array,
+            Source::Placeholder(Placeholder::Array) => &[],
             _ => return Err(self.reject_type(&visitor)),
         };
-        self.elements(written, visitor)
+        self.visit_elements(values, visitor)
     }
 
-    fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Fault> {
+    fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DecodeError> {
         visitor.visit_some(self) // TOML has no null, so there is a value
     }
 
@@ -364,7 +363,7 @@ impl<'de> Deserializer<'de> for Node<'_, '_> {
         self,
         _: &'static str,
         visitor: V,
-    ) -> Result<V::Value, Fault> {
+    ) -> Result<V::Value, DecodeError> {
         visitor.visit_newtype_struct(self)
     }
 
@@ -373,11 +372,11 @@ impl<'de> Deserializer<'de> for Node<'_, '_> {
         _: &'static str,
         variants: &'static [&'static str],
         visitor: V,
-    ) -> Result<V::Value, Fault> {
+    ) -> Result<V::Value, DecodeError> {
         match self.value {
-            Source::Written(DeValue::String(name)) => visitor.visit_enum(Word(name)),
-            Source::StandIn(_) => visitor.visit_enum(Word(variants.first().unwrap_or(&""))),
-            Source::Root(_) | Source::Written(_) => Err(self.reject_type(&visitor)),
+            Source::Value(DeValue::String(name)) => visitor.visit_enum(VariantName(name)),
+            Source::Placeholder(_) => visitor.visit_enum(VariantName(variants.first().unwrap_or(&""))),
+            Source::Root(_) | Source::Value(_) => Err(self.reject_type(&visitor)),
         }
     }
 
@@ -389,91 +388,91 @@ impl<'de> Deserializer<'de> for Node<'_, '_> {
 
 /// The entries of a table.
 struct Entries<'d, 't> {
-    left: Vec<(&'d str, Source<'d, 't>)>,
+    remaining: Vec<(&'d str, Source<'d, 't>)>,
     value: Option<Node<'d, 't>>,
     at: Key,
-    notes: &'d Notes<'d>,
+    context: &'d Context<'d>,
 }
 
 impl<'de> MapAccess<'de> for Entries<'_, '_> {
-    type Error = Fault;
+    type Error = DecodeError;
 
     fn next_key_seed<K: DeserializeSeed<'de>>(
         &mut self,
         seed: K,
-    ) -> Result<Option<K::Value>, Fault> {
-        let Some((name, value)) = self.left.pop() else { return Ok(None) };
+    ) -> Result<Option<K::Value>, DecodeError> {
+        let Some((name, value)) = self.remaining.pop() else { return Ok(None) };
         let at = self.at.name(name);
-        let name: StrDeserializer<'_, Fault> = name.into_deserializer();
-        let key = seed.deserialize(name).map_err(|fault| fault.at(&at))?;
-        self.value = Some(Node { value, at, notes: self.notes });
+        let name: StrDeserializer<'_, DecodeError> = name.into_deserializer();
+        let key = seed.deserialize(name).map_err(|error| error.with_key(&at))?;
+        self.value = Some(Node { value, at, context: self.context });
         Ok(Some(key))
     }
 
-    fn next_value_seed<V: DeserializeSeed<'de>>(&mut self, seed: V) -> Result<V::Value, Fault> {
-        let node = self.value.take().ok_or_else(|| Fault::custom("has a value without a key"))?;
+    fn next_value_seed<V: DeserializeSeed<'de>>(&mut self, seed: V) -> Result<V::Value, DecodeError> {
+        let node = self.value.take().ok_or_else(|| DecodeError::custom("has a value without a key"))?;
         let at = node.at.clone();
-        seed.deserialize(node).map_err(|fault| fault.at(&at))
+        seed.deserialize(node).map_err(|error| error.with_key(&at))
     }
 }
 
 /// The elements of an array.
 struct Elements<'d, 't> {
-    left: std::iter::Enumerate<std::slice::Iter<'d, Spanned<DeValue<'t>>>>,
+    remaining: std::iter::Enumerate<std::slice::Iter<'d, Spanned<DeValue<'t>>>>,
     node: Node<'d, 't>,
 }
 
 impl<'de> SeqAccess<'de> for &mut Elements<'_, '_> {
-    type Error = Fault;
+    type Error = DecodeError;
 
     fn next_element_seed<T: DeserializeSeed<'de>>(
         &mut self,
         seed: T,
-    ) -> Result<Option<T::Value>, Fault> {
-        let Some((index, value)) = self.left.next() else { return Ok(None) };
+    ) -> Result<Option<T::Value>, DecodeError> {
+        let Some((index, value)) = self.remaining.next() else { return Ok(None) };
         let at = self.node.at.index(index);
-        let value = match self.node.notes.stand_in(&at) {
-            Some(stand_in) => Source::StandIn(stand_in),
-            None => Source::Written(value.get_ref()),
+        let value = match self.node.context.placeholder(&at) {
+            Some(placeholder) => Source::Placeholder(placeholder),
+            None => Source::Value(value.get_ref()),
         };
-        let node = Node { value, at: at.clone(), notes: self.node.notes };
-        seed.deserialize(node).map(Some).map_err(|fault| fault.at(&at))
+        let node = Node { value, at: at.clone(), context: self.node.context };
+        seed.deserialize(node).map(Some).map_err(|error| error.with_key(&at))
     }
 }
 
 /// A string that names a variant.
-struct Word<'w>(&'w str);
+struct VariantName<'w>(&'w str);
 
-impl<'de> EnumAccess<'de> for Word<'_> {
-    type Error = Fault;
+impl<'de> EnumAccess<'de> for VariantName<'_> {
+    type Error = DecodeError;
     type Variant = Self;
 
-    fn variant_seed<V: DeserializeSeed<'de>>(self, seed: V) -> Result<(V::Value, Self), Fault> {
-        let name: StrDeserializer<'_, Fault> = self.0.into_deserializer();
+    fn variant_seed<V: DeserializeSeed<'de>>(self, seed: V) -> Result<(V::Value, Self), DecodeError> {
+        let name: StrDeserializer<'_, DecodeError> = self.0.into_deserializer();
         Ok((seed.deserialize(name)?, self))
     }
 }
 
-impl<'de> VariantAccess<'de> for Word<'_> {
-    type Error = Fault;
+impl<'de> VariantAccess<'de> for VariantName<'_> {
+    type Error = DecodeError;
 
-    fn unit_variant(self) -> Result<(), Fault> {
+    fn unit_variant(self) -> Result<(), DecodeError> {
         Ok(())
     }
 
-    fn newtype_variant_seed<T: DeserializeSeed<'de>>(self, _: T) -> Result<T::Value, Fault> {
-        Err(Fault::custom("must be a table"))
+    fn newtype_variant_seed<T: DeserializeSeed<'de>>(self, _: T) -> Result<T::Value, DecodeError> {
+        Err(DecodeError::custom("must be a table"))
     }
 
-    fn tuple_variant<V: Visitor<'de>>(self, _: usize, _: V) -> Result<V::Value, Fault> {
-        Err(Fault::custom("must be a table"))
+    fn tuple_variant<V: Visitor<'de>>(self, _: usize, _: V) -> Result<V::Value, DecodeError> {
+        Err(DecodeError::custom("must be a table"))
     }
 
     fn struct_variant<V: Visitor<'de>>(
         self,
         _: &'static [&'static str],
         _: V,
-    ) -> Result<V::Value, Fault> {
-        Err(Fault::custom("must be a table"))
+    ) -> Result<V::Value, DecodeError> {
+        Err(DecodeError::custom("must be a table"))
     }
 }

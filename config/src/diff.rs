@@ -11,8 +11,8 @@ type Edit<'t> = (char, &'t str);
 /// The hunks that turn `old` into `new`; empty if they are equal.
 pub fn format_diff(old: &str, new: &str) -> String {
     let edits = list_edits(&Vec::from_iter(old.lines()), &Vec::from_iter(new.lines()));
-    let marked = edits.iter().enumerate().map(|(at, edit)| {
-        let mut near = (at.saturating_sub(CONTEXT)..=at + CONTEXT).filter_map(|at| edits.get(at));
+    let marked = edits.iter().enumerate().map(|(index, edit)| {
+        let mut near = (index.saturating_sub(CONTEXT)..=index + CONTEXT).filter_map(|index| edits.get(index));
         (near.any(|(mark, _)| *mark != ' '), *edit)
     });
     let (mut text, mut old_line, mut new_line) = (String::new(), 0, 0);
@@ -30,10 +30,10 @@ pub fn format_diff(old: &str, new: &str) -> String {
 }
 
 fn list_edits<'t>(old: &[&'t str], new: &[&'t str]) -> Vec<Edit<'t>> {
-    let same = old.iter().zip(new).take_while(|(a, b)| a == b).count();
-    let ((head, old), (_, new)) = (old.split_at(same), new.split_at(same));
-    let same = old.iter().rev().zip(new.iter().rev()).take_while(|(a, b)| a == b).count();
-    let ((old, tail), (new, _)) = (old.split_at(old.len() - same), new.split_at(new.len() - same));
+    let common_len = old.iter().zip(new).take_while(|(a, b)| a == b).count();
+    let ((head, old), (_, new)) = (old.split_at(common_len), new.split_at(common_len));
+    let common_len = old.iter().rev().zip(new.iter().rev()).take_while(|(a, b)| a == b).count();
+    let ((old, tail), (new, _)) = (old.split_at(old.len() - common_len), new.split_at(new.len() - common_len));
     let table = count_common_lines(old, new);
     let common =
         |i: usize, j: usize| table.get(old.len() - i).and_then(|row| row.get(new.len() - j));

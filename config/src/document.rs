@@ -11,20 +11,20 @@ use toml::de::{DeArray, DeTable, DeValue};
 
 use crate::edge::site_file::{add_defaults, is_site_file};
 use crate::key::{Key, Step};
-use crate::limits::DUPLICATES;
+use crate::checks::DUPLICATES;
 use crate::old_names::find_renamed;
 use crate::renamed::join_path;
-use crate::site_secrets::SEALED;
+use crate::site_secrets::ENCRYPTED_PREFIX;
 use crate::sources::Sources;
-use crate::text::look_alike;
-use crate::violation::{KeyPath, MAX_VIOLATIONS, Violation, shown};
+use crate::text::typography_hint;
+use crate::violation::{KeyPath, MAX_VIOLATIONS, Violation, display_value};
 
 /// A valid TOML file.
 #[derive(Clone)]
 pub(crate) struct Document<'t> {
-    main: Text<'t>,
+    main: SourceText<'t>,
     /// The included files, in the order of `sources`. The span of a value refers to its own file.
-    included: Vec<Text<'t>>,
+    included: Vec<SourceText<'t>>,
     sources: Sources,
     root: DeTable<'t>,
     /// The path of the root table in a node's file: empty, or `site` for a site on its own.
@@ -32,21 +32,21 @@ pub(crate) struct Document<'t> {
 }
 
 #[derive(Clone)]
-struct Text<'t> {
+struct SourceText<'t> {
     text: &'t str,
-    lines: Lines,
+    lines: LineIndex,
 }
 
 impl<'t> Document<'t> {
     /// Parses the `text` of a node's file.
     pub(crate) fn parse_file(file: &str, text: &'t str) -> Result<Self, Vec<Violation>> {
         let is_key = |line: &str| !line.trim_start().starts_with('#');
-        let sealed = text.lines().position(|line| is_key(line) && line.contains(SEALED));
-        if let Some(before) = sealed {
+        let encrypted = text.lines().position(|line| is_key(line) && line.contains(ENCRYPTED_PREFIX));
+        if let Some(index) = encrypted {
             let rule = "contains a value that the control plane has encrypted: write the plaintext secret instead";
             return Err(vec![Violation {
-                line: Some(before + 1),
-                ..KeyPath::root(file).lacks(rule)
+                line: Some(index + 1),
+                ..KeyPath::root(file).error(rule)
             }]);
         }
         Self::parse(file, text, MAX_VIOLATIONS)
@@ -55,17 +55,17 @@ impl<'t> Document<'t> {
     /// Parses `text`, or returns at most `max` syntax errors.
     pub(crate) fn parse(file: &str, text: &'t str, max: usize) -> Result<Self, Vec<Violation>> {
         let (root, errors) = DeTable::parse_recoverable(text);
-        let lines = Lines::of(text);
+        let lines = LineIndex::new(text);
         if errors.is_empty() {
-            let (main, root) = (Text { text, lines }, root.into_inner());
+            let (main, root) = (SourceText { text, lines }, root.into_inner());
             let (included, sources) = (Vec::new(), Sources::default());
             return Ok(Self { main, included, sources, root, base: "" });
         }
         let violation = |error: toml::de::Error| {
-            let line = error.span().map(|span| lines.at(span.start));
-            let alike = line.map_or_else(String::new, |line| look_alike(text, line));
-            let rule = format!("is not valid TOML: {}{alike}", error.message());
-            Violation { line, ..KeyPath::root(file).lacks(rule) }
+            let line = error.span().map(|span| lines.line_at(span.start));
+            let hint = line.map_or_else(String::new, |line| typography_hint(text, line));
+            let rule = format!("is not valid TOML: {}{hint}", error.message());
+            Violation { line, ..KeyPath::root(file).error(rule) }
         };
         Err(errors.into_iter().take(max).map(violation).collect())
     }
@@ -80,29 +80,29 @@ impl<'t> Document<'t> {
         self.main.text.len()
     }
 
-    /// Which included file each part comes from.
+    /// Maps each part of the document to the included file that it comes from.
     pub(crate) fn sources(&self) -> &Sources {
         &self.sources
     }
 
-    /// Adds the entries of `other`, the included `file` in `folder`, which may have only the
+    /// Adds the entries of `other`, the included `file` in `dir`, which may have only the
     /// `allowed` keys. Returns the violations of `other`.
     pub(crate) fn merge(
         &mut self,
         mut other: Self,
         file: &str,
-        folder: &Path,
+        dir: &Path,
         allowed: &[&str],
     ) -> Vec<Violation> {
-        let index = self.sources.add_file(file, folder);
+        let index = self.sources.add_file(file, dir);
         if is_site_file(&other.root) {
             self.merge_site(other, index);
             return Vec::new();
         }
-        let mut found = Vec::new();
+        let mut errors = Vec::new();
         let mut reject = |key: &Key, span: Range<usize>, rule: String| {
-            let line = Some(other.main.lines.at(span.start));
-            found.push(Violation { line, ..KeyPath::at(file, key).lacks(rule) });
+            let line = Some(other.main.lines.line_at(span.start));
+            errors.push(Violation { line, ..KeyPath::new(file, key).error(rule) });
         };
         other.root.remove("include");
         for (name, value) in other.root {
@@ -148,7 +148,7 @@ impl<'t> Document<'t> {
             }
         }
         self.included.push(other.main);
-        found
+        errors
     }
 
     /// Adds the site file `other`, the included file with this `index`, as a `[[site]]`.
@@ -168,7 +168,7 @@ impl<'t> Document<'t> {
         self.included.push(other.main);
     }
 
-    /// See [`add_defaults`].
+    /// Adds the defaults of a site file: see [`add_defaults`].
     pub(crate) fn add_site_defaults(&mut self, has_acme: bool) {
         add_defaults(&mut self.root, has_acme);
     }
@@ -178,45 +178,45 @@ impl<'t> Document<'t> {
         Self { base, ..self }
     }
 
-    /// `key` as this document spells it: with the old name wherever the document has only that.
+    /// `key` as spelled in this document: with the old name wherever only the old name is used.
     pub(crate) fn respell(&self, key: &Key) -> Key {
         let mut path = self.base.to_owned();
-        let mut spelled = Key::default();
+        let mut result = Key::default();
         for step in key.steps() {
-            spelled = match step {
-                Step::Index(index) => spelled.index(*index),
+            result = match step {
+                Step::Index(index) => result.index(*index),
                 Step::Name(name) => {
                     let renamed = find_renamed(&path, name);
                     path = join_path(&path, renamed.map_or(name, |key| key.new));
-                    let is_written = |name: &str| self.find(&spelled.name(name)).is_some();
+                    let is_written = |name: &str| self.find(&result.name(name)).is_some();
                     let old = renamed.filter(|key| !is_written(name) && is_written(key.old));
-                    spelled.name(old.map_or(name, |key| key.old))
+                    result.name(old.map_or(name, |key| key.old))
                 }
             };
         }
-        spelled
+        result
     }
 
     /// Adds the file, the line and the value as written to a violation.
     pub(crate) fn locate(&self, mut violation: Violation) -> Violation {
-        if let Some((at, value)) = self.find(&violation.at) {
-            let Text { text, lines } = self.find_text(&violation.at);
+        if let Some((span, value)) = self.find(&violation.at) {
+            let SourceText { text, lines } = self.find_text(&violation.at);
             let is_header = |text: &&str| text.starts_with("[[") && !value.get_ref().is_array();
-            let written = text.get(value.span()).filter(|text| !is_header(text));
-            let written = written.filter(|_| !value.get_ref().is_table());
-            violation.line = Some(lines.at(at.start));
-            // A default of a site file is not in its text.
+            let raw = text.get(value.span()).filter(|text| !is_header(text));
+            let raw = raw.filter(|_| !value.get_ref().is_table());
+            violation.line = Some(lines.line_at(span.start));
+            // The defaults of a site file do not appear in its text.
             if value.span().is_empty() {
-                violation.by_default = violation.value.is_some();
+                violation.is_default = violation.value.is_some();
             } else {
-                violation.value = written.and_then(|text| shown(&violation.at, text));
+                violation.value = raw.and_then(|text| display_value(&violation.at, text));
             }
         } else {
-            violation.by_default = violation.value.is_some();
+            violation.is_default = violation.value.is_some();
             violation.line = self.nearest_line(&violation.at);
         }
         // An index into the merged array would mean nothing to the user.
-        if let Some(first) = violation.with.first()
+        if let Some(first) = violation.related.first()
             && violation.rule.starts_with(DUPLICATES)
             && !self.sources.is_empty()
             && let Some(line) =
@@ -228,18 +228,18 @@ impl<'t> Document<'t> {
         self.sources.relocate(violation)
     }
 
-    /// The file that has `key`.
-    fn find_text(&self, key: &Key) -> &Text<'t> {
+    /// The text of the file that contains `key`.
+    fn find_text(&self, key: &Key) -> &SourceText<'t> {
         let file = self.sources.find(key).and_then(|(file, _)| self.included.get(file));
         file.unwrap_or(&self.main)
     }
 
-    /// The line of the innermost table or array that should hold `key`; not the root.
+    /// The line of the innermost table or array that should contain `key`, other than the root.
     fn nearest_line(&self, key: &Key) -> Option<usize> {
         let steps = key.steps();
         (1..steps.len()).rev().find_map(|length| {
-            let found = self.walk(steps.get(..length)?)?;
-            Some(self.find_text(key).lines.at(found.0.start))
+            let entry = self.walk(steps.get(..length)?)?;
+            Some(self.find_text(key).lines.line_at(entry.0.start))
         })
     }
 
@@ -251,9 +251,9 @@ impl<'t> Document<'t> {
     fn walk(&self, steps: &[Step]) -> Option<(Range<usize>, &Spanned<DeValue<'t>>)> {
         let (first, rest) = steps.split_first()?;
         let Step::Name(name) = first else { return None };
-        let mut found = entry(&self.root, name)?;
+        let mut current = entry(&self.root, name)?;
         for step in rest {
-            found = match (step, found.1.get_ref()) {
+            current = match (step, current.1.get_ref()) {
                 (Step::Name(name), DeValue::Table(table)) => entry(table, name)?,
                 (Step::Index(index), DeValue::Array(array)) => {
                     let value = array.get(*index)?;
@@ -262,7 +262,7 @@ impl<'t> Document<'t> {
                 _ => return None,
             };
         }
-        Some(found)
+        Some(current)
     }
 }
 
@@ -272,17 +272,17 @@ fn entry<'d, 't>(table: &'d DeTable<'t>, name: &str) -> Option<Entry<'d, 't>> {
     table.get_key_value(name).map(|(key, value)| (key.span(), value))
 }
 
-/// Positions of the line ends of a text.
+/// The byte offsets of the line ends in a text.
 #[derive(Clone)]
-struct Lines(Vec<usize>);
+struct LineIndex(Vec<usize>);
 
-impl Lines {
-    fn of(text: &str) -> Self {
+impl LineIndex {
+    fn new(text: &str) -> Self {
         Self(text.match_indices('\n').map(|(offset, _)| offset).collect())
     }
 
     /// The line of the byte `offset`, counted from 1.
-    fn at(&self, offset: usize) -> usize {
+    fn line_at(&self, offset: usize) -> usize {
         self.0.partition_point(|end| *end < offset) + 1
     }
 }

@@ -21,11 +21,11 @@ use crate::edge::seeding::Seeding;
 use crate::edge::shield::Shield;
 use crate::edge::traffic::Traffic;
 use crate::identity::Identity;
-use crate::places::place;
+use crate::places::find_place;
 use crate::shared::traces::Traces;
 use crate::shared::{Location, Log, Peers, Token};
 use crate::tls::{CertificateFiles, Tls};
-use crate::units::{ByteSize, Host, HumanDuration, NodeName, Ratio, Region, listen_address};
+use crate::units::{ByteSize, Host, HumanDuration, NodeName, Ratio, Region, deserialize_listen};
 
 mod accept;
 pub mod access_log;
@@ -57,7 +57,7 @@ mod site_origins;
 mod site_preset;
 mod site_role;
 pub mod site_token;
-pub mod site_value;
+pub mod site_json;
 mod site_warnings;
 pub mod statuses;
 pub mod traffic;
@@ -99,12 +99,12 @@ pub struct Edge {
     pub location: Option<Location>,
     /// The listener for clients: HTTP/1.1 and cleartext HTTP/2. Port 0 selects a free port.
     /// Example: `"127.0.0.1:8081"`
-    #[serde(deserialize_with = "listen_address")]
+    #[serde(deserialize_with = "deserialize_listen")]
     pub listen: SocketAddr,
     /// The admin listener: metrics, health checks, `explain` and circuit breakers. It must be on
     /// loopback unless there is a `[[token]]`.
     /// Example: `"127.0.0.1:9081"`
-    #[serde(deserialize_with = "listen_address")]
+    #[serde(deserialize_with = "deserialize_listen")]
     pub admin: SocketAddr,
     /// The URL at which clients reach `listen`.
     /// Default: `http://` and the address of `listen`.
@@ -178,9 +178,9 @@ pub struct Edge {
     /// See [`Functions`].
     #[serde(default)]
     pub functions: Functions,
-    /// See [`Follow`].
+    /// See [`ControlPlane`].
     #[serde(default)]
-    pub control: Option<Follow>,
+    pub control: Option<ControlPlane>,
     /// The addresses (`host:port`) of the nodes that this edge connects to, by name. Other tables
     /// refer to nodes only by name. A changed address of a control replica needs a restart.
     /// Example: `{ control-1 = "127.0.0.1:8090", origin-1 = "127.0.0.1:8070" }`
@@ -228,14 +228,14 @@ pub fn default_admin_connections() -> NonZeroU32 {
 }
 
 impl Edge {
-    /// Its location: `location`, or else that of the place `region`.
+    /// `location`, falling back to the location of the place named by `region`.
     pub fn effective_location(&self) -> Option<Location> {
-        self.location.or_else(|| place(self.region.as_str()).map(|place| place.location))
+        self.location.or_else(|| find_place(self.region.as_str()).map(|place| place.location))
     }
 
-    /// Its city: `city`, or else that of the place `region`.
+    /// `city`, falling back to the city of the place named by `region`.
     pub fn effective_city(&self) -> Option<&str> {
-        self.city.as_deref().or_else(|| place(self.region.as_str()).map(|place| place.city))
+        self.city.as_deref().or_else(|| find_place(self.region.as_str()).map(|place| place.city))
     }
 }
 
@@ -283,14 +283,14 @@ pub struct Cache {
 }
 
 impl Cache {
-    /// A store with this capacity, and limits in proportion to it.
-    pub fn of(capacity: ByteSize) -> Self {
+    /// A cache with this capacity, and limits in proportion to it.
+    pub fn with_capacity(capacity: ByteSize) -> Self {
         let default = Self::default();
-        let at_most = |size: ByteSize, part: u64| size.min(ByteSize::bytes(capacity.get() / part));
+        let cap = |size: ByteSize, divisor: u64| size.min(ByteSize::bytes(capacity.get() / divisor));
         Self {
             capacity,
-            max_body: at_most(default.max_body, 4),
-            finish_abandoned: at_most(default.finish_abandoned, 16),
+            max_body: cap(default.max_body, 4),
+            finish_abandoned: cap(default.finish_abandoned, 16),
             ..default
         }
     }
@@ -302,10 +302,10 @@ impl Default for Cache {
             capacity: ByteSize::mib(256), // three edges, an origin and a browser fit into 4 GiB
             max_body: ByteSize::mib(64),  // a quarter of the capacity
             in_flight: ByteSize::mib(128), // half of the capacity
-            max_variants: NonZeroU16::new(32).unwrap_or(NonZeroU16::MIN), // codings times languages
-            max_parts: NonZeroU16::new(16).unwrap_or(NonZeroU16::MIN), // head, index and some seeks
-            memory_files: 16_384,         // 1GiB of the smallest
-            finish_abandoned: ByteSize::mib(16), // a few seconds on a common line
+            max_variants: NonZeroU16::new(32).unwrap_or(NonZeroU16::MIN), // encodings times languages
+            max_parts: NonZeroU16::new(16).unwrap_or(NonZeroU16::MIN), // start, index and some seeks
+            memory_files: 16_384,         // 1GiB at the min size
+            finish_abandoned: ByteSize::mib(16), // a few seconds on a typical link
             // A quarter of the default `max_requests` of an origin.
             max_background: NonZeroU32::new(64).unwrap_or(NonZeroU32::MIN),
             uncacheable_for: HumanDuration::secs(30), // a page that becomes cacheable is soon collapsed
@@ -317,7 +317,7 @@ impl Default for Cache {
 /// The control plane that sends purges and sites to this edge. Without this table the edge runs
 /// standalone.
 #[derive(Debug, Clone, PartialEq, Deserialize, Serialize)]
-pub struct Follow {
+pub struct ControlPlane {
     /// The control replicas, by their names in `[peers]`. The edge follows any one of them, and
     /// fails over to the next in this order.
     /// Example: `["control-1"]`
@@ -382,7 +382,7 @@ fn default_ack_pause() -> HumanDuration {
     HumanDuration::millis(10)
 }
 
-/// Longer than a replica takes to answer; without a control plane, edges should still start.
+/// Longer than a replica takes to respond; without a control plane, edges should still start.
 fn default_ready_after() -> HumanDuration {
     HumanDuration::secs(3)
 }

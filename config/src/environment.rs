@@ -10,9 +10,9 @@
 
 use crate::violation::{KeyPath, Violation, Violations};
 
-/// Replaces the variables in `text` of `file` by `value`. `$$` becomes `$`; comments stay
-/// unchanged.
-pub(crate) fn expanded(
+/// Replaces the variables in `text`, the content of `file`, using the lookup `value`. `$$` becomes
+/// `$`; comments stay unchanged.
+pub(crate) fn expand_variables(
     file: &str,
     text: &str,
     value: impl Fn(&str) -> Option<String>,
@@ -20,15 +20,15 @@ pub(crate) fn expanded(
     if !text.contains("${") {
         return Ok(text.to_owned());
     }
-    let (mut out, mut found) = (String::with_capacity(text.len()), Vec::new());
+    let (mut out, mut errors) = (String::with_capacity(text.len()), Vec::new());
     for (number, line) in (1..).zip(text.split_inclusive('\n')) {
         if line.trim_start().starts_with('#') {
             out.push_str(line);
             continue;
         }
-        let mut refuse = |rule: String| {
-            let violation = KeyPath::root(file).lacks(rule);
-            found.push(Violation { line: Some(number), ..violation });
+        let mut reject = |rule: String| {
+            let violation = KeyPath::root(file).error(rule);
+            errors.push(Violation { line: Some(number), ..violation });
         };
         let mut rest = line;
         while let Some((before, after)) = rest.split_once("${") {
@@ -39,34 +39,34 @@ pub(crate) fn expanded(
                 continue;
             }
             out.push_str(before);
-            let Some((inside, after)) = after.split_once('}') else {
-                refuse(format!("${{{}: has no closing brace", after.trim_end()));
+            let Some((expression, after)) = after.split_once('}') else {
+                reject(format!("${{{}: has no closing brace", after.trim_end()));
                 rest = "";
                 break;
             };
-            match replaced(inside, &value) {
+            match resolve_variable(expression, &value) {
                 Ok(value) => out.push_str(&value),
-                Err(rule) => refuse(rule),
+                Err(rule) => reject(rule),
             }
             rest = after;
         }
         out.push_str(rest);
     }
-    Violations::none_of(found).map(|()| out)
+    Violations::check_empty(errors).map(|()| out)
 }
 
-fn replaced(inside: &str, value: impl Fn(&str) -> Option<String>) -> Result<String, String> {
-    let (name, default) = match inside.split_once(":-") {
+fn resolve_variable(expression: &str, value: impl Fn(&str) -> Option<String>) -> Result<String, String> {
+    let (name, default) = match expression.split_once(":-") {
         Some((name, default)) => (name, Some(default)),
-        None => (inside, None),
+        None => (expression, None),
     };
     let is_name = !name.is_empty() && name.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'_');
     if !is_name {
-        return Err(format!("${{{inside}}}: must contain the name of a variable"));
+        return Err(format!("${{{expression}}}: must contain the name of a variable"));
     }
-    // As in a shell, an empty variable counts as unset.
-    let set = value(name).filter(|value| !value.is_empty());
-    let value = set.or_else(|| default.map(str::to_owned));
+    // As in a shell, an empty variable is treated as unset.
+    let from_env = value(name).filter(|value| !value.is_empty());
+    let value = from_env.or_else(|| default.map(str::to_owned));
     let value = value.ok_or_else(|| format!("${{{name}}}: this variable is not set"))?;
     if value.chars().any(|c| c.is_control() || c == '"' || c == '\\') {
         return Err(format!(
@@ -78,7 +78,7 @@ fn replaced(inside: &str, value: impl Fn(&str) -> Option<String>) -> Result<Stri
 
 #[cfg(test)]
 mod tests {
-    use super::expanded;
+    use super::expand_variables;
 
     #[test]
     fn replaces_variables_and_reports_errors_by_line() {
@@ -101,7 +101,7 @@ mod tests {
             ("a = \"${REGION", Err("no closing brace")),
         ];
         for (text, want) in rows {
-            let got = expanded("f", text, value).map_err(|found| found.to_string());
+            let got = expand_variables("f", text, value).map_err(|found| found.to_string());
             match want {
                 Ok(want) => assert_eq!(got.as_deref(), Ok(want), "{text}"),
                 Err(want) => assert!(got.as_ref().is_err_and(|got| got.contains(want)), "{got:?}"),

@@ -1,9 +1,9 @@
-//! Reads the text of one configuration file, with its environment variables inserted.
+//! Reads the text of one configuration file, and expands its environment variables.
 
 use std::path::Path;
 
-use crate::environment::expanded;
-use crate::text::{TextError, text_in};
+use crate::environment::expand_variables;
+use crate::text::{TextError, read_text_file};
 use crate::units::ByteSize;
 use crate::violation::{KeyPath, Violations};
 
@@ -14,14 +14,14 @@ pub(crate) const MAX_SIZE: ByteSize = ByteSize::mib(32);
 /// Reads the text of a file.
 pub fn read_text(path: &Path) -> Result<String, Violations> {
     let file = path.display().to_string();
-    let text = text_in(path, MAX_SIZE.get()).map_err(|error| {
+    let text = read_text_file(path, MAX_SIZE.get()).map_err(|error| {
         let rule = match error {
             TextError::TooLong { .. } => format!("must be at most {MAX_SIZE}"),
             error => error.to_string(),
         };
-        Violations::from(KeyPath::root(&file).lacks(rule))
+        Violations::from(KeyPath::root(&file).error(rule))
     })?;
-    expanded(&file, &text, |name| std::env::var(name).ok())
+    expand_variables(&file, &text, |name| std::env::var(name).ok())
 }
 
 /// Reads a file that a configuration refers to.
@@ -30,5 +30,5 @@ pub(crate) fn read_regular_file(path: &Path) -> Result<String, String> {
     if path.exists() && !path.is_file() {
         return Err(format!("{} is not a regular file", path.display()));
     }
-    text_in(path, MAX_SIZE.get()).map_err(|error| format!("{}: {error}", path.display()))
+    read_text_file(path, MAX_SIZE.get()).map_err(|error| format!("{}: {error}", path.display()))
 }

@@ -5,17 +5,17 @@ use std::str::FromStr;
 
 use crate::units::{Host, serde_as_text};
 
-/// A [`Host`], which may have `*.` in front.
+/// A [`Host`], optionally prefixed with `*.`.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct HostPattern(String);
 
 impl HostPattern {
-    /// In lower case and ASCII.
+    /// The pattern, in lower-case ASCII.
     pub fn as_str(&self) -> &str {
         &self.0
     }
 
-    /// Whether it has a star.
+    /// Whether it starts with `*.`.
     pub fn is_wildcard(&self) -> bool {
         self.0.starts_with('*')
     }
@@ -23,15 +23,16 @@ impl HostPattern {
     /// Whether it matches `host`, which has no port and no trailing dot.
     pub fn matches(&self, host: &str) -> bool {
         match self.0.strip_prefix('*') {
-            Some(parent) => list_parents(host).any(|own| own.eq_ignore_ascii_case(parent)),
+            Some(parent) => list_parents(host).any(|suffix| suffix.eq_ignore_ascii_case(parent)),
             None => self.0.eq_ignore_ascii_case(host),
         }
     }
 }
 
-/// `.b.c` and `.c` for `a.b.c`: what follows the star of the wildcards that match, the most specific first.
+/// The parent domains of `host`, most specific first: `.b.c` and `.c` for `a.b.c`. A wildcard
+/// matches if its suffix is among them.
 pub fn list_parents(host: &str) -> impl Iterator<Item = &str> {
-    host.match_indices('.').filter(|(at, _)| *at > 0).filter_map(|(at, _)| host.get(at..))
+    host.match_indices('.').filter(|(index, _)| *index > 0).filter_map(|(index, _)| host.get(index..))
 }
 
 impl FromStr for HostPattern {
@@ -54,7 +55,8 @@ impl fmt::Display for HostPattern {
     }
 }
 
-/// Like that of a [`Host`], because edges keep a hash of this text: see [`crate::site_rule::SiteRule`].
+/// Same output as for a [`Host`], because edges keep a hash of this text: see
+/// [`crate::site_rule::SiteRule`].
 impl fmt::Debug for HostPattern {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("Host").field(&self.0).finish()

@@ -1,11 +1,11 @@
-//! `[identity]`: who a node is to the others, in all roles.
+//! `[identity]`: the certificate with which a node of any role authenticates to other nodes.
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use crate::limits::path;
+use crate::checks::check_path;
 use crate::role::resolve;
 use crate::violation::{KeyPath, Violation};
 
@@ -30,34 +30,34 @@ pub struct Identity {
 impl Identity {
     /// The file of the certificate.
     pub fn certificate_file(&self) -> PathBuf {
-        with_ending(&self.own, ".pem")
+        append_extension(&self.own, ".pem")
     }
 
     /// The file of the private key.
     pub fn key_file(&self) -> PathBuf {
-        with_ending(&self.own, ".key")
+        append_extension(&self.own, ".key")
     }
 
-    pub(crate) fn check(&self, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
+    pub(crate) fn check(&self, at: &KeyPath<'_>, errors: &mut Vec<Violation>) {
         for (key, file) in [("own", &self.own), ("authority", &self.authority)] {
-            path(&at.key(key), file, found);
+            check_path(&at.key(key), file, errors);
         }
-        let ending = self.own.extension().filter(|ending| *ending == "pem" || *ending == "key");
-        if ending.is_some() {
+        let extension = self.own.extension().filter(|extension| *extension == "pem" || *extension == "key");
+        if extension.is_some() {
             let rule = "must not end in .pem or .key: both extensions are added";
-            found.push(at.key("own").breaks(&self.own, rule));
+            errors.push(at.key("own").invalid(&self.own, rule));
         }
     }
 
-    pub(crate) fn resolve(&mut self, folder: &Path) {
-        resolve(&mut self.own, folder);
-        resolve(&mut self.authority, folder);
+    pub(crate) fn resolve(&mut self, dir: &Path) {
+        resolve(&mut self.own, dir);
+        resolve(&mut self.authority, dir);
     }
 }
 
-/// `path` with `ending` added, also if its name has a dot.
-fn with_ending(path: &Path, ending: &str) -> PathBuf {
-    let mut whole = OsString::from(path);
-    whole.push(ending);
-    whole.into()
+/// Appends `extension` to `path`, even if its file name already has a dot.
+fn append_extension(path: &Path, extension: &str) -> PathBuf {
+    let mut name = OsString::from(path);
+    name.push(extension);
+    name.into()
 }

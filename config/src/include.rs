@@ -17,23 +17,23 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use crate::document::Document;
-use crate::edge::site_file::{collect_files, may_name_files};
+use crate::edge::site_file::{collect_files, may_refer_to_files};
 use crate::file::{MAX_SIZE, read_text};
 use crate::include::glob::{MAX_FILES, expand};
 use crate::violation::{KeyPath, MAX_VIOLATIONS, Violation};
 
-/// The key.
+/// The name of the key.
 pub(crate) const INCLUDE: &str = "include";
 
 /// Max depth of includes within includes.
 const MAX_DEPTH: usize = 8;
 
 /// An included file.
-pub(crate) struct Included {
+pub(crate) struct IncludedFile {
     /// Its path, for messages.
     pub(crate) name: String,
     /// Its directory, relative to that of the main file unless it is absolute.
-    pub(crate) folder: PathBuf,
+    pub(crate) dir: PathBuf,
     pub(crate) text: String,
 }
 
@@ -41,37 +41,37 @@ pub(crate) struct Included {
 pub(crate) fn read_included(
     path: &Path,
     document: &Document<'_>,
-) -> Result<Vec<Included>, Vec<Violation>> {
-    let reader = Reader::read(path, document);
-    if reader.found.is_empty() { Ok(reader.files) } else { Err(reader.found) }
+) -> Result<Vec<IncludedFile>, Vec<Violation>> {
+    let reader = IncludeReader::read(path, document);
+    if reader.errors.is_empty() { Ok(reader.files) } else { Err(reader.errors) }
 }
 
-fn names_files(text: &str) -> bool {
-    text.contains(INCLUDE) || may_name_files(text)
+fn refers_to_files(text: &str) -> bool {
+    text.contains(INCLUDE) || may_refer_to_files(text)
 }
 
-fn find_folder(file: &Path) -> &Path {
+fn parent_dir(file: &Path) -> &Path {
     file.parent().unwrap_or(Path::new(""))
 }
 
 #[derive(Default)]
-struct Reader {
+struct IncludeReader {
     /// The directory of the main file.
     base: PathBuf,
-    files: Vec<Included>,
+    files: Vec<IncludedFile>,
     /// Each pattern with the directory at which it starts.
     patterns: Vec<(PathBuf, PathBuf)>,
-    /// The canonical paths of all files, and of those that include the current one.
+    /// The canonical paths of all files read so far.
     seen: BTreeSet<PathBuf>,
     parents: Vec<PathBuf>,
     size: usize,
-    found: Vec<Violation>,
+    errors: Vec<Violation>,
 }
 
-impl Reader {
+impl IncludeReader {
     fn read(path: &Path, document: &Document<'_>) -> Self {
         let mut reader = Self {
-            base: find_folder(path).to_owned(),
+            base: parent_dir(path).to_owned(),
             parents: vec![fs::canonicalize(path).unwrap_or_else(|_absent| path.to_owned())],
             size: document.size(),
             ..Self::default()
@@ -80,26 +80,26 @@ impl Reader {
         reader
     }
 
-    /// Reads what `document` includes. It is the file `name` in `folder`.
-    fn follow_includes(&mut self, name: &str, folder: &Path, document: &Document<'_>) {
-        let mut named = Vec::new();
-        collect_files(document.root(), &mut named);
-        self.patterns.extend(named.into_iter().map(|path| (self.base.join(folder), path)));
+    /// Reads the files included by `document`, which is the file `name` in `dir`.
+    fn follow_includes(&mut self, name: &str, dir: &Path, document: &Document<'_>) {
+        let mut referenced = Vec::new();
+        collect_files(document.root(), &mut referenced);
+        self.patterns.extend(referenced.into_iter().map(|path| (self.base.join(dir), path)));
         let Some(value) = document.root().get(INCLUDE) else { return };
         let at = KeyPath::root(name).key(INCLUDE);
         let Some(patterns) = value.get_ref().as_array() else {
             let rule = "must be an array of paths, such as [\"sites/*.toml\"]";
-            return self.found.push(document.locate(at.lacks(rule)));
+            return self.errors.push(document.locate(at.error(rule)));
         };
         for (index, pattern) in patterns.iter().enumerate() {
-            let reject = |rule: String| document.locate(at.index(index).lacks(rule));
-            let paths = self.expand_pattern(folder, pattern.get_ref().as_str());
-            for path in paths.map_err(|rule| self.found.push(reject(rule))).unwrap_or_default() {
-                if self.is_over_limit() || self.found.len() >= MAX_VIOLATIONS {
+            let reject = |rule: String| document.locate(at.index(index).error(rule));
+            let paths = self.expand_pattern(dir, pattern.get_ref().as_str());
+            for path in paths.map_err(|rule| self.errors.push(reject(rule))).unwrap_or_default() {
+                if self.is_over_limit() || self.errors.len() >= MAX_VIOLATIONS {
                     return; // a violation already has the reason
                 }
-                if let Err(rule) = self.read_file(&folder.join(path)) {
-                    self.found.push(reject(rule));
+                if let Err(rule) = self.read_file(&dir.join(path)) {
+                    self.errors.push(reject(rule));
                 }
             }
         }
@@ -107,7 +107,7 @@ impl Reader {
 
     fn expand_pattern(
         &mut self,
-        folder: &Path,
+        dir: &Path,
         pattern: Option<&str>,
     ) -> Result<Vec<PathBuf>, String> {
         let pattern = pattern.filter(|pattern| !pattern.is_empty());
@@ -115,7 +115,7 @@ impl Reader {
         if pattern.contains("**") || pattern.contains(['?', '[', '{']) {
             return Err("supports only the wildcard *, which matches within one name".to_owned());
         }
-        let start = self.base.join(folder);
+        let start = self.base.join(dir);
         let paths = expand(&start, Path::new(pattern));
         self.patterns.push((start, pattern.into()));
         paths
@@ -125,7 +125,7 @@ impl Reader {
         self.size > MAX_SIZE.to_usize() || self.files.len() > MAX_FILES
     }
 
-    /// Reads a file and its includes. An error is about the pattern that names it.
+    /// Reads a file and its includes. An error is reported at the pattern that matched the file.
     fn read_file(&mut self, relative: &Path) -> Result<(), String> {
         let path = self.base.join(relative);
         let name = path.display().to_string();
@@ -140,12 +140,12 @@ impl Reader {
         } else if !self.seen.insert(canonical.clone()) {
             return Err(format!("{name} is already included"));
         }
-        let text = read_text(&path).map_err(|found| self.add_included(found)).unwrap_or_default();
-        let folder = find_folder(relative);
+        let text = read_text(&path).map_err(|errors| self.add_errors(errors)).unwrap_or_default();
+        let dir = parent_dir(relative);
         // Most files include nothing, and are parsed only once, for the merge.
-        let nested = names_files(&text).then(|| text.clone());
+        let nested = refers_to_files(&text).then(|| text.clone());
         self.size += text.len();
-        self.files.push(Included { name: name.clone(), folder: folder.to_owned(), text });
+        self.files.push(IncludedFile { name: name.clone(), dir: dir.to_owned(), text });
         if self.is_over_limit() {
             return Err(format!(
                 "all files together must be at most {MAX_SIZE} and {MAX_FILES} files"
@@ -154,21 +154,21 @@ impl Reader {
         // The merge reports syntax errors.
         if let Some(Ok(document)) = nested.as_deref().map(|text| Document::parse_file(&name, text))
         {
-            let before = self.found.len();
+            let before = self.errors.len();
             self.parents.push(canonical);
-            self.follow_includes(&name, folder, &document);
+            self.follow_includes(&name, dir, &document);
             self.parents.pop();
-            self.found.iter_mut().skip(before).for_each(|found| found.is_included = true);
+            self.errors.iter_mut().skip(before).for_each(|errors| errors.is_included = true);
         }
         Ok(())
     }
 
-    fn add_included(&mut self, found: impl IntoIterator<Item = Violation>) {
-        self.found.extend(found.into_iter().map(Violation::mark_included));
+    fn add_errors(&mut self, errors: impl IntoIterator<Item = Violation>) {
+        self.errors.extend(errors.into_iter().map(Violation::mark_included));
     }
 }
 
-/// Differs after a change of a configuration file or of the files that it includes or reads.
+/// Changes whenever a configuration file changes, or a file that it includes or reads.
 ///
 /// Included files are compared by their metadata, because there may be thousands.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -178,25 +178,26 @@ pub struct Fingerprint {
 }
 
 impl Fingerprint {
-    /// Takes that of `file`. If nothing has changed since `last`, no file is parsed. Blocks.
+    /// Computes the fingerprint of `file`. If nothing has changed since `last`, no file is parsed.
+    /// Blocks.
     ///
     /// # Errors
     /// If `file` cannot be read, or is not a regular file.
-    pub fn take(file: &Path, last: Option<Self>) -> io::Result<Self> {
+    pub fn from_file(file: &Path, last: Option<Self>) -> io::Result<Self> {
         if !fs::metadata(file)?.is_file() {
             return Err(io::ErrorKind::InvalidInput.into()); // a pipe is read once, and may block
         }
         let mut content = Vec::new();
         File::open(file)?.take(2 * MAX_SIZE.get()).read_to_end(&mut content)?; // it may be UTF-16
-        Ok(Self::take_with(file, &content, last, || read_text(file).unwrap_or_default()))
+        Ok(Self::compute(file, &content, last, || read_text(file).unwrap_or_default()))
     }
 
-    /// The same for `text` in place of the content of `file`, which need not exist.
-    pub fn take_of_text(text: &str, file: &Path, last: Option<Self>) -> Self {
-        Self::take_with(file, text.as_bytes(), last, || text.to_owned())
+    /// Computes the fingerprint with `text` as the content of `file`, which need not exist.
+    pub fn from_text(text: &str, file: &Path, last: Option<Self>) -> Self {
+        Self::compute(file, text.as_bytes(), last, || text.to_owned())
     }
 
-    fn take_with(
+    fn compute(
         file: &Path,
         content: &[u8],
         last: Option<Self>,
@@ -205,9 +206,9 @@ impl Fingerprint {
         if let Some(last) = last.filter(|last| last.hash == hash_files(content, &last.patterns)) {
             return last;
         }
-        let text = Some(read()).filter(|text| names_files(text)).unwrap_or_default();
+        let text = Some(read()).filter(|text| refers_to_files(text)).unwrap_or_default();
         let patterns = Document::parse_file("", &text)
-            .map(|document| Reader::read(file, &document).patterns)
+            .map(|document| IncludeReader::read(file, &document).patterns)
             .unwrap_or_default();
         Self { hash: hash_files(content, &patterns), patterns }
     }

@@ -62,7 +62,7 @@ impl Key {
     }
 
     /// Whether this equals `other`, is within it, or contains it.
-    pub(crate) fn touches(&self, other: &Self) -> bool {
+    pub(crate) fn overlaps(&self, other: &Self) -> bool {
         self.0.starts_with(&other.0) || other.0.starts_with(&self.0)
     }
 
@@ -77,8 +77,8 @@ impl fmt::Display for Key {
         for (position, step) in self.0.iter().enumerate() {
             match step {
                 Step::Index(index) => write!(f, "[{index}]")?,
-                Step::Name(name) if position == 0 => f.write_str(&shown(name))?,
-                Step::Name(name) => write!(f, ".{}", shown(name))?,
+                Step::Name(name) if position == 0 => f.write_str(&format_name(name))?,
+                Step::Name(name) => write!(f, ".{}", format_name(name))?,
             }
         }
         Ok(())
@@ -86,7 +86,7 @@ impl fmt::Display for Key {
 }
 
 /// A name as written in TOML: bare if possible, else quoted.
-fn shown(name: &str) -> String {
+fn format_name(name: &str) -> String {
     let bare = |b: u8| b.is_ascii_alphanumeric() || b == b'_' || b == b'-';
     if !name.is_empty() && name.bytes().all(bare) { name.to_owned() } else { format!("{name:?}") }
 }
@@ -106,8 +106,8 @@ mod tests {
     #[test]
     fn a_key_touches_its_parents_and_children() {
         let site = Key::default().name("site").index(0);
-        assert!(site.touches(&site.name("name")) && site.name("name").touches(&site));
-        assert!(!site.touches(&Key::default().name("site").index(1)));
+        assert!(site.overlaps(&site.name("name")) && site.name("name").overlaps(&site));
+        assert!(!site.overlaps(&Key::default().name("site").index(1)));
         assert!(site.name("name").is_within(&site) && !site.is_within(&site.name("name")));
     }
 }

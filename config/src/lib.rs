@@ -3,7 +3,7 @@
 //! - [`load`]: reads a file as a checked role; [`violation`]: errors
 //! - [`mod@file`]: the text of a file; [`include`](mod@include): the files that it includes; [`sources`]: which file
 //!   a part comes from; [`diff`]: compares two files
-//! - [`together`]: rules for the files of several nodes
+//! - [`cluster_check`]: rules for the files of several nodes
 //! - [`reload`]: what a changed file changes in a running node
 //! - [`old_names`]: the old names of keys; [`renamed`]: converts between old and new
 //! - [`role`]: common parts of roles; [`edge`], [`origin`], [`control`] (with the front door): one
@@ -21,8 +21,8 @@
 //! - [`places`]: points of presence and the round-trip times between them; [`countries`]
 //! - [`atomic_file`]: replaces files; [`hex`], [`timestamp`]: bytes and times as text
 //!
-//! Between text and role: `document` finds positions, `decode` continues after errors, `fault`
-//! translates serde's messages, `key` is the path of a value, `limits` has common checks,
+//! Between text and role: `document` finds positions, `decode` continues after errors, `decode_error`
+//! translates serde's messages, `key` is the path of a value, `checks` has common checks,
 //! `environment` inserts variables.
 //!
 //! The doc comments of the configuration structs are the source of the reference page, the example
@@ -42,7 +42,7 @@ pub mod old_names;
 pub mod reload;
 pub mod renamed;
 pub mod sources;
-pub mod together;
+pub mod cluster_check;
 pub mod violation;
 
 pub mod control;
@@ -80,6 +80,6 @@ pub mod units;
 mod decode;
 mod document;
 mod environment;
-mod fault;
+mod decode_error;
 mod key;
-mod limits;
+mod checks;

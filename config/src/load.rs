@@ -1,9 +1,10 @@
-//! Reads a file as a checked role, or returns all its errors.
+//! Reads and validates the configuration file of a role, and returns all its errors.
 //!
-//! Environment variables are inserted first ([`crate::environment`]).
+//! Environment variables are expanded first ([`crate::environment`]).
 //!
-//! Opens only the given file, those that it includes, and [those of its sites](crate::edge::site_file): token files and folders are checked by the
-//! code that uses them.
+//! Opens only the given file, the files that it includes, and [the files of its
+//! sites](crate::edge::site_file): token files and directories are checked by the code that uses
+//! them.
 
 use std::path::Path;
 
@@ -22,7 +23,8 @@ use crate::role::Role;
 use crate::sources::Sources;
 use crate::violation::{KeyPath, MAX_VIOLATIONS, Violation, Violations};
 
-/// Reads the file at `path` as the role `T`. Relative paths in it start at its folder.
+/// Reads the file at `path` as the role `T`. Relative paths in it are resolved against its
+/// directory.
 pub fn load<T: Role>(path: &Path) -> Result<T, Violations> {
     parse(&read_text(path)?, path)
 }
@@ -32,11 +34,11 @@ pub fn parse<T: Role>(text: &str, path: &Path) -> Result<T, Violations> {
     T::parse(text, path)
 }
 
-/// What [`Role::parse`] does for every role.
+/// The implementation of [`Role::parse`] for every role.
 pub(crate) fn parse_role<T: Role>(text: &str, path: &Path) -> Result<T, Violations> {
     let file = path.display().to_string();
-    let document = document(&file, text)?;
-    let (role, _) = judge(&file, path, &document).map_err(|found| violations(&file, found))?;
+    let document = parse_document(&file, text)?;
+    let (role, _) = load_role(&file, path, &document).map_err(|errors| to_error(&file, errors))?;
     Ok(role)
 }
 
@@ -45,30 +47,30 @@ pub(crate) fn parse_role<T: Role>(text: &str, path: &Path) -> Result<T, Violatio
 /// Prefer it to `toml::from_str`, which compiles all types below `T` again for another deserializer.
 pub fn parse_unchecked<T: DeserializeOwned>(text: &str, file: &str) -> Result<T, Violations> {
     let document =
-        Document::parse(file, text, MAX_VIOLATIONS).map_err(|found| violations(file, found))?;
+        Document::parse(file, text, MAX_VIOLATIONS).map_err(|errors| to_error(file, errors))?;
     let decoded = decode(file, &document, MAX_VIOLATIONS);
     decoded
         .value
-        .filter(|_| decoded.found.is_empty())
-        .ok_or_else(|| violations(file, decoded.found))
+        .filter(|_| decoded.errors.is_empty())
+        .ok_or_else(|| to_error(file, decoded.errors))
 }
 
 /// Checks a role built in code; errors name it `file`.
 pub fn check<T: Role>(role: &T, file: &str) -> Result<(), Violations> {
-    let mut found = Vec::new();
-    role.check(&KeyPath::root(file), &mut found);
-    Violations::none_of(found)
+    let mut errors = Vec::new();
+    role.check(&KeyPath::root(file), &mut errors);
+    Violations::check_empty(errors)
 }
 
-/// Like [`check`], for an edge with stored sites: see [`crate::edge::site_value::stored_site_from_json`].
+/// Like [`check`], for an edge with stored sites: see [`crate::edge::site_json::stored_site_from_json`].
 pub fn check_with_stored_sites(edge: &Edge, file: &str) -> Result<(), Violations> {
-    let mut found = Vec::new();
-    edge.check(&KeyPath::root(file), &mut found);
-    found.retain(|violation| !violation.is_tolerated_if_stored());
-    Violations::none_of(found)
+    let mut errors = Vec::new();
+    edge.check(&KeyPath::root(file), &mut errors);
+    errors.retain(|violation| !violation.is_tolerated_if_stored());
+    Violations::check_empty(errors)
 }
 
-/// Whether the file at `path` looks like a site file rather than that of a node.
+/// Whether the file at `path` looks like a site file rather than a node's file.
 pub fn is_site(path: &Path) -> bool {
     // A pipe can be read only once.
     let text = path.is_file().then(|| read_text(path).ok()).flatten().unwrap_or_default();
@@ -83,12 +85,12 @@ pub fn load_site(path: &Path) -> Result<SiteFile, Violations> {
 /// Like [`load_site`], for `text` instead of the file at `path`, which need not exist.
 pub fn parse_site(text: &str, path: &Path) -> Result<SiteFile, Violations> {
     let file = path.display().to_string();
-    let mut document = document(&file, text)?.rooted_at(SITE);
-    let written = document.root().keys().map(|key| key.get_ref().to_string()).collect();
+    let mut document = parse_document(&file, text)?.rooted_at(SITE);
+    let explicit_keys = document.root().keys().map(|key| key.get_ref().to_string()).collect();
     document.add_site_defaults(false);
     let (site, _) =
-        judge_merged::<Site>(&file, path, &document).map_err(|found| violations(&file, found))?;
-    Ok(SiteFile { site, written })
+        decode_role::<Site>(&file, path, &document).map_err(|errors| to_error(&file, errors))?;
+    Ok(SiteFile { site, explicit_keys })
 }
 
 /// A file of any role.
@@ -124,107 +126,107 @@ pub fn load_any(path: &Path) -> Result<AnyRole, Violations> {
 
 /// Like [`load_any`], for callers with checks of their own, which must name the right file.
 pub fn load_any_with_sources(path: &Path) -> Result<(AnyRole, Sources), Violations> {
-    judge_any(&read_text(path)?, path)
+    detect_role(&read_text(path)?, path)
 }
 
 /// Like [`load_any`], for `text` instead of the file at `path`, which need not exist.
 pub fn parse_any(text: &str, path: &Path) -> Result<AnyRole, Violations> {
-    judge_any(text, path).map(|(role, _)| role)
+    detect_role(text, path).map(|(role, _)| role)
 }
 
-fn judge_any(text: &str, path: &Path) -> Result<(AnyRole, Sources), Violations> {
+fn detect_role(text: &str, path: &Path) -> Result<(AnyRole, Sources), Violations> {
     let file = path.display().to_string();
-    let document = document(&file, text)?;
-    let tries = [
-        judge(&file, path, &document).map(|(role, from)| (AnyRole::Edge(Box::new(role)), from)),
-        judge(&file, path, &document).map(|(role, from)| (AnyRole::Origin(Box::new(role)), from)),
-        judge(&file, path, &document).map(|(role, from)| (AnyRole::Control(Box::new(role)), from)),
-        judge(&file, path, &document).map(|(role, from)| (AnyRole::Front(Box::new(role)), from)),
+    let document = parse_document(&file, text)?;
+    let results = [
+        load_role(&file, path, &document).map(|(role, sources)| (AnyRole::Edge(Box::new(role)), sources)),
+        load_role(&file, path, &document).map(|(role, sources)| (AnyRole::Origin(Box::new(role)), sources)),
+        load_role(&file, path, &document).map(|(role, sources)| (AnyRole::Control(Box::new(role)), sources)),
+        load_role(&file, path, &document).map(|(role, sources)| (AnyRole::Front(Box::new(role)), sources)),
     ];
     let mut best: Option<Vec<Violation>> = None;
-    for outcome in tries {
+    for outcome in results {
         match (outcome, &best) {
             (Ok(role), _) => return Ok(role),
-            (Err(found), Some(min)) if misfit(&found) >= misfit(min) => {}
-            (Err(found), _) => best = Some(found), // the first of equal ones
+            (Err(errors), Some(min)) if mismatch_score(&errors) >= mismatch_score(min) => {}
+            (Err(errors), _) => best = Some(errors), // the first wins a tie
         }
     }
-    Err(violations(&file, best.unwrap_or_default()))
+    Err(to_error(&file, best.unwrap_or_default()))
 }
 
 /// How badly a file fits a role: unknown and missing top-level keys first, then the others.
-fn misfit(found: &[Violation]) -> (usize, usize) {
-    let at_the_top = |violation: &&Violation| violation.misfit && violation.at.steps().len() == 1;
-    (found.iter().filter(at_the_top).count(), found.len())
+fn mismatch_score(errors: &[Violation]) -> (usize, usize) {
+    let is_top_level = |violation: &&Violation| violation.is_key_error && violation.at.steps().len() == 1;
+    (errors.iter().filter(is_top_level).count(), errors.len())
 }
 
-fn document<'t>(file: &str, text: &'t str) -> Result<Document<'t>, Violations> {
-    Document::parse_file(file, text).map_err(|found| violations(file, found))
+fn parse_document<'t>(file: &str, text: &'t str) -> Result<Document<'t>, Violations> {
+    Document::parse_file(file, text).map_err(|errors| to_error(file, errors))
 }
 
 /// Reads and checks a role, with the files that it includes.
-fn judge<T: Role>(
+fn load_role<T: Role>(
     file: &str,
     path: &Path,
     document: &Document<'_>,
 ) -> Result<(T, Sources), Vec<Violation>> {
     if T::INCLUDABLE.is_empty() || !document.root().contains_key(INCLUDE) {
-        return judge_merged(file, path, document);
+        return decode_role(file, path, document);
     }
     let included = read_included(path, document)?;
-    let (mut merged, mut found) = (document.clone(), Vec::new());
-    for one in &included {
-        let broken = match Document::parse_file(&one.name, &one.text) {
-            Ok(other) => merged.merge(other, &one.name, &one.folder, T::INCLUDABLE),
-            Err(broken) => broken,
+    let (mut merged, mut errors) = (document.clone(), Vec::new());
+    for part in &included {
+        let violations = match Document::parse_file(&part.name, &part.text) {
+            Ok(other) => merged.merge(other, &part.name, &part.dir, T::INCLUDABLE),
+            Err(violations) => violations,
         };
-        found.extend(broken.into_iter().map(Violation::mark_included));
+        errors.extend(violations.into_iter().map(Violation::mark_included));
     }
-    // Without a part, the checks would report all references to it.
-    if found.is_empty() { judge_merged(file, path, &merged) } else { Err(found) }
+    // If an included file is invalid, the checks would report every reference to its entries.
+    if errors.is_empty() { decode_role(file, path, &merged) } else { Err(errors) }
 }
 
-/// Violations are in the order of the files and their lines.
-fn judge_merged<T: Role>(
+/// Decodes and checks a merged document. Violations are sorted by file and line.
+fn decode_role<T: Role>(
     file: &str,
     path: &Path,
     document: &Document<'_>,
 ) -> Result<(T, Sources), Vec<Violation>> {
     let mut decoded = decode::<T>(file, document, MAX_VIOLATIONS);
-    let mut broken = Vec::new();
+    let mut violations = Vec::new();
     if let Some(role) = &decoded.value {
-        role.check(&KeyPath::root(file), &mut broken);
+        role.check(&KeyPath::root(file), &mut violations);
     }
-    decoded.add_checked(document, broken);
+    decoded.add_violations(document, violations);
     let sources = document.sources();
-    let mut found: Vec<_> = decoded.found.into_iter().map(|one| document.locate(one)).collect();
-    found.sort_by_cached_key(|one| {
-        (sources.find(&one.at).map(|(file, _)| file), one.line, one.at.clone())
+    let mut errors: Vec<_> = decoded.errors.into_iter().map(|error| document.locate(error)).collect();
+    errors.sort_by_cached_key(|error| {
+        (sources.find(&error.at).map(|(file, _)| file), error.line, error.at.clone())
     });
     match decoded.value {
-        Some(mut role) if found.is_empty() => {
-            for (array, index, folder) in sources.list_elements() {
-                role.resolve_element(array, index, folder);
+        Some(mut role) if errors.is_empty() => {
+            for (array, index, dir) in sources.list_elements() {
+                role.resolve_element(array, index, dir);
             }
             role.resolve(path.parent().unwrap_or(Path::new("")));
-            role.read_files(&KeyPath::root(file), &mut found);
-            if found.is_empty() {
+            role.read_files(&KeyPath::root(file), &mut errors);
+            if errors.is_empty() {
                 return Ok((role, sources.clone()));
             }
-            let respell = |one: Violation| Violation { at: document.respell(&one.at), ..one };
-            Err(found.into_iter().map(|one| document.locate(respell(one))).collect())
+            let respell = |error: Violation| Violation { at: document.respell(&error.at), ..error };
+            Err(errors.into_iter().map(|error| document.locate(respell(error))).collect())
         }
-        _ => Err(found),
+        _ => Err(errors),
     }
 }
 
-/// Converts `found` to an error, limited to the number that is reported.
-fn violations(file: &str, mut found: Vec<Violation>) -> Violations {
-    found.truncate(MAX_VIOLATIONS);
-    match Violations::none_of(found) {
+/// Converts `errors` to an error, limited to the number that is reported.
+fn to_error(file: &str, mut errors: Vec<Violation>) -> Violations {
+    errors.truncate(MAX_VIOLATIONS);
+    match Violations::check_empty(errors) {
         Err(violations) => violations,
         Ok(()) => KeyPath::root(file)
-            .lacks(
+            .error(
                 "is not the configuration of an edge, origin, control \
                                              replica or front door",
             )

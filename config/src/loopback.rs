@@ -1,40 +1,41 @@
-//! Which requests a loopback listener refuses: those that a web page can make a browser send.
+//! Protects a loopback listener by rejecting the requests that a web page can make a browser send.
 //!
 //! Such a listener accepts changes without a token, and browsers on the machine can reach it. A
 //! page could use DNS rebinding, which shows in `Host`, or a cross-site request, which shows in
 //! `Sec-Fetch-Site` and `Origin`.
 //!
 //! # Invariants
-//! - Requests that no browser sends are accepted by any name: aliases and health checks go on working.
-//! - Other listeners accept any name, because they require a token.
+//! - Requests that cannot come from a browser are accepted for any host name, so aliases and health
+//!   checks keep working.
+//! - Other listeners accept any host name, because they require a token.
 
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
 use crate::units::Host;
 
-/// The methods that change nothing (RFC 9110 §9.2.1).
-const SAFE: [&str; 4] = ["GET", "HEAD", "OPTIONS", "TRACE"];
+/// The safe methods (RFC 9110 §9.2.1).
+const SAFE_METHODS: [&str; 4] = ["GET", "HEAD", "OPTIONS", "TRACE"];
 
-/// Checks requests of one listener.
+/// Checks the requests to one listener.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Guard {
+pub struct LoopbackGuard {
     is_loopback: bool,
     names: Vec<String>,
     /// Whether the configuration can add names.
-    is_configured: bool,
+    is_configurable: bool,
 }
 
-impl Guard {
+impl LoopbackGuard {
     /// The guard of a listener at `address`, without additional names.
-    pub fn of(address: SocketAddr) -> Self {
+    pub fn new(address: SocketAddr) -> Self {
         let is_loopback = address.ip().to_canonical().is_loopback();
-        Self { is_loopback, names: Vec::new(), is_configured: false }
+        Self { is_loopback, names: Vec::new(), is_configurable: false }
     }
 
     /// Also accepts the names in `admin_hosts` and `others`: `host`, `host:port` or
     /// `http://host:port`.
     #[must_use]
-    pub fn named<'n>(
+    pub fn with_hosts<'n>(
         self,
         admin_hosts: &[Host],
         others: impl IntoIterator<Item = &'n str>,
@@ -43,8 +44,8 @@ impl Guard {
             let name = name.split_once("://").map_or(name, |(_scheme, rest)| rest);
             name.trim_end_matches('/')
         });
-        let names = admin_hosts.iter().map(Host::as_str).chain(others).filter_map(host_of);
-        Self { names: names.collect(), is_configured: true, ..self }
+        let names = admin_hosts.iter().map(Host::as_str).chain(others).filter_map(parse_host);
+        Self { names: names.collect(), is_configurable: true, ..self }
     }
 
     /// Whether it listens on loopback, where changes need no token.
@@ -53,38 +54,38 @@ impl Guard {
     }
 
     /// Checks a request by its method, the authority of its target (`:authority` in HTTP/2) and its
-    /// header fields: `field` returns the value of a lower-case name.
+    /// headers: `header` looks up a header by its lower-case name.
     ///
     /// # Errors
-    /// If a web page may have sent it: cause and remedy, for an answer with status 403.
+    /// If a web page may have sent it: the cause and the remedy, for a 403 response.
     pub fn check<'r>(
         &self,
         method: &str,
         authority: Option<&'r str>,
-        field: impl Fn(&str) -> Option<&'r [u8]>,
+        header: impl Fn(&str) -> Option<&'r [u8]>,
     ) -> Result<(), String> {
         if !self.is_loopback {
             return Ok(());
         }
-        let host = field("host");
+        let host = header("host");
         let mut names = authority.map(str::as_bytes).into_iter().chain(host);
-        let foreign = names.find(|name| !self.answers_to(name));
-        if let Some(name) = foreign.filter(|_| is_of_browser(&field)) {
+        let foreign = names.find(|name| !self.accepts_host(name));
+        if let Some(name) = foreign.filter(|_| is_from_browser(&header)) {
             let name = String::from_utf8_lossy(name);
-            let more = match self.is_configured {
+            let hint = match self.is_configurable {
                 true => ", or add the name to admin_hosts in the configuration",
                 false => "",
             };
             return Err(format!(
                 "this loopback listener does not accept the host name {name:?}: use 127.0.0.1 or \
-                 localhost{more}"
+                 localhost{hint}"
             ));
         }
-        if SAFE.contains(&method) || field("authorization").is_some_and(is_bearer) {
+        if SAFE_METHODS.contains(&method) || header("authorization").is_some_and(is_bearer) {
             return Ok(());
         }
-        let own = authority.map(str::as_bytes).or(host);
-        match foreign_page(own, field("sec-fetch-site"), field("origin")) {
+        let own_host = authority.map(str::as_bytes).or(host);
+        match find_cross_origin(own_host, header("sec-fetch-site"), header("origin")) {
             Some(page) => Err(format!(
                 "a web page of {page} must not change anything here without a token: send \
                  Authorization: Bearer, or, from a program, omit Origin and Sec-Fetch-Site"
@@ -93,14 +94,14 @@ impl Guard {
         }
     }
 
-    /// Whether a request with this `Host` is for the listener: an address, `localhost`, or one of its names. No
-    /// page of another site can have such a name.
-    pub fn answers_to(&self, name: &[u8]) -> bool {
+    /// Whether this `Host` value names the listener: an IP address, `localhost`, or one of its
+    /// configured names. No page of another site can have such a host.
+    pub fn accepts_host(&self, name: &[u8]) -> bool {
         let Ok(name) = str::from_utf8(name) else { return false };
         let is_address = name.parse::<IpAddr>().is_ok(); // an IPv6 address without brackets
         name.is_empty()
             || is_address
-            || host_of(name).is_some_and(|host| {
+            || parse_host(name).is_some_and(|host| {
                 is_address_in_url(&host)
                     || host == "localhost"
                     || host.ends_with(".localhost") // RFC 6761 §6.3
@@ -109,21 +110,21 @@ impl Guard {
     }
 }
 
-/// Whether a host, perhaps with its port, is an IP address or `localhost`: how people call a server that has
-/// no name.
+/// Whether a host, with an optional port, is an IP address or `localhost` rather than a domain
+/// name.
 pub fn is_address(authority: &str) -> bool {
-    host_of(authority).is_some_and(|host| is_address_in_url(&host) || host == "localhost")
+    parse_host(authority).is_some_and(|host| is_address_in_url(&host) || host == "localhost")
 }
 
 /// The host in `host:port`, in lower case, without a trailing dot. `None` for another format.
-fn host_of(authority: &str) -> Option<String> {
+fn parse_host(authority: &str) -> Option<String> {
     let (host, port) = match authority.rsplit_once(':') {
         Some((host, port)) if !port.ends_with(']') => (host, port),
         _ => (authority, ""),
     };
     let host = host.strip_suffix('.').unwrap_or(host);
-    let fits = !host.is_empty() && port.bytes().all(|byte| byte.is_ascii_digit());
-    fits.then(|| host.to_ascii_lowercase())
+    let is_valid = !host.is_empty() && port.bytes().all(|byte| byte.is_ascii_digit());
+    is_valid.then(|| host.to_ascii_lowercase())
 }
 
 /// `[::1]`, `127.0.0.1`, or the short form `127.1`, which some clients send unchanged.
@@ -136,13 +137,14 @@ fn is_address_in_url(host: &str) -> bool {
     }
 }
 
-/// Whether a browser may have sent a request. All of them name themselves and their languages, and no page can
-/// prevent both. Node.js names languages, too, but sends `Sec-Fetch-Mode` alone, which no page can add.
-fn is_of_browser<'r>(field: impl Fn(&str) -> Option<&'r [u8]>) -> bool {
-    let has = |name: &str| field(name).is_some();
-    let is_named = field("user-agent").is_some_and(|agent| agent.starts_with(b"Mozilla/"));
+/// Whether a browser may have sent a request. All browsers send `User-Agent` and `Accept-Language`,
+/// and no page can suppress both. Node.js also sends `Accept-Language`, but with a lone
+/// `Sec-Fetch-Mode`, which no page can add.
+fn is_from_browser<'r>(header: impl Fn(&str) -> Option<&'r [u8]>) -> bool {
+    let has = |name: &str| header(name).is_some();
+    let is_mozilla = header("user-agent").is_some_and(|agent| agent.starts_with(b"Mozilla/"));
     let is_page = has("origin") || has("sec-fetch-site");
-    is_page || ((is_named || has("accept-language")) && !has("sec-fetch-mode"))
+    is_page || ((is_mozilla || has("accept-language")) && !has("sec-fetch-mode"))
 }
 
 /// Whether `Authorization` has a token. A page cannot add one without a preflight request.
@@ -150,15 +152,15 @@ fn is_bearer(value: &[u8]) -> bool {
     value.get(..7).is_some_and(|scheme| scheme.eq_ignore_ascii_case(b"bearer "))
 }
 
-/// The origin of the page that caused this request, unless the listener `own` served that page.
+/// The origin of the page that caused this request, unless the listener `own_host` served that page.
 /// `Sec-Fetch-Site` takes precedence, because a proxy may have changed `Host`.
-fn foreign_page(own: Option<&[u8]>, site: Option<&[u8]>, origin: Option<&[u8]>) -> Option<String> {
+fn find_cross_origin(own_host: Option<&[u8]>, site: Option<&[u8]>, origin: Option<&[u8]>) -> Option<String> {
     let is_own = match (site, origin) {
         (Some(site), _) => matches!(site, b"same-origin" | b"none"),
         (None, None) => true,
-        (None, Some(origin)) => own.is_some_and(|own| {
+        (None, Some(origin)) => own_host.is_some_and(|own_host| {
             let page = origin.strip_prefix(b"http://").or_else(|| origin.strip_prefix(b"https://"));
-            page.is_some_and(|page| page.eq_ignore_ascii_case(own))
+            page.is_some_and(|page| page.eq_ignore_ascii_case(own_host))
         }),
     };
     let page = || origin.map_or("another site".into(), String::from_utf8_lossy);
@@ -167,14 +169,14 @@ fn foreign_page(own: Option<&[u8]>, site: Option<&[u8]>, origin: Option<&[u8]>) 
 
 #[cfg(test)]
 mod tests {
-    use super::{Guard, is_address};
+    use super::{LoopbackGuard, is_address};
 
     const ADDRESS: &str = "127.0.0.1:9081";
 
-    fn guard(address: &str) -> Guard {
+    fn guard(address: &str) -> LoopbackGuard {
         let admin_hosts = ["console.internal", "[fd00::1]"].map(|host| host.parse().unwrap());
         let others = ["http://Fra-1.internal:9081/", "control-1:8090"];
-        Guard::of(address.parse().unwrap()).named(&admin_hosts, others)
+        LoopbackGuard::new(address.parse().unwrap()).with_hosts(&admin_hosts, others)
     }
 
     /// Checks a request of a browser with these fields at a listener at `address`.
@@ -332,13 +334,13 @@ mod tests {
     #[test]
     fn refusals_name_cause_and_remedy() {
         let host = |_: &str| Some(b"evil.example".as_slice());
-        let reported = |guard: &Guard| guard.check("GET", None, host).unwrap_err();
+        let reported = |guard: &LoopbackGuard| guard.check("GET", None, host).unwrap_err();
         assert_eq!(
             reported(&guard(ADDRESS)),
             "this loopback listener does not accept the host name \"evil.example\": use 127.0.0.1 or \
              localhost, or add the name to admin_hosts in the configuration"
         );
-        let reported = reported(&Guard::of(ADDRESS.parse().unwrap()));
+        let reported = reported(&LoopbackGuard::new(ADDRESS.parse().unwrap()));
         assert!(reported.ends_with("use 127.0.0.1 or localhost"), "{reported}");
         let fields = [("host", ADDRESS), ("sec-fetch-site", "cross-site")];
         let reported = check(ADDRESS, "POST", None, &fields).unwrap_err();

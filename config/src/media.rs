@@ -3,7 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use crate::pattern::stars_match;
+use crate::pattern::glob_match;
 use crate::units::serde_as_text;
 
 /// A pattern for media types, without parameters and case.
@@ -14,7 +14,7 @@ impl MediaPattern {
     /// Whether it matches `essence`: type and subtype in lower case, without parameters.
     #[inline]
     pub fn matches(&self, essence: &str) -> bool {
-        stars_match(&self.0, essence)
+        glob_match(&self.0, essence)
     }
 
     /// The pattern, in lower case.

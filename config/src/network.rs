@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //! - Bits after the prefix must be zero: `"10.0.0.1/8"` is probably a mistake.
-//! - IPv4-mapped IPv6 (RFC 4291 §2.5.5.2) counts as IPv4, on both sides.
+//! - IPv4-mapped IPv6 (RFC 4291 §2.5.5.2) is treated as IPv4, both in networks and in addresses.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -31,15 +31,15 @@ impl ProxyProtocol {
     }
 }
 
-/// A network.
+/// An IP network in CIDR form.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Network {
     first: IpAddr,
     length: u8,
 }
 
-/// An address as a number, and its bits.
-fn number(address: IpAddr) -> (u128, u8) {
+/// An address as an integer, and its width in bits.
+fn to_bits(address: IpAddr) -> (u128, u8) {
     match address.to_canonical() {
         IpAddr::V4(address) => (u128::from(address.to_bits()), 32),
         IpAddr::V6(address) => (address.to_bits(), 128),
@@ -47,7 +47,7 @@ fn number(address: IpAddr) -> (u128, u8) {
 }
 
 /// A mask of the bits after the first `length` of `bits` bits.
-const fn host_bits(bits: u8, length: u8) -> u128 {
+const fn host_mask(bits: u8, length: u8) -> u128 {
     match 1_u128.checked_shl((bits - length) as u32) {
         Some(one) => one - 1,
         None => u128::MAX,
@@ -57,14 +57,14 @@ const fn host_bits(bits: u8, length: u8) -> u128 {
 impl Network {
     /// Whether it contains `address`.
     pub fn contains(&self, address: IpAddr) -> bool {
-        let ((first, bits), (address, others)) = (number(self.first), number(address));
-        bits == others && (first ^ address) & !host_bits(bits, self.length) == 0
+        let ((first, bits), (address, other_bits)) = (to_bits(self.first), to_bits(address));
+        bits == other_bits && (first ^ address) & !host_mask(bits, self.length) == 0
     }
 
     /// Its first and last address.
-    pub fn ends(&self) -> (IpAddr, IpAddr) {
-        let (first, bits) = number(self.first);
-        let last = first | host_bits(bits, self.length);
+    pub fn bounds(&self) -> (IpAddr, IpAddr) {
+        let (first, bits) = to_bits(self.first);
+        let last = first | host_mask(bits, self.length);
         let last = match u32::try_from(last) {
             Ok(last) if bits == 32 => IpAddr::from(last.to_be_bytes()),
             _ => IpAddr::from(last.to_be_bytes()),
@@ -86,7 +86,7 @@ impl FromStr for Network {
         let rule = "must be a network such as \"10.0.0.0/8\" or \"2001:db8::/32\", or an address";
         let (address, length) = text.split_once('/').map_or((text, None), |(a, n)| (a, Some(n)));
         let first: IpAddr = address.parse().map_err(|_not_one| rule.to_owned())?;
-        let (number, bits) = number(first);
+        let (number, bits) = to_bits(first);
         let length = match length {
             Some(length) if length.bytes().all(|byte| byte.is_ascii_digit()) => {
                 length.parse().ok().filter(|length| *length <= bits).ok_or(rule)?
@@ -94,7 +94,7 @@ impl FromStr for Network {
             Some(_) => return Err(rule.to_owned()),
             None => bits,
         };
-        if number & host_bits(bits, length) != 0 {
+        if number & host_mask(bits, length) != 0 {
             return Err(format!("must have no host bits set after the first {length}"));
         }
         Ok(Self { first: first.to_canonical(), length })
@@ -129,7 +129,7 @@ mod tests {
             let network: Network = network.parse().unwrap();
             assert_eq!(network.contains(address.parse().unwrap()), want, "{network} {address}");
             assert_eq!(network.to_string().parse(), Ok(network), "as it is shown it is read");
-            let (first, last) = network.ends();
+            let (first, last) = network.bounds();
             assert!(network.contains(first) && network.contains(last) && first <= last);
         }
     }

@@ -30,10 +30,10 @@ struct Ranges<T>(Box<[(T, T)]>);
 impl<T: Copy + Ord> Ranges<T> {
     fn merge(mut ranges: Vec<(T, T)>) -> Self {
         ranges.sort_unstable();
-        ranges.dedup_by(|next, kept| {
-            let overlaps = next.0 <= kept.1;
+        ranges.dedup_by(|next, previous| {
+            let overlaps = next.0 <= previous.1;
             if overlaps {
-                kept.1 = kept.1.max(next.1);
+                previous.1 = previous.1.max(next.1);
             }
             overlaps
         });
@@ -59,16 +59,16 @@ impl NetworkSet {
 }
 
 impl From<Vec<Network>> for NetworkSet {
-    fn from(written: Vec<Network>) -> Self {
+    fn from(networks: Vec<Network>) -> Self {
         let (mut v4, mut v6) = (Vec::new(), Vec::new());
-        for network in &written {
-            match network.ends() {
+        for network in &networks {
+            match network.bounds() {
                 (IpAddr::V4(first), IpAddr::V4(last)) => v4.push((first.to_bits(), last.to_bits())),
                 (IpAddr::V6(first), IpAddr::V6(last)) => v6.push((first.to_bits(), last.to_bits())),
                 _ => {} // both ends of a network have the same family
             }
         }
-        Self(Arc::new(Lists { written, v4: Ranges::merge(v4), v6: Ranges::merge(v6) }))
+        Self(Arc::new(Lists { written: networks, v4: Ranges::merge(v4), v6: Ranges::merge(v6) }))
     }
 }
 
@@ -88,14 +88,14 @@ impl fmt::Debug for NetworkSet {
 }
 
 impl<'de> Deserialize<'de> for NetworkSet {
-    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        Vec::<Network>::deserialize(from).map(Self::from)
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        Vec::<Network>::deserialize(deserializer).map(Self::from)
     }
 }
 
 impl Serialize for NetworkSet {
-    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-        self.0.written.serialize(to)
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        self.0.written.serialize(serializer)
     }
 }
 
@@ -126,7 +126,7 @@ mod tests {
 
     /// The ends of a network and their neighbours, each also in the other family.
     fn list_probes(network: &Network) -> Vec<IpAddr> {
-        let (first, last) = network.ends();
+        let (first, last) = network.bounds();
         let mut probes = Vec::new();
         for (end, step) in [(first, -1_i8), (first, 0), (last, 0), (last, 1)] {
             match end {

@@ -5,7 +5,7 @@ pub(crate) const SITE: &str = "site";
 
 /// A key with two names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Renamed {
+pub struct RenamedKey {
     /// The dotted path of its table in a node's file, with new names and without indexes.
     pub table: &'static str,
     /// Its name up to 0.2.0.
@@ -14,12 +14,12 @@ pub struct Renamed {
     pub new: &'static str,
 }
 
-const fn row(table: &'static str, old: &'static str, new: &'static str) -> Renamed {
-    Renamed { table, old, new }
+const fn row(table: &'static str, old: &'static str, new: &'static str) -> RenamedKey {
+    RenamedKey { table, old, new }
 }
 
 /// The renamed keys of all roles.
-pub const RENAMED: &[Renamed] = &[
+pub const RENAMED: &[RenamedKey] = &[
     row("", "countries", "geoip"),
     row("", "seal_file", "encryption_key_file"),
     row("accept", "head_fields", "max_headers"),
@@ -62,7 +62,7 @@ pub const RENAMED: &[Renamed] = &[
 ];
 
 /// The row for the key `name`, old or new, in `table`.
-pub(crate) fn find_renamed(table: &str, name: &str) -> Option<&'static Renamed> {
+pub(crate) fn find_renamed(table: &str, name: &str) -> Option<&'static RenamedKey> {
     RENAMED.iter().find(|key| key.table == table && (key.old == name || key.new == name))
 }
 

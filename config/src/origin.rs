@@ -10,7 +10,7 @@ use crate::identity::Identity;
 use crate::pattern::PathPattern;
 use crate::shared::traces::Traces;
 use crate::shared::{Log, Token};
-use crate::units::{ByteSize, Host, HumanDuration, NodeName, Region, listen_address};
+use crate::units::{ByteSize, Host, HumanDuration, NodeName, Region, deserialize_listen};
 
 mod check;
 
@@ -30,12 +30,12 @@ pub struct Origin {
     pub watch: bool,
     /// The listener for edges. Port 0 selects a free port.
     /// Example: `"127.0.0.1:8070"`
-    #[serde(deserialize_with = "listen_address")]
+    #[serde(deserialize_with = "deserialize_listen")]
     pub listen: SocketAddr,
     /// The admin listener: fault injection, request counts, metrics and health checks. It must be
     /// on loopback unless there is a `[[token]]`.
     /// Example: `"127.0.0.1:9070"`
-    #[serde(deserialize_with = "listen_address")]
+    #[serde(deserialize_with = "deserialize_listen")]
     pub admin: SocketAddr,
     /// Additional host names for `admin`. On loopback, browsers may otherwise only use an IP
     /// address or `localhost`, because a web page could reach the listener under any other name
@@ -146,14 +146,14 @@ pub enum Duplicates {
 
 impl Default for Orders {
     fn default() -> Self {
-        let some = |n: u32| NonZeroU32::new(n).unwrap_or(NonZeroU32::MIN);
+        let count = |n: u32| NonZeroU32::new(n).unwrap_or(NonZeroU32::MIN);
         Self {
             file: None,
-            duplicates: Duplicates::Wait, // a client that repeats a request wants the answer
-            max_wait: HumanDuration::secs(10), // below the time that edges wait for the first byte
+            duplicates: Duplicates::Wait, // a client that retries wants the response
+            max_wait: HumanDuration::secs(10), // below the first-byte timeout of edges
             key_expiry: HumanDuration::secs(86_400), // same as common payment APIs
-            max_keys: some(1_000_000),
-            max_orders: some(1_000_000), // at some 300 bytes each: 300 MB
+            max_keys: count(1_000_000),
+            max_orders: count(1_000_000), // at some 300 bytes each: 300 MB
             work: HumanDuration::secs(0),
         }
     }
@@ -189,15 +189,15 @@ pub struct Releases {
 
 impl Default for Releases {
     fn default() -> Self {
-        let some = |n: u32| NonZeroU32::new(n).unwrap_or(NonZeroU32::MIN);
+        let count = |n: u32| NonZeroU32::new(n).unwrap_or(NonZeroU32::MIN);
         Self {
             folder: None,
-            keep: some(10),          // pages opened ten deployments ago still work
-            max_files: some(50_000), // each costs about 300 bytes of memory per kept release
+            keep: count(10),          // pages opened ten deployments ago still work
+            max_files: count(50_000), // each costs about 300 bytes of memory per kept release
             max_file: ByteSize::gib(4),
             max_manifest: ByteSize::mib(16), // enough for `max_files` with usual names
-            max_piece: ByteSize::mib(8),     // twice what `meridian publish` sends
-            max_uploads: some(16),           // at `max_piece` each: 128 MiB
+            max_piece: ByteSize::mib(8),     // twice the chunk of `meridian publish`
+            max_uploads: count(16),           // at `max_piece` each: 128 MiB
         }
     }
 }
@@ -258,21 +258,21 @@ pub struct Limits {
 
 impl Default for Limits {
     fn default() -> Self {
-        let some = |n: u32| NonZeroU32::new(n).unwrap_or(NonZeroU32::MIN);
+        let count = |n: u32| NonZeroU32::new(n).unwrap_or(NonZeroU32::MIN);
         Self {
-            max_connections: some(8_192), // edges have their own limits; this is the last defence
-            max_header_size: ByteSize::kib(64), // twice the edge's limit, because edges add fields
+            max_connections: count(8_192), // edges have their own limits; this is the last defence
+            max_header_size: ByteSize::kib(64), // twice the edge's limit: edges add headers
             header_timeout: HumanDuration::secs(10),
             idle_timeout: HumanDuration::secs(75), // edges keep them 30 s, common proxies 60 s
             send_timeout: HumanDuration::secs(30), // a stalled reader keeps a file open
-            max_streams: some(128),                // RFC 9113 §6.5.2 advises no less than 100
+            max_streams: count(128),                // RFC 9113 §6.5.2 advises no less than 100
             body_size: ByteSize::kib(64),          // a hundred detailed faults
-            max_ranges: some(16),
-            max_counted_paths: some(1_000_000), // the objects of the largest trace
-            max_counted_edges: some(1_000),     // same as the control plane's register
-            max_hashed_files: some(100_000),    // at some 300 bytes each: 30 MB
-            max_faults: some(100),
-            max_held: some(1_024), // an edge sends at most 256 at once by default
+            max_ranges: count(16),
+            max_counted_paths: count(1_000_000), // the objects of the largest trace
+            max_counted_edges: count(1_000),     // same as in the control plane
+            max_hashed_files: count(100_000),    // at some 300 bytes each: 30 MB
+            max_faults: count(100),
+            max_held: count(1_024), // an edge has at most 256 in flight by default
             drain_timeout: HumanDuration::secs(5),
         }
     }

@@ -37,7 +37,7 @@ pub struct OriginUrl {
 }
 
 impl OriginUrl {
-    /// As it was written.
+    /// The URL as written.
     pub fn as_str(&self) -> &str {
         &self.text
     }
@@ -108,7 +108,7 @@ impl FromStr for OriginUrl {
     }
 }
 
-/// Allows more than Amazon S3 does for new buckets, as other stores do.
+/// Allows more than Amazon S3 does for new buckets, because other object stores do.
 pub(crate) fn is_bucket_name(text: &str) -> bool {
     text.len() <= 255
         && text.starts_with(|first: char| first.is_ascii_alphanumeric())
@@ -181,7 +181,7 @@ pub enum OriginRef {
 }
 
 impl OriginRef {
-    /// As it was written.
+    /// The name or URL as written.
     pub fn as_str(&self) -> &str {
         match self {
             Self::Name(name) => name.as_str(),
@@ -208,7 +208,8 @@ impl fmt::Display for OriginRef {
     }
 }
 
-/// Without the variant, because edges keep a hash of this text: see [`crate::site_rule::SiteRule`].
+/// Omits the variant name, because edges keep a hash of this text: see
+/// [`crate::site_rule::SiteRule`].
 impl fmt::Debug for OriginRef {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

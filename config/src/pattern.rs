@@ -12,28 +12,29 @@ use crate::units::serde_as_text;
 pub struct PathPattern(String);
 
 impl PathPattern {
-    /// Whether all of `path` matches. Linear in the length of `path` times the number of stars.
+    /// Whether all of `path` matches. Linear in the length of `path` times the number of wildcards.
     pub fn matches(&self, path: &str) -> bool {
-        stars_match(&self.0, path)
+        glob_match(&self.0, path)
     }
 
-    /// What the stars match in `path`: each as little as possible, the last one the rest. `None`: no match.
+    /// The text that each `*` matches in `path`: as little as possible, and the last one takes the
+    /// rest. `None`: no match.
     pub fn captures<'p>(&self, path: &'p str) -> Option<Vec<&'p str>> {
-        let mut pieces = self.0.split('*');
-        let mut rest = path.strip_prefix(pieces.next()?)?;
-        let Some(last) = pieces.next_back() else { return rest.is_empty().then(Vec::new) };
-        let mut found = Vec::new();
-        for piece in pieces {
-            let (before, after) = rest.split_once(piece)?;
-            found.push(before);
+        let mut parts = self.0.split('*');
+        let mut rest = path.strip_prefix(parts.next()?)?;
+        let Some(last) = parts.next_back() else { return rest.is_empty().then(Vec::new) };
+        let mut captures = Vec::new();
+        for part in parts {
+            let (before, after) = rest.split_once(part)?;
+            captures.push(before);
             rest = after;
         }
-        found.push(rest.strip_suffix(last)?);
-        Some(found)
+        captures.push(rest.strip_suffix(last)?);
+        Some(captures)
     }
 
-    /// The number of its stars.
-    pub fn stars(&self) -> usize {
+    /// The number of `*` wildcards.
+    pub fn wildcard_count(&self) -> usize {
         self.0.matches('*').count()
     }
 
@@ -45,25 +46,25 @@ impl PathPattern {
 
 /// Whether all of `text` matches `pattern`; a `*` matches any run of characters.
 #[inline(always)]
-pub fn stars_match(pattern: &str, text: &str) -> bool {
+pub fn glob_match(pattern: &str, text: &str) -> bool {
     let differs =
-        |wanted: Option<&u8>, found: Option<&u8>| wanted != found && wanted != Some(&b'*');
-    let (wanted, found) = (pattern.as_bytes(), text.as_bytes());
-    // Most mismatches are found without a call.
-    !differs(wanted.last(), found.last())
-        && !differs(wanted.first(), found.first())
-        && match_pieces(pattern, text)
+        |expected: Option<&u8>, actual: Option<&u8>| expected != actual && expected != Some(&b'*');
+    let (expected, actual) = (pattern.as_bytes(), text.as_bytes());
+    // Fast path: most mismatches show in the first or last byte.
+    !differs(expected.last(), actual.last())
+        && !differs(expected.first(), actual.first())
+        && match_parts(pattern, text)
 }
 
 #[inline]
-fn match_pieces(pattern: &str, text: &str) -> bool {
-    let Some((start, pieces)) = pattern.split_once('*') else { return pattern == text };
+fn match_parts(pattern: &str, text: &str) -> bool {
+    let Some((start, parts)) = pattern.split_once('*') else { return pattern == text };
     let Some(mut rest) = text.strip_prefix(start) else { return false };
-    let mut pieces = pieces.split('*');
-    let last = pieces.next_back().unwrap_or_default();
-    for piece in pieces {
-        let Some(at) = rest.find(piece) else { return false };
-        rest = rest.get(at + piece.len()..).unwrap_or_default();
+    let mut parts = parts.split('*');
+    let last = parts.next_back().unwrap_or_default();
+    for part in parts {
+        let Some(index) = rest.find(part) else { return false };
+        rest = rest.get(index + part.len()..).unwrap_or_default();
     }
     rest.ends_with(last)
 }
@@ -128,7 +129,7 @@ mod tests {
         for (pattern, path, want) in rows {
             let parsed: PathPattern = pattern.parse().unwrap();
             assert_eq!(parsed.captures(path).as_deref(), Some(want), "{pattern} on {path}");
-            assert_eq!(parsed.stars(), want.len());
+            assert_eq!(parsed.wildcard_count(), want.len());
         }
     }
 }

@@ -24,32 +24,32 @@ pub struct Place {
 
 /// The place with the IATA code `code`, in lower case.
 #[inline] // front doors call it for each request
-pub fn place(code: &str) -> Option<&'static Place> {
+pub fn find_place(code: &str) -> Option<&'static Place> {
     let code: &[u8; 3] = code.as_bytes().try_into().ok()?;
     PLACES.iter().find(|place| place.code.as_bytes() == code)
 }
 
-/// The place that a person names by its code or city, in any case: `FRA`, `frankfurt`.
-pub fn named_place(text: &str) -> Option<&'static Place> {
+/// Finds a place by its code or city, ignoring case: `FRA`, `frankfurt`.
+pub fn parse_place(text: &str) -> Option<&'static Place> {
     let text = text.trim();
-    let is_named =
-        |place: &&Place| place.code.eq_ignore_ascii_case(text) || small(place.city).eq(small(text));
-    PLACES.iter().find(is_named)
+    let is_match =
+        |place: &&Place| place.code.eq_ignore_ascii_case(text) || lowercase_chars(place.city).eq(lowercase_chars(text));
+    PLACES.iter().find(is_match)
 }
 
-/// The text in lower case, without memory of its own: traces name a region in each row.
-fn small(text: &str) -> impl Iterator<Item = char> {
+/// Lower-cases `text` without allocating: traces have a region in every row.
+fn lowercase_chars(text: &str) -> impl Iterator<Item = char> {
     text.chars().flat_map(char::to_lowercase)
 }
 
-/// The region that a person names: a [place](named_place), or any label, in any case.
+/// Parses a region from user input: a [place](parse_place) or any label, ignoring case.
 ///
 /// # Errors
 ///
-/// `text` is no label of a region.
-pub fn named_region(text: &str) -> Result<Region, String> {
+/// If `text` is not a valid region label.
+pub fn parse_region(text: &str) -> Result<Region, String> {
     let label =
-        named_place(text).map_or_else(|| text.trim().to_lowercase(), |place| place.code.to_owned());
+        parse_place(text).map_or_else(|| text.trim().to_lowercase(), |place| place.code.to_owned());
     label.parse()
 }
 
@@ -60,16 +60,16 @@ pub fn places() -> &'static [Place] {
 
 /// The round trip between two places, measured or estimated; `None` for an unknown code.
 pub fn round_trip(a: &str, b: &str) -> Option<Duration> {
-    let (from, to) = (place(a)?, place(b)?);
+    let (from, to) = (find_place(a)?, find_place(b)?);
     if a == b {
-        return Some(IN_REGION);
+        return Some(LOCAL_ROUND_TRIP);
     }
-    measured(a, b).or_else(|| Some(estimate(great_circle_km(from.location, to.location))))
+    measured_round_trip(a, b).or_else(|| Some(estimate_round_trip(great_circle_km(from.location, to.location))))
 }
 
 /// The measured round trip between two different places.
-pub fn measured(a: &str, b: &str) -> Option<Duration> {
-    let row = |code| ROUND_TRIPS.iter().position(|(of, _)| *of == code);
+pub fn measured_round_trip(a: &str, b: &str) -> Option<Duration> {
+    let row = |code| ROUND_TRIPS.iter().position(|(name, _)| *name == code);
     let (a, b) = (row(a)?, row(b)?);
     let (_, millis) = ROUND_TRIPS.get(a.max(b))?;
     let millis = millis.get(a.min(b)).copied().filter(|millis| *millis > 0)?;
@@ -77,13 +77,13 @@ pub fn measured(a: &str, b: &str) -> Option<Duration> {
 }
 
 /// The estimated round trip for a great circle of `km`.
-pub fn estimate(km: f64) -> Duration {
-    IN_REGION.max(in_fibre(km).mul_f64(DETOUR))
+pub fn estimate_round_trip(km: f64) -> Duration {
+    LOCAL_ROUND_TRIP.max(fibre_round_trip(km).mul_f64(DETOUR_FACTOR))
 }
 
 /// The shortest possible round trip: light in a fibre along the great circle, at two thirds of its
 /// speed in vacuum, 200 km per millisecond.
-pub fn in_fibre(km: f64) -> Duration {
+pub fn fibre_round_trip(km: f64) -> Duration {
     Duration::from_secs_f64((2.0 * km / 200_000.0).max(0.0))
 }
 
@@ -99,13 +99,13 @@ pub fn great_circle_km(a: Location, b: Location) -> f64 {
 
 /// The round trip within a region. Between data centres it is 0.1 to 0.3 ms; clients in the same
 /// city are slightly farther.
-const IN_REGION: Duration = Duration::from_millis(1);
+const LOCAL_ROUND_TRIP: Duration = Duration::from_millis(1);
 
 /// Ratio of real round trips to light in a straight fibre, because cables avoid mountains and
 /// follow coasts: the median of the table below.
-const DETOUR: f64 = 1.7;
+const DETOUR_FACTOR: f64 = 1.7;
 
-const fn at(
+const fn entry(
     code: &'static str,
     city: &'static str,
     country: &'static str,
@@ -117,94 +117,94 @@ const fn at(
 
 static PLACES: &[Place] = &[
     // North America
-    at("iad", "Washington", "US", 38.94, -77.46),
-    at("ewr", "New York", "US", 40.69, -74.17),
-    at("ord", "Chicago", "US", 41.98, -87.9),
-    at("atl", "Atlanta", "US", 33.64, -84.43),
-    at("mia", "Miami", "US", 25.79, -80.29),
-    at("dfw", "Dallas", "US", 32.9, -97.04),
-    at("den", "Denver", "US", 39.86, -104.67),
-    at("phx", "Phoenix", "US", 33.43, -112.01),
-    at("lax", "Los Angeles", "US", 33.94, -118.41),
-    at("sfo", "San Francisco", "US", 37.62, -122.38),
-    at("sea", "Seattle", "US", 47.45, -122.31),
-    at("pdx", "Portland", "US", 45.59, -122.6),
-    at("cmh", "Columbus", "US", 40.0, -82.89),
-    at("hnl", "Honolulu", "US", 21.32, -157.92),
-    at("yyz", "Toronto", "CA", 43.68, -79.63),
-    at("yul", "Montreal", "CA", 45.47, -73.74),
-    at("yvr", "Vancouver", "CA", 49.19, -123.18),
-    at("mex", "Mexico City", "MX", 19.44, -99.07),
-    at("pty", "Panama City", "PA", 9.07, -79.38),
+    entry("iad", "Washington", "US", 38.94, -77.46),
+    entry("ewr", "New York", "US", 40.69, -74.17),
+    entry("ord", "Chicago", "US", 41.98, -87.9),
+    entry("atl", "Atlanta", "US", 33.64, -84.43),
+    entry("mia", "Miami", "US", 25.79, -80.29),
+    entry("dfw", "Dallas", "US", 32.9, -97.04),
+    entry("den", "Denver", "US", 39.86, -104.67),
+    entry("phx", "Phoenix", "US", 33.43, -112.01),
+    entry("lax", "Los Angeles", "US", 33.94, -118.41),
+    entry("sfo", "San Francisco", "US", 37.62, -122.38),
+    entry("sea", "Seattle", "US", 47.45, -122.31),
+    entry("pdx", "Portland", "US", 45.59, -122.6),
+    entry("cmh", "Columbus", "US", 40.0, -82.89),
+    entry("hnl", "Honolulu", "US", 21.32, -157.92),
+    entry("yyz", "Toronto", "CA", 43.68, -79.63),
+    entry("yul", "Montreal", "CA", 45.47, -73.74),
+    entry("yvr", "Vancouver", "CA", 49.19, -123.18),
+    entry("mex", "Mexico City", "MX", 19.44, -99.07),
+    entry("pty", "Panama City", "PA", 9.07, -79.38),
     // South America
-    at("gru", "São Paulo", "BR", -23.44, -46.47),
-    at("gig", "Rio de Janeiro", "BR", -22.81, -43.25),
-    at("eze", "Buenos Aires", "AR", -34.82, -58.54),
-    at("scl", "Santiago", "CL", -33.39, -70.79),
-    at("lim", "Lima", "PE", -12.02, -77.11),
-    at("bog", "Bogotá", "CO", 4.7, -74.15),
-    at("uio", "Quito", "EC", -0.13, -78.36),
+    entry("gru", "São Paulo", "BR", -23.44, -46.47),
+    entry("gig", "Rio de Janeiro", "BR", -22.81, -43.25),
+    entry("eze", "Buenos Aires", "AR", -34.82, -58.54),
+    entry("scl", "Santiago", "CL", -33.39, -70.79),
+    entry("lim", "Lima", "PE", -12.02, -77.11),
+    entry("bog", "Bogotá", "CO", 4.7, -74.15),
+    entry("uio", "Quito", "EC", -0.13, -78.36),
     // Europe
-    at("lhr", "London", "GB", 51.47, -0.46),
-    at("man", "Manchester", "GB", 53.35, -2.27),
-    at("dub", "Dublin", "IE", 53.42, -6.27),
-    at("ams", "Amsterdam", "NL", 52.31, 4.76),
-    at("bru", "Brussels", "BE", 50.9, 4.48),
-    at("cdg", "Paris", "FR", 49.01, 2.55),
-    at("fra", "Frankfurt", "DE", 50.03, 8.57),
-    at("muc", "Munich", "DE", 48.35, 11.79),
-    at("zrh", "Zurich", "CH", 47.46, 8.55),
-    at("mxp", "Milan", "IT", 45.63, 8.73),
-    at("fco", "Rome", "IT", 41.8, 12.25),
-    at("mad", "Madrid", "ES", 40.49, -3.57),
-    at("lis", "Lisbon", "PT", 38.78, -9.14),
-    at("cph", "Copenhagen", "DK", 55.62, 12.66),
-    at("arn", "Stockholm", "SE", 59.65, 17.92),
-    at("osl", "Oslo", "NO", 60.19, 11.1),
-    at("hel", "Helsinki", "FI", 60.32, 24.96),
-    at("waw", "Warsaw", "PL", 52.17, 20.97),
-    at("prg", "Prague", "CZ", 50.1, 14.26),
-    at("vie", "Vienna", "AT", 48.11, 16.57),
-    at("bud", "Budapest", "HU", 47.44, 19.26),
-    at("otp", "Bucharest", "RO", 44.57, 26.1),
-    at("ath", "Athens", "GR", 37.94, 23.94),
+    entry("lhr", "London", "GB", 51.47, -0.46),
+    entry("man", "Manchester", "GB", 53.35, -2.27),
+    entry("dub", "Dublin", "IE", 53.42, -6.27),
+    entry("ams", "Amsterdam", "NL", 52.31, 4.76),
+    entry("bru", "Brussels", "BE", 50.9, 4.48),
+    entry("cdg", "Paris", "FR", 49.01, 2.55),
+    entry("fra", "Frankfurt", "DE", 50.03, 8.57),
+    entry("muc", "Munich", "DE", 48.35, 11.79),
+    entry("zrh", "Zurich", "CH", 47.46, 8.55),
+    entry("mxp", "Milan", "IT", 45.63, 8.73),
+    entry("fco", "Rome", "IT", 41.8, 12.25),
+    entry("mad", "Madrid", "ES", 40.49, -3.57),
+    entry("lis", "Lisbon", "PT", 38.78, -9.14),
+    entry("cph", "Copenhagen", "DK", 55.62, 12.66),
+    entry("arn", "Stockholm", "SE", 59.65, 17.92),
+    entry("osl", "Oslo", "NO", 60.19, 11.1),
+    entry("hel", "Helsinki", "FI", 60.32, 24.96),
+    entry("waw", "Warsaw", "PL", 52.17, 20.97),
+    entry("prg", "Prague", "CZ", 50.1, 14.26),
+    entry("vie", "Vienna", "AT", 48.11, 16.57),
+    entry("bud", "Budapest", "HU", 47.44, 19.26),
+    entry("otp", "Bucharest", "RO", 44.57, 26.1),
+    entry("ath", "Athens", "GR", 37.94, 23.94),
     // Middle East and Africa
-    at("ist", "Istanbul", "TR", 41.26, 28.73),
-    at("tlv", "Tel Aviv", "IL", 32.01, 34.89),
-    at("dxb", "Dubai", "AE", 25.25, 55.36),
-    at("doh", "Doha", "QA", 25.26, 51.61),
-    at("bah", "Manama", "BH", 26.27, 50.63),
-    at("ruh", "Riyadh", "SA", 24.96, 46.7),
-    at("cai", "Cairo", "EG", 30.12, 31.41),
-    at("los", "Lagos", "NG", 6.58, 3.32),
-    at("nbo", "Nairobi", "KE", -1.32, 36.93),
-    at("jnb", "Johannesburg", "ZA", -26.13, 28.25),
-    at("cpt", "Cape Town", "ZA", -33.96, 18.6),
+    entry("ist", "Istanbul", "TR", 41.26, 28.73),
+    entry("tlv", "Tel Aviv", "IL", 32.01, 34.89),
+    entry("dxb", "Dubai", "AE", 25.25, 55.36),
+    entry("doh", "Doha", "QA", 25.26, 51.61),
+    entry("bah", "Manama", "BH", 26.27, 50.63),
+    entry("ruh", "Riyadh", "SA", 24.96, 46.7),
+    entry("cai", "Cairo", "EG", 30.12, 31.41),
+    entry("los", "Lagos", "NG", 6.58, 3.32),
+    entry("nbo", "Nairobi", "KE", -1.32, 36.93),
+    entry("jnb", "Johannesburg", "ZA", -26.13, 28.25),
+    entry("cpt", "Cape Town", "ZA", -33.96, 18.6),
     // Asia
-    at("del", "Delhi", "IN", 28.57, 77.1),
-    at("bom", "Mumbai", "IN", 19.09, 72.87),
-    at("maa", "Chennai", "IN", 12.99, 80.17),
-    at("bkk", "Bangkok", "TH", 13.68, 100.75),
-    at("kul", "Kuala Lumpur", "MY", 2.75, 101.71),
-    at("sin", "Singapore", "SG", 1.35, 103.99),
-    at("cgk", "Jakarta", "ID", -6.13, 106.66),
-    at("mnl", "Manila", "PH", 14.51, 121.02),
-    at("han", "Hanoi", "VN", 21.22, 105.81),
-    at("hkg", "Hong Kong", "HK", 22.31, 113.92),
-    at("tpe", "Taipei", "TW", 25.08, 121.23),
-    at("icn", "Seoul", "KR", 37.47, 126.45),
-    at("kix", "Osaka", "JP", 34.43, 135.24),
-    at("nrt", "Tokyo", "JP", 35.76, 140.39),
+    entry("del", "Delhi", "IN", 28.57, 77.1),
+    entry("bom", "Mumbai", "IN", 19.09, 72.87),
+    entry("maa", "Chennai", "IN", 12.99, 80.17),
+    entry("bkk", "Bangkok", "TH", 13.68, 100.75),
+    entry("kul", "Kuala Lumpur", "MY", 2.75, 101.71),
+    entry("sin", "Singapore", "SG", 1.35, 103.99),
+    entry("cgk", "Jakarta", "ID", -6.13, 106.66),
+    entry("mnl", "Manila", "PH", 14.51, 121.02),
+    entry("han", "Hanoi", "VN", 21.22, 105.81),
+    entry("hkg", "Hong Kong", "HK", 22.31, 113.92),
+    entry("tpe", "Taipei", "TW", 25.08, 121.23),
+    entry("icn", "Seoul", "KR", 37.47, 126.45),
+    entry("kix", "Osaka", "JP", 34.43, 135.24),
+    entry("nrt", "Tokyo", "JP", 35.76, 140.39),
     // Oceania
-    at("per", "Perth", "AU", -31.94, 115.97),
-    at("mel", "Melbourne", "AU", -37.67, 144.84),
-    at("syd", "Sydney", "AU", -33.95, 151.18),
-    at("akl", "Auckland", "NZ", -37.01, 174.79),
+    entry("per", "Perth", "AU", -31.94, 115.97),
+    entry("mel", "Melbourne", "AU", -37.67, 144.84),
+    entry("syd", "Sydney", "AU", -33.95, 151.18),
+    entry("akl", "Auckland", "NZ", -37.01, 174.79),
 ];
 
-/// Round trips in milliseconds between places, each row to the places of the rows before it; 0 if
-/// not measured. Averages of pings between cloud regions in or near these cities: up to `syd` of
-/// June 2020, the last three rows of February 2024.
+/// Round trips in milliseconds between places. Each row lists the times to the places of the
+/// earlier rows; 0 if not measured. Averages of pings between cloud regions in or near these
+/// cities: from June 2020 up to `syd`, from February 2024 for the last three rows.
 #[rustfmt::skip] // a triangle reads better than one number per line
 static ROUND_TRIPS: &[(&str, &[u16])] = &[
     ("iad", &[]),
@@ -236,8 +236,8 @@ mod tests {
     use std::collections::BTreeSet;
     use std::time::Duration;
 
-    use super::{DETOUR, IN_REGION, ROUND_TRIPS, estimate, great_circle_km, in_fibre, measured};
-    use super::{named_region, place, places, round_trip};
+    use super::{DETOUR_FACTOR, LOCAL_ROUND_TRIP, ROUND_TRIPS, estimate_round_trip, great_circle_km, fibre_round_trip, measured_round_trip};
+    use super::{parse_region, find_place, places, round_trip};
     use crate::shared::Location;
 
     #[test]
@@ -250,7 +250,7 @@ mod tests {
             assert!(letters(place.code, 3) && place.code.chars().all(|c| c.is_ascii_lowercase()));
             assert!(letters(place.country, 2), "{place:?}");
             assert!(place.country.chars().all(|c| c.is_ascii_uppercase()), "{place:?}");
-            assert!(place.location.is_on_earth() && !place.city.is_empty(), "{place:?}");
+            assert!(place.location.is_valid() && !place.city.is_empty(), "{place:?}");
         }
         let (north, east) =
             (|p: &&super::Place| p.location.0 > 0.0, |p: &&super::Place| p.location.1 > 0.0);
@@ -265,7 +265,7 @@ mod tests {
     fn the_round_trip_table_is_complete() {
         assert!(ROUND_TRIPS.len() >= 12);
         for (index, (code, row)) in ROUND_TRIPS.iter().enumerate() {
-            assert!(place(code).is_some(), "{code} is no place");
+            assert!(find_place(code).is_some(), "{code} is no place");
             assert_eq!(row.len(), index, "{code}");
         }
     }
@@ -276,10 +276,10 @@ mod tests {
             for b in places() {
                 let trip = round_trip(a.code, b.code).unwrap();
                 assert_eq!(round_trip(b.code, a.code), Some(trip), "{} {}", a.code, b.code);
-                let floor = in_fibre(great_circle_km(a.location, b.location));
+                let floor = fibre_round_trip(great_circle_km(a.location, b.location));
                 assert!(trip >= floor, "{} {}: {trip:?} below {floor:?}", a.code, b.code);
                 assert!(trip < Duration::from_millis(450), "{} {}: {trip:?}", a.code, b.code);
-                assert_eq!(a == b, trip == IN_REGION, "{} {}", a.code, b.code);
+                assert_eq!(a == b, trip == LOCAL_ROUND_TRIP, "{} {}", a.code, b.code);
             }
         }
     }
@@ -289,22 +289,22 @@ mod tests {
         let mut ratios = Vec::new();
         for a in places() {
             for b in places().iter().filter(|b| b.code < a.code) {
-                if let Some(trip) = measured(a.code, b.code) {
-                    let floor = in_fibre(great_circle_km(a.location, b.location));
+                if let Some(trip) = measured_round_trip(a.code, b.code) {
+                    let floor = fibre_round_trip(great_circle_km(a.location, b.location));
                     ratios.push(trip.as_secs_f64() / floor.as_secs_f64());
                 }
             }
         }
         ratios.sort_by(f64::total_cmp);
         let median = ratios[ratios.len() / 2];
-        assert!((median - DETOUR).abs() < 0.05, "{median} of {}", ratios.len());
+        assert!((median - DETOUR_FACTOR).abs() < 0.05, "{median} of {}", ratios.len());
     }
 
     #[test]
     fn distances_match_the_map() {
         let rows = [("fra", "lhr", 654.0), ("syd", "scl", 11_340.0), ("akl", "hnl", 7_065.0)];
         for (a, b, km) in rows {
-            let (a, b) = (place(a).unwrap(), place(b).unwrap());
+            let (a, b) = (find_place(a).unwrap(), find_place(b).unwrap());
             let found = great_circle_km(a.location, b.location);
             assert!((found - km).abs() < km * 0.01, "{} {}: {found} km", a.code, b.code);
         }
@@ -322,21 +322,21 @@ mod tests {
             ("SÃO PAULO", "gru"),
             ("Rack-7", "rack-7"),
         ] {
-            assert_eq!(named_region(typed).unwrap().as_str(), want, "{typed:?}");
+            assert_eq!(parse_region(typed).unwrap().as_str(), want, "{typed:?}");
         }
         for typed in ["", "two words", "fra_1"] {
-            assert!(named_region(typed).is_err(), "{typed:?}");
+            assert!(parse_region(typed).is_err(), "{typed:?}");
         }
     }
 
     #[test]
     fn unknown_codes_have_no_distance() {
-        assert_eq!(place("xxx"), None);
-        assert_eq!(place("FRA"), None);
+        assert_eq!(find_place("xxx"), None);
+        assert_eq!(find_place("FRA"), None);
         assert_eq!(round_trip("fra", "xxx"), None);
         assert_eq!(round_trip("xxx", "xxx"), None);
-        assert_eq!(measured("fra", "waw"), None); // both exist, but were not measured
+        assert_eq!(measured_round_trip("fra", "waw"), None); // both exist, but were not measured
         assert!(round_trip("fra", "waw").is_some());
-        assert_eq!(estimate(0.0), IN_REGION);
+        assert_eq!(estimate_round_trip(0.0), LOCAL_ROUND_TRIP);
     }
 }

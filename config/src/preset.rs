@@ -1,4 +1,4 @@
-//! The presets for applications: site files, and site tests for them, that ship in the program.
+//! Built-in presets for applications: site files and their site tests.
 
 use std::str::FromStr;
 
@@ -21,7 +21,7 @@ pub enum Preset {
     Spa,
 }
 
-/// What all presets have.
+/// The settings that all presets share.
 pub(crate) const COMMON: &str = include_str!("../presets/common.toml");
 
 macro_rules! files {
@@ -35,7 +35,7 @@ macro_rules! files {
 }
 
 impl Preset {
-    /// All of them.
+    /// All presets.
     pub const ALL: [Self; 5] =
         [Self::Wordpress, Self::Drupal, Self::Django, Self::Nextjs, Self::Spa];
 

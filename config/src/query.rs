@@ -2,8 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::limits::unique;
-use crate::site_rule::habits;
+use crate::checks::check_unique;
+use crate::site_rule::foreign_syntax;
 use crate::violation::{KeyPath, Violation};
 
 /// The query parameters in the cache key.
@@ -23,18 +23,18 @@ pub struct Query {
 
 impl Query {
     /// Checks names of parameters.
-    pub(crate) fn check(&self, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
+    pub(crate) fn check(&self, at: &KeyPath<'_>, errors: &mut Vec<Violation>) {
         let lists = [("keep", self.keep.as_deref().unwrap_or_default()), ("drop", &self.drop)];
         for (key, names) in lists {
             let here = at.key(key);
-            unique(&here, None, names.iter().map(String::as_str), found);
-            habits::check_names(names, &here, found);
+            check_unique(&here, None, names.iter().map(String::as_str), errors);
+            foreign_syntax::check_names(names, &here, errors);
             for (index, name) in names.iter().enumerate() {
                 let stem = name.strip_suffix('*').unwrap_or(name);
-                let fits = stem.bytes().all(|b| b.is_ascii_graphic() && !b"*&=#".contains(&b));
-                if name.is_empty() || !fits {
+                let is_valid = stem.bytes().all(|b| b.is_ascii_graphic() && !b"*&=#".contains(&b));
+                if name.is_empty() || !is_valid {
                     let rule = "must be a parameter name, optionally ending in '*'";
-                    found.push(here.index(index).breaks(name, rule));
+                    errors.push(here.index(index).invalid(name, rule));
                 }
             }
         }

@@ -18,7 +18,7 @@ pub struct RegexPattern {
 }
 
 impl RegexPattern {
-    /// As it was written.
+    /// The expression as written.
     pub fn as_str(&self) -> &str {
         &self.text
     }
@@ -33,21 +33,22 @@ impl RegexPattern {
         build_regex(&self.text, ignore_case).expect("parsing has compiled both forms")
     }
 
-    /// A text with which every match begins, in some letter case. May be empty.
+    /// A prefix of every match, ignoring case. May be empty.
     pub fn literal_prefix(&self) -> &str {
         let Some(rest) = self.text.strip_prefix('^').filter(|rest| !has_top_level_choice(rest))
         else {
             return "";
         };
-        let is_literal = |letter: char| letter.is_ascii_alphanumeric() || "/-_".contains(letter);
+        let is_literal = |ch: char| ch.is_ascii_alphanumeric() || "/-_".contains(ch);
         let (literal, after) =
-            rest.split_at(rest.find(|one| !is_literal(one)).unwrap_or(rest.len()));
+            rest.split_at(rest.find(|c| !is_literal(c)).unwrap_or(rest.len()));
         let is_last_optional = after.starts_with(['?', '*', '{', '+']);
         literal.get(..literal.len().saturating_sub(is_last_optional.into())).unwrap_or_default()
     }
 }
 
-/// Whether there may be a `|` outside of all groups. Classes and escapes can hide parentheses, so they count as yes.
+/// Whether there may be a `|` outside of all groups. Classes and escapes can hide parentheses, so
+/// any `|` after one is assumed to be.
 fn has_top_level_choice(text: &str) -> bool {
     let mut depth = 0_i32;
     for byte in text.bytes() {

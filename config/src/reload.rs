@@ -1,16 +1,17 @@
-//! What a changed configuration changes in a running node.
+//! Determines which changes of a configuration a running node can apply.
 //!
 //! # Invariants
-//! - Both configurations are compared as a whole: each changed key takes effect at once, or is reported as
-//!   needing a restart. None is silently ignored.
-//! - The result is itself a configuration: the running one with all changes of the first kind.
+//! - Both configurations are compared completely: each changed key takes effect immediately, or is
+//!   reported as needing a restart. None is silently ignored.
+//! - The result is itself a configuration: the running one with all reloadable changes applied.
 
 use serde_json::{Map, Value};
 
 use crate::renamed::use_new_names;
 use crate::role::Role;
 
-/// The keys of an edge that a reload applies, each with all keys below it. [`Role::fixed`] has exceptions.
+/// The reloadable keys of an edge, each including all keys below it. [`Role::restart_keys`] has
+/// exceptions.
 pub(crate) const EDGE: &[&str] = &[
     "access_log",
     "accept.body_size",
@@ -46,13 +47,13 @@ pub(crate) const EDGE: &[&str] = &[
     "watch",
 ];
 
-/// Those of an origin.
+/// The reloadable keys of an origin.
 pub(crate) const ORIGIN: &[&str] = &["content", "log", "rule", "token", "watch"];
 
-/// Those of a control replica.
+/// The reloadable keys of a control replica.
 pub(crate) const CONTROL: &[&str] = &["log", "prefix", "steering", "token", "watch"];
 
-/// Those of a front door.
+/// The reloadable keys of a front door.
 pub(crate) const FRONT: &[&str] = &[
     "certificate",
     "default_from",
@@ -69,69 +70,69 @@ pub(crate) const FRONT: &[&str] = &[
 #[derive(Debug, Clone, PartialEq)]
 pub struct Changes<C> {
     /// The configuration that can take effect now.
-    pub now: C,
+    pub effective: C,
     /// The changed keys that take effect.
     pub applied: Vec<String>,
     /// The keys that need a restart.
     pub restart: Vec<String>,
 }
 
-/// Compares the running configuration with the one that is `wanted`.
+/// Compares the `running` configuration with the `new` one.
 ///
 /// # Errors
-/// If the result is no configuration of this role.
-pub fn changes<C: Role>(running: &C, wanted: C) -> Result<Changes<C>, serde_json::Error> {
+/// If the result is not a valid configuration of this role.
+pub fn diff_config<C: Role>(running: &C, new: C) -> Result<Changes<C>, serde_json::Error> {
     let mut before = serde_json::to_value(running)?;
-    let mut after = serde_json::to_value(&wanted)?;
+    let mut after = serde_json::to_value(&new)?;
     use_new_names(&mut before);
     use_new_names(&mut after);
-    let mut merge = Merge { live: C::LIVE, fixed: running.fixed(), ..Merge::default() };
-    let merged = merge.at("", &before, &after);
-    let Merge { applied, restart, .. } = merge;
-    let now = if restart.is_empty() { wanted } else { serde_json::from_value(merged)? };
-    Ok(Changes { now, applied, restart })
+    let mut merge = Merger { reloadable: C::RELOADABLE, restart_only: running.restart_keys(), ..Merger::default() };
+    let merged = merge.merge_key("", &before, &after);
+    let Merger { applied, restart, .. } = merge;
+    let effective = if restart.is_empty() { new } else { serde_json::from_value(merged)? };
+    Ok(Changes { effective, applied, restart })
 }
 
 #[derive(Default)]
-struct Merge {
-    live: &'static [&'static str],
-    fixed: Vec<String>,
+struct Merger {
+    reloadable: &'static [&'static str],
+    restart_only: Vec<String>,
     applied: Vec<String>,
     restart: Vec<String>,
 }
 
-impl Merge {
+impl Merger {
     /// The value at `key` that applies from now on.
-    fn at(&mut self, key: &str, before: &Value, after: &Value) -> Value {
+    fn merge_key(&mut self, key: &str, before: &Value, after: &Value) -> Value {
         if before == after {
             return before.clone();
         }
-        let is_live = self.live.iter().any(|live| is_within(key, live));
-        if is_live && !self.fixed.iter().any(|fixed| is_within(fixed, key)) {
-            differences(key, before, after, &mut self.applied);
+        let can_reload = self.reloadable.iter().any(|reloadable| is_within(key, reloadable));
+        if can_reload && !self.restart_only.iter().any(|restart_only| is_within(restart_only, key)) {
+            collect_changes(key, before, after, &mut self.applied);
             return after.clone();
         }
         if let (Value::Object(before), Value::Object(after)) = (before, after)
-            && !self.fixed.iter().any(|fixed| fixed == key)
+            && !self.restart_only.iter().any(|restart_only| restart_only == key)
         {
-            let merged = names(before, after).filter_map(|name| {
-                let of = |table: &Map<String, Value>| table.get(name).cloned();
-                let (before, after) = (of(before), of(after));
+            let merged = union_keys(before, after).filter_map(|name| {
+                let get = |table: &Map<String, Value>| table.get(name).cloned();
+                let (before, after) = (get(before), get(after));
                 let is_absent = before.is_none() || after.is_none();
                 let (before, after) = (before.unwrap_or_default(), after.unwrap_or_default());
-                let value = self.at(&below(key, name), &before, &after);
+                let value = self.merge_key(&join_key(key, name), &before, &after);
                 (!is_absent || !value.is_null()).then(|| (name.clone(), value))
             });
             return Value::Object(merged.collect());
         }
-        differences(key, before, after, &mut self.restart);
+        collect_changes(key, before, after, &mut self.restart);
         before.clone()
     }
 }
 
-/// Whether a reload of the role `C` applies a change of the dotted `key`, unless [`Role::fixed`] names it.
+/// Whether a reload of the role `C` applies a change of the dotted `key`, unless [`Role::restart_keys`] names it.
 pub fn is_reloadable<C: Role>(key: &str) -> bool {
-    C::LIVE.iter().any(|live| is_within(key, live))
+    C::RELOADABLE.iter().any(|reloadable| is_within(key, reloadable))
 }
 
 /// Whether `key` is `table`, or a key below it.
@@ -139,49 +140,50 @@ fn is_within(key: &str, table: &str) -> bool {
     key.strip_prefix(table).is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
 }
 
-fn below(key: &str, name: &str) -> String {
+fn join_key(key: &str, name: &str) -> String {
     if key.is_empty() { name.to_owned() } else { format!("{key}.{name}") }
 }
 
 /// The names in either table, each once.
-fn names<'t>(
+fn union_keys<'t>(
     before: &'t Map<String, Value>,
     after: &'t Map<String, Value>,
 ) -> impl Iterator<Item = &'t String> {
     before.keys().chain(after.keys().filter(move |name| !before.contains_key(*name)))
 }
 
-/// Adds the innermost keys that differ to `found`. Tables in an array go by their names, as in `site.shop.hosts`.
-fn differences(key: &str, before: &Value, after: &Value, found: &mut Vec<String>) {
+/// Adds the innermost keys that differ to `changed`. Tables in an array are identified by name, as
+/// in `site.shop.hosts`.
+fn collect_changes(key: &str, before: &Value, after: &Value, changed: &mut Vec<String>) {
     if before == after {
         return;
     }
     let tables = match (before, after) {
         (Value::Object(before), Value::Object(after)) => Some((before.clone(), after.clone())),
-        (Value::Array(before), Value::Array(after)) => by_name(before).zip(by_name(after)),
+        (Value::Array(before), Value::Array(after)) => index_by_name(before).zip(index_by_name(after)),
         _ => None,
     };
-    let Some((before, after)) = tables else { return found.push(key.to_owned()) };
-    let already = found.len();
-    for name in names(&before, &after) {
-        let of = |table: &Map<String, Value>| table.get(name).cloned().unwrap_or_default();
-        differences(&below(key, name), &of(&before), &of(&after), found);
+    let Some((before, after)) = tables else { return changed.push(key.to_owned()) };
+    let initial_len = changed.len();
+    for name in union_keys(&before, &after) {
+        let get = |table: &Map<String, Value>| table.get(name).cloned().unwrap_or_default();
+        collect_changes(&join_key(key, name), &get(&before), &get(&after), changed);
     }
-    if found.len() == already {
-        found.push(key.to_owned()); // only the order has changed
+    if changed.len() == initial_len {
+        changed.push(key.to_owned()); // only the order has changed
     }
 }
 
-/// Tables by their names, if all have one of their own.
-fn by_name(tables: &[Value]) -> Option<Map<String, Value>> {
-    let named = |table: &Value| Some((table.get("name")?.as_str()?.to_owned(), table.clone()));
-    let all: Map<String, Value> = tables.iter().map(named).collect::<Option<_>>()?;
+/// Indexes tables by name, if every table has a unique name.
+fn index_by_name(tables: &[Value]) -> Option<Map<String, Value>> {
+    let to_entry = |table: &Value| Some((table.get("name")?.as_str()?.to_owned(), table.clone()));
+    let all: Map<String, Value> = tables.iter().map(to_entry).collect::<Option<_>>()?;
     (all.len() == tables.len()).then_some(all)
 }
 
 #[cfg(test)]
 mod tests {
-    use super::changes;
+    use super::diff_config;
     use crate::edge::Edge;
 
     const HEAD: &str =
@@ -193,7 +195,7 @@ mod tests {
 
     /// The names of what counts, and of what needs a restart.
     fn compared(before: &str, after: &str) -> (String, String) {
-        let found = changes(&edge(before), edge(after)).unwrap();
+        let found = diff_config(&edge(before), edge(after)).unwrap();
         (found.applied.join(" "), found.restart.join(" "))
     }
 
@@ -245,9 +247,9 @@ mod tests {
     fn what_needs_a_restart_stays_as_it_was() {
         let before = edge("[cache]\ncapacity = '1GiB'\nmax_variants = 8");
         let wanted = edge("city = 'F'\n[cache]\ncapacity = '2GiB'\nmax_variants = 9");
-        let found = changes(&before, wanted.clone()).unwrap();
-        assert_eq!(found.now, edge("[cache]\ncapacity = '2GiB'\nmax_variants = 8"));
-        let again = changes(&found.now, wanted).unwrap();
+        let found = diff_config(&before, wanted.clone()).unwrap();
+        assert_eq!(found.effective, edge("[cache]\ncapacity = '2GiB'\nmax_variants = 8"));
+        let again = diff_config(&found.effective, wanted).unwrap();
         assert_eq!((again.applied.len(), again.restart), (0, found.restart), "named until then");
     }
 }

@@ -8,7 +8,7 @@ use serde::Serialize;
 use serde_json::{Map, Value};
 use toml::de::{DeTable, DeValue};
 
-use crate::old_names::{RENAMED, Renamed, SITE, find_renamed};
+use crate::old_names::{RENAMED, RenamedKey, SITE, find_renamed};
 use crate::site_rule::header_template::mark_rules;
 use crate::violation::{KeyPath, Violation, Violations};
 
@@ -22,7 +22,7 @@ fn descend(table: &str, name: &str) -> String {
     join_path(table, find_renamed(table, name).map_or(name, |key| key.new))
 }
 
-/// The new name for the old `name` of a key at the top level of a site, or the other way round.
+/// The new name for the old `name` of a top-level key of a site, or vice versa.
 pub fn other_site_name(name: &str) -> Option<&'static str> {
     find_renamed(SITE, name).map(|key| if key.old == name { key.new } else { key.old })
 }
@@ -44,10 +44,10 @@ pub(crate) fn to_stored_path(path: &str) -> String {
 /// If it has a key under both names.
 pub fn to_stored_site(register: &str, site: &Value) -> Result<Value, Violations> {
     let mut site = site.clone();
-    let mut found = Vec::new();
+    let mut errors = Vec::new();
     mark_rules(&mut site, true);
-    rename_keys(&mut site, SITE, Spelling::Old, &KeyPath::root(register), &mut found);
-    Violations::none_of(found).map(|()| site)
+    rename_keys(&mut site, SITE, Spelling::Old, &KeyPath::root(register), &mut errors);
+    Violations::check_empty(errors).map(|()| site)
 }
 
 /// Gives the keys of a serialized role their new names.
@@ -67,17 +67,17 @@ fn rename_keys(
     table: &str,
     to: Spelling,
     at: &KeyPath<'_>,
-    found: &mut Vec<Violation>,
+    errors: &mut Vec<Violation>,
 ) {
     match value {
         Value::Array(elements) => {
             for (index, element) in elements.iter_mut().enumerate() {
-                rename_keys(element, table, to, &at.index(index), found);
+                rename_keys(element, table, to, &at.index(index), errors);
             }
         }
         Value::Object(keys) => {
             for (name, inner) in keys.iter_mut() {
-                rename_keys(inner, &descend(table, name), to, &at.key(name), found);
+                rename_keys(inner, &descend(table, name), to, &at.key(name), errors);
             }
             for key in RENAMED.iter().filter(|key| key.table == table) {
                 let is_moved = match to {
@@ -85,7 +85,7 @@ fn rename_keys(
                     Spelling::New => move_key(keys, key.old, key.new),
                 };
                 if !is_moved {
-                    found.push(at.key(key.old).repeats(key.new));
+                    errors.push(at.key(key.old).duplicate_alias(key.new));
                 }
             }
         }
@@ -129,31 +129,31 @@ pub fn respell_violation(violation: &str, site: &Value) -> String {
 /// Gives each of the dotted `keys` of a reload report its old name, unless the file `text` has the
 /// new one. So the reports for a file of an earlier release stay as they were.
 pub fn respell_reloaded(keys: &mut [String], text: &str) {
-    let mut written = Vec::new();
+    let mut names = Vec::new();
     let root = DeTable::parse_recoverable(text).0.into_inner();
     if root.contains_key("include") {
         return; // no earlier release has this key, and `text` lacks the names in included files
     }
-    find_names(&root, "", &mut written);
-    let is_new = |key: &Renamed| written.iter().any(|name| name.key == key && !name.is_old);
+    find_names(&root, "", &mut names);
+    let is_new = |key: &RenamedKey| names.iter().any(|name| name.key == key && !name.is_old);
     for key in keys {
         let mut table = String::new();
-        let mut spelled = Vec::new();
+        let mut parts = Vec::new();
         let mut steps = key.split('.');
         while let Some(name) = steps.next() {
             let old = find_renamed(&table, name).filter(|key| !is_new(key));
-            spelled.push(old.map_or(name, |key| key.old));
+            parts.push(old.map_or(name, |key| key.old));
             table = descend(&table, name);
             if matches!(table.as_str(), "origin" | "site" | "site.rule") {
-                spelled.extend(steps.next()); // the name of one of them
+                parts.extend(steps.next()); // the name of the array element
             }
         }
-        *key = spelled.join(".");
+        *key = parts.join(".");
     }
 }
 
-/// `role` as a file for people, with the new names also in its sites. Tables within rules keep the
-/// old names, which their headers repeat.
+/// Serializes `role` as a human-readable file, with the new names also in its sites. Tables within
+/// rules keep the old names, which their headers repeat.
 ///
 /// # Errors
 /// If TOML cannot express it, such as a path that is not UTF-8.
@@ -163,31 +163,31 @@ pub fn to_toml(role: &impl Serialize) -> Result<String, toml::ser::Error> {
     find_names(DeTable::parse_recoverable(&text).0.get_ref(), "", &mut names);
     names.retain(|name| name.is_old && !name.is_table);
     names.sort_by_key(|name| name.start);
-    for WrittenName { key, start, .. } in names.into_iter().rev() {
+    for KeyOccurrence { key, start, .. } in names.into_iter().rev() {
         text.replace_range(start..start + key.old.len(), key.new);
     }
     Ok(text)
 }
 
 /// A renamed key in a file.
-struct WrittenName {
-    key: &'static Renamed,
+struct KeyOccurrence {
+    key: &'static RenamedKey,
     start: usize,
     is_old: bool,
     is_table: bool,
 }
 
 /// Adds each renamed key within `keys`, the table at `table`.
-fn find_names(keys: &DeTable<'_>, table: &str, found: &mut Vec<WrittenName>) {
+fn find_names(keys: &DeTable<'_>, table: &str, names: &mut Vec<KeyOccurrence>) {
     for (name, value) in keys {
         let inner: Vec<&DeTable<'_>> = match value.get_ref() {
-            DeValue::Array(all) => all.iter().filter_map(|one| one.get_ref().as_table()).collect(),
+            DeValue::Array(all) => all.iter().filter_map(|table_value| table_value.get_ref().as_table()).collect(),
             value => value.as_table().into_iter().collect(),
         };
         for keys in &inner {
-            find_names(keys, &descend(table, name.get_ref()), found);
+            find_names(keys, &descend(table, name.get_ref()), names);
         }
-        found.extend(find_renamed(table, name.get_ref()).map(|key| WrittenName {
+        names.extend(find_renamed(table, name.get_ref()).map(|key| KeyOccurrence {
             key,
             start: name.span().start,
             is_old: key.old == name.get_ref(),

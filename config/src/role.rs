@@ -13,7 +13,7 @@ pub trait Role: DeserializeOwned + Serialize {
     const NAME: &'static str;
 
     /// The keys that a reload applies, each with all keys below it: see [`crate::reload`].
-    const LIVE: &'static [&'static str];
+    const RELOADABLE: &'static [&'static str];
 
     /// The tables and arrays of tables that an included file may have. Empty: the role has no `include`.
     const INCLUDABLE: &'static [&'static str] = &[];
@@ -22,26 +22,27 @@ pub trait Role: DeserializeOwned + Serialize {
     /// and not in each caller.
     fn parse(text: &str, path: &Path) -> Result<Self, Violations>;
 
-    /// Adds violations of ranges, and of rules for several keys. Types have checked single values
-    /// before.
-    fn check(&self, at: &KeyPath<'_>, found: &mut Vec<Violation>);
+    /// Checks ranges, and rules that involve several keys. Single values are already validated by
+    /// their types.
+    fn check(&self, at: &KeyPath<'_>, errors: &mut Vec<Violation>);
 
-    /// Makes relative paths start at `folder`.
-    fn resolve(&mut self, folder: &Path);
+    /// Resolves relative paths against `dir`.
+    fn resolve(&mut self, dir: &Path);
 
-    /// Makes the relative paths in one element of an [includable](Self::INCLUDABLE) array start at `folder`.
-    fn resolve_element(&mut self, _array: &str, _index: usize, _folder: &Path) {}
+    /// Resolves the relative paths in one element of an [includable](Self::INCLUDABLE) array
+    /// against the directory of its file.
+    fn resolve_element(&mut self, _array: &str, _index: usize, _dir: &Path) {}
 
     /// Replaces paths of files that belong to the configuration by their content. Called after [`Self::resolve`].
-    fn read_files(&mut self, _at: &KeyPath<'_>, _found: &mut Vec<Violation>) {}
+    fn read_files(&mut self, _at: &KeyPath<'_>, _errors: &mut Vec<Violation>) {}
 
-    /// Keys below [`Self::LIVE`] that need a restart with this configuration.
-    fn fixed(&self) -> Vec<String> {
+    /// Keys below [`Self::RELOADABLE`] that need a restart with this configuration.
+    fn restart_keys(&self) -> Vec<String> {
         Vec::new()
     }
 }
 
-/// Makes a relative `path` start at `folder`.
-pub(crate) fn resolve(path: &mut PathBuf, folder: &Path) {
-    *path = folder.join(&*path); // joining an absolute path replaces the folder
+/// Resolves a relative `path` against `dir`.
+pub(crate) fn resolve(path: &mut PathBuf, dir: &Path) {
+    *path = dir.join(&*path); // joining an absolute path replaces the directory
 }

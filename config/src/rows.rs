@@ -1,12 +1,12 @@
-//! Rows of tables as people and spreadsheets save them.
+//! Parses CSV and similar tables, whether hand-written or exported from a spreadsheet.
 //!
-//! The text comes from [`crate::text`]. Which columns a table has, and whether it begins with their
-//! names, is up to its reader.
+//! The text comes from [`crate::text`]. The caller decides which columns a table has, and whether
+//! it has a header row.
 
 use csv::{ReaderBuilder, StringRecord, Trim};
 
-/// Separates the columns of text that has only one: no text holds it.
-const NONE: u8 = 0;
+/// The separator for single-column text: NUL, which no text contains.
+const NO_SEPARATOR: u8 = 0;
 
 /// A row that is neither empty nor a comment (`#`).
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -23,21 +23,21 @@ impl Row {
         self.cells.get(column).map_or("", String::as_str)
     }
 
-    /// The column that this row of names calls by the first possible one of `names`. Letter case,
-    /// spaces and punctuation do not count; `names` have none.
-    pub fn column(&self, names: &[&str]) -> Option<usize> {
-        let cells: Vec<String> = self.cells.iter().map(|cell| plain(cell)).collect();
+    /// In a header row, the index of the column with the earliest of `names` that occurs. Ignores
+    /// case, spaces and punctuation; `names` must already be normalized.
+    pub fn find_column(&self, names: &[&str]) -> Option<usize> {
+        let cells: Vec<String> = self.cells.iter().map(|cell| normalize_name(cell)).collect();
         names.iter().find_map(|name| cells.iter().position(|cell| cell == name))
     }
 }
 
-/// The name of a column without letter case, spaces and punctuation.
-pub fn plain(name: &str) -> String {
-    name.chars().filter(|letter| letter.is_alphanumeric()).flat_map(char::to_lowercase).collect()
+/// Lower-cases a column name and removes its spaces and punctuation.
+pub fn normalize_name(name: &str) -> String {
+    name.chars().filter(|c| c.is_alphanumeric()).flat_map(char::to_lowercase).collect()
 }
 
-/// What separates the columns of `line`: the first comma, semicolon, tab or bar outside of quotes.
-pub fn separator(line: &str) -> Option<u8> {
+/// The column separator of `line`: the first comma, semicolon, tab or pipe outside of quotes.
+pub fn detect_separator(line: &str) -> Option<u8> {
     let mut is_quoted = false;
     line.bytes().find(|byte| {
         is_quoted ^= *byte == b'"';
@@ -45,7 +45,7 @@ pub fn separator(line: &str) -> Option<u8> {
     })
 }
 
-/// The rows of a text.
+/// An iterator over the rows of a text.
 #[derive(Debug)]
 pub struct Rows<'t> {
     text: &'t str,
@@ -55,10 +55,11 @@ pub struct Rows<'t> {
     last: (usize, usize),
 }
 
-/// The rows of `text`, whose columns `separator` separates; without one there is a single column.
-pub fn rows(text: &str, separator: Option<u8>) -> Rows<'_> {
+/// Splits `text` into rows, and each row at `separator`. Without a separator there is a single
+/// column.
+pub fn parse_rows(text: &str, separator: Option<u8>) -> Rows<'_> {
     let reader = ReaderBuilder::new()
-        .delimiter(separator.unwrap_or(NONE))
+        .delimiter(separator.unwrap_or(NO_SEPARATOR))
         .has_headers(false)
         .flexible(true)
         .trim(Trim::All)
@@ -71,8 +72,8 @@ impl Rows<'_> {
     fn line(&mut self) -> usize {
         let (before, line) = self.last;
         // The position includes the empty lines before the row.
-        let at = self.record.position().and_then(|at| usize::try_from(at.byte()).ok());
-        let rest = at.and_then(|at| self.text.get(at..)).unwrap_or_default();
+        let offset = self.record.position().and_then(|offset| usize::try_from(offset.byte()).ok());
+        let rest = offset.and_then(|offset| self.text.get(offset..)).unwrap_or_default();
         let start = self.text.len() - rest.trim_start_matches(['\r', '\n']).len();
         let between = self.text.get(before..start).unwrap_or_default();
         self.last = (start, line + between.bytes().filter(|byte| *byte == b'\n').count());
@@ -81,7 +82,7 @@ impl Rows<'_> {
 }
 
 /// A cell with a space before its first quote still has its quotes.
-fn unquoted(cell: &str) -> String {
+fn unquote(cell: &str) -> String {
     let inner = cell.strip_prefix('"').and_then(|rest| rest.strip_suffix('"'));
     inner.map_or_else(|| cell.to_owned(), |inner| inner.replace("\"\"", "\""))
 }
@@ -96,7 +97,7 @@ impl Iterator for Rows<'_> {
             // Excel writes `sep=;` into the first line.
             let is_comment = first.starts_with('#') || line == 1 && first.starts_with("sep=");
             if !is_comment && self.record.iter().any(|cell| !cell.is_empty()) {
-                return Some(Row { line, cells: self.record.iter().map(unquoted).collect() });
+                return Some(Row { line, cells: self.record.iter().map(unquote).collect() });
             }
         }
         None
@@ -105,7 +106,7 @@ impl Iterator for Rows<'_> {
 
 #[cfg(test)]
 mod tests {
-    use super::{Row, rows, separator};
+    use super::{Row, parse_rows, detect_separator};
 
     #[test]
     fn finds_separators_outside_of_quotes() {
@@ -118,13 +119,13 @@ mod tests {
             ("", None),
         ];
         for (line, want) in found {
-            assert_eq!(separator(line), want, "{line}");
+            assert_eq!(detect_separator(line), want, "{line}");
         }
     }
 
     #[test]
     fn columns_have_names() {
-        let header = rows("IP;Page URL;page\tURL;Größe", Some(b';')).next().unwrap();
+        let header = parse_rows("IP;Page URL;page\tURL;Größe", Some(b';')).next().unwrap();
         let found = [
             (&["pageurl", "ip"][..], Some(1)),
             (&["url", "ip"], Some(0)),
@@ -132,7 +133,7 @@ mod tests {
             (&["size"], None),
         ];
         for (names, want) in found {
-            assert_eq!(header.column(names), want, "{names:?}");
+            assert_eq!(header.find_column(names), want, "{names:?}");
         }
     }
 
@@ -144,10 +145,10 @@ mod tests {
         for text in [text.to_owned(), text.replace('\n', "\r\n")] {
             let cells = |row: &Row| row.cells.join("|").replace('\r', "");
             let found: Vec<_> =
-                rows(&text, Some(b';')).map(|row| (row.line, cells(&row))).collect();
+                parse_rows(&text, Some(b';')).map(|row| (row.line, cells(&row))).collect();
             assert_eq!(found, want.map(|(line, cells)| (line, cells.join("|"))), "{text:?}");
         }
-        let single = rows("/a,b;c|d\n", None).next().unwrap();
+        let single = parse_rows("/a,b;c|d\n", None).next().unwrap();
         assert_eq!((single.cell(0), single.cell(1)), ("/a,b;c|d", ""));
     }
 }

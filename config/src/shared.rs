@@ -105,8 +105,8 @@ pub enum Level {
 pub struct Location(pub f64, pub f64);
 
 impl Location {
-    /// Whether both values are possible.
-    pub fn is_on_earth(self) -> bool {
+    /// Whether latitude and longitude are within range.
+    pub fn is_valid(self) -> bool {
         (-90.0..=90.0).contains(&self.0) && (-180.0..=180.0).contains(&self.1)
     }
 }
@@ -121,6 +121,6 @@ impl FromStr for Location {
         let degrees =
             |text: &str| text.trim().parse::<f64>().map_err(|error| format!("{rule}: {error}"));
         let location = Self(degrees(latitude)?, degrees(longitude)?);
-        if location.is_on_earth() { Ok(location) } else { Err(rule.to_owned()) }
+        if location.is_valid() { Ok(location) } else { Err(rule.to_owned()) }
     }
 }

@@ -1,9 +1,9 @@
 //! Where a signature is in a path: `/_signed/TOKEN/film/1/a.ts`. Edges and front doors must both keep it out of
 //! their logs and traces, also before they know the site.
 
-/// What precedes the token.
+/// The path prefix before the token.
 pub const MARKER: &str = "/_signed/";
-/// `expires=` in base64, as far as it is fixed. Other paths below the marker remain the site's own.
+/// The fixed prefix of `expires=` in base64. Other paths below the marker belong to the site.
 const TOKEN_START: &str = "ZXhwaXJlcz";
 
 /// The token that `path` starts with, and the path after it.

@@ -1,7 +1,8 @@
 //! `[site.function]`: a JavaScript module that handles the requests of a site.
 //!
-//! Its code is in a register of the control plane (`code/HASH`), or in a file of the edge. Only the file of an
-//! edge can name files: a register may repeat those that are named there.
+//! Its code is in a register of the control plane (`code/HASH`), or in a file on the edge. Only an
+//! edge's own configuration can introduce file paths: a register may only repeat paths that appear
+//! there.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -15,11 +16,11 @@ use crate::site_rule::when::check_when;
 use crate::units::{CodeName, Ratio, Region};
 use crate::violation::{KeyPath, Violation};
 
-/// Limit of versions that some clients get in place of the usual one.
+/// Max number of canary versions.
 const MAX_CANARIES: usize = 8;
-/// Limit of values in `env`.
+/// Max number of values in `env`.
 const MAX_VALUES: usize = 64;
-/// Size limit of `env`, names and values together: it is copied into every instance of the function.
+/// Max size of `env`, names and values together: it is copied into every instance of the function.
 const MAX_ENV_SIZE: usize = 32 << 10;
 
 /// A JavaScript module that handles the site's requests, in the form
@@ -74,11 +75,11 @@ pub struct Function {
 }
 
 impl fmt::Debug for Function {
-    /// Without `secrets`.
+    /// Omits `secrets`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { code, file, canary, .. } = self;
-        let mut shown = f.debug_struct("Function");
-        shown
+        let mut debug = f.debug_struct("Function");
+        debug
             .field("code", code)
             .field("file", file)
             .field("canary", canary)
@@ -130,66 +131,66 @@ pub struct Canary {
 }
 
 impl Function {
-    /// The code of all versions.
-    pub fn codes(&self) -> impl Iterator<Item = &CodeName> {
+    /// The code hashes of all versions.
+    pub fn code_names(&self) -> impl Iterator<Item = &CodeName> {
         self.code.iter().chain(self.canary.iter().map(|canary| &canary.code))
     }
 
-    pub(crate) fn check(&self, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
+    pub(crate) fn check(&self, at: &KeyPath<'_>, errors: &mut Vec<Violation>) {
         if self.code.is_some() == self.file.is_some() {
             let rule = "needs exactly one of code and file";
-            found.push(at.lacks(rule).with(&at.key("code")).with(&at.key("file")));
+            errors.push(at.error(rule).with(&at.key("code")).with(&at.key("file")));
         }
         if self.file.as_ref().is_some_and(|file| file.as_os_str().is_empty()) {
-            found.push(at.key("file").breaks(&self.file, "must not be empty"));
+            errors.push(at.key("file").invalid(&self.file, "must not be empty"));
         }
         let here = at.key("when");
-        check_when(&self.when, &here, found);
-        let of_client =
+        check_when(&self.when, &here, errors);
+        let client_keys =
             [("network", self.when.network.len()), ("country", self.when.country.len())];
-        for (key, _) in of_client.into_iter().filter(|(_, entries)| *entries > 0) {
-            found.push(
-                here.key(key).lacks("is only for rules: a function gets it with the request"),
+        for (key, _) in client_keys.into_iter().filter(|(_, entries)| *entries > 0) {
+            errors.push(
+                here.key(key).error("is only for rules: a function gets it with the request"),
             );
         }
         for condition in self.when.conditions().filter(|condition| condition.needs_response()) {
-            found.push(here.key(condition.name()).lacks("is not known before the function runs"));
+            errors.push(here.key(condition.name()).error("is not known before the function runs"));
         }
-        self.check_env(at, found);
+        self.check_env(at, errors);
         if self.canary.len() > MAX_CANARIES {
             let rule = format!("must have at most {MAX_CANARIES} entries");
-            found.push(at.key("canary").breaks(&self.canary.len(), rule));
+            errors.push(at.key("canary").invalid(&self.canary.len(), rule));
         }
         for (index, canary) in self.canary.iter().enumerate() {
             if canary.regions.is_empty() && canary.share.is_none() {
                 let rule =
                     "needs regions or share: without them it would replace all other versions";
-                found.push(at.key("canary").index(index).lacks(rule));
+                errors.push(at.key("canary").index(index).error(rule));
             }
         }
     }
 
-    fn check_env(&self, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
+    fn check_env(&self, at: &KeyPath<'_>, errors: &mut Vec<Violation>) {
         let (here, secrets) = (at.key("env"), at.key("secrets"));
         let count = self.env.len() + self.secrets.len();
         if count > MAX_VALUES {
             let rule = format!("must have at most {MAX_VALUES} values, with secrets");
-            found.push(here.breaks(&count, rule).with(&secrets));
+            errors.push(here.invalid(&count, rule).with(&secrets));
         }
         let all = self.env.iter().chain(&self.secrets);
         let size: usize = all.map(|(name, value)| name.len() + value.len()).sum();
         if size > MAX_ENV_SIZE {
             let rule =
                 format!("must have at most {MAX_ENV_SIZE} bytes of names and values, with secrets");
-            found.push(here.breaks(&size, rule).with(&secrets));
+            errors.push(here.invalid(&size, rule).with(&secrets));
         }
         for (at, values) in [(&here, &self.env), (&secrets, &self.secrets)] {
             if values.contains_key("") {
-                found.push(at.lacks("must not have a value without a name"));
+                errors.push(at.error("must not have a value without a name"));
             }
         }
         if let Some(name) = self.secrets.keys().find(|name| self.env.contains_key(*name)) {
-            found.push(secrets.key(name).lacks("is also set in env").with(&here));
+            errors.push(secrets.key(name).error("is also set in env").with(&here));
         }
     }
 }

@@ -1,7 +1,7 @@
 //! `[[site.rule]]`: exceptions for some requests or responses of a site.
 //!
 //! All matching rules apply, in the order of the file. For single settings the last one wins; lists
-//! (fields, parts of the key) are combined.
+//! (headers, parts of the cache key) are combined.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -34,10 +34,10 @@ pub mod cookies;
 pub mod cors;
 mod delta;
 pub mod error_pages;
-mod field_test;
+mod value_matcher;
 pub mod forward_auth;
-pub mod guard;
-pub(crate) mod habits;
+pub mod empty_lists;
+pub(crate) mod foreign_syntax;
 pub mod header_template;
 pub mod image_types;
 pub mod networks;
@@ -51,13 +51,13 @@ pub mod signed;
 pub mod template;
 pub(crate) mod when;
 
-pub use crate::site_rule::field_test::FieldTest;
+pub use crate::site_rule::value_matcher::FieldTest;
 pub use crate::site_rule::when::{Form, When, status_range};
 
-/// Max rules of a site: edges keep those that match a request in a bit set of this size.
+/// Max rules per site: edges track the rules that match a request in a bit set of this size.
 pub const MAX_RULES: usize = 512;
 
-/// The name of a rule without one, until [`read_rules`] adds its number.
+/// The placeholder name of an unnamed rule, until [`read_rules`] numbers it.
 const UNNAMED: &str = "unnamed-rule";
 
 /// A rule changes what the site does for some requests or responses. A site may have 512.
@@ -294,15 +294,15 @@ fn default_name() -> SiteName {
     UNNAMED.parse().expect("it is a label")
 }
 
-/// Reads the rules of a site, and completes them.
-pub(crate) fn read_rules<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<SiteRule>, D::Error> {
-    let mut rules = Vec::<SiteRule>::deserialize(from)?;
+/// Deserializes the rules of a site, and fills in their derived values.
+pub(crate) fn read_rules<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<SiteRule>, D::Error> {
+    let mut rules = Vec::<SiteRule>::deserialize(deserializer)?;
     for (number, rule) in (1..).zip(&mut rules) {
         if rule.name.as_str() == UNNAMED {
             rule.name = format!("rule-{number}").parse().expect("it is a label");
         }
         mark_exceptions(rule);
-        // Older edges refuse this key. Without it they would send the variables literally.
+        // Older edges reject this key. Without it they would send the variables literally.
         let mut lines = rule.request_set.iter().chain(&rule.response_set);
         if rule.variables.is_none() && lines.any(|line| header_template::has_variable(line)) {
             rule.variables = Some(true);
@@ -340,12 +340,12 @@ impl SiteRule {
     /// Whether its `rewrite` applies only on the way to its `origin`.
     pub fn is_route(&self) -> bool {
         self.origin.is_some()
-            && self.rewrite.as_ref().is_some_and(|to| rewrite::leads_away(to, &self.when))
+            && self.rewrite.as_ref().is_some_and(|to| rewrite::leaves_rule(to, &self.when))
     }
 }
 
-/// Uses the old names: edges hash this text and keep the hash on disk with each cached response, to
-/// tell whether the rules have changed since.
+/// Uses the old names: edges hash this text and store the hash on disk with each cached response,
+/// to detect whether the rules have changed since.
 impl fmt::Debug for SiteRule {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self {
@@ -388,7 +388,7 @@ impl fmt::Debug for SiteRule {
             respond,
             redirects_file: _, // read into `redirects` before an edge gets the rule
             redirects,
-            forward_auth: _, // it decides before the cache, and has no effect on stored responses
+            forward_auth: _, // runs before the cache, and does not affect cached responses
         } = self;
         let mut fields = f.debug_struct("SiteRule");
         macro_rules! add {
@@ -428,7 +428,7 @@ pub enum SetCookie {
 }
 
 /// Splits `Name: value`.
-pub fn field_line(line: &str) -> (&str, &str) {
+pub fn split_header(line: &str) -> (&str, &str) {
     match line.split_once(':') {
         Some((name, value)) => (name, value.trim()),
         None => ("", ""),

@@ -1,11 +1,12 @@
-//! The secrets of sites: where they are in a site's document, and how they stay hidden.
+//! The secrets of sites: where they are in a site's document, and how they are redacted.
 //!
-//! [`SECRETS`] names all places. With a seal file, the control plane stores their texts sealed; edges open them before
-//! they read the site. No error message shows them, sealed or not.
+//! [`SECRETS`] lists all their locations. With an encryption key file, the control plane stores
+//! them encrypted; edges decrypt them before they read the site. No error message shows them,
+//! encrypted or not.
 //!
-//! A sealed text replaces the whole text, except in the line of a field, where the name stays: `Authorization: abc`
-//! becomes `Authorization sealed:1:...`. Without the colon, an edge that cannot open it refuses the site instead of
-//! sending it to an origin.
+//! The ciphertext replaces the whole value, except in a header line, which keeps its name:
+//! `Authorization: abc` becomes `Authorization sealed:1:...`. Without the colon, an edge that
+//! cannot decrypt the line rejects the site instead of sending the ciphertext to an origin.
 //!
 //! Absent on purpose: keys and ciphers.
 
@@ -19,56 +20,58 @@ use serde_json::Value;
 use crate::key::Key;
 use crate::old_names::is_new_site_name;
 
-/// A place in a site that holds secrets.
+/// The location of secrets within a site.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Place {
-    /// The names of its keys from the site on, without the indexes of arrays. `*`: any name. Renamed keys have
-    /// their old names, which are part of what encrypted texts are authenticated with.
+pub struct SecretPath {
+    /// The dotted key path within the site, without array indexes. `*`: any name. Renamed keys have
+    /// their old names, because the path is part of the authenticated data of the ciphertext.
     pub path: &'static str,
-    /// Its texts are fields, `Name: value`, of which only the value is secret.
-    pub is_field: bool,
+    /// The values are header lines, `Name: value`, of which only the value is secret.
+    pub is_header: bool,
 }
 
-/// All places. A key that gets a secret needs a line here.
-pub const SECRETS: [Place; 7] = [
-    field("rule.request_set"), // such as the `Authorization` of an origin
-    text("rule.passwords.users.*"),
-    text("rule.passwords.htpasswd"),
-    text("rule.signed.keys"),
-    text("function.secrets.*"),
-    text("s3.key"),
-    text("upstream.s3.key"),
+/// All locations of secrets. A new key that can contain a secret must be added here.
+pub const SECRETS: [SecretPath; 7] = [
+    header_secret("rule.request_set"), // such as the `Authorization` of an origin
+    value_secret("rule.passwords.users.*"),
+    value_secret("rule.passwords.htpasswd"),
+    value_secret("rule.signed.keys"),
+    value_secret("function.secrets.*"),
+    value_secret("s3.key"),
+    value_secret("upstream.s3.key"),
 ];
 
-const fn text(path: &'static str) -> Place {
-    Place { path, is_field: false }
+const fn value_secret(path: &'static str) -> SecretPath {
+    SecretPath { path, is_header: false }
 }
 
-const fn field(path: &'static str) -> Place {
-    Place { path, is_field: true }
+const fn header_secret(path: &'static str) -> SecretPath {
+    SecretPath { path, is_header: true }
 }
 
-/// How a sealed text begins, with the number of its format.
-pub const SEALED: &str = "sealed:1:";
+/// The prefix of an encrypted value, including the format version.
+pub const ENCRYPTED_PREFIX: &str = "sealed:1:";
 
-/// Whether `text` is sealed.
-pub fn is_sealed(text: &str) -> bool {
-    text.starts_with(SEALED)
+/// Whether `text` is encrypted.
+pub fn is_encrypted(text: &str) -> bool {
+    text.starts_with(ENCRYPTED_PREFIX)
 }
 
-/// Passes each secret of `site` to `change`, with the name of its place, and replaces it by what that returns.
+/// Passes each secret of `site` to `change`, with the name of its location, and replaces it with
+/// the result.
 ///
-/// The name of a place has the names of keys and fields, but no indexes: a site can be changed around a sealed text.
+/// That name consists of key and header names without indexes, so a site can be edited without
+/// invalidating its encrypted values.
 ///
 /// # Errors
-/// The first error of `change`. The site is then changed in part.
+/// The first error of `change`. The site is then partly changed.
 pub fn replace_secrets<E>(
     site: &mut Value,
     change: &mut impl FnMut(&str, &str) -> Result<Option<String>, E>,
 ) -> Result<(), E> {
-    SECRETS.iter().try_for_each(|place| {
-        let steps: Vec<&str> = place.path.split('.').collect();
-        replace_within(site, &steps, &mut Vec::new(), place.is_field, change)
+    SECRETS.iter().try_for_each(|location| {
+        let steps: Vec<&str> = location.path.split('.').collect();
+        replace_within(site, &steps, &mut Vec::new(), location.is_header, change)
     })
 }
 
@@ -76,76 +79,77 @@ fn replace_within<E>(
     value: &mut Value,
     steps: &[&str],
     at: &mut Vec<String>,
-    is_field: bool,
+    is_header: bool,
     change: &mut impl FnMut(&str, &str) -> Result<Option<String>, E>,
 ) -> Result<(), E> {
     match (value, steps) {
         (Value::Array(elements), _) => elements
             .iter_mut()
-            .try_for_each(|element| replace_within(element, steps, at, is_field, change)),
+            .try_for_each(|element| replace_within(element, steps, at, is_header, change)),
         (Value::Object(fields), [step, rest @ ..]) => {
-            for (name, field) in fields.iter_mut().filter(|(name, _)| fits(step, name)) {
+            for (name, field) in fields.iter_mut().filter(|(name, _)| matches_step(step, name)) {
                 at.push(if *step == "*" { name.clone() } else { (*step).to_owned() });
-                let replaced = replace_within(field, rest, at, is_field, change);
+                let replaced = replace_within(field, rest, at, is_header, change);
                 at.pop();
                 replaced?;
             }
             Ok(())
         }
         (Value::String(text), []) => {
-            let place = at.join(".");
-            let new = if is_field {
-                let Some((name, secret)) = field_parts(text) else { return Ok(()) };
-                let new = change(&format!("{place}.{}", name.to_ascii_lowercase()), secret)?;
-                let mark = |new: &String| if is_sealed(new) { ' ' } else { ':' };
-                new.map(|new| format!("{name}{}{new}", mark(&new)))
+            let location = at.join(".");
+            let new = if is_header {
+                let Some((name, secret)) = split_header(text) else { return Ok(()) };
+                let new = change(&format!("{location}.{}", name.to_ascii_lowercase()), secret)?;
+                let separator = |new: &String| if is_encrypted(new) { ' ' } else { ':' };
+                new.map(|new| format!("{name}{}{new}", separator(&new)))
             } else {
-                change(&place, text)?
+                change(&location, text)?
             };
             if let Some(new) = new {
                 *text = new;
             }
             Ok(())
         }
-        _ => Ok(()), // no site: its check tells why
+        _ => Ok(()), // not a valid site: validation reports why
     }
 }
 
-/// The name of a field, and everything behind it, so that opening gives the line as it was.
-fn field_parts(line: &str) -> Option<(&str, &str)> {
+/// Splits a header line after its name without trimming, so that decryption restores the exact
+/// line.
+fn split_header(line: &str) -> Option<(&str, &str)> {
     match line.split_once(' ') {
-        Some((name, text)) if is_sealed(text) => Some((name.trim_end_matches(':'), text)),
+        Some((name, text)) if is_encrypted(text) => Some((name.trim_end_matches(':'), text)),
         _ => line.split_once(':'),
     }
 }
 
-fn fits(step: &str, name: &str) -> bool {
+fn matches_step(step: &str, name: &str) -> bool {
     step == "*" || step == name || is_new_site_name(name, step)
 }
 
-/// Whether any secret of `site` is sealed.
-pub fn has_sealed(site: &Value) -> bool {
+/// Whether any secret of `site` is encrypted.
+pub fn has_encrypted(site: &Value) -> bool {
     // An error ends the search.
-    let mut found = |_: &str, text: &str| if is_sealed(text) { Err(()) } else { Ok(None) };
-    replace_secrets(&mut site.clone(), &mut found).is_err()
+    let mut probe = |_: &str, text: &str| if is_encrypted(text) { Err(()) } else { Ok(None) };
+    replace_secrets(&mut site.clone(), &mut probe).is_err()
 }
 
-/// `site` for people: without secrets that are not sealed.
-pub fn hidden(site: &Value) -> Value {
+/// `site` for display, with its unencrypted secrets redacted.
+pub fn redact_site(site: &Value) -> Value {
     let mut site = site.clone();
     let Ok(()) = replace_secrets(&mut site, &mut |_, text| {
-        Ok::<_, Infallible>((!is_sealed(text)).then(|| "…".to_owned()))
+        Ok::<_, Infallible>((!is_encrypted(text)).then(|| "…".to_owned()))
     });
     site
 }
 
-/// The value at `key`, written as `text`, as far as it may be shown.
-pub(crate) fn shown(key: &Key, text: &str) -> Option<String> {
-    let Some(secret) = touched(key) else { return Some(text.to_owned()) };
+/// `text`, the value at `key`, with secrets redacted. `None` if none of it may be shown.
+pub(crate) fn redact_value(key: &Key, text: &str) -> Option<String> {
+    let Some(secret) = find_secret(key) else { return Some(text.to_owned()) };
     if !secret.is_inside && !text.starts_with(['[', '{']) {
-        return Some(text.to_owned()); // a number or a word has no room for a secret
+        return Some(text.to_owned()); // a scalar cannot contain a nested secret
     }
-    if !secret.is_field_line {
+    if !secret.is_header_line {
         return None;
     }
     let (name, _) = text.split_once(':')?;
@@ -153,16 +157,17 @@ pub(crate) fn shown(key: &Key, text: &str) -> Option<String> {
     Some(format!("{name}: …{}", quote.map(String::from).unwrap_or_default()))
 }
 
-/// A key whose value is, has or is part of a secret.
-pub(crate) struct Touched {
-    /// It is a secret, or part of one.
+/// How a key overlaps a secret: its value is one, contains one or is part of one.
+pub(crate) struct SecretOverlap {
+    /// The value is a secret, or part of one.
     is_inside: bool,
-    /// It is one line, `Name: value`.
-    is_field_line: bool,
+    /// The value is a single header line, `Name: value`.
+    is_header_line: bool,
 }
 
-/// `None`: nothing there is secret. Keys begin at a site, or in the file of an edge.
-pub(crate) fn touched(key: &Key) -> Option<Touched> {
+/// `None`: the value at `key` has no secret. `key` starts at a site, or at the root of an edge's
+/// file.
+pub(crate) fn find_secret(key: &Key) -> Option<SecretOverlap> {
     if key.steps().is_empty() {
         return None; // the whole document is never shown
     }
@@ -170,12 +175,12 @@ pub(crate) fn touched(key: &Key) -> Option<Touched> {
     let names = names.strip_prefix(&["site"]).unwrap_or(&names);
     // The bucket of an edge's `[[origin]]` has the same table as a site.
     let names = names.strip_prefix(&["origin"]).filter(|rest| !rest.is_empty()).unwrap_or(names);
-    let touches =
-        |place: &&Place| place.path.split('.').zip(names).all(|(step, name)| fits(step, name));
-    let place = SECRETS.iter().find(touches)?;
-    let is_inside = names.len() >= place.path.split('.').count();
-    let is_field_line = place.is_field && is_inside && key.is_element();
-    Some(Touched { is_inside, is_field_line })
+    let overlaps =
+        |location: &&SecretPath| location.path.split('.').zip(names).all(|(step, name)| matches_step(step, name));
+    let location = SECRETS.iter().find(overlaps)?;
+    let is_inside = names.len() >= location.path.split('.').count();
+    let is_header_line = location.is_header && is_inside && key.is_element();
+    Some(SecretOverlap { is_inside, is_header_line })
 }
 
 /// A secret text. It is written as it is, but never shown by `Debug`.
@@ -235,7 +240,7 @@ mod tests {
 
     use serde_json::{Value, json};
 
-    use super::{SEALED, has_sealed, hidden, is_sealed, replace_secrets, shown};
+    use super::{ENCRYPTED_PREFIX, has_encrypted, redact_site, is_encrypted, replace_secrets, redact_value};
     use crate::key::Key;
 
     fn site() -> Value {
@@ -251,7 +256,7 @@ mod tests {
         let (mut changed, mut places) = (site(), Vec::new());
         let seal = &mut |place: &str, text: &str| {
             places.push(format!("{place}={text}"));
-            Ok::<_, Infallible>(Some(format!("{SEALED}{text}")))
+            Ok::<_, Infallible>(Some(format!("{ENCRYPTED_PREFIX}{text}")))
         };
         replace_secrets(&mut changed, seal).unwrap();
         let want = [
@@ -264,14 +269,14 @@ mod tests {
         ];
         assert_eq!(places, want);
         assert_eq!(changed["rule"][0]["request_set"][0], "Authorization sealed:1: Basic abc");
-        assert!(has_sealed(&changed) && !has_sealed(&site()));
-        assert_eq!(hidden(&changed), changed);
+        assert!(has_encrypted(&changed) && !has_encrypted(&site()));
+        assert_eq!(redact_site(&changed), changed);
         assert_eq!(
-            hidden(&site())["rule"][0]["request_set"],
+            redact_site(&site())["rule"][0]["request_set"],
             json!(["Authorization:…", "X-Key:…"])
         );
         let open = &mut |_: &str, text: &str| {
-            Ok::<_, Infallible>(text.strip_prefix(SEALED).map(str::to_owned))
+            Ok::<_, Infallible>(text.strip_prefix(ENCRYPTED_PREFIX).map(str::to_owned))
         };
         replace_secrets(&mut changed, open).unwrap();
         assert_eq!(changed, site());
@@ -281,9 +286,9 @@ mod tests {
     fn a_sealed_field_may_have_its_colon() {
         for line in ["A sealed:1:x", "A: sealed:1:x", "A:sealed:1:x"] {
             let mut site = json!({"rule": {"request_set": [line]}});
-            assert!(has_sealed(&site), "{line}");
+            assert!(has_encrypted(&site), "{line}");
             let open = &mut |_: &str, text: &str| {
-                assert!(is_sealed(text));
+                assert!(is_encrypted(text));
                 Ok::<_, Infallible>(Some(" y".to_owned()))
             };
             replace_secrets(&mut site, open).unwrap();
@@ -312,7 +317,7 @@ mod tests {
             (Key::default().name("site").index(0), "{ rule = [{ request_set = ['A: b'] }] }", None),
         ];
         for (key, text, want) in rows {
-            assert_eq!(shown(&key, text).as_deref(), want, "{key}");
+            assert_eq!(redact_value(&key, text).as_deref(), want, "{key}");
         }
     }
 }

@@ -18,19 +18,19 @@ pub struct Sources {
 struct SourceFile {
     name: String,
     /// Its directory, relative to that of the main file unless it is absolute.
-    folder: PathBuf,
+    dir: PathBuf,
 }
 
 impl Sources {
     /// Adds a file, and returns its index.
-    pub(crate) fn add_file(&mut self, name: &str, folder: &Path) -> usize {
-        self.files.push(SourceFile { name: name.to_owned(), folder: folder.to_owned() });
+    pub(crate) fn add_file(&mut self, name: &str, dir: &Path) -> usize {
+        self.files.push(SourceFile { name: name.to_owned(), dir: dir.to_owned() });
         self.files.len() - 1
     }
 
-    /// Records that the entry `merged` is written at `written` in `file`.
-    pub(crate) fn add_entry(&mut self, merged: Key, file: usize, written: Key) {
-        self.entries.insert(merged, (file, written));
+    /// Records that the entry `merged` has the key `local_key` in `file`.
+    pub(crate) fn add_entry(&mut self, merged: Key, file: usize, local_key: Key) {
+        self.entries.insert(merged, (file, local_key));
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -40,8 +40,8 @@ impl Sources {
     /// The index of the file that has `key`, and the key there. `None`: it is in the main file.
     pub(crate) fn find(&self, key: &Key) -> Option<(usize, Key)> {
         let (entry, rest) = key.steps().split_at_checked(2)?;
-        let (file, written) = self.entries.get(&Key::default().join(entry))?;
-        Some((*file, written.join(rest)))
+        let (file, local_key) = self.entries.get(&Key::default().join(entry))?;
+        Some((*file, local_key.join(rest)))
     }
 
     /// The name of the included file that has `key`.
@@ -53,7 +53,7 @@ impl Sources {
     pub(crate) fn list_elements(&self) -> impl Iterator<Item = (&str, usize, &Path)> {
         self.entries.iter().filter_map(|(key, (file, _))| match key.steps() {
             [Step::Name(array), Step::Index(index)] => {
-                Some((array.as_str(), *index, self.files.get(*file)?.folder.as_path()))
+                Some((array.as_str(), *index, self.files.get(*file)?.dir.as_path()))
             }
             _ => None,
         })

@@ -1,7 +1,7 @@
-//! Text files as people save them: from editors, spreadsheets and shells of any system.
+//! Decodes user-supplied text files from editors, spreadsheets and shells of any system.
 //!
-//! Every reader of a file that a person wrote or exported begins here; line ends, quotes and columns
-//! are up to its format.
+//! All code that reads a hand-written or exported file starts here; line ends, quotes and columns
+//! are left to the parser of its format.
 //!
 //! | file | is read as |
 //! | --- | --- |
@@ -9,11 +9,12 @@
 //! | UTF-16 without a mark that begins with an ASCII character | UTF-16 |
 //! | XML that declares an encoding | that encoding |
 //! | gzipped, also in several parts | its content, by the same rules |
-//! | with carriage returns alone between its lines | with line feeds ([`text`] only) |
+//! | with only carriage returns between its lines | with line feeds ([`read_all_text()`] only) |
 //! | anything else | UTF-8 |
 //!
 //! # Invariants
-//! - Encodings are never guessed from the letters: text in an undeclared one is refused with its line.
+//! - Encodings are never guessed from the content: text in an undeclared encoding is rejected with
+//!   its line number.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, ErrorKind, Read};
@@ -26,16 +27,16 @@ use flate2::bufread::MultiGzDecoder;
 /// The content of a file, in UTF-8.
 pub type Input<'a> = Box<dyn BufRead + Send + 'a>;
 
-/// Bytes that are read at once.
-const BUFFER: usize = 1 << 16;
+/// The size of the read buffer.
+const BUFFER_SIZE: usize = 1 << 16;
 
-/// Length limit of an XML declaration.
-const DECLARATION: usize = 256;
+/// Max length of an XML declaration.
+const MAX_DECLARATION: usize = 256;
 
-/// Length limit of values in errors, in characters.
-const SHOWN: usize = 60;
+/// Max length of an excerpt in an error, in characters.
+const MAX_EXCERPT: usize = 60;
 
-/// Why a file is no text.
+/// Why a file cannot be read as text.
 #[derive(Debug, thiserror::Error)]
 pub enum TextError {
     /// It cannot be opened or read.
@@ -44,37 +45,37 @@ pub enum TextError {
     /// It is too long.
     #[error("must be at most {limit} bytes long")]
     TooLong {
-        /// The limit.
+        /// The limit, in bytes.
         limit: u64,
     },
-    /// It is a ZIP archive, as the files of spreadsheet programs are.
+    /// It is a ZIP archive, such as a spreadsheet file.
     #[error("is a spreadsheet or an archive: export it as text or CSV, in UTF-8")]
     Archive,
-    /// It has another encoding and does not say which.
+    /// It is not UTF-8 and declares no other encoding.
     #[error("line {line}: {value:?} is not UTF-8: save the file as UTF-8")]
     Encoding {
-        /// The first such line, counted from 1.
+        /// The first invalid line, counted from 1.
         line: usize,
-        /// Its beginning.
+        /// The start of that line.
         value: String,
     },
 }
 
-/// The text in `file`, up to `limit` bytes. Blocks.
+/// Reads the text in `file`, up to `limit` bytes. Blocks.
 ///
 /// # Errors
-/// What is wrong with the file, without its name.
-pub fn text_in(file: &Path, limit: u64) -> Result<String, TextError> {
-    text(File::open(file).map_err(TextError::Read)?, limit)
+/// If it is unreadable, too long or not text. The message does not include the file name.
+pub fn read_text_file(file: &Path, limit: u64) -> Result<String, TextError> {
+    read_all_text(File::open(file).map_err(TextError::Read)?, limit)
 }
 
-/// The whole text that `from` holds, up to `limit` bytes. Blocks.
+/// Reads all text from `reader`, up to `limit` bytes. Blocks.
 ///
 /// # Errors
-/// What is wrong with it.
-pub fn text<'a>(from: impl Read + Send + 'a, limit: u64) -> Result<String, TextError> {
+/// If it is unreadable, too long or not text.
+pub fn read_all_text<'a>(reader: impl Read + Send + 'a, limit: u64) -> Result<String, TextError> {
     let mut bytes = Vec::new();
-    utf8(from)
+    decode_utf8(reader)
         .and_then(|input| input.take(limit.saturating_add(1)).read_to_end(&mut bytes))
         .map_err(TextError::Read)?;
     if u64::try_from(bytes.len()).is_ok_and(|length| length > limit) {
@@ -84,45 +85,45 @@ pub fn text<'a>(from: impl Read + Send + 'a, limit: u64) -> Result<String, TextE
         return Err(TextError::Archive);
     }
     let text = String::from_utf8(bytes).map_err(|error| {
-        let (bytes, at) = (error.as_bytes(), error.utf8_error().valid_up_to());
-        let (before, after) = bytes.split_at_checked(at).unwrap_or((bytes, &[]));
+        let (bytes, offset) = (error.as_bytes(), error.utf8_error().valid_up_to());
+        let (before, after) = bytes.split_at_checked(offset).unwrap_or((bytes, &[]));
         let start = before.iter().rposition(|byte| *byte == b'\n').map_or(0, |end| end + 1);
         let begin = before.get(start..).unwrap_or_default();
         let end = after.split(|byte| *byte == b'\n').next().unwrap_or_default();
         let value = String::from_utf8_lossy(&[begin, end].concat()).trim().to_owned();
         let line = before.iter().filter(|byte| **byte == b'\n').count() + 1;
-        TextError::Encoding { line, value: value.chars().take(SHOWN).collect() }
+        TextError::Encoding { line, value: value.chars().take(MAX_EXCERPT).collect() }
     })?;
     Ok(if text.contains('\n') { text } else { text.replace('\r', "\n") })
 }
 
-/// A remark for a syntax error in `line` of `text`, counted from 1: which letter a word processor or
-/// a web page put there, if one did. Otherwise empty.
-pub fn look_alike(text: &str, line: usize) -> String {
+/// A hint for a syntax error in `line` of `text`, counted from 1, if the line has a typographic
+/// quote or space from a word processor or web page. Otherwise empty.
+pub fn typography_hint(text: &str, line: usize) -> String {
     let line = text.lines().nth(line.saturating_sub(1)).unwrap_or_default();
-    let alike = line.chars().find(|letter| match letter {
+    let suspect = line.chars().find(|c| match c {
         '\u{a0}' | '\u{2000}'..='\u{200b}' | '\u{202f}' | '\u{3000}' => true, // spaces
         '\u{2018}'..='\u{201f}' | '\u{ff02}' => true,                         // quotes
         _ => false,
     });
-    alike.map_or_else(String::new, |letter| {
-        let kind = if letter.is_whitespace() || letter == '\u{200b}' { "space" } else { "quote" };
-        format!("; {letter:?} is not the {kind} of a keyboard: type it again")
+    suspect.map_or_else(String::new, |c| {
+        let kind = if c.is_whitespace() || c == '\u{200b}' { "space" } else { "quote" };
+        format!("; {c:?} is not the {kind} of a keyboard: type it again")
     })
 }
 
-/// Reads `from` as UTF-8, whatever its length. Bytes that are no UTF-8 in a file without a declared
-/// encoding stay as they are: the caller knows the line.
+/// Decodes `reader` to UTF-8 as a stream of any length. Without a declared encoding, invalid UTF-8
+/// is passed through: the caller can report the line.
 ///
 /// # Errors
 /// If its start cannot be read, or declares an unknown encoding.
-pub fn utf8<'a>(from: impl Read + Send + 'a) -> io::Result<Input<'a>> {
-    let mut input = unpacked(from)?;
+pub fn decode_utf8<'a>(reader: impl Read + Send + 'a) -> io::Result<Input<'a>> {
+    let mut input = decompress(reader)?;
     let start = input.fill_buf()?;
-    let encoding = encoding_of(start)?;
+    let encoding = detect_encoding(start)?;
     if encoding != UTF_8 {
-        let plain = DecodeReaderBytesBuilder::new().encoding(Some(encoding)).build(input);
-        return Ok(Box::new(BufReader::with_capacity(BUFFER, plain)));
+        let decoder = DecodeReaderBytesBuilder::new().encoding(Some(encoding)).build(input);
+        return Ok(Box::new(BufReader::with_capacity(BUFFER_SIZE, decoder)));
     }
     if start.starts_with(b"\xef\xbb\xbf") {
         input.consume(3);
@@ -130,20 +131,20 @@ pub fn utf8<'a>(from: impl Read + Send + 'a) -> io::Result<Input<'a>> {
     Ok(input)
 }
 
-/// Reads `from`, gzipped or not, without a change of its bytes: for files that are no text.
+/// Decompresses `reader` if it is gzipped, without decoding it: for binary files.
 ///
 /// # Errors
 /// If its start cannot be read.
-pub fn unpacked<'a>(from: impl Read + Send + 'a) -> io::Result<Input<'a>> {
-    let mut input = BufReader::with_capacity(BUFFER, from);
+pub fn decompress<'a>(reader: impl Read + Send + 'a) -> io::Result<Input<'a>> {
+    let mut input = BufReader::with_capacity(BUFFER_SIZE, reader);
     if !input.fill_buf()?.starts_with(&[0x1f, 0x8b]) {
         return Ok(Box::new(input));
     }
-    Ok(Box::new(BufReader::with_capacity(BUFFER, MultiGzDecoder::new(input))))
+    Ok(Box::new(BufReader::with_capacity(BUFFER_SIZE, MultiGzDecoder::new(input))))
 }
 
 /// The encoding of a file that begins with `start`.
-fn encoding_of(start: &[u8]) -> io::Result<&'static Encoding> {
+fn detect_encoding(start: &[u8]) -> io::Result<&'static Encoding> {
     if let Some((encoding, _)) = Encoding::for_bom(start) {
         return Ok(encoding);
     }
@@ -153,18 +154,18 @@ fn encoding_of(start: &[u8]) -> io::Result<&'static Encoding> {
         [_, 0, ..] => return Ok(UTF_16LE),
         _ => {}
     }
-    let Some(label) = declared(start) else { return Ok(UTF_8) };
+    let Some(label) = xml_encoding(start) else { return Ok(UTF_8) };
     let encoding = Encoding::for_label(label.as_bytes()).ok_or_else(|| {
         let rule = format!("line 1: the encoding {label:?} is unknown: save the file as UTF-8");
         io::Error::new(ErrorKind::InvalidData, rule)
     })?;
-    // A declaration that reads as ASCII is not UTF-16, whatever programs write into it.
+    // A declaration that is readable as ASCII is not UTF-16, whatever it claims.
     Ok(encoding.output_encoding())
 }
 
 /// The encoding that an XML declaration names.
-fn declared(start: &[u8]) -> Option<&str> {
-    let start = start.get(..DECLARATION).unwrap_or(start).strip_prefix(b"<?xml")?;
+fn xml_encoding(start: &[u8]) -> Option<&str> {
+    let start = start.get(..MAX_DECLARATION).unwrap_or(start).strip_prefix(b"<?xml")?;
     let length = start.iter().position(|byte| *byte == b'>')?;
     let declaration = str::from_utf8(start.get(..length)?).ok()?;
     let (_, value) = declaration.split_once("encoding")?;
@@ -180,7 +181,7 @@ mod tests {
     use flate2::Compression;
     use flate2::write::GzEncoder;
 
-    use super::{look_alike, text, utf8};
+    use super::{typography_hint, read_all_text, decode_utf8};
 
     fn gzipped(bytes: &[u8]) -> Vec<u8> {
         let mut packed = GzEncoder::new(Vec::new(), Compression::fast());
@@ -205,14 +206,14 @@ mod tests {
             wide(plain, u16::to_be_bytes),
         ];
         for file in files {
-            assert_eq!(text(file.as_slice(), 99).unwrap(), plain, "{file:x?}");
+            assert_eq!(read_all_text(file.as_slice(), 99).unwrap(), plain, "{file:x?}");
             let twice = [gzipped(&file), gzipped(b"")].concat();
-            assert_eq!(text(twice.as_slice(), 99).unwrap(), plain, "{file:x?} gzipped");
+            assert_eq!(read_all_text(twice.as_slice(), 99).unwrap(), plain, "{file:x?} gzipped");
         }
         for short in ["", "a", "/a"] {
-            assert_eq!(text(short.as_bytes(), 99).unwrap(), short);
+            assert_eq!(read_all_text(short.as_bytes(), 99).unwrap(), short);
         }
-        assert_eq!(text(&b"a\rb\r"[..], 99).unwrap(), "a\nb\n");
+        assert_eq!(read_all_text(&b"a\rb\r"[..], 99).unwrap(), "a\nb\n");
     }
 
     #[test]
@@ -228,10 +229,10 @@ mod tests {
         ];
         for (attribute, letter, want) in rows {
             let head = format!("<?xml version=\"1.0\" {attribute}?><a>");
-            let found = text([head.as_bytes(), letter].concat().as_slice(), 99).unwrap();
+            let found = read_all_text([head.as_bytes(), letter].concat().as_slice(), 99).unwrap();
             assert_eq!(found, format!("{head}{want}"));
         }
-        let error = text(&b"<?xml version='1.0' encoding='klingon'?>"[..], 99).unwrap_err();
+        let error = read_all_text(&b"<?xml version='1.0' encoding='klingon'?>"[..], 99).unwrap_err();
         assert!(error.to_string().contains("\"klingon\" is unknown"), "{error}");
     }
 
@@ -250,10 +251,10 @@ mod tests {
             (&[b'a'; 33], "must be at most 32 bytes long"),
         ];
         for (bytes, want) in rows {
-            assert_eq!(text(bytes, 32).unwrap_err().to_string(), want);
+            assert_eq!(read_all_text(bytes, 32).unwrap_err().to_string(), want);
         }
-        assert_eq!(text(&[b'a'; 32][..], 32).unwrap().len(), 32);
-        assert!(text(gzipped(&[b'a'; 33]).as_slice(), 32).is_err());
+        assert_eq!(read_all_text(&[b'a'; 32][..], 32).unwrap().len(), 32);
+        assert!(read_all_text(gzipped(&[b'a'; 33]).as_slice(), 32).is_err());
     }
 
     #[test]
@@ -266,14 +267,14 @@ mod tests {
             "",
         ];
         for (line, want) in (1..).zip(want) {
-            assert_eq!(look_alike(text, line), want);
+            assert_eq!(typography_hint(text, line), want);
         }
     }
 
     #[test]
     fn streams_keep_what_is_not_text() {
         let mut found = Vec::new();
-        utf8(&b"\xef\xbb\xbfa\xff\n"[..]).unwrap().read_to_end(&mut found).unwrap();
+        decode_utf8(&b"\xef\xbb\xbfa\xff\n"[..]).unwrap().read_to_end(&mut found).unwrap();
         assert_eq!(found, b"a\xff\n");
     }
 }

@@ -1,6 +1,7 @@
-//! HTTPS for clients: `[tls]` and `[[certificate]]` of edges and front doors, and what a site demands.
+//! HTTPS for clients: `[tls]` and `[[certificate]]` of edges and front doors, and the TLS settings
+//! of a site.
 //!
-//! Checks paths, not files: whether a certificate can be used, the node finds out that shows it.
+//! Checks paths, not files: the node that serves a certificate checks whether it is usable.
 
 use std::net::SocketAddr;
 use std::num::{NonZeroU16, NonZeroU32};
@@ -8,9 +9,9 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use crate::limits::{apart, path, time_limit, within};
+use crate::checks::{check_port_conflict, check_path, check_timeout, check_range};
 use crate::role::resolve;
-use crate::units::{HumanDuration, listen_address};
+use crate::units::{HumanDuration, deserialize_listen};
 use crate::violation::{KeyPath, Violation};
 
 /// HTTPS for clients, on a listener of its own: TLS 1.2 and 1.3, with HTTP/1.1 and HTTP/2. It needs
@@ -21,7 +22,7 @@ use crate::violation::{KeyPath, Violation};
 pub struct Tls {
     /// The listener for HTTPS. Port 0 selects a free port.
     /// Example: `"127.0.0.1:8443"`
-    #[serde(deserialize_with = "listen_address")]
+    #[serde(deserialize_with = "deserialize_listen")]
     pub listen: SocketAddr,
     /// The port that clients connect to, if it differs from that of `listen`, as with containers.
     /// Redirects use it.
@@ -53,11 +54,11 @@ pub struct Tls {
 }
 
 fn default_handshake_timeout() -> HumanDuration {
-    HumanDuration::secs(10) // the same as for the head of a request
+    HumanDuration::secs(10) // same as for request headers
 }
 
 fn default_max_handshakes() -> NonZeroU32 {
-    NonZeroU32::new(256).unwrap_or(NonZeroU32::MIN) // 0.1 s of a core: requests do not wait longer
+    NonZeroU32::new(256).unwrap_or(NonZeroU32::MIN) // 0.1 s of CPU: the max delay for requests
 }
 
 /// A version of TLS.
@@ -114,61 +115,62 @@ pub enum CertificateSource {
     Local,
 }
 
-/// Checks both tables of a node. `taken`: its other listeners, by key. `has_encryption_key`: the control plane sends it
-/// certificates, too, since it has `encryption_key_file`, the key with this name.
+/// Checks both tables of a node. `listeners`: its other listeners, by key. `has_encryption_key`: it
+/// also receives certificates from the control plane. `encryption_key_file`: the name of the key
+/// that enables that, for messages.
 pub(crate) fn check(
     at: &KeyPath<'_>,
     tls: Option<&Tls>,
     certificates: &[CertificateFiles],
-    taken: &[(&str, SocketAddr)],
+    listeners: &[(&str, SocketAddr)],
     encryption_key_file: &str,
     has_encryption_key: bool,
-    found: &mut Vec<Violation>,
+    errors: &mut Vec<Violation>,
 ) {
     for (index, certificate) in certificates.iter().enumerate() {
         let here = at.key("certificate").index(index);
-        path(&here.key("chain"), &certificate.chain, found);
-        path(&here.key("key"), &certificate.key, found);
+        check_path(&here.key("chain"), &certificate.chain, errors);
+        check_path(&here.key("key"), &certificate.key, errors);
         if tls.is_none() {
             let rule = "needs a [tls] with listen, the address for HTTPS";
-            found.push(here.lacks(rule).with(&at.key("tls")));
+            errors.push(here.error(rule).with(&at.key("tls")));
         }
     }
     let Some(tls) = tls else { return };
     let here = at.key("tls");
-    if let Some(folder) = &tls.local_authority {
-        path(&here.key("local_authority"), folder, found);
+    if let Some(dir) = &tls.local_authority {
+        check_path(&here.key("local_authority"), dir, errors);
     } else if certificates.is_empty() && !has_encryption_key {
         let rule = format!(
             "needs a [[certificate]] with chain and key, or {encryption_key_file} for certificates \
              that the control plane orders"
         );
-        found.push(here.lacks(rule).with(&at.key("certificate")));
+        errors.push(here.error(rule).with(&at.key("certificate")));
     }
-    for (key, address) in taken {
-        apart(&here.key("listen"), tls.listen, &at.key(key), *address, found);
+    for (key, address) in listeners {
+        check_port_conflict(&here.key("listen"), tls.listen, &at.key(key), *address, errors);
     }
-    time_limit(
+    check_timeout(
         &here.key("handshake_timeout"),
         tls.handshake_timeout,
         HumanDuration::secs(300),
-        found,
+        errors,
     );
     let max = NonZeroU32::new(65_536).unwrap_or(NonZeroU32::MAX);
-    within(&here.key("max_handshakes"), tls.max_handshakes, NonZeroU32::MIN, max, found);
+    check_range(&here.key("max_handshakes"), tls.max_handshakes, NonZeroU32::MIN, max, errors);
 }
 
-/// Makes relative paths start at `folder`.
+/// Resolves relative paths against `dir`.
 pub(crate) fn resolve_files(
     tls: Option<&mut Tls>,
     certificates: &mut [CertificateFiles],
-    folder: &Path,
+    dir: &Path,
 ) {
     if let Some(authority) = tls.and_then(|tls| tls.local_authority.as_mut()) {
-        resolve(authority, folder);
+        resolve(authority, dir);
     }
     for CertificateFiles { chain, key } in certificates {
-        resolve(chain, folder);
-        resolve(key, folder);
+        resolve(chain, dir);
+        resolve(key, dir);
     }
 }

@@ -127,12 +127,12 @@ impl fmt::Display for ByteSize {
 impl FromStr for ByteSize {
     type Err = String;
 
-    /// Refuses numbers above 64 bits, which bytesize would clamp.
+    /// Rejects numbers above 64 bits, which bytesize would clamp.
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let refused = |why: String| format!("is not a size such as \"64MiB\" or \"1KiB\": {why}");
+        let invalid = |reason: String| format!("is not a size such as \"64MiB\" or \"1KiB\": {reason}");
         let read = |text: &str| match text.parse::<bytesize::ByteSize>() {
             Ok(size) => Ok(size.as_u64()),
-            Err(error) => Err(refused(error)),
+            Err(error) => Err(invalid(error)),
         };
         let end = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
         let (number, unit) = text.split_at(end);
@@ -142,7 +142,7 @@ impl FromStr for ByteSize {
             let unit = read(&format!("1{unit}"))?;
             number.parse::<u64>().ok().and_then(|number| number.checked_mul(unit))
         };
-        size.map(Self).ok_or_else(|| refused("it exceeds 64 bits".to_owned()))
+        size.map(Self).ok_or_else(|| invalid("it exceeds 64 bits".to_owned()))
     }
 }
 
@@ -151,12 +151,12 @@ impl FromStr for ByteSize {
 pub struct Ratio(f64);
 
 impl Ratio {
-    /// `value`, limited to 0 to 1.
+    /// Clamps `value` to the range 0 to 1.
     pub const fn new(value: f64) -> Self {
         Self(value.clamp(0.0, 1.0))
     }
 
-    /// The share.
+    /// The ratio as a number.
     pub const fn get(self) -> f64 {
         self.0
     }
@@ -218,42 +218,42 @@ macro_rules! checked_string {
 
 checked_string! {
     /// A node's name (`fra-1`, `origin-1`): 1-63 of `a-z 0-9 -`, without a dash at either end.
-    NodeName, label
+    NodeName, parse_label
 }
 checked_string! {
     /// A region's label (`fra`), written like a node's name.
-    Region, label
+    Region, parse_label
 }
 checked_string! {
     /// A site's name (`shop`), written like a node's name.
-    SiteName, label
+    SiteName, parse_label
 }
 checked_string! {
     /// The address of a node for other nodes: `host:port`, `127.0.0.1:80`, `[::1]:80`.
-    Address, address
+    Address, parse_address
 }
 checked_string! {
     /// A host, in lower case and ASCII, without port and trailing dot.
-    Host, host
+    Host, parse_host
 }
 checked_string! {
     /// A language as in `Content-Language`: `en`, `de-CH`, `zh-Hant`.
-    Language, language
+    Language, parse_language
 }
 
 checked_string! {
     /// A protocol for upgrades (RFC 9110 §7.8), in lower case: `websocket`.
-    Protocol, protocol
+    Protocol, parse_protocol
 }
 
 checked_string! {
     /// The name of a function's code: `sha256:` and the hash of the code, in lower case.
-    CodeName, code_name
+    CodeName, parse_code_name
 }
 
 impl CodeName {
     /// The name of code with this SHA-256.
-    pub fn of(digest: &[u8]) -> Self {
+    pub fn from_digest(digest: &[u8]) -> Self {
         let digits = hex::encode(digest);
         Self(format!("{SHA256}{digits}"))
     }
@@ -263,18 +263,18 @@ impl CodeName {
         self.0.strip_prefix(SHA256).unwrap_or(&self.0)
     }
 
-    /// The register of the control plane that has the code.
-    pub fn register(&self) -> String {
-        format!("{CODE}{}", self.hash())
+    /// The key of the control plane register that stores the code.
+    pub fn register_key(&self) -> String {
+        format!("{CODE_PREFIX}{}", self.hash())
     }
 }
 
-/// Where the control plane keeps the code of functions; then its hash.
-pub const CODE: &str = "code/";
+/// The key prefix of the registers with function code; the hash follows it.
+pub const CODE_PREFIX: &str = "code/";
 
 const SHA256: &str = "sha256:";
 
-fn code_name(text: &str) -> Result<String, String> {
+fn parse_code_name(text: &str) -> Result<String, String> {
     let hash = text.strip_prefix(SHA256).unwrap_or(text).to_ascii_lowercase();
     if hash.len() == 64 && hash.bytes().all(|byte| byte.is_ascii_hexdigit()) {
         Ok(format!("{SHA256}{hash}"))
@@ -283,7 +283,7 @@ fn code_name(text: &str) -> Result<String, String> {
     }
 }
 
-fn protocol(text: &str) -> Result<String, String> {
+fn parse_protocol(text: &str) -> Result<String, String> {
     let text = text.to_ascii_lowercase();
     let is_token = |byte: u8| byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~/".contains(&byte);
     if text.is_empty() || text.len() > 63 || !text.bytes().all(is_token) {
@@ -296,30 +296,30 @@ fn protocol(text: &str) -> Result<String, String> {
     }
 }
 
-fn label(text: &str) -> Result<String, String> {
-    let fits = (1..=63).contains(&text.len())
+fn parse_label(text: &str) -> Result<String, String> {
+    let is_valid = (1..=63).contains(&text.len())
         && text.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-')
         && !text.starts_with('-')
         && !text.ends_with('-');
-    if fits {
+    if is_valid {
         Ok(text.to_owned())
     } else {
         Err("must be 1-63 of a-z, 0-9 and '-', with no '-' at either end".to_owned())
     }
 }
 
-fn address(text: &str) -> Result<String, String> {
+fn parse_address(text: &str) -> Result<String, String> {
     let rule = "must be host:port, such as 127.0.0.1:8080 or origin:80";
     let (host, port) = text.rsplit_once(':').ok_or(rule)?;
     let bracketed = host.starts_with('[') && host.ends_with(']');
-    let fits = !host.is_empty()
+    let is_valid = !host.is_empty()
         && (bracketed || !host.contains(':'))
         && host.bytes().all(|b| b.is_ascii_graphic() && !b"/@?#".contains(&b))
         && port.parse::<u16>().is_ok_and(|port| port > 0);
-    if fits { Ok(text.to_owned()) } else { Err(rule.to_owned()) }
+    if is_valid { Ok(text.to_owned()) } else { Err(rule.to_owned()) }
 }
 
-fn host(text: &str) -> Result<String, String> {
+fn parse_host(text: &str) -> Result<String, String> {
     let text = text.strip_suffix('.').unwrap_or(text);
     // Clients send international names in Punycode.
     let text = if text.is_ascii() {
@@ -327,25 +327,25 @@ fn host(text: &str) -> Result<String, String> {
     } else {
         idna::domain_to_ascii_strict(text).unwrap_or_default()
     };
-    let fits = !text.is_empty()
+    let is_valid = !text.is_empty()
         && text.len() <= 253
         && text.bytes().all(|b| b.is_ascii_alphanumeric() || b"-._[]:".contains(&b));
-    if fits {
+    if is_valid {
         Ok(text)
     } else {
         Err("must be a host name without scheme, port and path".to_owned())
     }
 }
 
-fn language(text: &str) -> Result<String, String> {
-    let fits = |subtag: &str| {
+fn parse_language(text: &str) -> Result<String, String> {
+    let is_valid = |subtag: &str| {
         (1..=8).contains(&subtag.len()) && subtag.bytes().all(|b| b.is_ascii_alphanumeric())
     };
-    let starts = text
+    let has_primary = text
         .split('-')
         .next()
         .is_some_and(|first| first.len() >= 2 && first.bytes().all(|b| b.is_ascii_alphabetic()));
-    if starts && text.split('-').all(fits) {
+    if has_primary && text.split('-').all(is_valid) {
         Ok(text.to_owned())
     } else {
         Err("must be a language tag such as en or de-CH".to_owned())
@@ -399,7 +399,7 @@ serde_as_text! {
     CodeName: "the name of code, \"sha256:\" and its hash",
 }
 
-/// Reads a string by its `FromStr`.
+/// A serde visitor that parses a string with `FromStr`.
 pub(crate) struct Text<T> {
     pub(crate) expecting: &'static str,
     pub(crate) kind: PhantomData<T>,
@@ -417,16 +417,16 @@ impl<T: FromStr<Err: fmt::Display>> de::Visitor<'_> for Text<T> {
     }
 }
 
-/// The address of a listener; port 0 is any free port.
-pub(crate) fn listen_address<'de, D: Deserializer<'de>>(from: D) -> Result<SocketAddr, D::Error> {
+/// Deserializes the address of a listener; port 0 selects any free port.
+pub(crate) fn deserialize_listen<'de, D: Deserializer<'de>>(deserializer: D) -> Result<SocketAddr, D::Error> {
     let expecting = "an address and a port to listen on, such as \"127.0.0.1:8080\" or \"[::1]:0\"";
-    let text: String = from.deserialize_str(Text { expecting, kind: PhantomData })?;
+    let text: String = deserializer.deserialize_str(Text { expecting, kind: PhantomData })?;
     text.parse().map_err(|error| de::Error::custom(format!("must be {expecting}: {error}")))
 }
 
-/// Like [`listen_address`], for an optional key.
-pub(crate) fn some_listen_address<'de, D: Deserializer<'de>>(
-    from: D,
+/// Like [`deserialize_listen`], for an optional key.
+pub(crate) fn deserialize_optional_listen<'de, D: Deserializer<'de>>(
+    deserializer: D,
 ) -> Result<Option<SocketAddr>, D::Error> {
-    listen_address(from).map(Some)
+    deserialize_listen(deserializer).map(Some)
 }

@@ -9,10 +9,10 @@ use serde::Serialize;
 use crate::key::Key;
 use crate::site_secrets;
 
-/// Limit of reported violations.
+/// Max number of reported violations.
 pub(crate) const MAX_VIOLATIONS: usize = 100;
 
-/// A value that breaks a rule.
+/// A configuration error: a value that violates a rule.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Violation {
     /// The file, as the user named it.
@@ -22,23 +22,24 @@ pub struct Violation {
     /// The value as TOML, shortened; `None` if the key is missing.
     pub value: Option<String>,
     /// The value is the default: it is not in the file.
-    pub by_default: bool,
-    /// The rule, such as `must be at least 1MiB`.
+    pub is_default: bool,
+    /// The violated rule, such as `must be at least 1MiB`.
     pub rule: String,
     /// The line in the file, counted from 1, if there is one.
     pub line: Option<usize>,
     /// `file` is included by the one that was loaded.
     pub is_included: bool,
-    /// The key in steps.
+    /// The parsed form of `key`.
     pub(crate) at: Key,
     /// Other keys that the rule involves.
-    pub(crate) with: Vec<Key>,
-    /// The key is missing or unknown, rather than its value wrong.
-    pub(crate) misfit: bool,
-    /// Earlier releases accepted the value. A stored site with it still loads, and its rule refuses every client.
+    pub(crate) related: Vec<Key>,
+    /// The key is missing or unknown, as opposed to having an invalid value.
+    pub(crate) is_key_error: bool,
+    /// Earlier releases accepted the value. A stored site with it still loads, and its rule rejects
+    /// every client.
     pub(crate) fails_closed: bool,
     /// The value has the syntax of another server, which earlier releases read literally. A stored site with it still loads.
-    pub(crate) is_habit: bool,
+    pub(crate) is_foreign_syntax: bool,
 }
 
 impl Violation {
@@ -46,13 +47,13 @@ impl Violation {
     /// dropped.
     #[must_use]
     pub fn with(mut self, other: &KeyPath<'_>) -> Self {
-        self.with.push(other.key.clone());
+        self.related.push(other.key.clone());
         self
     }
 
-    /// Whether a site that the control plane has already accepted may have it.
+    /// Whether this violation is tolerated in a site that the control plane has already accepted.
     pub(crate) const fn is_tolerated_if_stored(&self) -> bool {
-        self.fails_closed || self.is_habit
+        self.fails_closed || self.is_foreign_syntax
     }
 
     pub(crate) fn mark_included(self) -> Self {
@@ -67,15 +68,15 @@ impl fmt::Display for Violation {
         match (&self.value, self.key.is_empty()) {
             (Some(value), false) => write!(f, "{} = {value}", self.key)?,
             (None, false) => write!(f, "{}", self.key)?,
-            (_, true) => return self.rule_and_line(f),
+            (_, true) => return self.write_rule(f),
         }
-        f.write_str(if self.by_default { " (default): " } else { ": " })?;
-        self.rule_and_line(f)
+        f.write_str(if self.is_default { " (default): " } else { ": " })?;
+        self.write_rule(f)
     }
 }
 
 impl Violation {
-    fn rule_and_line(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    fn write_rule(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.rule)?;
         self.line.map_or(Ok(()), |line| write!(f, " (line {line})"))
     }
@@ -86,9 +87,9 @@ impl Violation {
 pub struct Violations(Vec<Violation>);
 
 impl Violations {
-    /// `Ok` if nothing was found.
-    pub fn none_of(found: Vec<Violation>) -> Result<(), Self> {
-        if found.is_empty() { Ok(()) } else { Err(Self(found)) }
+    /// `Ok` if `errors` is empty.
+    pub fn check_empty(errors: Vec<Violation>) -> Result<(), Self> {
+        if errors.is_empty() { Ok(()) } else { Err(Self(errors)) }
     }
 
     /// The violations, in the order of the file.
@@ -98,8 +99,8 @@ impl Violations {
 }
 
 impl From<Violation> for Violations {
-    fn from(only: Violation) -> Self {
-        Self(vec![only])
+    fn from(violation: Violation) -> Self {
+        Self(vec![violation])
     }
 }
 
@@ -121,7 +122,7 @@ impl IntoIterator for Violations {
     }
 }
 
-/// One line each.
+/// One violation per line.
 impl fmt::Display for Violations {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (position, violation) in self.0.iter().enumerate() {
@@ -161,43 +162,43 @@ impl<'a> KeyPath<'a> {
         Self { file: self.file, key: self.key.index(index) }
     }
 
-    /// The key as people write it: `tls.listen`.
+    /// The key in dotted form: `tls.listen`.
     pub(crate) fn name(&self) -> String {
         self.key.to_string()
     }
 
     /// A violation of `rule` by this `value`.
-    pub fn breaks(&self, value: &impl Serialize, rule: impl Into<String>) -> Violation {
+    pub fn invalid(&self, value: &impl Serialize, rule: impl Into<String>) -> Violation {
         let value = toml::Value::try_from(value).ok();
-        self.violation(value.and_then(|value| shown(&self.key, &value.to_string())), rule.into())
+        self.violation(value.and_then(|value| display_value(&self.key, &value.to_string())), rule.into())
     }
 
-    /// A violation of `rule` by a missing value.
-    pub fn lacks(&self, rule: impl Into<String>) -> Violation {
+    /// A violation of `rule` that shows no value, for example because the key is missing.
+    pub fn error(&self, rule: impl Into<String>) -> Violation {
         self.violation(None, rule.into())
     }
 
     /// A violation by a key that is missing or unknown.
-    pub(crate) fn misfit(&self, rule: String) -> Violation {
-        Violation { misfit: true, ..self.violation(None, rule) }
+    pub(crate) fn key_error(&self, rule: String) -> Violation {
+        Violation { is_key_error: true, ..self.violation(None, rule) }
     }
 
     /// A violation by the old name of a key that is also set under its `new` name.
-    pub(crate) fn repeats(&self, new: &str) -> Violation {
-        self.lacks(format!("is the old name of `{new}`, which is also set; remove one of them"))
+    pub(crate) fn duplicate_alias(&self, new: &str) -> Violation {
+        self.error(format!("is the old name of `{new}`, which is also set; remove one of them"))
     }
 
     /// A violation by an access rule that is not `{}` but has nothing to check clients against.
-    pub(crate) fn protects_nothing(&self, rule: &str) -> Violation {
-        Violation { fails_closed: true, ..self.lacks(rule) }
+    pub(crate) fn empty_access_rule(&self, rule: &str) -> Violation {
+        Violation { fails_closed: true, ..self.error(rule) }
     }
 
     /// A violation by a `value` in the syntax of another server.
-    pub(crate) fn habit(&self, value: &impl Serialize, rule: impl Into<String>) -> Violation {
-        Violation { is_habit: true, ..self.breaks(value, rule) }
+    pub(crate) fn foreign_syntax(&self, value: &impl Serialize, rule: impl Into<String>) -> Violation {
+        Violation { is_foreign_syntax: true, ..self.invalid(value, rule) }
     }
 
-    pub(crate) fn at(file: &'a str, key: &Key) -> Self {
+    pub(crate) fn new(file: &'a str, key: &Key) -> Self {
         Self { file, key: key.clone() }
     }
 
@@ -206,35 +207,35 @@ impl<'a> KeyPath<'a> {
             file: self.file.to_owned(),
             key: self.key.to_string(),
             value,
-            by_default: false,
+            is_default: false,
             rule,
             line: None,
             is_included: false,
             at: self.key.clone(),
-            with: Vec::new(),
-            misfit: false,
+            related: Vec::new(),
+            is_key_error: false,
             fails_closed: false,
-            is_habit: false,
+            is_foreign_syntax: false,
         }
     }
 }
 
 /// The value at `key`, written as `text`: on one line, and without secrets.
-pub(crate) fn shown(key: &Key, text: &str) -> Option<String> {
+pub(crate) fn display_value(key: &Key, text: &str) -> Option<String> {
     if key.is_within(&Key::default().name("telemetry").name("headers")) {
-        return None; // collectors ask for keys
+        return None; // they may contain API keys
     }
-    site_secrets::shown(key, text).as_deref().map(shortened)
+    site_secrets::redact_value(key, text).as_deref().map(truncate_value)
 }
 
 /// A value on one line, limited to 60 characters.
-fn shortened(value: &str) -> String {
+fn truncate_value(value: &str) -> String {
     const MAX_LENGTH: usize = 60; // with file, key and rule it still fits into a wide terminal
     let line = value.split_whitespace().collect::<Vec<_>>().join(" ");
     let visible = |c: char| if c.is_control() { '\u{fffd}' } else { c };
-    let mut shown: String = line.chars().take(MAX_LENGTH).map(visible).collect();
-    if shown.len() < line.len() && line.chars().nth(MAX_LENGTH).is_some() {
-        shown.push('…');
+    let mut truncated: String = line.chars().take(MAX_LENGTH).map(visible).collect();
+    if truncated.len() < line.len() && line.chars().nth(MAX_LENGTH).is_some() {
+        truncated.push('…');
     }
-    shown
+    truncated
 }

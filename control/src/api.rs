@@ -45,7 +45,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::{Method, Request};
-use meridian_config::control::consistency::Class;
+use meridian_config::control::consistency::DataClass;
 use meridian_control_front::refusal::Refusal;
 use meridian_control_node::boxed::BoxFuture;
 use meridian_control_node::client_body::ClientBody;
@@ -173,7 +173,7 @@ async fn answered(
 /// Returns edge states with the requested consistency, and reports the actual one. `Consistency:
 /// local` returns the observations of this replica, which are enough for front doors.
 async fn with_level_of_edges(route: &Route, call: Call<'_>) -> Result<Answer, Refusal> {
-    let (store, begun) = (call.context.store(Class::Health), call.begun);
+    let (store, begun) = (call.context.store(DataClass::Health), call.begun);
     let level = Level::read(call.request.headers(), store.mode())?;
     let barrier = match level {
         Level::Read(ReadLevel::Local) => Ok(unconfirmed(store)),

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use http::header::AUTHORIZATION;
 use http::{Request, Uri};
 use meridian_config::control::Control;
-use meridian_config::control::consistency::{Class, Engine};
+use meridian_config::control::consistency::{DataClass, Engine};
 use meridian_config::control::etcd::CpEngine;
 use meridian_control_front::steering::settings::SteeringSettings;
 use meridian_control_node::identity::Identity;
@@ -92,19 +92,19 @@ impl Context {
     }
 
     /// The store of a class of data.
-    pub(crate) fn store(&self, class: Class) -> &dyn ControlStore {
+    pub(crate) fn store(&self, class: DataClass) -> &dyn ControlStore {
         &**self.stores.of(class)
     }
 
     /// The store of a class of data if that is in `ap` mode.
-    pub(crate) fn exchanged(&self, class: Class) -> Option<&Arc<ApStore>> {
-        self.ap.as_ref().filter(|_| self.config.consistency.of(class) == Engine::Ap)
+    pub(crate) fn exchanged(&self, class: DataClass) -> Option<&Arc<ApStore>> {
+        self.ap.as_ref().filter(|_| self.config.consistency.engine(class) == Engine::Ap)
     }
 
     /// The configuration registers with this key prefix. One in conflict has its effective value.
     pub(crate) fn list_config(&self, prefix: &str) -> Vec<(String, Arc<Revision>)> {
-        let Some(store) = self.exchanged(Class::Config) else {
-            return self.store(Class::Config).registers(prefix);
+        let Some(store) = self.exchanged(DataClass::Config) else {
+            return self.store(DataClass::Config).registers(prefix);
         };
         let all = store.log.all_registers();
         let found = all.iter().filter(|(key, one)| key.starts_with(prefix) && one.is_there());
@@ -120,7 +120,7 @@ impl Context {
     pub(crate) fn agreement(&self) -> Option<AgreementView> {
         let exchange = match &self.ap {
             Some(ap) => ap.agreement(),
-            None => self.store(Class::Purges).agreement(),
+            None => self.store(DataClass::Purges).agreement(),
         };
         let Some(raft) = &self.raft else { return exchange };
         let mut view = raft.view();

@@ -16,7 +16,7 @@ use std::mem;
 use std::num::NonZeroU32;
 use std::sync::Arc;
 
-use meridian_config::control::consistency::Class;
+use meridian_config::control::consistency::DataClass;
 use meridian_control_wire::DiskHistory;
 use serde_json::Value;
 use tokio::task::JoinSet;
@@ -42,7 +42,7 @@ pub(crate) async fn known(context: &Context, edge: &str) -> Option<DiskHistory> 
 
 async fn stored(context: &Context, edge: &str) -> Option<DiskHistory> {
     let key = format!("{PREFIX}{edge}");
-    if let Some(store) = context.exchanged(Class::Health) {
+    if let Some(store) = context.exchanged(DataClass::Health) {
         // Replicas that write at the same time may have heard different things.
         let register = store.log.register(&key)?;
         let values = register.siblings().iter().filter_map(|write| write.value.clone());
@@ -50,7 +50,7 @@ async fn stored(context: &Context, edge: &str) -> Option<DiskHistory> {
             values.filter_map(|value| serde_json::from_value::<DiskHistory>(value).ok());
         return histories.reduce(DiskHistory::joined);
     }
-    let found = context.store(Class::Health).register(&key).await;
+    let found = context.store(DataClass::Health).register(&key).await;
     let value = found.ok()??.value.clone()?;
     serde_json::from_value(value).ok()
 }
@@ -117,13 +117,13 @@ impl Silent {
 async fn change(context: &Context, key: String, value: Option<Value>) -> Result<(), Denied> {
     let by = context.config.name.to_string();
     let change = Change { key, value, condition: Condition::Any, by };
-    context.store(Class::Health).change(change).await.map(drop)
+    context.store(DataClass::Health).change(change).await.map(drop)
 }
 
 /// All registers, each with the entry of its last change.
 fn registers(context: &Context) -> Vec<(String, u64)> {
-    let Some(store) = context.exchanged(Class::Health) else {
-        let all = context.store(Class::Health).registers("").into_iter();
+    let Some(store) = context.exchanged(DataClass::Health) else {
+        let all = context.store(DataClass::Health).registers("").into_iter();
         return all.map(|(key, revision)| (key, revision.seq)).collect();
     };
     let all = store.log.registers().into_iter();

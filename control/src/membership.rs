@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use meridian_config::control::consistency::Class;
+use meridian_config::control::consistency::DataClass;
 use meridian_config::shared::Peers;
 use meridian_config::units::NodeName;
 use meridian_control_node::sys;
@@ -75,7 +75,7 @@ impl Known {
         joins: &Joins,
         raft: &Replication,
     ) -> Result<(), JoinError> {
-        let store = context.store(Class::Config);
+        let store = context.store(DataClass::Config);
         let held = store.register(ROSTER).await?;
         let revision = held.as_ref().map(|held| held.seq);
         if revision != self.revision {
@@ -125,7 +125,7 @@ async fn add_voters(context: &Context, joins: &Joins, raft: &Replication) {
         let waiting = list_waiting();
         sleep(if waiting.is_empty() { FOLLOW_INTERVAL } else { VOTE_DELAY }).await;
         for name in waiting {
-            if context.store(Class::Config).leads().is_none() || !list_waiting().contains(&name) {
+            if context.store(DataClass::Config).leads().is_none() || !list_waiting().contains(&name) {
                 continue;
             }
             let (add, limit) =

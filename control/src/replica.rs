@@ -12,9 +12,9 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use meridian_config::control::Control;
-use meridian_config::control::consistency::{Class, Engine as Choice};
+use meridian_config::control::consistency::{DataClass, Engine as Choice};
 use meridian_config::control::etcd::CpEngine;
-use meridian_config::loopback::Guard;
+use meridian_config::loopback::LoopbackGuard;
 use meridian_config::units::Address;
 use meridian_control_front::error::NodeError;
 use meridian_control_front::start::{guarded, joined, limits_of, listen, reported};
@@ -129,7 +129,7 @@ impl Files {
         let tokens = Tokens::read_distinct(&config.token)?;
         let steering = SteeringSettings::of_replica(&config)?;
         let ledger = Arc::new(Ledger::new(&config));
-        let speaks = config.consistency.has(Choice::Ap) || !is_alone(&config);
+        let speaks = config.consistency.uses(Choice::Ap) || !is_alone(&config);
         let speaks = speaks && config.cp.engine == CpEngine::Raft;
         let secret = config.raft.secret.as_ref().filter(|_| speaks).map(|file| {
             let broken = |why| NodeError::Secret { key: "raft.secret", file: file.clone(), why };
@@ -178,8 +178,8 @@ pub async fn bind(config: Control) -> Result<Bound, RunError> {
     };
     let Opened { stores, engines, raft, ap } = reported(open(&config, parts)).await?;
     let (name, limits) = (config.name.clone(), config.stream.clone());
-    let (lease, purges) = (config.health.lease.get(), Arc::clone(stores.of(Class::Purges)));
-    let beside = config.consistency.exchanges_beside_purges(Class::Config);
+    let (lease, purges) = (config.health.lease.get(), Arc::clone(stores.of(DataClass::Purges)));
+    let beside = config.consistency.is_ap_with_cp_purges(DataClass::Config);
     let beside = ap.clone().filter(|_| beside);
     let hub = Hub::new(purges, beside, name, limits, lease, Arc::clone(&metrics));
     ledger.govern(&hub);
@@ -219,7 +219,7 @@ fn is_alone(config: &Control) -> bool {
 
 /// Whether this replica uses Raft.
 fn agrees(config: &Control) -> bool {
-    config.cp.engine == CpEngine::Raft && config.consistency.has(Choice::Cp)
+    config.cp.engine == CpEngine::Raft && config.consistency.uses(Choice::Cp)
 }
 
 /// The listener for other replicas, if configured.
@@ -238,21 +238,21 @@ fn peers_among(config: &Control, identity: Identity, fresh: Duration) -> Peers {
 /// Opens the stores for the classes of data.
 async fn open(config: &Control, parts: impl Fn(Choice) -> Parts) -> Result<Opened, RunError> {
     let classes = config.consistency;
-    if !classes.has(Choice::Ap) {
+    if !classes.uses(Choice::Ap) {
         return agreed(config, parts(Choice::Cp)).await;
     }
     let Parts { watcher, peers, secret, bounds, .. } = parts(Choice::Ap);
     let (ap, writer) = ap::open::open(config, watcher, peers, secret, bounds).await?;
     let exchange = Engine::Exchange(Arc::clone(&ap), writer);
     let exchanged: Arc<dyn ControlStore> = Arc::clone(&ap) as _;
-    if !classes.has(Choice::Cp) {
+    if !classes.uses(Choice::Cp) {
         return Ok(Opened { ap: Some(ap), ..Opened::of(exchanged, exchange) });
     }
     let mut beside = Control { data: config.data.join(AGREED), ..config.clone() };
     beside.journal.keep = beside.journal.keep.max(MIN_KEPT);
     let parts = Parts { bounds: single::bounds(&beside), ..parts(Choice::Cp) };
     let mut opened = agreed(&beside, parts).await?;
-    let stores = Stores::mixed(classes, &exchanged, opened.stores.of(Class::Config));
+    let stores = Stores::mixed(classes, &exchanged, opened.stores.of(DataClass::Config));
     opened.engines.push(exchange);
     Ok(Opened { stores, ap: Some(ap), ..opened })
 }
@@ -312,9 +312,9 @@ impl Bound {
         let last: Vec<Last> =
             engines.into_iter().map(|engine| engine.start(&mut tasks, &drained)).collect();
         if let (Some(ap), Choice::Cp) =
-            (context.exchanged(Class::Purges), context.config.consistency.config)
+            (context.exchanged(DataClass::Purges), context.config.consistency.config)
         {
-            let agreed = Arc::clone(context.stores.of(Class::Config));
+            let agreed = Arc::clone(context.stores.of(DataClass::Config));
             tasks.spawn(ap::agreed::forward(agreed, Arc::clone(ap), drained.clone()));
         }
         // Replicas stay connected until this one has transferred the leadership.
@@ -360,7 +360,7 @@ fn behind_guard(
     let peers = [&config.peers, &config.raft.peers].into_iter();
     let own = peers.filter_map(|peers| peers.get(&config.name)).map(Address::as_str);
     let own = own.chain([config.name.as_str()]);
-    Arc::new(Guarded::new(Guard::of(address).named(&config.admin_hosts, own), handler))
+    Arc::new(Guarded::new(LoopbackGuard::new(address).with_hosts(&config.admin_hosts, own), handler))
 }
 
 impl Engine {
@@ -443,14 +443,14 @@ async fn watch(context: Arc<Context>, stop: CancellationToken) {
             tokio::time::sleep(period).await;
             context.stores.look_at_disks(sys::now());
             context.identity.look();
-            let now = context.store(Class::Config).leads();
+            let now = context.store(DataClass::Config).leads();
             if now != std::mem::replace(&mut leads, now) {
                 context.desk().clear(); // the tasks were known only to the previous leader
             }
             if now.is_some() {
                 seeding::tend(&context).await;
             }
-            if context.store(Class::Health).observer_term().is_some() {
+            if context.store(DataClass::Health).observer_term().is_some() {
                 keep_record(&context, &mut silent).await;
             }
             silent.write(&context);
@@ -462,7 +462,7 @@ async fn watch(context: Arc<Context>, stop: CancellationToken) {
 }
 
 async fn keep_record(context: &Context, silent: &mut Silent) {
-    let (turns, expired) = match context.ledger.keep(context.store(Class::Health)).await {
+    let (turns, expired) = match context.ledger.keep(context.store(DataClass::Health)).await {
         Ok(kept) => kept,
         Err(denied) => {
             tracing::warn!(%denied, "cannot record the edge states");

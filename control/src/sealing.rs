@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use meridian_config::control::consistency::Class;
+use meridian_config::control::consistency::DataClass;
 use meridian_control_node::sys;
 use meridian_control_tls::error::SealError;
 use meridian_control_tls::seal::Seals;
@@ -72,7 +72,7 @@ async fn seal_all(context: &Context, seals: &Seals) {
     let mut histories = Resealer::default();
     loop {
         tokio::time::sleep(sys::jittered(LOOK)).await;
-        let store = context.store(Class::Config);
+        let store = context.store(DataClass::Config);
         if store.leads().is_none() && store.mode() == Mode::Cp {
             done = None;
             continue;
@@ -112,14 +112,14 @@ fn newest(store: &dyn ControlStore) -> (u64, usize) {
 
 /// Seals the secrets in a register, and returns whether that is done.
 async fn seal(context: &Context, seals: &Seals, key: &str) -> bool {
-    let is_in_conflict = context.exchanged(Class::Config).is_some_and(|store| {
+    let is_in_conflict = context.exchanged(DataClass::Config).is_some_and(|store| {
         store.log.register(key).is_some_and(|register| register.is_in_conflict())
     });
     if is_in_conflict {
         return true;
     }
     let sealed = async {
-        let store = context.store(Class::Config);
+        let store = context.store(DataClass::Config);
         let Some(held) = store.register(key).await? else { return Ok(()) };
         let site = key.strip_prefix(SITE).unwrap_or(key);
         let sealed = held.value.as_ref().map(|value| reseal(seals, site, value));

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use meridian_config::control::consistency::Class;
+use meridian_config::control::consistency::DataClass;
 use meridian_config::units::NodeName;
 use meridian_control_node::sys;
 use meridian_control_wire::EdgeState;
@@ -79,7 +79,7 @@ pub(crate) fn change(id: &str, record: &Record, condition: Condition, by: &str) 
 
 /// Adds running seeds to the desk, with tasks for all current edges.
 pub(crate) fn take_up(context: &Context) {
-    let registers = context.store(Class::Config).registers(PREFIX);
+    let registers = context.store(DataClass::Config).registers(PREFIX);
     let id = |key: &str| key.strip_prefix(PREFIX).unwrap_or(key).to_owned();
     let live: BTreeMap<String, u64> = registers
         .iter()
@@ -105,7 +105,7 @@ pub(crate) fn take_up(context: &Context) {
 /// Whether `edge` should ask for tasks. Only the leader knows the remaining tasks; other replicas
 /// say yes while any seed is running.
 pub(crate) fn has_work(context: &Context, edge: &NodeName) -> bool {
-    let store = context.store(Class::Config);
+    let store = context.store(DataClass::Config);
     if store.leads().is_some() {
         return context.desk().has_work(edge, sys::now());
     }
@@ -154,7 +154,7 @@ pub(crate) async fn tend(context: &Context) {
 pub(crate) async fn conclude(context: &Context, job: &Job, view: SeedView) -> Result<(), Denied> {
     let record = Record::Ended { view, order: fingerprint(&job.order) };
     let condition = Condition::Revisions(vec![job.revision]);
-    match context.store(Class::Config).change(change(&job.id, &record, condition, &job.by)).await {
+    match context.store(DataClass::Config).change(change(&job.id, &record, condition, &job.by)).await {
         Ok(_) | Err(Denied::Refused(Refused::Conflict { .. })) => Ok(()),
         Err(denied) => Err(denied),
     }
@@ -162,7 +162,7 @@ pub(crate) async fn conclude(context: &Context, job: &Job, view: SeedView) -> Re
 
 async fn forget_oldest(context: &Context) -> Result<(), Denied> {
     let most = usize::try_from(context.config.seeds.keep.get()).unwrap_or(usize::MAX);
-    let mut registers = context.store(Class::Config).registers(PREFIX);
+    let mut registers = context.store(DataClass::Config).registers(PREFIX);
     let surplus = registers.len().saturating_sub(most);
     if surplus == 0 {
         return Ok(());
@@ -172,7 +172,7 @@ async fn forget_oldest(context: &Context) -> Result<(), Denied> {
     for (key, revision) in ended.take(surplus) {
         let condition = Condition::Revisions(vec![revision.seq]);
         let by = context.config.name.to_string();
-        match context.store(Class::Config).change(Change { key, value: None, condition, by }).await
+        match context.store(DataClass::Config).change(Change { key, value: None, condition, by }).await
         {
             Ok(_) | Err(Denied::Refused(_)) => {}
             Err(denied) => return Err(denied),
@@ -186,7 +186,7 @@ pub(crate) async fn cancel(context: &Context, id: &str) -> Result<Option<SeedVie
     take_up(context);
     let Some(mut view) = context.desk().view(id) else { return Ok(None) };
     view.state = SeedState::Cancelled;
-    let Some(revision) = context.store(Class::Config).register(&format!("{PREFIX}{id}")).await?
+    let Some(revision) = context.store(DataClass::Config).register(&format!("{PREFIX}{id}")).await?
     else {
         return Ok(None);
     };

@@ -13,7 +13,7 @@ pub(crate) mod revisions;
 
 use std::collections::BTreeMap;
 
-use meridian_config::control::consistency::Class;
+use meridian_config::control::consistency::DataClass;
 use meridian_control_tls::seal::Seals;
 use meridian_control_wire::rollout::ROLLOUT_PREFIX;
 use meridian_control_wire::site_history::HISTORY_PREFIX;
@@ -55,11 +55,11 @@ impl<'c> History<'c> {
         };
         let (key, mut condition, mut seen) =
             (format!("{HISTORY_PREFIX}{site}"), Condition::Absent, None);
-        let revisions = if let Some(store) = context.exchanged(Class::Config) {
+        let revisions = if let Some(store) = context.exchanged(DataClass::Config) {
             let register = store.log.register(&key).unwrap_or_default();
             seen = register.is_there().then(|| register.seen().clone());
             Revisions::merge(register.siblings().iter().filter_map(|one| one.value.as_ref()))
-        } else if let Some(stored) = context.store(Class::Config).register(&key).await? {
+        } else if let Some(stored) = context.store(DataClass::Config).register(&key).await? {
             condition = Condition::Revisions(vec![stored.seq]);
             Revisions::merge(&stored.value)
         } else {
@@ -79,7 +79,7 @@ impl<'c> History<'c> {
         self.revisions.trim(config.journal.site_revisions.get(), max_size);
         let (key, by) = (format!("{HISTORY_PREFIX}{}", self.site), config.name.to_string());
         let value = Some(json!(self.revisions));
-        if let Some(store) = context.exchanged(Class::Config) {
+        if let Some(store) = context.exchanged(DataClass::Config) {
             let (register, _) =
                 store.write(&key, value, self.seen.clone(), Demand::Nothing, by).await?;
             // A sibling that arrived meanwhile is not merged yet, and must survive the next write.
@@ -88,7 +88,7 @@ impl<'c> History<'c> {
             }
         } else {
             let change = Change { key, value, condition: self.condition.clone(), by };
-            let written = context.store(Class::Config).change(change).await?;
+            let written = context.store(DataClass::Config).change(change).await?;
             self.condition = Condition::Revisions(vec![written.seq]);
         }
         Ok(())
@@ -97,7 +97,7 @@ impl<'c> History<'c> {
 
 /// Deletes the oldest histories of removed sites beyond [`MAX_REMOVED`], with their last rollouts.
 pub(crate) async fn prune_removed(context: &Context) -> Result<(), Denied> {
-    let (store, mut removed) = (context.store(Class::Config), Vec::new());
+    let (store, mut removed) = (context.store(DataClass::Config), Vec::new());
     for (key, history) in context.list_config(HISTORY_PREFIX) {
         if store.register(&key.replacen(HISTORY_PREFIX, "site/", 1)).await?.is_none() {
             removed.push((history.seq, key));

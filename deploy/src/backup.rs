@@ -13,9 +13,9 @@ use std::time::SystemTime;
 use http::StatusCode;
 use meridian_config::atomic_file::{DEFAULT_MODE, write_atomically};
 use meridian_config::control::consistency::Engine;
-use meridian_config::site_rule::guard::shorten_long_forms;
-use meridian_config::site_secrets::hidden;
-use meridian_config::text::text_in;
+use meridian_config::site_rule::empty_lists::shorten_long_forms;
+use meridian_config::site_secrets::redact_site;
+use meridian_config::text::read_text_file;
 use meridian_config::units::Region;
 use meridian_control_tls::redacted_sites::is_redacted;
 use meridian_control_tls::seal::is_sealed_empty;
@@ -172,7 +172,7 @@ fn without_secrets<S: Serializer>(
 ) -> Result<S::Ok, S::Error> {
     to.collect_map(written.iter().map(|(key, values)| {
         let shown = |value: &&Value| match key.strip_prefix("site/") {
-            Some(_) => hidden(value),
+            Some(_) => redact_site(value),
             None => (*value).clone(),
         };
         (key, values.iter().map(shown).collect::<Vec<Value>>())
@@ -256,7 +256,7 @@ pub(crate) fn backup(args: &BackupArgs) -> Result<(), CommandError> {
 
 /// Gives the control plane the content of a file.
 pub(crate) fn restore(args: &RestoreArgs) -> Result<(), CommandError> {
-    let text = text_in(&args.file, LONGEST).map_err(|why| failed(&args.file, &why.to_string()))?;
+    let text = read_text_file(&args.file, LONGEST).map_err(|why| failed(&args.file, &why.to_string()))?;
     let copy = Backup::read(&text).map_err(|why| failed(&args.file, &why))?.upgrade_sites();
     let target = Target::find(&args.target)?;
     let runtime = runtime(1)?;

@@ -8,7 +8,7 @@ use meridian_config::edge::Site;
 use meridian_config::load::{AnyRole, is_site, load_any, load_any_with_sources, load_site};
 use meridian_config::sources::Sources;
 use meridian_config::tls::CertificateFiles;
-use meridian_config::together::check_together;
+use meridian_config::cluster_check::check_cluster;
 use meridian_config::violation::{KeyPath, Violation, Violations};
 use meridian_control_node::sys;
 use meridian_control_tls::certificate::Certificate;
@@ -94,7 +94,7 @@ fn check_files(paths: &[PathBuf], reads_named: bool) -> Checked {
         if is_site(path) {
             let at = KeyPath::root(&file);
             let site = load_site(path).and_then(|file| {
-                Violations::none_of(check_roots(&file.site, &at)).map(|()| file.site)
+                Violations::check_empty(check_roots(&file.site, &at)).map(|()| file.site)
             });
             let name = site.as_ref().ok().map(|site| site.name.to_string());
             files.push(CheckedFile {
@@ -120,7 +120,7 @@ fn check_files(paths: &[PathBuf], reads_named: bool) -> Checked {
                     .iter()
                     .enumerate()
                     .flat_map(|(index, site)| check_roots(site, &at.index(index)));
-                Violations::none_of(found.map(|one| sources.relocate(one)).collect())?;
+                Violations::check_empty(found.map(|one| sources.relocate(one)).collect())?;
             }
             Ok((role, sources))
         });
@@ -136,7 +136,7 @@ fn check_files(paths: &[PathBuf], reads_named: bool) -> Checked {
             }
         }
     }
-    if let Err(found) = check_together(&good) {
+    if let Err(found) = check_cluster(&good) {
         violations.extend(found_in(&found));
     }
     Checked { ok: violations.is_empty(), files, violations, warnings }
@@ -155,11 +155,11 @@ fn collect_warnings(file: &str, role: &AnyRole, sources: &Sources) -> Vec<Violat
 fn check_roots(site: &Site, at: &KeyPath<'_>) -> Vec<Violation> {
     let broken = site.upstream.iter().enumerate().filter_map(|(index, upstream)| {
         let error = roots::only(upstream.tls.as_ref()?.roots_pem.as_ref()?.as_bytes()).err()?;
-        Some(at.key("upstream").index(index).key("tls").lacks(format!("roots: {error}")))
+        Some(at.key("upstream").index(index).key("tls").error(format!("roots: {error}")))
     });
     let of_clients = site.client_certificates.as_ref().and_then(|table| {
         let error = ClientRoots::from_pem(table.roots_pem.as_ref()?).err()?;
-        Some(at.key("client_certificates").lacks(format!("roots: {error}")))
+        Some(at.key("client_certificates").error(format!("roots: {error}")))
     });
     broken.chain(of_clients).collect()
 }
@@ -179,9 +179,9 @@ fn certificates(path: &Path, role: &AnyRole, sources: &Sources) -> Result<(), Vi
             let in_chain = |error| TlsError::File { path: chain.clone(), source: Box::new(error) };
             certificate.valid_at(now).map_err(in_chain)
         });
-        Some(sources.relocate(here.index(index).lacks(usable.err()?.to_string())))
+        Some(sources.relocate(here.index(index).error(usable.err()?.to_string())))
     });
-    Violations::none_of(broken.collect())
+    Violations::check_empty(broken.collect())
 }
 
 fn checked_file(path: &Path, role: Option<&AnyRole>) -> CheckedFile {

@@ -37,7 +37,7 @@ use clap::{Args, Parser, Subcommand, ValueEnum};
 use meridian_config::control::consistency::Consistency;
 use meridian_config::edge::origin_networks::OriginNetwork;
 use meridian_config::network::Network;
-use meridian_config::places::named_region;
+use meridian_config::places::parse_region;
 use meridian_config::preset::Preset;
 use meridian_config::shared::Level;
 use meridian_config::units::{ByteSize, HumanDuration, Region};
@@ -484,7 +484,7 @@ pub(crate) struct ExplainArgs {
     /// A URL, or a path on the default site
     pub(crate) url: String,
     /// Query only the edges of this region
-    #[arg(long, value_parser = named_region)]
+    #[arg(long, value_parser = parse_region)]
     pub(crate) region: Option<Region>,
     /// A request header, such as `Accept-Language: de`; repeatable
     #[arg(long = "header", value_name = "HEADER")]
@@ -510,7 +510,7 @@ Examples:
   meridian region syd remove")]
 pub(crate) struct RegionArgs {
     /// Region code or city
-    #[arg(value_parser = named_region)]
+    #[arg(value_parser = parse_region)]
     pub(crate) region: Region,
     /// What to do [default: show the region's state]
     #[arg(value_enum)]

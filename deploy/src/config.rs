@@ -13,7 +13,7 @@ use std::io::{self, Read};
 use std::path::Path;
 
 use http::StatusCode;
-use meridian_config::text::{look_alike, text, text_in};
+use meridian_config::text::{typography_hint, read_all_text, read_text_file};
 use meridian_control_tls::redacted_sites::{is_redacted, restore};
 use meridian_control_wire::register::{Conflict, Conflicts, NewValue, Register};
 use serde::{Deserialize, Serialize};
@@ -271,12 +271,12 @@ fn read(value: &str, input: impl Read + Send) -> Result<Value, CommandError> {
     let wrong = |what: &str, rule: String| CommandError::Usage(format!("{what}: {rule}"));
     let json = |what: &str, text: &str| {
         serde_json::from_str(text).map_err(|error| {
-            let alike = look_alike(text, error.line());
+            let alike = typography_hint(text, error.line());
             wrong(what, format!("is not valid JSON: {error}{alike}"))
         })
     };
     if value == "-" {
-        let text = text(input, LONGEST);
+        let text = read_all_text(input, LONGEST);
         let text = text.map_err(|error| wrong("standard input", error.to_string()))?;
         return json("standard input", &text);
     }
@@ -287,7 +287,7 @@ fn read(value: &str, input: impl Read + Send) -> Result<Value, CommandError> {
             wrong(if has_fields { "the value" } else { value }, format!("{rule}: {error}"))
         });
     };
-    let text = text_in(Path::new(file), LONGEST).map_err(|error| wrong(file, error.to_string()))?;
+    let text = read_text_file(Path::new(file), LONGEST).map_err(|error| wrong(file, error.to_string()))?;
     if Path::new(file).extension().is_some_and(|end| end.eq_ignore_ascii_case("toml")) {
         return toml::from_str(&text)
             .map_err(|error| wrong(file, format!("is not valid TOML: {error}")));

@@ -40,7 +40,7 @@ pub(crate) fn edge(origin: &str, args: &SiteArgs) -> Result<Edge, CommandError> 
         origin.h2c = server.h2c;
     }
     if let Some(capacity) = args.capacity {
-        edge.cache = Cache::of(capacity);
+        edge.cache = Cache::with_capacity(capacity);
     }
     check(&edge, NAME)?;
     Ok(edge)
@@ -71,7 +71,7 @@ pub(crate) fn load_site_files(args: &EdgeArgs) -> Result<Arc<Reloads<Edge>>, Com
     set("include", json!(files.iter().map(|file| file.to_string_lossy()).collect::<Vec<_>>()));
     set("listen", json!(read_listener("--listen", listen)?));
     set("admin", json!(read_listener("--admin", site.admin.as_deref().unwrap_or(ADMIN))?));
-    set("cache", json!(site.capacity.map(Cache::of).unwrap_or_default()));
+    set("cache", json!(site.capacity.map(Cache::with_capacity).unwrap_or_default()));
     if acme.email.is_some() {
         let keys = [
             ("contact", &acme.email),
@@ -186,7 +186,7 @@ mod tests {
     #[test]
     fn a_server_over_https_is_asked_over_https() {
         let edge = with("--origin https://shop.example --capacity 64MiB").unwrap();
-        assert!(edge.origin[0].secured().is_some());
+        assert!(edge.origin[0].enabled_tls().is_some());
         assert_eq!(edge.cache.capacity.to_string(), "64MiB");
     }
 }

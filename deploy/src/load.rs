@@ -11,7 +11,7 @@ use std::process;
 use std::thread;
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
-use meridian_config::text::{text, text_in};
+use meridian_config::text::{read_all_text, read_text_file};
 use meridian_config::units::{ByteSize, HumanDuration, Region};
 use meridian_control_node::open_files;
 use meridian_load::catalogue::{list_origin, read_paths, write_objects_of, write_trace};
@@ -101,7 +101,7 @@ const LARGEST_REPORT: u64 = 64 << 20;
 fn read_report(file: &Path) -> Result<Report, CommandError> {
     let is_piped = file == Path::new("-");
     let text =
-        if is_piped { text(io::stdin(), LARGEST_REPORT) } else { text_in(file, LARGEST_REPORT) };
+        if is_piped { read_all_text(io::stdin(), LARGEST_REPORT) } else { read_text_file(file, LARGEST_REPORT) };
     let text = text.map_err(|rule| CommandError::Failed(format!("{}: {rule}", file.display())))?;
     serde_json::from_str(&text).map_err(|error| {
         let file = file.display();

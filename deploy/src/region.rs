@@ -8,7 +8,7 @@ use std::cmp::Ordering;
 use std::path::Path;
 use std::time::Duration;
 
-use meridian_config::places::{place, round_trip};
+use meridian_config::places::{find_place, round_trip};
 use meridian_control_wire::seed::{SeedOrder, SeedState, SeedUrl, SeedView};
 use meridian_control_wire::{
     EdgeState, Edges, Intent, IntentOrder, RegionState, RegionView, Regions,
@@ -138,7 +138,7 @@ async fn ordered(dir: &Path, order: RegionChange) -> Result<Vec<String>, Command
 
 async fn add(target: &Target, args: &RegionArgs) -> Result<Changed, CommandError> {
     let dir = here(target)?;
-    if place(args.region.as_str()).is_none() {
+    if find_place(args.region.as_str()).is_none() {
         let text = format!("{} is not a known region", args.region);
         return Err(CommandError::Usage(text));
     }

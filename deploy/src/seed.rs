@@ -14,7 +14,7 @@ use std::path::Path;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
-use meridian_config::text::{text as text_of, text_in};
+use meridian_config::text::{read_all_text as text_of, read_text_file};
 use meridian_config::units::{ByteSize, HumanDuration};
 use meridian_control_wire::seed::{
     Moment, SeedFailure, SeedOrder, SeedProgress, SeedState, SeedUrl, SeedView, Seeds,
@@ -140,7 +140,7 @@ async fn order(args: &SeedArgs, target: &Target) -> Result<SeedOrder, CommandErr
 fn read(file: &Path) -> Result<String, CommandError> {
     let read = match file.to_str() {
         Some("-") => text_of(io::stdin(), LONGEST_LIST),
-        _ => text_in(file, LONGEST_LIST),
+        _ => read_text_file(file, LONGEST_LIST),
     };
     read.map_err(|error| CommandError::Usage(format!("{}: {error}", file.display())))
 }

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use meridian_config::edge::Site;
-use meridian_config::edge::site_value::{format_site_file, site_from_json, without_defaults};
+use meridian_config::edge::site_json::{format_site_file, site_from_json, without_defaults};
 use meridian_config::load::{load_site, parse_site};
 use meridian_config::units::SiteName;
 use meridian_config::violation::KeyPath;
@@ -92,7 +92,7 @@ async fn put_site(args: &SitePutArgs) -> Result<(), CommandError> {
 /// Reads the file at `path` as the site `name`, and prints its warnings.
 fn read_site(name: &SiteName, path: &Path) -> Result<Site, CommandError> {
     let (file, path) = (load_site(path)?, path.display().to_string());
-    if file.written.contains("name") && file.site.name != *name {
+    if file.explicit_keys.contains("name") && file.site.name != *name {
         let text = format!("{path} has name = \"{}\", not {name}", file.site.name);
         return Err(CommandError::Usage(text));
     }

@@ -10,7 +10,7 @@ use std::{io, thread};
 use arc_swap::ArcSwap;
 use meridian_config::edge::Edge as EdgeConfig;
 use meridian_config::edge::shield::default_max_cursors;
-use meridian_config::loopback::Guard;
+use meridian_config::loopback::LoopbackGuard;
 use meridian_control_node::http3::Server;
 use meridian_control_node::http3::strays::Strays;
 use meridian_control_node::identity::Identity;
@@ -107,7 +107,7 @@ pub struct BoundEdge {
     /// One per core.
     core_sockets: Vec<CoreSockets>,
     admin: Reserved,
-    guard: Arc<Guard>,
+    guard: Arc<LoopbackGuard>,
     addresses: Addresses,
     registrar: Option<Registrar>,
     registry: Arc<SiteRegistry>,
@@ -172,7 +172,7 @@ pub fn bind(config: &EdgeConfig) -> Result<BoundEdge, RunError> {
     let tls = config.tls.as_ref().map(|tls| tls.listen);
     let addresses = Addresses { listen: config.listen, tls, admin: config.admin };
     let own_names = config.admin_url.as_deref().into_iter().chain([config.name.as_str()]);
-    let guard = Guard::of(addresses.admin).named(&config.admin_hosts, own_names);
+    let guard = LoopbackGuard::new(addresses.admin).with_hosts(&config.admin_hosts, own_names);
     let registrar = match &config.control {
         Some(control) => {
             let (ack_interval, lag_timeout) = (control.ack_pause.get(), control.lag_timeout.get());

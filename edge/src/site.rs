@@ -368,7 +368,7 @@ pub(crate) fn build_security_headers(site: &SiteConfig) -> Box<[Option<Box<[Head
         Some((name, HeaderAction::SetIfAbsent(HeaderValue::from_str(value).ok()?)))
     };
     let from_rule = |rule: &SiteRule| {
-        let headers = rule.security_headers.as_ref()?.all();
+        let headers = rule.security_headers.as_ref()?.list_headers();
         Some(headers.into_iter().filter_map(set_if_absent).collect())
     };
     site.rule.iter().map(from_rule).collect()

@@ -143,7 +143,7 @@ impl UpstreamLimits {
             queue: config.queue_timeout.get(),
             between_bytes: config.between_bytes_timeout.get(),
             between_events: config.event_stream_timeout.max(config.between_bytes_timeout).get(),
-            total: config.total().get(),
+            total: config.effective_total_timeout().get(),
             head: HeadLimits {
                 fields: usize::from(config.max_headers.get()),
                 bytes: config.max_header_size.to_usize(),
@@ -294,7 +294,7 @@ impl Upstream {
         let bucket = config.s3.as_ref().map(|s3| Bucket::open(name, s3, base_path)).transpose()?;
         let authority = &*format_authority(config, if is_unix { "localhost" } else { address });
         let host = without_port(authority).unwrap_or(authority);
-        let tls = config.secured().map(|tls| OriginTls::open(name, tls, host));
+        let tls = config.enabled_tls().map(|tls| OriginTls::open(name, tls, host));
         let tls = tls.transpose()?;
         // Browsers omit the default port, and applications compare `Host` with their own name.
         let default_port = tls.as_ref().map_or("", |_| ":443");
@@ -318,7 +318,7 @@ impl Upstream {
                 .map_err(|_invalid| config_error("its authority is not a valid Host"))?,
             tls,
             certificate: certificate.cloned(),
-            client_scheme: config.secured().and_then(|tls| tls.client_scheme).map(Scheme::token),
+            client_scheme: config.enabled_tls().and_then(|tls| tls.client_scheme).map(Scheme::token),
             limits: UpstreamLimits::from_config(config),
             bulkhead: Bulkhead::new(BulkheadLimits::from_config(config)),
             guard: UpstreamGuard::new(
@@ -401,7 +401,7 @@ impl Upstream {
 
 /// The `Host` for the server at `address`.
 fn format_authority(config: &UpstreamConfig, address: &str) -> String {
-    let is_http_url = config.url.is_some() && config.secured().is_none();
+    let is_http_url = config.url.is_some() && config.enabled_tls().is_none();
     let default = address.strip_suffix(":80").filter(|_| is_http_url).unwrap_or(address);
     let server = config.authority.as_ref().map_or(default, Address::as_str);
     let s3 = config.s3.as_ref().filter(|s3| s3.style == BucketStyle::Host);
@@ -428,6 +428,6 @@ fn watch_shield(
 
 /// The pool for an origin that may use HTTP/2.
 fn build_http2_pool(config: &UpstreamConfig, cores: usize) -> Option<Http2Pool> {
-    let has_http2 = config.h2c || config.secured().is_some_and(|tls| tls.http2);
+    let has_http2 = config.h2c || config.enabled_tls().is_some_and(|tls| tls.http2);
     has_http2.then(|| Http2Pool::new(cores, config.max_idle.get(), config.idle_timeout.get()))
 }

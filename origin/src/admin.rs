@@ -10,7 +10,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use http::header::{AUTHORIZATION, CACHE_CONTROL, CONTENT_TYPE, HeaderValue, SERVER};
 use http::{Method, Request, Response};
-use meridian_config::loopback::Guard;
+use meridian_config::loopback::LoopbackGuard;
 use meridian_config::origin::Origin;
 use meridian_config::shared::Scope;
 use meridian_config::units::{ByteSize, HumanDuration};
@@ -41,7 +41,7 @@ pub(crate) struct Admin {
     pub(crate) site: Arc<Site>,
     /// Applies a changed configuration file.
     pub(crate) reloads: Arc<Reloads<Origin>>,
-    pub(crate) guard: Guard,
+    pub(crate) guard: LoopbackGuard,
     pub(crate) max_faults: usize,
     pub(crate) body_size: ByteSize,
     /// Time limit for receiving a body.

@@ -67,7 +67,7 @@ use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 
-use meridian_config::loopback::Guard;
+use meridian_config::loopback::LoopbackGuard;
 use meridian_config::origin;
 use meridian_control_node::identity::Identity;
 use meridian_control_node::listener;
@@ -210,8 +210,8 @@ impl Origin {
         let admin = Admin {
             site: Arc::clone(&site),
             reloads: take_from(self.reloads, &site),
-            guard: Guard::of(self.addresses.admin)
-                .named(&config.admin_hosts, [config.name.as_str()]),
+            guard: LoopbackGuard::new(self.addresses.admin)
+                .with_hosts(&config.admin_hosts, [config.name.as_str()]),
             max_faults: count(limits.max_faults.get()),
             body_size: limits.body_size,
             body_timeout: limits.header_timeout,

@@ -259,7 +259,7 @@ async fn error_pages_are_there_after_a_restart_while_the_origin_is_down() {
     offer_pages(&origin);
     let mut edge = EdgeProcess::start(&origin, |edge| {
         rules(PAGES)(edge);
-        let disk = Disk::at("disk".into());
+        let disk = Disk::new("disk".into());
         edge.disk = Some(Disk { capacity: ByteSize::gib(1), keep_free: ByteSize::mib(1), ..disk });
     })
     .await;

@@ -181,7 +181,7 @@ async fn purges_of_both_paths_hold_on_disk_and_after_a_restart() {
     let origin = ScriptedOrigin::start().await;
     let mut edge = EdgeProcess::start(&origin, |edge| {
         rules(REWRITE)(edge);
-        let disk = Disk::at("disk".into());
+        let disk = Disk::new("disk".into());
         edge.disk = Some(Disk { capacity: ByteSize::gib(1), keep_free: ByteSize::mib(1), ..disk });
     })
     .await;

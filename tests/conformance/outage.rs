@@ -43,7 +43,7 @@ fn configure(text: &'static str) -> impl Fn(&mut Edge) {
 }
 
 fn add_disk(edge: &mut Edge) {
-    let disk = Disk::at("disk".into());
+    let disk = Disk::new("disk".into());
     edge.disk = Some(Disk { capacity: ByteSize::gib(1), keep_free: ByteSize::mib(1), ..disk });
 }
 

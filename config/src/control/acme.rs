@@ -7,15 +7,15 @@ use serde::{Deserialize, Serialize};
 use crate::control::consistency::{Consistency, Engine};
 use crate::control::steering::check_domain;
 use crate::host_pattern::HostPattern;
-use crate::limits::{path, time_limit};
+use crate::checks::{check_path, check_timeout};
 use crate::role::resolve;
 use crate::units::HumanDuration;
 use crate::violation::{KeyPath, Violation};
 
-/// The profile of a CA for certificates of six days, the only one for IP addresses.
+/// The CA profile for six-day certificates, the only profile that covers IP addresses.
 pub const SHORT_LIVED: &str = "shortlived";
 
-/// Why a control plane cannot use DNS-01.
+/// The error message for DNS-01 on a control plane without a DNS zone.
 pub const NEEDS_DNS_ZONE: &str =
     "needs acme.dns.zone at the control replicas: the zone that front doors serve with [dns]";
 
@@ -107,14 +107,15 @@ pub enum Challenge {
 }
 
 impl Challenge {
-    /// The challenge of a site with this `challenge` key and these hosts. `None`: that of `[acme]`.
-    pub fn select(written: Option<Self>, hosts: &[HostPattern]) -> Option<Self> {
-        written.or_else(|| hosts.iter().any(HostPattern::is_wildcard).then_some(Self::Dns01))
+    /// The challenge for a site, from its `challenge` key and its hosts. `None`: use the one in
+    /// `[acme]`.
+    pub fn select(configured: Option<Self>, hosts: &[HostPattern]) -> Option<Self> {
+        configured.or_else(|| hosts.iter().any(HostPattern::is_wildcard).then_some(Self::Dns01))
     }
 }
 
 impl Acme {
-    /// The contact as a URL.
+    /// The contact as a `mailto:` URL.
     pub fn contact_url(&self) -> Option<String> {
         let contact = self.contact.as_deref()?.trim();
         Some(format!("mailto:{}", contact.strip_prefix("mailto:").unwrap_or(contact)))
@@ -124,29 +125,29 @@ impl Acme {
         &self,
         consistency: Consistency,
         root: &KeyPath<'_>,
-        found: &mut Vec<Violation>,
+        errors: &mut Vec<Violation>,
     ) {
         let at = root.key("acme");
-        self.check_ca(&at, found);
-        path(&at.key("encryption_key_file"), &self.encryption_key_file, found);
+        self.check_ca(&at, errors);
+        check_path(&at.key("encryption_key_file"), &self.encryption_key_file, errors);
         if let Some(dns) = &self.dns {
             let (at, max) = (at.key("dns"), HumanDuration::secs(300));
-            check_domain(&at.key("zone"), &dns.zone, found);
-            time_limit(&at.key("propagation_delay"), dns.propagation_delay, max, found);
+            check_domain(&at.key("zone"), &dns.zone, errors);
+            check_timeout(&at.key("propagation_delay"), dns.propagation_delay, max, errors);
         } else if self.challenge == Challenge::Dns01 {
-            let violation = at.key("challenge").breaks(&self.challenge, NEEDS_DNS_ZONE);
-            found.push(violation.with(&at.key("dns")));
+            let violation = at.key("challenge").invalid(&self.challenge, NEEDS_DNS_ZONE);
+            errors.push(violation.with(&at.key("dns")));
         }
         if consistency.config != Engine::Cp {
             let rule = "must be \"cp\" with [acme]: replicas without consensus would each order \
                         certificates, and exhaust the rate limits of the CA";
             let violation = root.key("consistency").key("config");
-            found.push(violation.breaks(&consistency.config, rule).with(&at));
+            errors.push(violation.invalid(&consistency.config, rule).with(&at));
         }
     }
 
-    /// Checks the keys that an edge's `[acme]` has too.
-    pub(crate) fn check_ca(&self, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
+    /// Checks the keys that are shared with an edge's `[acme]`.
+    pub(crate) fn check_ca(&self, at: &KeyPath<'_>, errors: &mut Vec<Violation>) {
         let key = |name: &str| at.key(name);
         let is_visible = |text: &str| text.bytes().all(|byte| byte.is_ascii_graphic());
         let host = self.directory.strip_prefix("https://").and_then(|rest| rest.split('/').next());
@@ -155,43 +156,43 @@ impl Acme {
         {
             let rule = "must be a URL that begins with https://, such as \
                         \"https://acme-v02.api.letsencrypt.org/directory\"";
-            found.push(key("directory").breaks(&self.directory, rule));
+            errors.push(key("directory").invalid(&self.directory, rule));
         }
-        let is_address = |contact: &str| {
+        let is_email = |contact: &str| {
             is_visible(contact.trim())
                 && !contact.contains(',')
                 && contact.trim().split_once('@').is_some_and(|(name, host)| {
                     !name.is_empty() && !host.is_empty() && !host.contains('@')
                 })
         };
-        if let Some(contact) = self.contact.as_deref().filter(|contact| !is_address(contact)) {
+        if let Some(contact) = self.contact.as_deref().filter(|contact| !is_email(contact)) {
             let rule = "must be one e-mail address, such as \"ops@shop.example\"";
-            found.push(key("contact").breaks(&contact, rule));
+            errors.push(key("contact").invalid(&contact, rule));
         }
         if !is_visible(&self.profile) || self.profile.len() > 64 {
             let rule = "must be the name of a profile of the CA, such as \"shortlived\", or empty";
-            found.push(key("profile").breaks(&self.profile, rule));
+            errors.push(key("profile").invalid(&self.profile, rule));
         }
         if let Some(roots) = &self.roots {
-            path(&key("roots"), roots, found);
+            check_path(&key("roots"), roots, errors);
         }
         if let Some(ExternalAccount { key_id, hmac_key_file }) = &self.external_account {
             let at = key("external_account");
             if key_id.is_empty() || !is_visible(key_id) {
                 let rule = "must be the key ID from the CA, without spaces";
-                found.push(at.key("key_id").breaks(key_id, rule));
+                errors.push(at.key("key_id").invalid(key_id, rule));
             }
-            path(&at.key("hmac_key_file"), hmac_key_file, found);
+            check_path(&at.key("hmac_key_file"), hmac_key_file, errors);
         }
     }
 
-    pub(super) fn resolve(&mut self, folder: &Path) {
-        resolve(&mut self.encryption_key_file, folder);
+    pub(super) fn resolve(&mut self, dir: &Path) {
+        resolve(&mut self.encryption_key_file, dir);
         if let Some(roots) = &mut self.roots {
-            resolve(roots, folder);
+            resolve(roots, dir);
         }
         if let Some(account) = &mut self.external_account {
-            resolve(&mut account.hmac_key_file, folder);
+            resolve(&mut account.hmac_key_file, dir);
         }
     }
 }

@@ -7,12 +7,12 @@ use std::num::NonZeroU32;
 
 use serde::{Deserialize, Serialize};
 
-use crate::limits::{time_limit, within};
+use crate::checks::{check_timeout, check_range};
 use crate::renamed::to_stored_path;
 use crate::units::{ByteSize, HumanDuration};
 use crate::violation::{KeyPath, Violation};
 
-/// Limit of merge rules.
+/// Max number of merge rules.
 const MAX_RULES: usize = 1_000;
 
 /// Replication for the classes of data with `"ap"` in `[consistency]`. It also uses `raft.secret`.
@@ -71,53 +71,53 @@ pub enum MergeRule {
 
 impl Default for Ap {
     fn default() -> Self {
-        let some = |n: u32| NonZeroU32::new(n).unwrap_or(NonZeroU32::MIN);
+        let count = |n: u32| NonZeroU32::new(n).unwrap_or(NonZeroU32::MIN);
         Self {
             interval: HumanDuration::millis(200), // hardly noticeable staleness, for 5 calls per second
             rpc_timeout: HumanDuration::millis(500), // a write to a busy disk and the round trip
             quorum_timeout: HumanDuration::millis(800), // reported within a second
             message_size: ByteSize::mib(4),       // a few milliseconds at a gigabit
-            keep_absent: some(1_000_000),         // a night at tens per second
-            keep_absent_size: ByteSize::mib(128), // with `journal.keep_size` it fits into a copy
-            copy_size: ByteSize::mib(256),        // memory for a moment, once after a long absence
+            keep_absent: count(1_000_000),         // one night at tens per second
+            keep_absent_size: ByteSize::mib(128), // fits a copy with `journal.keep_size`
+            copy_size: ByteSize::mib(256),        // brief memory use after a long outage
             merge: BTreeMap::new(),
         }
     }
 }
 
 impl Ap {
-    /// `merge`, and each path with new names once more as sites are stored. The path as written
-    /// stays, because other registers may have a field of that name.
+    /// `merge`, plus a copy of each path with the old key names under which sites are stored. The
+    /// original path is kept, because other registers may have a field of that name.
     pub fn merge_rules(&self) -> BTreeMap<String, MergeRule> {
         let stored = self.merge.iter().map(|(path, rule)| (to_stored_path(path), *rule));
         stored.chain(self.merge.clone()).collect()
     }
 
-    pub(super) fn check(&self, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
+    pub(super) fn check(&self, at: &KeyPath<'_>, errors: &mut Vec<Violation>) {
         let count = |n: u32| NonZeroU32::new(n).unwrap_or(NonZeroU32::MIN);
         let key = |name: &str| at.key(name);
         let minute = HumanDuration::secs(60);
-        time_limit(&key("interval"), self.interval, minute, found);
-        time_limit(&key("rpc_timeout"), self.rpc_timeout, minute, found);
-        time_limit(&key("quorum_timeout"), self.quorum_timeout, minute, found);
+        check_timeout(&key("interval"), self.interval, minute, errors);
+        check_timeout(&key("rpc_timeout"), self.rpc_timeout, minute, errors);
+        check_timeout(&key("quorum_timeout"), self.quorum_timeout, minute, errors);
         let (min, max) = (ByteSize::kib(64), ByteSize::mib(64));
-        within(&key("message_size"), self.message_size, min, max, found);
-        within(&key("keep_absent"), self.keep_absent, count(1), count(100_000_000), found);
+        check_range(&key("message_size"), self.message_size, min, max, errors);
+        check_range(&key("keep_absent"), self.keep_absent, count(1), count(100_000_000), errors);
         let max = ByteSize::gib(4);
-        within(&key("keep_absent_size"), self.keep_absent_size, ByteSize::mib(1), max, found);
-        within(&key("copy_size"), self.copy_size, ByteSize::mib(1), max, found);
+        check_range(&key("keep_absent_size"), self.keep_absent_size, ByteSize::mib(1), max, errors);
+        check_range(&key("copy_size"), self.copy_size, ByteSize::mib(1), max, errors);
         if self.merge.len() > MAX_RULES {
             let rule = format!("must have at most {MAX_RULES} rules");
-            found.push(key("merge").breaks(&self.merge.len(), rule));
+            errors.push(key("merge").invalid(&self.merge.len(), rule));
         }
         for path in self.merge.keys().filter(|path| path.split('.').any(str::is_empty)) {
             let rule = "must be a dotted path of field names or *";
-            found.push(key("merge").breaks(path, rule));
+            errors.push(key("merge").invalid(path, rule));
         }
         for path in self.merge.keys() {
             let stored = to_stored_path(path);
             if stored != *path && self.merge.contains_key(&stored) {
-                found.push(key("merge").key(&stored).repeats(path));
+                errors.push(key("merge").key(&stored).duplicate_alias(path));
             }
         }
     }

@@ -38,17 +38,17 @@ pub enum Engine {
 
 /// A class of data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Class {
+pub enum DataClass {
     /// Purges, their streams, and the positions of edges.
     Purges,
-    /// Configuration registers, and orders to seed.
+    /// Configuration registers and seed orders.
     Config,
-    /// Registered edges, and operators' intents for regions.
+    /// Registered edges, and the region states that operators have set.
     Health,
 }
 
 impl Engine {
-    const fn word(self) -> &'static str {
+    const fn as_str(self) -> &'static str {
         match self {
             Self::Cp => "cp",
             Self::Ap => "ap",
@@ -57,35 +57,35 @@ impl Engine {
 }
 
 impl Consistency {
-    /// `engine` for every class.
+    /// Uses `engine` for every class.
     pub const fn all(engine: Engine) -> Self {
         Self { purges: engine, config: engine, health: engine }
     }
 
     /// The engine of a class.
-    pub const fn of(self, class: Class) -> Engine {
+    pub const fn engine(self, class: DataClass) -> Engine {
         match class {
-            Class::Purges => self.purges,
-            Class::Config => self.config,
-            Class::Health => self.health,
+            DataClass::Purges => self.purges,
+            DataClass::Config => self.config,
+            DataClass::Health => self.health,
         }
     }
 
     /// Whether any class uses this engine.
-    pub fn has(self, engine: Engine) -> bool {
+    pub fn uses(self, engine: Engine) -> bool {
         [self.purges, self.config, self.health].contains(&engine)
     }
 
     /// Whether `class` uses AP while purges do not.
-    pub fn exchanges_beside_purges(self, class: Class) -> bool {
-        self.purges == Engine::Cp && self.of(class) == Engine::Ap
+    pub fn is_ap_with_cp_purges(self, class: DataClass) -> bool {
+        self.purges == Engine::Cp && self.engine(class) == Engine::Ap
     }
 }
 
 /// Writes the shortest form.
 impl fmt::Display for Consistency {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let [purges, config, health] = [self.purges, self.config, self.health].map(Engine::word);
+        let [purges, config, health] = [self.purges, self.config, self.health].map(Engine::as_str);
         if *self == Self::all(self.purges) {
             return f.write_str(purges);
         }
@@ -97,7 +97,7 @@ impl FromStr for Consistency {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let engine = |word: &str| match word {
+        let engine = |name: &str| match name {
             "cp" => Some(Engine::Cp),
             "ap" => Some(Engine::Ap),
             _ => None,
@@ -106,30 +106,30 @@ impl FromStr for Consistency {
             return Ok(Self::all(engine));
         }
         let mut classes = Self::default();
-        let mut named = Vec::new();
-        for one in text.split(',') {
-            let (class, word) = one.split_once('=').unwrap_or((one, ""));
-            let to = match class {
+        let mut seen = Vec::new();
+        for entry in text.split(',') {
+            let (class, name) = entry.split_once('=').unwrap_or((entry, ""));
+            let slot = match class {
                 "purges" => &mut classes.purges,
                 "config" => &mut classes.config,
                 "health" => &mut classes.health,
-                _ => return Err(format!("{one:?}: {RULE}")),
+                _ => return Err(format!("{entry:?}: {SYNTAX_ERROR}")),
             };
-            *to = engine(word).ok_or_else(|| format!("{one:?}: {RULE}"))?;
-            if named.contains(&class) {
+            *slot = engine(name).ok_or_else(|| format!("{entry:?}: {SYNTAX_ERROR}"))?;
+            if seen.contains(&class) {
                 return Err(format!("{class} is named twice"));
             }
-            named.push(class);
+            seen.push(class);
         }
         Ok(classes)
     }
 }
 
-const RULE: &str = "must be cp, ap, or classes such as purges=ap,config=cp,health=cp";
+const SYNTAX_ERROR: &str = "must be cp, ap, or classes such as purges=ap,config=cp,health=cp";
 
 #[cfg(test)]
 mod tests {
-    use super::{Class, Consistency, Engine};
+    use super::{DataClass, Consistency, Engine};
 
     #[test]
     fn mixed_engines_round_trip() {
@@ -158,10 +158,10 @@ mod tests {
                 (found, _) => panic!("{text}: {found:?}"),
             }
         }
-        assert!(!Consistency::all(Engine::Cp).has(Engine::Ap));
+        assert!(!Consistency::all(Engine::Cp).uses(Engine::Ap));
         let beside =
-            |text: &str, class| text.parse::<Consistency>().unwrap().exchanges_beside_purges(class);
-        assert!(beside("config=ap", Class::Config) && !beside("config=ap", Class::Health));
-        assert!(!beside("ap", Class::Config));
+            |text: &str, class| text.parse::<Consistency>().unwrap().is_ap_with_cp_purges(class);
+        assert!(beside("config=ap", DataClass::Config) && !beside("config=ap", DataClass::Health));
+        assert!(!beside("ap", DataClass::Config));
     }
 }

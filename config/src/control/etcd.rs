@@ -7,7 +7,7 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-use crate::limits::{path, time_limit, within};
+use crate::checks::{check_path, check_timeout, check_range};
 use crate::units::{Address, ByteSize, HumanDuration};
 use crate::violation::{KeyPath, Violation};
 
@@ -80,7 +80,7 @@ pub struct Etcd {
 
 impl Default for Etcd {
     fn default() -> Self {
-        let some = |n: u32| NonZeroU32::new(n).unwrap_or(NonZeroU32::MIN);
+        let count = |n: u32| NonZeroU32::new(n).unwrap_or(NonZeroU32::MIN);
         Self {
             endpoints: Vec::new(),
             prefix: "/meridian".to_owned(),
@@ -89,53 +89,53 @@ impl Default for Etcd {
             quorum_timeout: HumanDuration::millis(800), // reported within a second
             lease: HumanDuration::secs(2),              // the minimum with etcd's own defaults
             request_size: ByteSize::mib(1),             // etcd accepts 1.5 MiB by default
-            allow_local_reads: false,                   // outdated data only on request
-            snapshot_every: some(10_000), // its quota is 2 GiB: the log is not an archive
-            keep_entries: some(1_000),    // a restarted replica needs no snapshot
+            allow_local_reads: false,                   // stale reads are opt-in
+            snapshot_every: count(10_000), // its quota is 2 GiB: the log is not an archive
+            keep_entries: count(1_000),    // a restarted replica needs no snapshot
             log_size: ByteSize::mib(64),
-            compact: true, // by default etcd keeps all revisions, until it refuses all writes
+            compact: true, // by default etcd keeps all revisions until it rejects all writes
         }
     }
 }
 
 impl Etcd {
-    pub(super) fn check(&self, engine: CpEngine, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
+    pub(super) fn check(&self, engine: CpEngine, at: &KeyPath<'_>, errors: &mut Vec<Violation>) {
         let count = |n: u32| NonZeroU32::new(n).unwrap_or(NonZeroU32::MIN);
         let key = |name: &str| at.key(name);
         if engine == CpEngine::Etcd && self.endpoints.is_empty() {
             let rule = "must name an etcd member if cp.engine = \"etcd\"";
-            found.push(key("endpoints").breaks(&self.endpoints, rule));
+            errors.push(key("endpoints").invalid(&self.endpoints, rule));
         }
-        let plain = |c: char| c.is_ascii_alphanumeric() || "/-_.".contains(c);
+        let is_allowed = |c: char| c.is_ascii_alphanumeric() || "/-_.".contains(c);
         if !self.prefix.starts_with('/')
             || self.prefix.ends_with('/')
             || self.prefix.len() > 200
-            || !self.prefix.chars().all(plain)
+            || !self.prefix.chars().all(is_allowed)
         {
             let rule = "must begin with a slash, not end with one, and have at most 200 of the \
                         characters a-z, A-Z, 0-9, /, -, _ and .";
-            found.push(key("prefix").breaks(&self.prefix, rule));
+            errors.push(key("prefix").invalid(&self.prefix, rule));
         }
         match (&self.user, &self.password) {
             (Some(user), None) if engine == CpEngine::Etcd => {
-                found.push(key("user").breaks(user, "requires etcd.password"));
+                errors.push(key("user").invalid(user, "requires etcd.password"));
             }
             (None, Some(password)) if engine == CpEngine::Etcd => {
-                found.push(key("password").breaks(password, "requires etcd.user"));
+                errors.push(key("password").invalid(password, "requires etcd.user"));
             }
             (Some(_) | None, Some(_) | None) => {}
         }
         if let Some(password) = &self.password {
-            path(&key("password"), password, found);
+            check_path(&key("password"), password, errors);
         }
         let minute = HumanDuration::secs(60);
-        time_limit(&key("quorum_timeout"), self.quorum_timeout, minute, found);
-        within(&key("lease"), self.lease, HumanDuration::secs(1), minute, found);
+        check_timeout(&key("quorum_timeout"), self.quorum_timeout, minute, errors);
+        check_range(&key("lease"), self.lease, HumanDuration::secs(1), minute, errors);
         let (min, max) = (ByteSize::kib(64), ByteSize::mib(64));
-        within(&key("request_size"), self.request_size, min, max, found);
-        within(&key("snapshot_every"), self.snapshot_every, count(1), count(1_000_000), found);
-        within(&key("keep_entries"), self.keep_entries, count(1), count(1_000_000), found);
+        check_range(&key("request_size"), self.request_size, min, max, errors);
+        check_range(&key("snapshot_every"), self.snapshot_every, count(1), count(1_000_000), errors);
+        check_range(&key("keep_entries"), self.keep_entries, count(1), count(1_000_000), errors);
         let (min, max) = (ByteSize::mib(1), ByteSize::mib(1024));
-        within(&key("log_size"), self.log_size, min, max, found);
+        check_range(&key("log_size"), self.log_size, min, max, errors);
     }
 }

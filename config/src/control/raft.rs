@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::limits::{path, time_limit, within};
+use crate::checks::{check_path, check_timeout, check_range};
 use crate::shared::Peers;
-use crate::units::{ByteSize, HumanDuration, some_listen_address};
+use crate::units::{ByteSize, HumanDuration, deserialize_optional_listen};
 use crate::violation::{KeyPath, Violation};
 
 /// Replication by Raft. A single replica does not use it.
@@ -68,7 +68,7 @@ pub struct Raft {
     /// replication.
     /// Default: the replica's `listen`.
     /// Example: `"127.0.0.1:8190"`
-    #[serde(deserialize_with = "some_listen_address", skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "deserialize_optional_listen", skip_serializing_if = "Option::is_none")]
     pub listen: Option<SocketAddr>,
     /// The addresses of these listeners, by name. For replicas without an entry, `[peers]` is used.
     /// Example: `{ control-2 = "127.0.0.1:8191" }`
@@ -77,7 +77,7 @@ pub struct Raft {
 
 impl Default for Raft {
     fn default() -> Self {
-        let some = |n: u32| NonZeroU32::new(n).unwrap_or(NonZeroU32::MIN);
+        let count = |n: u32| NonZeroU32::new(n).unwrap_or(NonZeroU32::MIN);
         Self {
             heartbeat: HumanDuration::millis(150), // shorter ones cause elections on a busy small machine
             election_min: HumanDuration::millis(450), // tolerates two lost heartbeats
@@ -86,10 +86,10 @@ impl Default for Raft {
             rpc_timeout: HumanDuration::millis(500), // a write to a busy disk and the round trip
             snapshot_timeout: HumanDuration::secs(60), // about 50 MB over a slow link
             message_size: ByteSize::mib(4),        // a few milliseconds at a gigabit
-            batch_size: ByteSize::mib(1),          // what a disk writes at once without delay
-            allow_local_reads: false,              // outdated data only on request
-            snapshot_every: some(50_000),          // a minute at a thousand writes per second
-            keep_entries: some(10_000),            // a restarted replica needs no snapshot
+            batch_size: ByteSize::mib(1),          // one disk write without delay
+            allow_local_reads: false,              // stale reads are opt-in
+            snapshot_every: count(50_000),          // a minute at a thousand writes per second
+            keep_entries: count(10_000),            // a restarted replica needs no snapshot
             log_size: ByteSize::mib(64),           // a snapshot is about as large
             secret: None,
             listen: None,
@@ -99,10 +99,10 @@ impl Default for Raft {
 }
 
 impl Raft {
-    /// Limits for replicas with this round trip, so that heartbeats arrive in time and the leader
-    /// stays.
+    /// Raises the timeouts for replicas that are `round_trip` apart, so that heartbeats arrive in
+    /// time and the leader stays stable.
     #[must_use]
-    pub fn apart(self, round_trip: Duration) -> Self {
+    pub fn for_round_trip(self, round_trip: Duration) -> Self {
         let times = |n| HumanDuration::from(round_trip * n);
         Self {
             heartbeat: self.heartbeat.max(times(2)),
@@ -114,42 +114,42 @@ impl Raft {
         }
     }
 
-    pub(super) fn check(&self, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
+    pub(super) fn check(&self, at: &KeyPath<'_>, errors: &mut Vec<Violation>) {
         let count = |n: u32| NonZeroU32::new(n).unwrap_or(NonZeroU32::MIN);
         let key = |name: &str| at.key(name);
         let minute = HumanDuration::secs(60);
-        time_limit(&key("heartbeat"), self.heartbeat, minute, found);
-        above(at, "election_min", self.election_min, "heartbeat", self.heartbeat, found);
-        above(at, "election_max", self.election_max, "election_min", self.election_min, found);
-        within(&key("election_max"), self.election_max, HumanDuration::millis(0), minute, found);
-        time_limit(&key("quorum_timeout"), self.quorum_timeout, minute, found);
-        time_limit(&key("rpc_timeout"), self.rpc_timeout, minute, found);
+        check_timeout(&key("heartbeat"), self.heartbeat, minute, errors);
+        check_above(at, "election_min", self.election_min, "heartbeat", self.heartbeat, errors);
+        check_above(at, "election_max", self.election_max, "election_min", self.election_min, errors);
+        check_range(&key("election_max"), self.election_max, HumanDuration::millis(0), minute, errors);
+        check_timeout(&key("quorum_timeout"), self.quorum_timeout, minute, errors);
+        check_timeout(&key("rpc_timeout"), self.rpc_timeout, minute, errors);
         let hour = HumanDuration::secs(3_600);
-        time_limit(&key("snapshot_timeout"), self.snapshot_timeout, hour, found);
+        check_timeout(&key("snapshot_timeout"), self.snapshot_timeout, hour, errors);
         let (min, max) = (ByteSize::kib(64), ByteSize::mib(64));
-        within(&key("message_size"), self.message_size, min, max, found);
-        within(&key("batch_size"), self.batch_size, ByteSize::kib(4), max, found);
-        within(&key("snapshot_every"), self.snapshot_every, count(1), count(10_000_000), found);
-        within(&key("keep_entries"), self.keep_entries, count(1), count(10_000_000), found);
-        within(&key("log_size"), self.log_size, ByteSize::mib(1), ByteSize::gib(16), found);
+        check_range(&key("message_size"), self.message_size, min, max, errors);
+        check_range(&key("batch_size"), self.batch_size, ByteSize::kib(4), max, errors);
+        check_range(&key("snapshot_every"), self.snapshot_every, count(1), count(10_000_000), errors);
+        check_range(&key("keep_entries"), self.keep_entries, count(1), count(10_000_000), errors);
+        check_range(&key("log_size"), self.log_size, ByteSize::mib(1), ByteSize::gib(16), errors);
         if let Some(secret) = &self.secret {
-            path(&key("secret"), secret, found);
+            check_path(&key("secret"), secret, errors);
         }
     }
 }
 
-/// Checks that `value`, the key `name`, is above `min`, the key `other`.
-fn above(
+/// Checks that `value`, of the key `name`, is above `min`, the value of the key `other`.
+fn check_above(
     at: &KeyPath<'_>,
     name: &str,
     value: HumanDuration,
     other: &str,
     min: HumanDuration,
-    found: &mut Vec<Violation>,
+    errors: &mut Vec<Violation>,
 ) {
     if value <= min {
         let rule = format!("must be above raft.{other} = \"{min}\"");
-        found.push(at.key(name).breaks(&value, rule).with(&at.key(other)));
+        errors.push(at.key(name).invalid(&value, rule).with(&at.key(other)));
     }
 }
 
@@ -163,7 +163,7 @@ mod tests {
     fn replicas_can_be_far_apart() {
         let codes = || places().iter().map(|place| place.code);
         for (a, b) in codes().flat_map(|a| codes().map(move |b| (a, b))) {
-            let raft = Raft::default().apart(round_trip(a, b).unwrap());
+            let raft = Raft::default().for_round_trip(round_trip(a, b).unwrap());
             let call = Limits::default().call_timeout;
             assert!(raft.quorum_timeout < call, "{a} to {b}: {}", raft.quorum_timeout);
         }

@@ -1,10 +1,10 @@
-//! Limits of seeds at a control replica.
+//! `[seeds]`: limits for seeds at a control replica.
 
 use std::num::NonZeroU32;
 
 use serde::{Deserialize, Serialize};
 
-use crate::limits::{time_limit, within};
+use crate::checks::{check_timeout, check_range};
 use crate::units::HumanDuration;
 use crate::violation::{KeyPath, Violation};
 
@@ -30,23 +30,23 @@ pub struct Seeds {
 
 impl Default for Seeds {
     fn default() -> Self {
-        let some = |n: u32| NonZeroU32::new(n).unwrap_or(NonZeroU32::MIN);
+        let count = |n: u32| NonZeroU32::new(n).unwrap_or(NonZeroU32::MIN);
         Self {
-            max_urls: some(10_000),                // one log entry: 1 MiB with the hashes
-            keep: some(100),                       // they are registers, which share a common limit
-            tries: some(10),                       // tolerates half a minute without the origin
+            max_urls: count(10_000),                // one log entry: 1 MiB with the hashes
+            keep: count(100),                       // each uses one of the limited registers
+            tries: count(10),                       // tolerates half a minute without the origin
             edge_timeout: HumanDuration::secs(30), // a restarted node is back by then
         }
     }
 }
 
 impl Seeds {
-    pub(super) fn check(&self, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
+    pub(super) fn check(&self, at: &KeyPath<'_>, errors: &mut Vec<Violation>) {
         let count = |n: u32| NonZeroU32::new(n).unwrap_or(NonZeroU32::MIN);
         let key = |name: &str| at.key(name);
-        within(&key("max_urls"), self.max_urls, NonZeroU32::MIN, count(100_000), found);
-        within(&key("keep"), self.keep, NonZeroU32::MIN, count(10_000), found);
-        within(&key("tries"), self.tries, NonZeroU32::MIN, count(100), found);
-        time_limit(&key("edge_timeout"), self.edge_timeout, HumanDuration::secs(86_400), found);
+        check_range(&key("max_urls"), self.max_urls, NonZeroU32::MIN, count(100_000), errors);
+        check_range(&key("keep"), self.keep, NonZeroU32::MIN, count(10_000), errors);
+        check_range(&key("tries"), self.tries, NonZeroU32::MIN, count(100), errors);
+        check_timeout(&key("edge_timeout"), self.edge_timeout, HumanDuration::secs(86_400), errors);
     }
 }

@@ -1,4 +1,4 @@
-//! Locations of clients, full edges, and host names that resolve to the nearest edges.
+//! `[steering]` and `[dns]`: client locations, the load limit of edges, and GeoDNS.
 
 use std::net::SocketAddr;
 use std::num::NonZeroU32;
@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use crate::limits::{path, time_limit, within};
+use crate::checks::{check_path, check_timeout, check_range};
 use crate::role::resolve;
-use crate::units::{HumanDuration, listen_address};
+use crate::units::{HumanDuration, deserialize_listen};
 use crate::violation::{KeyPath, Violation};
 
 /// Further sources of client locations, and the load limit of edges. Use the same settings on
@@ -33,16 +33,16 @@ pub struct Steering {
 }
 
 impl Steering {
-    pub(crate) fn resolve(&mut self, folder: &Path) {
+    pub(crate) fn resolve(&mut self, dir: &Path) {
         for file in [&mut self.prefixes, &mut self.database].into_iter().flatten() {
-            resolve(file, folder);
+            resolve(file, dir);
         }
     }
 
-    pub(crate) fn check(&self, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
+    pub(crate) fn check(&self, at: &KeyPath<'_>, errors: &mut Vec<Violation>) {
         for (key, file) in [("prefixes", &self.prefixes), ("database", &self.database)] {
             if let Some(file) = file {
-                path(&at.key(key), file, found);
+                check_path(&at.key(key), file, errors);
             }
         }
     }
@@ -55,7 +55,7 @@ impl Steering {
 pub struct Dns {
     /// The listener for DNS queries.
     /// Example: `"127.0.0.1:5300"`
-    #[serde(deserialize_with = "listen_address")]
+    #[serde(deserialize_with = "deserialize_listen")]
     pub listen: SocketAddr,
     /// The zone. Its own name and all names below it resolve to edges.
     /// Example: `"cdn.example"`
@@ -83,27 +83,27 @@ fn default_answers() -> NonZeroU32 {
 }
 
 impl Dns {
-    /// `clients` is the front door's other listener.
-    pub(crate) fn check(&self, clients: SocketAddr, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
-        check_domain(&at.key("zone"), &self.zone, found);
-        check_domain(&at.key("server"), &self.server, found);
+    /// `http_listen` is the front door's HTTP listener.
+    pub(crate) fn check(&self, http_listen: SocketAddr, at: &KeyPath<'_>, errors: &mut Vec<Violation>) {
+        check_domain(&at.key("zone"), &self.zone, errors);
+        check_domain(&at.key("server"), &self.server, errors);
         if self.server == self.zone || self.server.ends_with(&format!(".{}", self.zone)) {
             let rule =
                 format!("must be outside the zone {}: names in it resolve to edges", self.zone);
-            found.push(at.key("server").breaks(&self.server, rule).with(&at.key("zone")));
+            errors.push(at.key("server").invalid(&self.server, rule).with(&at.key("zone")));
         }
         let day = HumanDuration::secs(86_400);
-        time_limit(&at.key("ttl"), self.ttl, day, found);
-        let max = NonZeroU32::new(8).unwrap_or(NonZeroU32::MIN); // they fit into a datagram
-        within(&at.key("answers"), self.answers, NonZeroU32::MIN, max, found);
-        if self.listen == clients && clients.port() != 0 {
-            let rule = format!("must not be listen = \"{clients}\"");
-            found.push(at.key("listen").breaks(&self.listen, rule));
+        check_timeout(&at.key("ttl"), self.ttl, day, errors);
+        let max = NonZeroU32::new(8).unwrap_or(NonZeroU32::MIN); // must fit one datagram
+        check_range(&at.key("answers"), self.answers, NonZeroU32::MIN, max, errors);
+        if self.listen == http_listen && http_listen.port() != 0 {
+            let rule = format!("must not be listen = \"{http_listen}\"");
+            errors.push(at.key("listen").invalid(&self.listen, rule));
         }
     }
 }
 
-pub(super) fn check_domain(at: &KeyPath<'_>, name: &str, found: &mut Vec<Violation>) {
+pub(super) fn check_domain(at: &KeyPath<'_>, name: &str, errors: &mut Vec<Violation>) {
     let is_label = |label: &str| {
         (1..=63).contains(&label.len())
             && label.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-')
@@ -112,6 +112,6 @@ pub(super) fn check_domain(at: &KeyPath<'_>, name: &str, found: &mut Vec<Violati
     };
     if name.len() > 200 || !name.split('.').all(is_label) {
         let rule = "must be a domain name: labels of a-z, 0-9 and '-' with dots between them";
-        found.push(at.breaks(&name, rule));
+        errors.push(at.invalid(&name, rule));
     }
 }

@@ -98,11 +98,11 @@ pub const MAX_RANGES: u16 = 1_024;
 
 impl Default for Accept {
     fn default() -> Self {
-        let some = |n: u32| NonZeroU32::new(n).unwrap_or(NonZeroU32::MIN);
+        let count = |n: u32| NonZeroU32::new(n).unwrap_or(NonZeroU32::MIN);
         Self {
-            max_connections: some(16_384), // at 10 kB an idle connection: 160 MB
-            max_requests: some(1_000_000), // rare enough to cost nothing, but clients move eventually
-            max_streams: some(128),        // RFC 9113 §6.5.2 advises no less than 100
+            max_connections: count(16_384), // 160 MB at 10 kB per idle connection
+            max_requests: count(1_000_000), // rare enough to cost nothing, but clients move eventually
+            max_streams: count(128),        // RFC 9113 §6.5.2 advises no less than 100
             max_header_size: ByteSize::kib(32), // twice what large cookies need
             target_size: ByteSize::kib(8), // RFC 9112 §3 advises no less than 8000 bytes
             max_headers: NonZeroU16::new(100).unwrap_or(NonZeroU16::MIN), // browsers send about 20
@@ -111,15 +111,15 @@ impl Default for Accept {
             idle_timeout: HumanDuration::secs(60),   // same as browsers
             send_timeout: HumanDuration::secs(30),   // a stalled reader occupies memory
             min_rate: ByteSize::bytes(256),          // a tenth of the slowest mobile networks
-            rate_grace: HumanDuration::secs(60),     // a train in a tunnel
+            rate_grace: HumanDuration::secs(60),     // outlasts a brief loss of signal
             body_size: ByteSize::tib(1),             // streamed; image layers take gigabytes
             body_memory: ByteSize::mib(64),          // a thousand bodies of the maximum size
             drain_timeout: HumanDuration::secs(10),  // below the 30 s that orchestrators allow
-            trusted_proxies: NetworkSet::default(),  // any client can send these fields
+            trusted_proxies: NetworkSet::default(),  // any client can forge the headers
             proxy_protocol: ProxyProtocol::Optional,
-            max_tunnels: some(1_024), // each needs two connections
+            max_tunnels: count(1_024), // each needs two connections
             tunnel_idle_timeout: HumanDuration::secs(120), // twice the interval of browsers' pings
-            trace: false,             // it reveals fields that proxies have added
+            trace: false,             // it reveals headers that proxies have added
         }
     }
 }

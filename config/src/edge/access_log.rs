@@ -1,4 +1,4 @@
-//! `[access_log]`: one line for each request, for people and for tools that read such logs.
+//! `[access_log]`: one line per request, for people and for log analysis tools.
 
 mod platform;
 
@@ -9,7 +9,7 @@ use std::str::FromStr;
 use serde::{Deserialize, Serialize};
 
 use crate::edge::access_log::platform::SYSLOG;
-use crate::limits::{path, within};
+use crate::checks::{check_path, check_range};
 use crate::role::resolve;
 use crate::units::{ByteSize, Ratio, serde_as_text};
 use crate::violation::{KeyPath, Violation};
@@ -51,40 +51,40 @@ impl Default for AccessLog {
             to: Destination::Stdout,
             format: Format::combined(),
             sample: Ratio::new(1.0),
-            queries: false,            // people put names and passwords there
-            buffer: ByteSize::mib(16), // what two busy cores write in a tenth of a second, ten times
+            queries: false,            // they may contain names and passwords
+            buffer: ByteSize::mib(16), // about a second of output from two busy cores
         }
     }
 }
 
 impl AccessLog {
-    pub(super) fn check(&self, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
+    pub(super) fn check(&self, at: &KeyPath<'_>, errors: &mut Vec<Violation>) {
         if let Destination::File(file) | Destination::Syslog(file) = &self.to {
-            path(&at.key("to"), file, found);
+            check_path(&at.key("to"), file, errors);
         }
         if self.sample.get() <= 0.0 {
             let rule = "must be above 0: to turn the log off, remove [access_log]";
-            found.push(at.key("sample").breaks(&self.sample, rule));
+            errors.push(at.key("sample").invalid(&self.sample, rule));
         }
         let (min, max) = (ByteSize::mib(1), ByteSize::gib(1));
-        within(&at.key("buffer"), self.buffer, min, max, found);
+        check_range(&at.key("buffer"), self.buffer, min, max, errors);
     }
 
-    pub(super) fn resolve(&mut self, folder: &Path) {
+    pub(super) fn resolve(&mut self, dir: &Path) {
         if let Destination::File(file) | Destination::Syslog(file) = &mut self.to {
-            resolve(file, folder);
+            resolve(file, dir);
         }
     }
 }
 
-/// Where the lines go.
+/// Where log lines are written.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Destination {
     /// Standard output.
     Stdout,
-    /// The socket of the system's log.
+    /// The syslog socket.
     Syslog(PathBuf),
-    /// The end of a file.
+    /// A file, opened for appending.
     File(PathBuf),
 }
 
@@ -120,7 +120,7 @@ impl fmt::Display for Destination {
 
 serde_as_text!(Destination);
 
-/// What a line contains.
+/// The format of a log line.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Format {
     /// As configured.
@@ -128,25 +128,25 @@ pub struct Format {
     layout: Layout,
 }
 
-/// A format in the form that lines are made from.
+/// A parsed format.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Layout {
     /// An object with the names of OpenTelemetry's HTTP conventions.
     Json,
-    /// Text with fields.
+    /// A template: text with variables.
     Text(Vec<Part>),
 }
 
-/// A part of a line.
+/// A part of a template.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Part {
-    /// Text as it is.
+    /// Literal text.
     Text(String),
-    /// A value of the request.
+    /// A variable.
     Field {
-        /// Which one.
+        /// The value to insert.
         field: Field,
-        /// Whether it is between quotes, where it may have spaces.
+        /// Whether it is in quotes, where it may contain spaces.
         quoted: bool,
     },
 }
@@ -154,11 +154,11 @@ pub enum Part {
 impl Format {
     /// Combined Log Format.
     pub fn combined() -> Self {
-        let layout = Layout::Text(parts(COMBINED).unwrap_or_default());
+        let layout = Layout::Text(parse_template(COMBINED).unwrap_or_default());
         Self { text: "combined".to_owned(), layout }
     }
 
-    /// The form that lines are made from.
+    /// The parsed format.
     pub fn layout(&self) -> &Layout {
         &self.layout
     }
@@ -171,7 +171,7 @@ impl FromStr for Format {
         let layout = match text {
             "combined" => return Ok(Self::combined()),
             "json" => Layout::Json,
-            text => Layout::Text(parts(text)?),
+            text => Layout::Text(parse_template(text)?),
         };
         Ok(Self { text: text.to_owned(), layout })
     }
@@ -185,64 +185,64 @@ impl fmt::Display for Format {
     }
 }
 
-/// The parts of a text with fields such as `{client}`. `{{` and `}}` are braces.
-fn parts(text: &str) -> Result<Vec<Part>, String> {
-    if text.contains(|letter: char| letter.is_control() && letter != '\t') {
+/// Parses a template with variables such as `{client}`. `{{` and `}}` are literal braces.
+fn parse_template(text: &str) -> Result<Vec<Part>, String> {
+    if text.contains(|c: char| c.is_control() && c != '\t') {
         return Err("must be one line, without control characters".to_owned());
     }
-    let (mut parts, mut before, mut rest) = (Vec::new(), String::new(), text);
+    let (mut parts, mut literal, mut rest) = (Vec::new(), String::new(), text);
     let (mut quoted, mut has_fields) = (false, false);
-    while let Some(at) = rest.find(['{', '}']) {
-        let (plain, from) = rest.split_at(at);
-        before.push_str(plain);
-        quoted ^= plain.matches('"').count() % 2 == 1;
-        if let Some(after) = from.strip_prefix("{{").or_else(|| from.strip_prefix("}}")) {
-            before.extend(from.chars().next());
+    while let Some(offset) = rest.find(['{', '}']) {
+        let (head, tail) = rest.split_at(offset);
+        literal.push_str(head);
+        quoted ^= head.matches('"').count() % 2 == 1;
+        if let Some(after) = tail.strip_prefix("{{").or_else(|| tail.strip_prefix("}}")) {
+            literal.extend(tail.chars().next());
             rest = after;
             continue;
         }
-        let field = from.strip_prefix('{').and_then(|from| from.split_once('}'));
+        let field = tail.strip_prefix('{').and_then(|tail| tail.split_once('}'));
         let Some((name, after)) = field else {
             return Err("has an unmatched brace: write {{ or }} for a literal brace".to_owned());
         };
-        let field = Field::named(name).ok_or_else(|| unknown(name))?;
-        if !before.is_empty() {
-            parts.push(Part::Text(std::mem::take(&mut before)));
+        let field = Field::from_name(name).ok_or_else(|| unknown_variable(name))?;
+        if !literal.is_empty() {
+            parts.push(Part::Text(std::mem::take(&mut literal)));
         }
         parts.push(Part::Field { field, quoted });
         (has_fields, rest) = (true, after);
     }
-    before.push_str(rest);
+    literal.push_str(rest);
     if !has_fields {
         let rule = "must be \"combined\", \"json\", or a template such as \"{client} {status} \
                     {path}\"";
         return Err(rule.to_owned());
     }
-    if !before.is_empty() {
-        parts.push(Part::Text(before));
+    if !literal.is_empty() {
+        parts.push(Part::Text(literal));
     }
     Ok(parts)
 }
 
-fn unknown(name: &str) -> String {
+fn unknown_variable(name: &str) -> String {
     let names = Field::ALL.map(Field::name).join(", ");
     format!("has the unknown variable {{{name}}}: expected one of {names}")
 }
 
-/// Declares the fields with their names.
+/// Declares the log variables and their names.
 macro_rules! fields {
     ($($(#[$doc:meta])* $field:ident $name:literal,)*) => {
-        /// A value of a request.
+        /// A variable of the access log.
         #[derive(Debug, Clone, Copy, PartialEq, Eq)]
         pub enum Field {
             $($(#[$doc])* $field,)*
         }
 
         impl Field {
-            /// All fields.
+            /// All variables.
             pub const ALL: [Self; [$($name),*].len()] = [$(Self::$field),*];
 
-            /// Its name in a format.
+            /// Its name in a template.
             pub const fn name(self) -> &'static str {
                 match self {
                     $(Self::$field => $name,)*
@@ -253,33 +253,33 @@ macro_rules! fields {
 }
 
 fields! {
-    /// When the request came, as in `combined`.
+    /// When the request arrived, in Combined Log Format.
     Time "time",
-    /// The same in RFC 3339, with microseconds.
+    /// When the request arrived, in RFC 3339 with microseconds.
     Timestamp "timestamp",
     /// The address of the client.
     Client "client",
-    /// The site that answered.
+    /// The site that served the request.
     Site "site",
-    /// The host that the client asked.
+    /// The requested host.
     Host "host",
     /// The method.
     Method "method",
-    /// The path, and the query if queries are written.
+    /// The path, with the query if queries are logged.
     Path "path",
-    /// The version of HTTP.
+    /// The HTTP version.
     Protocol "protocol",
     /// `http` or `https`.
     Scheme "scheme",
-    /// The version of TLS.
+    /// The TLS version.
     Tls "tls",
-    /// The status.
+    /// The response status.
     Status "status",
     /// Bytes of the body that were sent.
     Bytes "bytes",
-    /// The page that led here.
+    /// The `Referer` header.
     Referer "referer",
-    /// The program of the client.
+    /// The `User-Agent` header.
     UserAgent "user_agent",
     /// How the cache was used, as in `Cache-Status` and metrics.
     Outcome "outcome",
@@ -294,7 +294,7 @@ fields! {
 }
 
 impl Field {
-    fn named(name: &str) -> Option<Self> {
+    fn from_name(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|field| field.name() == name)
     }
 }
@@ -365,7 +365,7 @@ mod tests {
     #[test]
     fn every_field_has_its_own_name() {
         for field in Field::ALL {
-            assert_eq!(Field::named(field.name()), Some(field));
+            assert_eq!(Field::from_name(field.name()), Some(field));
         }
     }
 }

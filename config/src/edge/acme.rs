@@ -43,7 +43,7 @@ fn default_directory() -> String {
     LETS_ENCRYPT.to_owned()
 }
 
-/// The directory of the default CA.
+/// The ACME directory URL of the default CA.
 pub const LETS_ENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/directory";
 
 fn default_state() -> PathBuf {
@@ -56,7 +56,7 @@ impl EdgeAcme {
         self.state.join("encryption-key")
     }
 
-    /// The same settings as a control replica has them.
+    /// Converts these settings to the `[acme]` table of a control replica.
     pub fn to_replica_settings(&self) -> Acme {
         Acme {
             directory: self.directory.clone(),
@@ -70,10 +70,10 @@ impl EdgeAcme {
         }
     }
 
-    pub(super) fn resolve(&mut self, folder: &Path) {
+    pub(super) fn resolve(&mut self, dir: &Path) {
         let hmac_key = self.external_account.as_mut().map(|account| &mut account.hmac_key_file);
         for file in [Some(&mut self.state), self.roots.as_mut(), hmac_key].into_iter().flatten() {
-            resolve(file, folder);
+            resolve(file, dir);
         }
     }
 }

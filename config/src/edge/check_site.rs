@@ -5,22 +5,22 @@ use std::collections::BTreeSet;
 use crate::control_loss::{MAX_LAG, MIN_LAG};
 use crate::edge::compression::Coding;
 use crate::edge::{RangeFill, Site};
-use crate::limits::{is_token, time_limit, unique, within};
+use crate::checks::{is_token, check_timeout, check_unique, check_range};
 use crate::site_rule::check::{check_rules, is_reserved};
-use crate::site_rule::habits;
+use crate::site_rule::foreign_syntax;
 use crate::units::{ByteSize, HumanDuration, Language, Protocol};
 use crate::violation::{KeyPath, Violation};
 
-/// Limit of lifetimes and staleness: one year, the longest that HTTP recommended (RFC 2616 §14.21),
-/// and which means "forever".
+/// Max TTL and max staleness: one year, the longest that HTTP recommended (RFC 2616 §14.21), which
+/// means "forever".
 const MAX_TTL: HumanDuration = HumanDuration::secs(365 * 86_400);
 
-/// Limit of `hsts`: what lists of browsers ask for at most.
+/// Max `hsts`: the longest that browser preload lists require.
 const MAX_HSTS: HumanDuration = HumanDuration::secs(2 * 365 * 86_400);
 
-/// Each is compared with the client's field.
+/// Max number of languages: each is compared with `Accept-Language`.
 const MAX_LANGUAGES: usize = 64;
-/// Each is looked up in every response.
+/// Max number of tag headers: each is looked up in every response.
 const MAX_TAG_HEADERS: usize = 8;
 
 impl Site {
@@ -30,24 +30,24 @@ impl Site {
         origins: &BTreeSet<&str>,
         root: &KeyPath<'_>,
         at: &KeyPath<'_>,
-        found: &mut Vec<Violation>,
+        errors: &mut Vec<Violation>,
     ) {
-        self.check_alone(at, found);
+        self.check_standalone(at, errors);
         for (here, name) in self.list_origins(at) {
             if self.find_upstream(name).is_none() && !origins.contains(name.as_str()) {
                 let rule = format!("names no [[origin]]: add one with name = \"{name}\"");
-                found.push(here.breaks(name, rule).with(&root.key("origin")));
+                errors.push(here.invalid(name, rule).with(&root.key("origin")));
             }
         }
     }
 
-    fn check_tag_headers(&self, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
+    fn check_tag_headers(&self, at: &KeyPath<'_>, errors: &mut Vec<Violation>) {
         let lower: Vec<_> = self.tag_headers.iter().map(|name| name.to_ascii_lowercase()).collect();
-        unique(at, None, lower.iter().map(String::as_str), found);
+        check_unique(at, None, lower.iter().map(String::as_str), errors);
         if lower.len() > MAX_TAG_HEADERS {
-            found.push(at.lacks(format!("must have at most {MAX_TAG_HEADERS} entries")));
+            errors.push(at.error(format!("must have at most {MAX_TAG_HEADERS} entries")));
         }
-        for (index, (name, written)) in lower.iter().zip(&self.tag_headers).enumerate() {
+        for (index, (name, original)) in lower.iter().zip(&self.tag_headers).enumerate() {
             // These headers are removed from responses.
             let is_standard = name.starts_with("content-")
                 || [
@@ -61,99 +61,99 @@ impl Site {
                 ]
                 .contains(&&**name);
             if !is_token(name) || name.contains('*') || is_reserved(name) || is_standard {
-                found.push(
+                errors.push(
                     at.index(index)
-                        .breaks(written, "must be the name of a header that has only tags"),
+                        .invalid(original, "must be the name of a header that has only tags"),
                 );
             }
         }
     }
 
     /// Checks a site without the edge that will use it.
-    pub(super) fn check_alone(&self, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
+    pub(super) fn check_standalone(&self, at: &KeyPath<'_>, errors: &mut Vec<Violation>) {
         if self.hosts.is_empty() && !self.default {
             let rule = "must name a host, or the site must be the default one (default = true)";
-            found.push(at.key("hosts").breaks(&self.hosts, rule).with(&at.key("default")));
+            errors.push(at.key("hosts").invalid(&self.hosts, rule).with(&at.key("default")));
         }
-        habits::check_hosts(&self.hosts, &at.key("hosts"), found);
-        self.check_origins(at, found);
-        let times =
+        foreign_syntax::check_hosts(&self.hosts, &at.key("hosts"), errors);
+        self.check_origins(at, errors);
+        let durations =
             [("serve_stale_after", self.serve_stale_after), ("failure_ttl", self.failure_ttl)];
-        for (key, time) in times {
+        for (key, time) in durations {
             if let Some(time) = time {
-                let (none, max) = (HumanDuration::millis(0), HumanDuration::secs(3_600));
-                within(&at.key(key), time, none, max, found);
+                let (min, max) = (HumanDuration::millis(0), HumanDuration::secs(3_600));
+                check_range(&at.key(key), time, min, max, errors);
             }
         }
         if let Some(time) = self.total_timeout {
-            time_limit(&at.key("total_timeout"), time, HumanDuration::secs(3_600), found);
+            check_timeout(&at.key("total_timeout"), time, HumanDuration::secs(3_600), errors);
         }
-        within(&at.key("hsts"), self.hsts, HumanDuration::secs(0), MAX_HSTS, found);
-        let lifetimes = [
+        check_range(&at.key("hsts"), self.hsts, HumanDuration::secs(0), MAX_HSTS, errors);
+        let ttls = [
             ("default_ttl", self.default_ttl),
             ("heuristic_max", self.heuristic_max),
             ("stale_if_error", self.stale_if_error),
             ("stale_if_disconnected", self.stale_if_disconnected),
             ("stale_max", self.stale_max),
         ];
-        for (key, lifetime) in lifetimes {
-            if let Some(lifetime) = lifetime {
-                let none = HumanDuration::millis(0);
-                within(&at.key(key), lifetime, none, MAX_TTL, found);
+        for (key, ttl) in ttls {
+            if let Some(ttl) = ttl {
+                let min = HumanDuration::millis(0);
+                check_range(&at.key(key), ttl, min, MAX_TTL, errors);
             }
         }
-        within(&at.key("max_control_lag"), self.max_control_lag, MIN_LAG, MAX_LAG, found);
-        for (statuses, lifetime) in self.negative.iter().flatten() {
+        check_range(&at.key("max_control_lag"), self.max_control_lag, MIN_LAG, MAX_LAG, errors);
+        for (statuses, ttl) in self.negative.iter().flatten() {
             let here = at.key("negative").key(&statuses.to_string());
-            within(&here, *lifetime, HumanDuration::millis(0), MAX_TTL, found);
+            check_range(&here, *ttl, HumanDuration::millis(0), MAX_TTL, errors);
         }
         let here = at.key("languages");
-        unique(&here, None, self.languages.iter().map(Language::as_str), found);
+        check_unique(&here, None, self.languages.iter().map(Language::as_str), errors);
         if self.languages.len() > MAX_LANGUAGES {
             let rule = format!("must name at most {MAX_LANGUAGES} languages");
-            found.push(here.breaks(&self.languages, rule));
+            errors.push(here.invalid(&self.languages, rule));
         }
-        unique(&at.key("upgrade"), None, self.upgrade.iter().map(Protocol::as_str), found);
-        self.check_slices(at, found);
-        self.query.check(&at.key("query"), found);
-        self.compression.check(&at.key("compression"), found);
+        check_unique(&at.key("upgrade"), None, self.upgrade.iter().map(Protocol::as_str), errors);
+        self.check_slices(at, errors);
+        self.query.check(&at.key("query"), errors);
+        self.compression.check(&at.key("compression"), errors);
         if self.compression.uncacheable && !self.codings().contains(&Coding::Gzip) {
             let here = at.key("compression").key("uncacheable");
-            found.push(here.breaks(&true, "needs gzip in compression.codings"));
+            errors.push(here.invalid(&true, "needs gzip in compression.codings"));
         }
         let has_deltas = !self.codings().is_empty() && self.compression.max_deltas() > 0;
         for (index, rule) in self.rule.iter().enumerate().filter(|_| !has_deltas) {
             if let Some(delta) = rule.delta.as_ref().filter(|delta| !delta.is_empty()) {
-                let needs = "needs compression.codings, and compression.max_deltas above 0";
-                found.push(at.key("rule").index(index).key("delta").breaks(delta, needs));
+                let message = "needs compression.codings, and compression.max_deltas above 0";
+                errors.push(at.key("rule").index(index).key("delta").invalid(delta, message));
             }
         }
-        self.check_cookies(at, found);
-        self.check_tag_headers(&at.key("tag_headers"), found);
-        self.client_certificates.iter().for_each(|table| table.check(at, found));
-        check_rules(&self.rule, &at.key("rule"), MAX_TTL, found);
+        self.check_cookies(at, errors);
+        self.check_tag_headers(&at.key("tag_headers"), errors);
+        self.client_certificates.iter().for_each(|table| table.check(at, errors));
+        check_rules(&self.rule, &at.key("rule"), MAX_TTL, errors);
         if let Some(function) = &self.function {
-            function.check(&at.key("function"), found);
+            function.check(&at.key("function"), errors);
         }
     }
 
-    fn check_slices(&self, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
-        let (min, max) = (ByteSize::kib(64), ByteSize::mib(64)); // 10,000 reads; limited by the core's time
-        within(&at.key("slice_size"), self.slice_size, min, max, found);
+    fn check_slices(&self, at: &KeyPath<'_>, errors: &mut Vec<Violation>) {
+        let (min, max) = (ByteSize::kib(64), ByteSize::mib(64)); // 10,000 reads; limited by CPU time
+        check_range(&at.key("slice_size"), self.slice_size, min, max, errors);
         let fill = self.effective_range_fill();
         if let Some(size) = self.slice_above {
             let here = at.key("slice_above");
-            within(&here, size, min, ByteSize::gib(1), found);
+            check_range(&here, size, min, ByteSize::gib(1), errors);
             if fill != RangeFill::Auto {
-                found.push(here.breaks(&size, "needs range_fill = \"auto\""));
+                errors.push(here.invalid(&size, "needs range_fill = \"auto\""));
             }
         }
         if let Some(size) = self.slice_run {
             let here = at.key("slice_run");
             let max = ByteSize::bytes(self.slice_size.get().saturating_mul(1_024));
-            within(&here, size, self.slice_size, max, found);
+            check_range(&here, size, self.slice_size, max, errors);
             if !matches!(fill, RangeFill::Auto | RangeFill::Slices) {
-                found.push(here.breaks(&size, "needs range_fill = \"auto\" or \"slices\""));
+                errors.push(here.invalid(&size, "needs range_fill = \"auto\" or \"slices\""));
             }
         }
     }

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use crate::limits::path;
+use crate::checks::check_path;
 use crate::violation::{KeyPath, Violation};
 
 /// Client certificates (mTLS), like `ssl_verify_client on` in nginx: every request needs a valid
@@ -22,7 +22,7 @@ pub struct ClientCertificates {
     pub roots_pem: Option<String>,
 }
 
-const ONE_KEY: &str = "needs exactly one of roots and roots_pem";
+const NEEDS_ONE_KEY: &str = "needs exactly one of roots and roots_pem";
 
 impl ClientCertificates {
     /// Replaces `roots` with its content in `roots_pem`.
@@ -32,25 +32,26 @@ impl ClientCertificates {
     ) -> Result<(), String> {
         let (Some(file), None) = (&self.roots, &self.roots_pem) else { return Ok(()) };
         let text = read(file)?;
-        check_pem(&text).map_err(|why| format!("{} {why}", file.display()))?;
+        check_pem(&text).map_err(|reason| format!("{} {reason}", file.display()))?;
         *self = Self { roots: None, roots_pem: Some(text) };
         Ok(())
     }
 
-    /// `at` is the site.
-    pub(super) fn check(&self, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
+    /// `at` is the key path of the site.
+    pub(super) fn check(&self, at: &KeyPath<'_>, errors: &mut Vec<Violation>) {
         let at = at.key("client_certificates");
         match (&self.roots, &self.roots_pem) {
-            (Some(file), None) => path(&at.key("roots"), file, found),
+            (Some(file), None) => check_path(&at.key("roots"), file, errors),
             (None, Some(text)) => {
-                found.extend(check_pem(text).err().map(|rule| at.key("roots_pem").lacks(rule)));
+                errors.extend(check_pem(text).err().map(|rule| at.key("roots_pem").error(rule)));
             }
-            (Some(_), Some(_)) | (None, None) => found.push(at.lacks(ONE_KEY)),
+            (Some(_), Some(_)) | (None, None) => errors.push(at.error(NEEDS_ONE_KEY)),
         }
     }
 }
 
-/// The edge parses the certificates. A key is refused because a site's text is stored and shown unencrypted.
+/// Only a rough check: the edge parses the certificates. A private key is rejected because a site's
+/// text is stored and shown unencrypted.
 fn check_pem(text: &str) -> Result<(), &'static str> {
     if text.contains("PRIVATE KEY-----") {
         Err("contains a private key: only the certificate of the CA is needed")
@@ -67,7 +68,7 @@ mod tests {
 
     use serde_json::json;
 
-    use crate::edge::site_value::site_from_json;
+    use crate::edge::site_json::site_from_json;
     use crate::load::load_site;
 
     const PEM: &str = "-----BEGIN CERTIFICATE-----\nAA==\n-----END CERTIFICATE-----\n";

@@ -1,10 +1,10 @@
-//! Compression of stored responses for clients that accept it.
+//! Compression of cached responses for clients that accept it.
 
 use std::num::{NonZeroU16, NonZeroU32};
 
 use serde::{Deserialize, Serialize};
 
-use crate::limits::{unique, within};
+use crate::checks::{check_unique, check_range};
 use crate::media::MediaPattern;
 use crate::units::ByteSize;
 use crate::violation::{KeyPath, Violation};
@@ -87,7 +87,7 @@ pub enum Coding {
 
 /// Text, and formats that compress as well. Images, videos, archives, `font/woff` and `font/woff2`
 /// are compressed already.
-const TYPES: [&str; 12] = [
+const DEFAULT_TYPES: [&str; 12] = [
     "text/*",
     "application/json",
     "application/javascript",
@@ -108,7 +108,7 @@ impl Default for Compression {
             codings: None,
             max_deltas: None,
             uncacheable: false,
-            types: TYPES.into_iter().filter_map(|text| text.parse().ok()).collect(),
+            types: DEFAULT_TYPES.into_iter().filter_map(|text| text.parse().ok()).collect(),
             min_size: ByteSize::kib(1), // within one packet nothing is gained
             max_size: ByteSize::mib(10), // takes 0.2 s of a worker
             // Higher levels cost more time than they save bytes.
@@ -120,7 +120,7 @@ impl Default for Compression {
 }
 
 impl Coding {
-    /// All codings. Brotli first: its bodies are the smallest, and each is made only once.
+    /// All encodings. Brotli is first: it compresses best, and each body is compressed only once.
     pub const ALL: [Self; 3] = [Self::Br, Self::Zstd, Self::Gzip];
 
     /// Its registered name.
@@ -134,11 +134,11 @@ impl Coding {
 }
 
 impl Compressor {
-    pub(super) fn check(&self, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
+    pub(super) fn check(&self, at: &KeyPath<'_>, errors: &mut Vec<Violation>) {
         let max = NonZeroU16::new(256).unwrap_or(NonZeroU16::MAX);
-        within(&at.key("workers"), self.workers, NonZeroU16::MIN, max, found);
+        check_range(&at.key("workers"), self.workers, NonZeroU16::MIN, max, errors);
         let max = NonZeroU32::new(1_000_000).unwrap_or(NonZeroU32::MAX);
-        within(&at.key("queue"), self.queue, NonZeroU32::MIN, max, found);
+        check_range(&at.key("queue"), self.queue, NonZeroU32::MIN, max, errors);
     }
 }
 
@@ -148,22 +148,22 @@ impl Compression {
         self.max_deltas.unwrap_or(4)
     }
 
-    pub(super) fn check(&self, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
+    pub(super) fn check(&self, at: &KeyPath<'_>, errors: &mut Vec<Violation>) {
         let codings = self.codings.as_deref().unwrap_or_default();
-        unique(&at.key("codings"), None, codings.iter().map(|coding| coding.token()), found);
-        unique(&at.key("types"), None, self.types.iter().map(MediaPattern::as_str), found);
+        check_unique(&at.key("codings"), None, codings.iter().map(|coding| coding.token()), errors);
+        check_unique(&at.key("types"), None, self.types.iter().map(MediaPattern::as_str), errors);
         if self.min_size > self.max_size {
             let rule = format!("must be at most max_size = \"{}\"", self.max_size);
-            let violation = at.key("min_size").breaks(&self.min_size, rule);
-            found.push(violation.with(&at.key("max_size")));
+            let violation = at.key("min_size").invalid(&self.min_size, rule);
+            errors.push(violation.with(&at.key("max_size")));
         }
         // Each worker keeps its output in memory.
         let max = ByteSize::mib(256);
-        within(&at.key("max_size"), self.max_size, ByteSize::kib(1), max, found);
-        within(&at.key("gzip_level"), self.gzip_level, 1, 9, found);
+        check_range(&at.key("max_size"), self.max_size, ByteSize::kib(1), max, errors);
+        check_range(&at.key("gzip_level"), self.gzip_level, 1, 9, errors);
         // Above 9 a body takes seconds and gets hardly smaller.
-        within(&at.key("br_level"), self.br_level, 0, 9, found);
-        within(&at.key("zstd_level"), self.zstd_level, 1, 19, found);
-        within(&at.key("max_deltas"), self.max_deltas(), 0, 64, found);
+        check_range(&at.key("br_level"), self.br_level, 0, 9, errors);
+        check_range(&at.key("zstd_level"), self.zstd_level, 1, 19, errors);
+        check_range(&at.key("max_deltas"), self.max_deltas(), 0, 64, errors);
     }
 }

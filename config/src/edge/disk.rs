@@ -1,19 +1,19 @@
 //! `[disk]`: the disk cache, which keeps responses across a restart.
 //!
-//! Absent on purpose: a check against other nodes. Edges on several hosts may use the same path; on one
-//! host the second edge finds the folder locked.
+//! Absent on purpose: a check against other nodes. Edges on several hosts may use the same path; on
+//! one host the second edge finds the directory locked.
 
 use std::num::NonZeroU16;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use crate::limits::{path, within};
+use crate::checks::{check_path, check_range};
 use crate::role::resolve;
 use crate::units::{ByteSize, HumanDuration};
 use crate::violation::{KeyPath, Violation};
 
-/// The most uses that the store counts of a response.
+/// The max use count that the cache tracks per response.
 const MAX_USES: NonZeroU16 = match NonZeroU16::new(63) {
     Some(max) => max,
     None => NonZeroU16::MIN,
@@ -65,11 +65,11 @@ pub struct Disk {
 }
 
 fn default_capacity() -> ByteSize {
-    ByteSize::gib(100) // four hundred times the memory of the store
+    ByteSize::gib(100) // four hundred times the default memory cache
 }
 
 fn default_keep_free() -> ByteSize {
-    ByteSize::gib(2) // logs and updates of the system
+    ByteSize::gib(2) // for system logs and updates
 }
 
 fn default_write_rate() -> ByteSize {
@@ -81,10 +81,10 @@ fn default_readers() -> NonZeroU16 {
 }
 
 impl Disk {
-    /// A disk at `folder` with the defaults.
-    pub fn at(folder: PathBuf) -> Self {
+    /// A disk cache in `dir` with default settings.
+    pub fn new(dir: PathBuf) -> Self {
         Self {
-            folder,
+            folder: dir,
             capacity: default_capacity(),
             keep_free: default_keep_free(),
             min_uses: None,
@@ -101,43 +101,43 @@ impl Disk {
 
     /// `purge_sync_timeout`, or its default.
     pub fn effective_purge_sync_timeout(&self) -> HumanDuration {
-        // A replica answers within milliseconds, or not at all.
+        // A replica responds within milliseconds, or not at all.
         self.purge_sync_timeout.unwrap_or(HumanDuration::secs(1))
     }
 
-    /// `state` is the folder `control.state`.
+    /// `state` is the directory `control.state`.
     pub(super) fn check(
         &self,
         root: &KeyPath<'_>,
         state: Option<&Path>,
-        found: &mut Vec<Violation>,
+        errors: &mut Vec<Violation>,
     ) {
         let at = root.key("disk");
-        path(&at.key("folder"), &self.folder, found);
+        check_path(&at.key("folder"), &self.folder, errors);
         if state.is_some_and(|state| state.starts_with(&self.folder)) {
-            // A folder that the edge cannot use is renamed as a whole.
+            // The edge renames the whole directory if it cannot use it.
             let rule =
                 "must not contain control.state: the disk cache needs a directory of its own";
             let other = root.key("control").key("state");
-            found.push(at.key("folder").breaks(&self.folder, rule).with(&other));
+            errors.push(at.key("folder").invalid(&self.folder, rule).with(&other));
         }
         let (min, max) = (ByteSize::gib(1), ByteSize::tib(64));
-        within(&at.key("capacity"), self.capacity, min, max, found);
-        let none = ByteSize::bytes(0);
-        within(&at.key("keep_free"), self.keep_free, none, ByteSize::tib(1), found);
+        check_range(&at.key("capacity"), self.capacity, min, max, errors);
+        let zero = ByteSize::bytes(0);
+        check_range(&at.key("keep_free"), self.keep_free, zero, ByteSize::tib(1), errors);
         if let Some(uses) = self.min_uses {
-            within(&at.key("min_uses"), uses, NonZeroU16::MIN, MAX_USES, found);
+            check_range(&at.key("min_uses"), uses, NonZeroU16::MIN, MAX_USES, errors);
         }
-        within(&at.key("write_rate"), self.write_rate, none, ByteSize::gib(64), found);
+        check_range(&at.key("write_rate"), self.write_rate, zero, ByteSize::gib(64), errors);
         let max = NonZeroU16::new(256).unwrap_or(NonZeroU16::MAX);
-        within(&at.key("readers"), self.readers, NonZeroU16::MIN, max, found);
+        check_range(&at.key("readers"), self.readers, NonZeroU16::MIN, max, errors);
         let (min, max) = (HumanDuration::secs(0), HumanDuration::secs(60));
         if let Some(timeout) = self.purge_sync_timeout {
-            within(&at.key("purge_sync_timeout"), timeout, min, max, found);
+            check_range(&at.key("purge_sync_timeout"), timeout, min, max, errors);
         }
     }
 
-    pub(super) fn resolve(&mut self, folder: &Path) {
-        resolve(&mut self.folder, folder);
+    pub(super) fn resolve(&mut self, dir: &Path) {
+        resolve(&mut self.folder, dir);
     }
 }

@@ -1,10 +1,10 @@
-//! Limits for the code of sites ([`crate::site_function`]).
+//! `[functions]`: resource limits for site functions ([`crate::site_function`]).
 
 use std::num::{NonZeroU16, NonZeroU32};
 
 use serde::{Deserialize, Serialize};
 
-use crate::limits::{time_limit, within};
+use crate::checks::{check_timeout, check_range};
 use crate::units::{ByteSize, HumanDuration, Ratio};
 use crate::violation::{KeyPath, Violation};
 
@@ -85,37 +85,37 @@ impl Default for Functions {
 }
 
 impl Functions {
-    pub(super) fn check(&self, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
+    pub(super) fn check(&self, at: &KeyPath<'_>, errors: &mut Vec<Violation>) {
         let second = HumanDuration::secs(1);
-        time_limit(&at.key("turn"), self.turn, second, found);
-        time_limit(&at.key("cpu"), self.cpu, HumanDuration::secs(60), found);
+        check_timeout(&at.key("turn"), self.turn, second, errors);
+        check_timeout(&at.key("cpu"), self.cpu, HumanDuration::secs(60), errors);
         if self.turn > self.cpu {
             let rule = format!("must be at most functions.cpu = \"{}\"", self.cpu);
-            found.push(at.key("turn").breaks(&self.turn, rule).with(&at.key("cpu")));
+            errors.push(at.key("turn").invalid(&self.turn, rule).with(&at.key("cpu")));
         }
-        time_limit(&at.key("time"), self.time, HumanDuration::secs(3_600), found);
+        check_timeout(&at.key("time"), self.time, HumanDuration::secs(3_600), errors);
         let (min, max) = (ByteSize::mib(4), ByteSize::gib(1)); // the engine itself needs 1 MiB
-        within(&at.key("memory"), self.memory, min, max, found);
+        check_range(&at.key("memory"), self.memory, min, max, errors);
         if self.share.get() <= 0.0 {
             let rule = "must be above 0: functions need CPU time";
-            found.push(at.key("share").breaks(&self.share, rule));
+            errors.push(at.key("share").invalid(&self.share, rule));
         }
         let max = ByteSize::bytes(self.memory.get() / 4); // scripts hold several copies of it
         if self.body > max {
             let rule =
                 format!("must be at most a quarter of functions.memory = \"{}\"", self.memory);
-            found.push(at.key("body").breaks(&self.body, rule).with(&at.key("memory")));
+            errors.push(at.key("body").invalid(&self.body, rule).with(&at.key("memory")));
         }
         let max = NonZeroU32::new(10_000).unwrap_or(NonZeroU32::MAX);
-        within(&at.key("log_lines"), self.log_lines, NonZeroU32::MIN, max, found);
-        time_limit(&at.key("start"), self.start, HumanDuration::secs(60), found);
+        check_range(&at.key("log_lines"), self.log_lines, NonZeroU32::MIN, max, errors);
+        check_timeout(&at.key("start"), self.start, HumanDuration::secs(60), errors);
         let max = NonZeroU32::new(65_536).unwrap_or(NonZeroU32::MAX);
-        within(&at.key("max_waiting"), self.max_waiting, NonZeroU32::MIN, max, found);
-        within(&at.key("max_streams"), self.max_streams, NonZeroU32::MIN, max, found);
+        check_range(&at.key("max_waiting"), self.max_waiting, NonZeroU32::MIN, max, errors);
+        check_range(&at.key("max_streams"), self.max_streams, NonZeroU32::MIN, max, errors);
         let day = HumanDuration::secs(86_400);
-        time_limit(&at.key("stream_timeout"), self.stream_timeout, day, found);
+        check_timeout(&at.key("stream_timeout"), self.stream_timeout, day, errors);
         let max = NonZeroU16::new(1_024).unwrap_or(NonZeroU16::MAX); // each is a process
-        within(&at.key("max_running"), self.max_running, NonZeroU16::MIN, max, found);
-        time_limit(&at.key("idle_timeout"), self.idle_timeout, day, found);
+        check_range(&at.key("max_running"), self.max_running, NonZeroU16::MIN, max, errors);
+        check_timeout(&at.key("idle_timeout"), self.idle_timeout, day, errors);
     }
 }

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use crate::limits::{is_token, path};
+use crate::checks::{is_token, check_path};
 use crate::role::resolve;
 use crate::violation::{KeyPath, Violation};
 
@@ -25,7 +25,7 @@ pub struct GeoIp {
 }
 
 impl GeoIp {
-    /// Whether there is a source.
+    /// Whether a header or file is configured.
     pub fn is_enabled(&self) -> bool {
         self.header.is_some() || self.file.is_some()
     }
@@ -34,10 +34,10 @@ impl GeoIp {
         &self,
         is_behind_proxy: bool,
         at: &KeyPath<'_>,
-        found: &mut Vec<Violation>,
+        errors: &mut Vec<Violation>,
     ) {
         if let Some(file) = &self.file {
-            path(&at.key("file"), file, found);
+            check_path(&at.key("file"), file, errors);
         }
         let Some(header) = &self.header else { return };
         let rule = if !is_token(header) {
@@ -47,10 +47,10 @@ impl GeoIp {
         } else {
             return;
         };
-        found.push(at.key("header").breaks(header, rule));
+        errors.push(at.key("header").invalid(header, rule));
     }
 
-    pub(super) fn resolve(&mut self, folder: &Path) {
-        self.file.iter_mut().for_each(|file| resolve(file, folder));
+    pub(super) fn resolve(&mut self, dir: &Path) {
+        self.file.iter_mut().for_each(|file| resolve(file, dir));
     }
 }

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::limits::within;
+use crate::checks::check_range;
 use crate::units::ByteSize;
 use crate::violation::{KeyPath, Violation};
 
@@ -22,9 +22,9 @@ pub struct Memory {
 }
 
 impl Memory {
-    pub(super) fn check(&self, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
+    pub(super) fn check(&self, at: &KeyPath<'_>, errors: &mut Vec<Violation>) {
         if let Some(limit) = self.limit {
-            within(&at.key("limit"), limit, ByteSize::mib(64), ByteSize::tib(4), found);
+            check_range(&at.key("limit"), limit, ByteSize::mib(64), ByteSize::tib(4), errors);
         }
     }
 }

@@ -4,7 +4,7 @@ use std::num::NonZeroU32;
 
 use serde::{Deserialize, Serialize};
 
-use crate::limits::within;
+use crate::checks::check_range;
 use crate::violation::{KeyPath, Violation};
 
 /// Limits the number of series at `/metrics`.
@@ -25,8 +25,8 @@ impl Default for Metrics {
 }
 
 impl Metrics {
-    pub(super) fn check(&self, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
+    pub(super) fn check(&self, at: &KeyPath<'_>, errors: &mut Vec<Violation>) {
         let max = NonZeroU32::new(1_000_000).unwrap_or(NonZeroU32::MAX);
-        within(&at.key("max_label_values"), self.max_label_values, NonZeroU32::MIN, max, found);
+        check_range(&at.key("max_label_values"), self.max_label_values, NonZeroU32::MIN, max, errors);
     }
 }

@@ -1,4 +1,4 @@
-//! `control.origin_networks`: where the origins of sites from the control plane may be.
+//! `control.origin_networks`: the allow list for the origins of sites from the control plane.
 //!
 //! Without it, a token for site changes could point edges at any server in their own networks.
 
@@ -17,7 +17,7 @@ pub enum OriginNetwork {
     Public,
     /// A network or an address.
     Network(Network),
-    /// `unix:PATH`: this socket, or those below this directory.
+    /// `unix:PATH`: this socket, or any socket below this directory.
     Sockets(PathBuf),
 }
 
@@ -60,7 +60,7 @@ fn is_public_v4(address: Ipv4Addr) -> bool {
 fn is_public_v6(address: Ipv6Addr) -> bool {
     let embedded = |high, low| is_public_v4((u32::from(high) << 16 | u32::from(low)).into());
     match address.segments() {
-        // NAT64 and 6to4 lead to the IPv4 address within.
+        // NAT64 and 6to4 addresses are routed to the embedded IPv4 address.
         [0x64, 0xff9b, 0, 0, 0, 0, high, low] | [0x2002, high, low, ..] => embedded(high, low),
         [0x2001, 0..0x200 | 0xdb8, ..] => false,
         [first, ..] => (0x2000..0x3fff).contains(&first),

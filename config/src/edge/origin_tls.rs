@@ -5,12 +5,12 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use crate::limits::path;
+use crate::checks::check_path;
 use crate::role::resolve;
 use crate::units::Host;
 use crate::violation::{KeyPath, Violation};
 
-/// Value of `roots` for the authorities that this machine trusts.
+/// The value of `roots` that selects the system's trusted CAs.
 const SYSTEM: &str = "system";
 
 /// The scheme of a URL.
@@ -24,7 +24,7 @@ pub enum Scheme {
 }
 
 impl Scheme {
-    /// As it is written in a URL.
+    /// The scheme as written in a URL.
     pub const fn token(self) -> &'static str {
         match self {
             Self::Http => "http",
@@ -81,35 +81,35 @@ impl Default for OriginTls {
 }
 
 impl OriginTls {
-    /// The file with the authorities; `None`: those of the system.
+    /// The file with the trusted CAs; `None`: use the system's.
     pub fn roots_file(&self) -> Option<&Path> {
         (self.roots.as_os_str() != SYSTEM).then_some(&self.roots)
     }
 
-    pub(super) fn check(&self, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
+    pub(super) fn check(&self, at: &KeyPath<'_>, errors: &mut Vec<Violation>) {
         if let Some(name) = &self.name
             && name.as_str().contains([':', '[', ']'])
             && name.as_str().trim_matches(['[', ']']).parse::<IpAddr>().is_err()
         {
             let rule = "must be a host name or an IP address, without a port";
-            found.push(at.key("name").breaks(name, rule));
+            errors.push(at.key("name").invalid(name, rule));
         }
-        path(&at.key("roots"), &self.roots, found);
+        check_path(&at.key("roots"), &self.roots, errors);
         if self.roots_pem.is_some() && self.roots_file().is_some() {
-            found.push(at.key("roots_pem").lacks("cannot be combined with roots"));
+            errors.push(at.key("roots_pem").error("cannot be combined with roots"));
         }
         if let Some(identity) = &self.identity {
-            path(&at.key("identity"), identity, found);
+            check_path(&at.key("identity"), identity, errors);
         }
     }
 
-    /// Makes relative paths start at `folder`.
-    pub fn resolve(&mut self, folder: &Path) {
+    /// Resolves relative paths against `dir`.
+    pub fn resolve(&mut self, dir: &Path) {
         if self.roots_file().is_some() {
-            resolve(&mut self.roots, folder);
+            resolve(&mut self.roots, dir);
         }
         if let Some(identity) = &mut self.identity {
-            resolve(identity, folder);
+            resolve(identity, dir);
         }
     }
 }

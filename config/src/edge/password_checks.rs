@@ -4,7 +4,7 @@ use std::num::NonZeroU32;
 
 use serde::{Deserialize, Serialize};
 
-use crate::limits::{time_limit, within};
+use crate::checks::{check_timeout, check_range};
 use crate::units::HumanDuration;
 use crate::violation::{KeyPath, Violation};
 
@@ -34,8 +34,8 @@ impl Default for PasswordChecks {
     fn default() -> Self {
         let count = |count| NonZeroU32::new(count).unwrap_or(NonZeroU32::MIN);
         Self {
-            workers: count(2),         // 20 to 100 passwords in a second
-            queue: count(256),         // a page with its files, of several clients
+            workers: count(2),         // 20 to 100 passwords per second
+            queue: count(256),         // several clients loading a page with assets
             remembered: count(10_000), // 1 MB
             idle: HumanDuration::secs(900),
             attempts: count(10),
@@ -44,7 +44,7 @@ impl Default for PasswordChecks {
 }
 
 impl PasswordChecks {
-    pub(super) fn check(&self, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
+    pub(super) fn check(&self, at: &KeyPath<'_>, errors: &mut Vec<Violation>) {
         let max = |count| NonZeroU32::new(count).unwrap_or(NonZeroU32::MAX);
         let counts = [
             ("workers", self.workers, max(256)),
@@ -53,8 +53,8 @@ impl PasswordChecks {
             ("attempts", self.attempts, max(1_000_000)),
         ];
         for (key, count, max) in counts {
-            within(&at.key(key), count, NonZeroU32::MIN, max, found);
+            check_range(&at.key(key), count, NonZeroU32::MIN, max, errors);
         }
-        time_limit(&at.key("idle"), self.idle, HumanDuration::secs(86_400), found);
+        check_timeout(&at.key("idle"), self.idle, HumanDuration::secs(86_400), errors);
     }
 }

@@ -1,4 +1,4 @@
-//! What an edge remembers of purges.
+//! `[purge]`: limits for the purges that an edge keeps in memory.
 
 use std::num::NonZeroU32;
 
@@ -25,10 +25,10 @@ pub struct Purge {
 
 impl Default for Purge {
     fn default() -> Self {
-        let some = |n: u32| NonZeroU32::new(n).unwrap_or(NonZeroU32::MIN);
+        let count = |n: u32| NonZeroU32::new(n).unwrap_or(NonZeroU32::MIN);
         Self {
-            max_selectors: some(500_000),         // at 64 bytes each: 32 MB
-            max_operations: some(100_000),        // the purges of a busy minute
+            max_selectors: count(500_000),         // at 64 bytes each: 32 MB
+            max_operations: count(100_000),        // the purges of a busy minute
             sweep_pause: HumanDuration::secs(60), // sweeping a million responses takes a second
         }
     }

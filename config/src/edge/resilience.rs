@@ -9,17 +9,17 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-use crate::limits::{time_limit, within};
+use crate::checks::{check_timeout, check_range};
 use crate::units::{Host, HumanDuration, Ratio, serde_as_text};
 use crate::violation::{KeyPath, Violation};
 
 const MINUTE: HumanDuration = HumanDuration::secs(60);
 const HOUR: HumanDuration = HumanDuration::secs(3_600);
 
-/// Time limit for the first byte: fixed or adaptive.
+/// The first-byte timeout: fixed or adaptive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FirstByte {
-    /// Fixed.
+    /// A fixed timeout.
     Fixed(HumanDuration),
     /// Computed by `[origin.adaptive]`.
     Adaptive,
@@ -74,22 +74,22 @@ impl Default for Adaptive {
     fn default() -> Self {
         Self {
             quantile: Ratio::new(0.999),
-            factor: 3.0, // the slowest of a thousand is not the slowest ever
+            factor: 3.0, // a margin for outliers beyond the quantile
             floor: HumanDuration::millis(250), // tolerates a garbage collector's pause
             ceiling: HumanDuration::secs(15), // the fixed default
-            min_samples: some(1_000), // one sample beyond the quantile
+            min_samples: nonzero(1_000), // one sample beyond the quantile
             half_life: HumanDuration::secs(300), // notices a deployment within minutes
         }
     }
 }
 
 impl Adaptive {
-    pub(super) fn check(&self, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
-        within(&at.key("factor"), self.factor, 1.0, 100.0, found);
-        time_limit(&at.key("floor"), self.floor, HOUR, found);
-        time_limit(&at.key("ceiling"), self.ceiling, HOUR, found);
-        time_limit(&at.key("half_life"), self.half_life, HOUR, found);
-        check_not_below(at, "ceiling", self.ceiling, "floor", self.floor, found);
+    pub(super) fn check(&self, at: &KeyPath<'_>, errors: &mut Vec<Violation>) {
+        check_range(&at.key("factor"), self.factor, 1.0, 100.0, errors);
+        check_timeout(&at.key("floor"), self.floor, HOUR, errors);
+        check_timeout(&at.key("ceiling"), self.ceiling, HOUR, errors);
+        check_timeout(&at.key("half_life"), self.half_life, HOUR, errors);
+        check_not_below(at, "ceiling", self.ceiling, "floor", self.floor, errors);
     }
 }
 
@@ -148,14 +148,14 @@ impl Default for Retry {
 }
 
 impl Retry {
-    pub(super) fn check(&self, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
-        within(&at.key("retries"), self.retries, 0, 10, found);
-        statuses(&at.key("statuses"), &self.statuses, found);
-        within(&at.key("pause"), self.pause, HumanDuration::millis(0), MINUTE, found);
-        within(&at.key("pause_max"), self.pause_max, HumanDuration::millis(0), MINUTE, found);
-        check_not_below(at, "pause_max", self.pause_max, "pause", self.pause, found);
-        within(&at.key("budget_floor"), self.budget_floor, 0.0, 1_000_000.0, found);
-        time_limit(&at.key("budget_window"), self.budget_window, HOUR, found);
+    pub(super) fn check(&self, at: &KeyPath<'_>, errors: &mut Vec<Violation>) {
+        check_range(&at.key("retries"), self.retries, 0, 10, errors);
+        check_statuses(&at.key("statuses"), &self.statuses, errors);
+        check_range(&at.key("pause"), self.pause, HumanDuration::millis(0), MINUTE, errors);
+        check_range(&at.key("pause_max"), self.pause_max, HumanDuration::millis(0), MINUTE, errors);
+        check_not_below(at, "pause_max", self.pause_max, "pause", self.pause, errors);
+        check_range(&at.key("budget_floor"), self.budget_floor, 0.0, 1_000_000.0, errors);
+        check_timeout(&at.key("budget_window"), self.budget_window, HOUR, errors);
     }
 }
 
@@ -212,14 +212,14 @@ impl Default for Breaker {
             enabled: None,
             consecutive_failures: 10, // for sites with fewer requests than min_calls
             window: HumanDuration::secs(10),
-            min_calls: some(20),
+            min_calls: nonzero(20),
             failure_share: Ratio::new(0.5),
             statuses: vec![502, 503, 504], // a 500 is usually the fault of one page
             slow_call: HumanDuration::secs(5),
             slow_share: Ratio::new(0.8),
             cool_down: HumanDuration::secs(1),
             cool_down_max: HumanDuration::secs(10),
-            probes: some(3),
+            probes: nonzero(3),
             probe_timeout: HumanDuration::secs(5),
             ramp_up: HumanDuration::secs(5),
         }
@@ -227,28 +227,28 @@ impl Default for Breaker {
 }
 
 impl Breaker {
-    pub(super) fn check(&self, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
-        time_limit(&at.key("window"), self.window, HOUR, found);
-        statuses(&at.key("statuses"), &self.statuses, found);
-        time_limit(&at.key("slow_call"), self.slow_call, HOUR, found);
-        time_limit(&at.key("cool_down"), self.cool_down, HOUR, found);
-        time_limit(&at.key("cool_down_max"), self.cool_down_max, HOUR, found);
+    pub(super) fn check(&self, at: &KeyPath<'_>, errors: &mut Vec<Violation>) {
+        check_timeout(&at.key("window"), self.window, HOUR, errors);
+        check_statuses(&at.key("statuses"), &self.statuses, errors);
+        check_timeout(&at.key("slow_call"), self.slow_call, HOUR, errors);
+        check_timeout(&at.key("cool_down"), self.cool_down, HOUR, errors);
+        check_timeout(&at.key("cool_down_max"), self.cool_down_max, HOUR, errors);
         check_not_below(
             at,
             "cool_down_max",
             self.cool_down_max,
             "cool_down",
             self.cool_down,
-            found,
+            errors,
         );
-        within(&at.key("probes"), self.probes, NonZeroU32::MIN, some(1_000), found);
-        time_limit(&at.key("probe_timeout"), self.probe_timeout, HOUR, found);
-        within(&at.key("ramp_up"), self.ramp_up, HumanDuration::millis(0), HOUR, found);
+        check_range(&at.key("probes"), self.probes, NonZeroU32::MIN, nonzero(1_000), errors);
+        check_timeout(&at.key("probe_timeout"), self.probe_timeout, HOUR, errors);
+        check_range(&at.key("ramp_up"), self.ramp_up, HumanDuration::millis(0), HOUR, errors);
         for (key, share) in [("failure_share", self.failure_share), ("slow_share", self.slow_share)]
         {
             if share.get() <= 0.0 {
-                found.push(
-                    at.key(key).breaks(&share, "must be above 0: the breaker would never close"),
+                errors.push(
+                    at.key(key).invalid(&share, "must be above 0: the breaker would never close"),
                 );
             }
         }
@@ -297,8 +297,8 @@ impl Default for Health {
             interval: HumanDuration::secs(5),
             jitter: Ratio::new(0.2),
             timeout: HumanDuration::secs(2),
-            unhealthy_after: some(3),
-            healthy_after: some(2),
+            unhealthy_after: nonzero(3),
+            healthy_after: nonzero(2),
             passive_failures: 5,
             ejection: HumanDuration::secs(10),
         }
@@ -306,40 +306,40 @@ impl Default for Health {
 }
 
 impl Health {
-    pub(super) fn check(&self, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
+    pub(super) fn check(&self, at: &KeyPath<'_>, errors: &mut Vec<Violation>) {
         if let Some(path) = &self.path
             && !(path.starts_with('/') && path.bytes().all(|byte| byte.is_ascii_graphic()))
         {
             let rule = "must begin with '/' and contain only visible ASCII characters";
-            found.push(at.key("path").breaks(path, rule));
+            errors.push(at.key("path").invalid(path, rule));
         }
-        time_limit(&at.key("interval"), self.interval, HOUR, found);
-        time_limit(&at.key("timeout"), self.timeout, MINUTE, found);
-        time_limit(&at.key("ejection"), self.ejection, HOUR, found);
+        check_timeout(&at.key("interval"), self.interval, HOUR, errors);
+        check_timeout(&at.key("timeout"), self.timeout, MINUTE, errors);
+        check_timeout(&at.key("ejection"), self.ejection, HOUR, errors);
     }
 }
 
-/// Checks that `value`, the key `name`, is at least `min`, the key `other`.
+/// Checks that `value`, of the key `name`, is at least `min`, the value of the key `other`.
 fn check_not_below(
     at: &KeyPath<'_>,
     name: &str,
     value: HumanDuration,
     other: &str,
     min: HumanDuration,
-    found: &mut Vec<Violation>,
+    errors: &mut Vec<Violation>,
 ) {
     if value < min {
         let rule = format!("must be at least {other} = \"{min}\"");
-        found.push(at.key(name).breaks(&value, rule).with(&at.key(other)));
+        errors.push(at.key(name).invalid(&value, rule).with(&at.key(other)));
     }
 }
 
-fn statuses(at: &KeyPath<'_>, statuses: &[u16], found: &mut Vec<Violation>) {
+fn check_statuses(at: &KeyPath<'_>, statuses: &[u16], errors: &mut Vec<Violation>) {
     for (index, status) in statuses.iter().enumerate() {
-        within(&at.index(index), *status, 400, 599, found);
+        check_range(&at.index(index), *status, 400, 599, errors);
     }
 }
 
-fn some(n: u32) -> NonZeroU32 {
+fn nonzero(n: u32) -> NonZeroU32 {
     NonZeroU32::new(n).unwrap_or(NonZeroU32::MIN)
 }

@@ -6,13 +6,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::edge::s3_key::S3Key;
 use crate::file::read_regular_file;
-use crate::limits::path;
+use crate::checks::check_path;
 use crate::origin_url::{OriginUrl, Transport, is_bucket_name};
 use crate::role::resolve;
 use crate::site_secrets::SecretText;
 use crate::violation::{KeyPath, Violation};
 
-/// The longest name of an object in S3.
+/// Max length of an S3 object name.
 pub const MAX_OBJECT_NAME: usize = 1_024;
 
 /// A private bucket with the S3 API. The edge signs its requests (Signature Version 4), and only
@@ -75,7 +75,7 @@ impl S3 {
     /// Reads `key_file` or `key`.
     ///
     /// # Errors
-    /// Why there is no usable key, without any part of it.
+    /// If there is no usable key. The message contains no part of the key.
     pub fn read_key(&self) -> Result<S3Key, String> {
         match &self.key_file {
             Some(file) => read_regular_file(file)?
@@ -91,7 +91,7 @@ impl S3 {
         self.endpoint.clone().or_else(amazon)
     }
 
-    /// `prefix` with a slash at its end and none at its start, or empty.
+    /// `prefix` with a trailing slash and no leading slash, or empty.
     pub fn directory(&self) -> String {
         match self.prefix.as_deref().unwrap_or_default().trim_matches('/') {
             "" => String::new(),
@@ -99,23 +99,23 @@ impl S3 {
         }
     }
 
-    pub(super) fn resolve(&mut self, folder: &Path) {
-        self.key_file.iter_mut().for_each(|file| resolve(file, folder));
+    pub(super) fn resolve(&mut self, dir: &Path) {
+        self.key_file.iter_mut().for_each(|file| resolve(file, dir));
     }
 
     /// Replaces `key_file` by its key.
-    pub(super) fn inline_key(&mut self, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
+    pub(super) fn inline_key(&mut self, at: &KeyPath<'_>, errors: &mut Vec<Violation>) {
         match self.key_file.as_ref().map(|_| self.read_key()) {
             Some(Ok(key)) => (self.key, self.key_file) = (Some(key.to_text()), None),
-            Some(Err(why)) => found.push(at.key("key_file").lacks(why)),
+            Some(Err(reason)) => errors.push(at.key("key_file").error(reason)),
             None => {}
         }
     }
 
     /// `has_url`: an `s3://` URL names the bucket.
-    pub(super) fn check(&self, has_url: bool, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
+    pub(super) fn check(&self, has_url: bool, at: &KeyPath<'_>, errors: &mut Vec<Violation>) {
         let mut require = |key: &str, is_valid: bool, rule: &str| {
-            found.extend((!is_valid).then(|| at.key(key).lacks(rule.to_owned())));
+            errors.extend((!is_valid).then(|| at.key(key).error(rule.to_owned())));
         };
         if has_url {
             let rule = "cannot be combined with an s3:// URL: write s3://BUCKET/PREFIX";
@@ -142,9 +142,9 @@ impl S3 {
         let rule = "must be a file name, such as \"index.html\"";
         require("index", self.index.as_deref().is_none_or(is_segment), rule);
         match (&self.key_file, &self.key) {
-            (Some(file), None) => path(&at.key("key_file"), file, found),
+            (Some(file), None) => check_path(&at.key("key_file"), file, errors),
             (None, Some(_)) => {
-                found.extend(self.read_key().err().map(|why| at.key("key").lacks(why)))
+                errors.extend(self.read_key().err().map(|reason| at.key("key").error(reason)))
             }
             (Some(_), Some(_)) => require("key", false, "cannot be combined with key_file"),
             (None, None) => {

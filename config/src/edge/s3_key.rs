@@ -1,4 +1,4 @@
-//! The access key of a bucket, in the forms in which people save it.
+//! Parses the access key of a bucket from the common file formats.
 
 use std::str::FromStr;
 
@@ -8,8 +8,8 @@ use crate::site_secrets::SecretText;
 pub const VARIABLES: [&str; 3] =
     ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN"];
 
-/// Amazon S3 accepts no more in all headers of a request.
-const MAX_PART: usize = 8_192;
+/// Max length of each part: Amazon S3 accepts no more for all request headers together.
+const MAX_PART_LEN: usize = 8_192;
 
 /// An access key. All parts are printable ASCII.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -53,7 +53,7 @@ impl FromStr for S3Key {
             lines
         };
         let is_valid = |part: &&str| {
-            part.len() <= MAX_PART && part.bytes().all(|byte| byte.is_ascii_graphic())
+            part.len() <= MAX_PART_LEN && part.bytes().all(|byte| byte.is_ascii_graphic())
         };
         let part = |index: usize| {
             parts.get(index).filter(|part| !part.is_empty()).map(|part| (*part).to_owned())

@@ -1,10 +1,10 @@
-//! Seeding: content that the edge fetches before clients ask for it (`meridian seed`).
+//! `[seeding]`: limits for cache warming (`meridian seed`).
 
 use std::num::{NonZeroU16, NonZeroU32};
 
 use serde::{Deserialize, Serialize};
 
-use crate::limits::within;
+use crate::checks::check_range;
 use crate::units::{ByteSize, Ratio};
 use crate::violation::{KeyPath, Violation};
 
@@ -35,8 +35,8 @@ impl Default for Seeding {
 }
 
 impl Seeding {
-    /// The memory for pins next to a store of this `capacity`.
-    pub fn pinned_of(&self, capacity: ByteSize) -> ByteSize {
+    /// The memory for pinned responses, in addition to a cache of this `capacity`.
+    pub fn pinned_capacity(&self, capacity: ByteSize) -> ByteSize {
         #[expect(
             clippy::cast_possible_truncation,
             clippy::cast_sign_loss,
@@ -47,10 +47,10 @@ impl Seeding {
         ByteSize::bytes(bytes)
     }
 
-    pub(super) fn check(&self, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
+    pub(super) fn check(&self, at: &KeyPath<'_>, errors: &mut Vec<Violation>) {
         let max = NonZeroU16::new(1_024).unwrap_or(NonZeroU16::MAX);
-        within(&at.key("max_requests"), self.max_requests, NonZeroU16::MIN, max, found);
+        check_range(&at.key("max_requests"), self.max_requests, NonZeroU16::MIN, max, errors);
         let max = NonZeroU32::new(1_000_000).unwrap_or(NonZeroU32::MAX);
-        within(&at.key("rate"), self.rate, NonZeroU32::MIN, max, found);
+        check_range(&at.key("rate"), self.rate, NonZeroU32::MIN, max, errors);
     }
 }

@@ -45,7 +45,7 @@ pub struct Shield {
 }
 
 fn default_catch_up() -> HumanDuration {
-    HumanDuration::millis(100) // what a purge takes around half the world
+    HumanDuration::millis(100) // time for a purge to cross half the world
 }
 
 /// Default of `probe_timeout`, also at front doors.

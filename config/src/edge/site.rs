@@ -354,7 +354,7 @@ fn default_cache_status() -> bool {
 }
 
 fn default_hsts() -> HumanDuration {
-    HumanDuration::secs(0) // browsers cannot be told to forget it
+    HumanDuration::secs(0) // browsers cannot be made to forget HSTS
 }
 
 fn default_upgrade() -> Vec<Protocol> {
@@ -371,13 +371,13 @@ impl Site {
         self.preserve_host || self.hosts.iter().any(HostPattern::is_wildcard)
     }
 
-    /// Codings for its stored responses, in order of preference.
+    /// The encodings for its cached responses, in order of preference.
     pub fn codings(&self) -> &[Coding] {
         match (&self.compression.codings, self.profile) {
             (Some(codings), _) => codings,
             // Users expect it of a CDN; an origin can send `no-transform`.
             (None, Profile::Cdn) => &Coding::ALL,
-            // RFC 9111 does not ask for transformations.
+            // RFC 9111 does not require transformations.
             (None, Profile::Rfc) => &[],
         }
     }
@@ -392,10 +392,10 @@ impl Site {
 }
 
 fn default_slice_size() -> ByteSize {
-    ByteSize::mib(1) // one round trip on a fast line; a 10 GB film has 10,000 of them
+    ByteSize::mib(1) // one round trip on a fast link; a 10 GB film has 10,000 slices
 }
 fn default_range_skip() -> ByteSize {
-    ByteSize::mib(4) // what a fast origin sends during another request
+    ByteSize::mib(4) // a fast origin sends this much in the time of a new request
 }
 
 /// What to fetch when a client requests a `Range` that is not cached.

@@ -16,23 +16,23 @@ const FILE_KEYS: [&str; 4] = ["key_file", "redirects_file", "htpasswd_file", "ro
 /// A loaded site file.
 #[derive(Debug, Clone, PartialEq)]
 pub struct SiteFile {
-    /// With the defaults of a site file, and the content of the files that it refers to.
+    /// The site, with the defaults of a site file and the content of the files that it refers to.
     pub site: Site,
-    /// The top-level keys that the file itself has.
-    pub written: BTreeSet<String>,
+    /// The top-level keys that are set in the file itself.
+    pub explicit_keys: BTreeSet<String>,
 }
 
-/// Whether `root` is that of a site file rather than of a node's file.
+/// Whether `root` is the root table of a site file rather than of a node's file.
 pub(crate) fn is_site_file(root: &DeTable<'_>) -> bool {
-    let is_of_node = ["listen", "admin", "region", "site", "peers"];
-    let is_of_site = ["hosts", "origins", "upstream", "rule", "preset"];
-    !is_of_node.iter().any(|key| root.contains_key(*key))
-        && (is_of_site.iter().any(|key| root.contains_key(*key))
+    let node_keys = ["listen", "admin", "region", "site", "peers"];
+    let site_keys = ["hosts", "origins", "upstream", "rule", "preset"];
+    !node_keys.iter().any(|key| root.contains_key(*key))
+        && (site_keys.iter().any(|key| root.contains_key(*key))
             || root.get("origin").is_some_and(|origin| origin.get_ref().is_str()))
 }
 
-/// Adds what makes applications work to the `root` of a site file, unless it has these keys. `has_acme`: the edge
-/// orders certificates itself.
+/// Adds the defaults that most applications need to the `root` of a site file, unless the keys are
+/// set. `has_acme`: the edge orders certificates itself.
 pub(crate) fn add_defaults(root: &mut DeTable<'_>, has_acme: bool) {
     let has_hosts = root.contains_key("hosts");
     let text = |text| DeValue::String(Cow::Borrowed(text));
@@ -63,11 +63,11 @@ fn find_first_url(root: &DeTable<'_>) -> Option<OriginUrl> {
 }
 
 /// Whether the `text` of a file may refer to files that are read with a site.
-pub(crate) fn may_name_files(text: &str) -> bool {
+pub(crate) fn may_refer_to_files(text: &str) -> bool {
     FILE_KEYS.iter().any(|key| text.contains(key))
 }
 
-/// Adds the paths of those files in `table`, as they are written.
+/// Collects the paths of the files that `table` refers to, as written.
 pub(crate) fn collect_files(table: &DeTable<'_>, paths: &mut Vec<PathBuf>) {
     for (key, value) in table {
         let value = value.get_ref();

@@ -28,8 +28,8 @@ struct PresetFile {
     rule: Vec<SiteRule>,
 }
 
-fn add_missing(list: &mut Vec<String>, more: Vec<String>) {
-    for entry in more {
+fn add_missing(list: &mut Vec<String>, extra: Vec<String>) {
+    for entry in extra {
         if !list.contains(&entry) {
             list.push(entry);
         }
@@ -38,16 +38,16 @@ fn add_missing(list: &mut Vec<String>, more: Vec<String>) {
 
 impl Site {
     /// Expands `preset`, and reports the limits that the result exceeds.
-    pub fn expand_preset(&mut self, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
+    pub fn expand_preset(&mut self, at: &KeyPath<'_>, errors: &mut Vec<Violation>) {
         let Some(preset) = self.preset.take() else { return };
         for text in [preset.site_file(), COMMON] {
             self.add_preset(parse_unchecked(text, "preset").expect("a test reads every preset"));
         }
-        let mut broken = Vec::new();
-        self.check_alone(at, &mut broken);
+        let mut violations = Vec::new();
+        self.check_standalone(at, &mut violations);
         let describe =
-            |one: &Violation| format!("does not fit this site: with it, {} {}", one.key, one.rule);
-        found.extend(broken.iter().map(|one| at.key("preset").breaks(&preset, describe(one))));
+            |error: &Violation| format!("does not fit this site: with it, {} {}", error.key, error.rule);
+        errors.extend(violations.iter().map(|error| at.key("preset").invalid(&preset, describe(error))));
     }
 
     fn add_preset(&mut self, file: PresetFile) {
@@ -66,11 +66,11 @@ impl Site {
         if self.query.keep.is_none() {
             add_missing(&mut self.query.drop, query.drop);
         }
-        let own = mem::take(&mut self.rule);
+        let site_rules = mem::take(&mut self.rule);
         rule.retain(|rule| {
-            own.iter().all(|other| other.name != rule.name) && find_overriding(rule, &own).is_none()
+            site_rules.iter().all(|other| other.name != rule.name) && find_overriding(rule, &site_rules).is_none()
         });
-        rule.extend(own);
+        rule.extend(site_rules);
         self.rule = rule;
     }
 }

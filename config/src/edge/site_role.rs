@@ -15,40 +15,40 @@ use crate::violation::{KeyPath, Violation, Violations};
 
 impl Role for Site {
     const NAME: &'static str = "site";
-    const LIVE: &'static [&'static str] = &[];
+    const RELOADABLE: &'static [&'static str] = &[];
 
     fn parse(text: &str, path: &Path) -> Result<Self, Violations> {
         parse_role(text, path)
     }
 
-    fn check(&self, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
-        self.check_alone(at, found);
+    fn check(&self, at: &KeyPath<'_>, errors: &mut Vec<Violation>) {
+        self.check_standalone(at, errors);
     }
 
-    fn resolve(&mut self, folder: &Path) {
-        let of_rules = self.rule.iter_mut().flat_map(|rule| {
+    fn resolve(&mut self, dir: &Path) {
+        let rule_files = self.rule.iter_mut().flat_map(|rule| {
             let users = rule.basic_auth.as_mut().and_then(|auth| auth.htpasswd_file.as_mut());
             rule.redirects_file.iter_mut().chain(users)
         });
         let function = self.function.as_mut().and_then(|function| function.file.as_mut());
         let roots = self.client_certificates.as_mut().and_then(|table| table.roots.as_mut());
-        of_rules.chain(function).chain(roots).for_each(|path| resolve(path, folder));
-        self.upstream.iter_mut().for_each(|upstream| upstream.resolve(folder));
-        self.s3.iter_mut().for_each(|s3| s3.resolve(folder));
+        rule_files.chain(function).chain(roots).for_each(|path| resolve(path, dir));
+        self.upstream.iter_mut().for_each(|upstream| upstream.resolve(dir));
+        self.s3.iter_mut().for_each(|s3| s3.resolve(dir));
     }
 
-    fn read_files(&mut self, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
-        if let Some(Err(why)) =
+    fn read_files(&mut self, at: &KeyPath<'_>, errors: &mut Vec<Violation>) {
+        if let Some(Err(reason)) =
             self.client_certificates.as_mut().map(|table| table.read_roots(read_regular_file))
         {
-            found.push(at.key("client_certificates").key("roots").lacks(why));
+            errors.push(at.key("client_certificates").key("roots").error(reason));
         }
         for (index, rule) in self.rule.iter_mut().enumerate() {
             if let Some(path) = rule.redirects_file.take() {
                 match read_regular_file(&path).and_then(|text| text.parse()) {
                     Ok(table) => rule.redirects = Some(table),
-                    Err(why) => {
-                        found.push(at.key("rule").index(index).key("redirects_file").lacks(why))
+                    Err(reason) => {
+                        errors.push(at.key("rule").index(index).key("redirects_file").error(reason))
                     }
                 }
             }
@@ -58,62 +58,62 @@ impl Role for Site {
             match read_regular_file(&path) {
                 Ok(text) => {
                     auth.htpasswd = text;
-                    auth.check_users("htpasswd_file", &here, found);
+                    auth.check_users("htpasswd_file", &here, errors);
                 }
-                Err(why) => found.push(here.key("htpasswd_file").lacks(why)),
+                Err(reason) => errors.push(here.key("htpasswd_file").error(reason)),
             }
         }
-        self.s3.iter_mut().for_each(|s3| s3.inline_key(&at.key("s3"), found));
+        self.s3.iter_mut().for_each(|s3| s3.inline_key(&at.key("s3"), errors));
         for (index, upstream) in self.upstream.iter_mut().enumerate() {
             if let Some(s3) = &mut upstream.s3 {
-                s3.inline_key(&at.key("upstream").index(index).key("s3"), found);
+                s3.inline_key(&at.key("upstream").index(index).key("s3"), errors);
             }
             let Some(tls) = &mut upstream.tls else { continue };
             match tls.roots_file().map(read_regular_file) {
                 Some(Ok(pem)) => {
                     (tls.roots, tls.roots_pem) = (OriginTls::default().roots, Some(pem))
                 }
-                Some(Err(why)) => {
-                    found.push(at.key("upstream").index(index).key("tls").key("roots").lacks(why))
+                Some(Err(reason)) => {
+                    errors.push(at.key("upstream").index(index).key("tls").key("roots").error(reason))
                 }
                 None => {}
             }
         }
-        if found.is_empty() {
-            self.expand_preset(at, found);
+        if errors.is_empty() {
+            self.expand_preset(at, errors);
         }
     }
 }
 
 impl Site {
-    /// Reports the paths in a site for the control plane.
-    pub(super) fn refuse_files(&self, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
-        let rule = "names a file, which edges do not have: `meridian site put` sends its content";
+    /// Rejects file paths in a site that is meant for the control plane.
+    pub(super) fn reject_file_paths(&self, at: &KeyPath<'_>, errors: &mut Vec<Violation>) {
+        let message = "names a file, which edges do not have: `meridian site put` sends its content";
         if self.client_certificates.as_ref().is_some_and(|table| table.roots.is_some()) {
-            found.push(at.key("client_certificates").key("roots").lacks(rule));
+            errors.push(at.key("client_certificates").key("roots").error(message));
         }
-        for (index, one) in self.rule.iter().enumerate() {
-            if one.redirects_file.is_some() {
-                found.push(at.key("rule").index(index).key("redirects_file").lacks(rule));
+        for (index, rule) in self.rule.iter().enumerate() {
+            if rule.redirects_file.is_some() {
+                errors.push(at.key("rule").index(index).key("redirects_file").error(message));
             }
-            if one.basic_auth.as_ref().is_some_and(|auth| auth.htpasswd_file.is_some()) {
-                found.push(
-                    at.key("rule").index(index).key("basic_auth").key("htpasswd_file").lacks(rule),
+            if rule.basic_auth.as_ref().is_some_and(|auth| auth.htpasswd_file.is_some()) {
+                errors.push(
+                    at.key("rule").index(index).key("basic_auth").key("htpasswd_file").error(message),
                 );
             }
         }
         if self.s3.as_ref().is_some_and(|s3| s3.key_file.is_some()) {
-            found.push(at.key("s3").key("key_file").lacks(rule));
+            errors.push(at.key("s3").key("key_file").error(message));
         }
         for (index, upstream) in self.upstream.iter().enumerate() {
             if upstream.s3.as_ref().is_some_and(|s3| s3.key_file.is_some()) {
-                found.push(at.key("upstream").index(index).key("s3").key("key_file").lacks(rule));
+                errors.push(at.key("upstream").index(index).key("s3").key("key_file").error(message));
             }
             let Some(tls) = &upstream.tls else { continue };
             let here = at.key("upstream").index(index).key("tls");
-            found.extend(tls.roots_file().map(|_| here.key("roots").lacks(rule)));
-            let rule = "names a private key: use an [[origin]] in the files of the edges";
-            found.extend(tls.identity.as_ref().map(|_| here.key("identity").lacks(rule)));
+            errors.extend(tls.roots_file().map(|_| here.key("roots").error(message)));
+            let message = "names a private key: use an [[origin]] in the files of the edges";
+            errors.extend(tls.identity.as_ref().map(|_| here.key("identity").error(message)));
         }
     }
 }

@@ -1,8 +1,9 @@
 //! Which changes to its site a token with `sites` may make.
 //!
 //! # Invariants
-//! - A key that is not listed here cannot be changed. So a new key is closed until it is added.
-//! - No listed key changes which requests the site gets, which servers it reaches, or the `Host` that they see.
+//! - A key that is not listed here cannot be changed. So a new key is denied until it is added.
+//! - No listed key changes which requests the site gets, which servers it reaches, or the `Host`
+//!   that they see.
 
 use std::collections::BTreeSet;
 
@@ -24,12 +25,12 @@ const ALLOWED_KEYS: &[(&[&str], &str)] = &[
          range_fill range_skip slice_size slice_above slice_run disk control_loss max_control_lag tag_headers \
          purge_allow",
     ),
-    // Towards its clients
+    // Client-facing behaviour
     (
         &[""],
         "https hsts body_size upgrade interim_responses expose_surrogate_headers cache_status cache_status_key",
     ),
-    // Among its origins
+    // Load balancing and resilience
     (&[""], "shielded spread affinity_cookie panic_threshold resilience total_timeout"),
     (&["client_certificates"], "roots_pem"),
     (
@@ -105,38 +106,38 @@ pub fn find_forbidden_change(old: &Site, new: &Site) -> Option<String> {
     routing.or_else(|| find_unlisted_change(json!(old), json!(new)))
 }
 
-/// A token may use the servers of its site, each in the role that it has.
+/// A token may only use the servers that its site already has, each in its current role.
 fn find_routing_change(old: &Site, new: &Site) -> Option<&'static str> {
     let has_same_origins =
         old.primary_origins().eq(new.primary_origins()) && old.backup_origins == new.backup_origins;
-    let has_known = |list: fn(&Site) -> Vec<&OriginRef>| {
-        let known = list(old);
-        list(new).iter().all(|server| known.contains(server))
+    let is_subset = |list: fn(&Site) -> Vec<&OriginRef>| {
+        let existing = list(old);
+        list(new).iter().all(|server| existing.contains(server))
     };
     let keys = [
         ("hosts", BTreeSet::from_iter(&old.hosts) == BTreeSet::from_iter(&new.hosts)),
-        ("origins", has_same_origins && has_known(list_content_origins)),
-        ("rule.forward_auth.url", has_known(|site| site.list_auth_services().collect())),
-        ("function.fetch_origins", has_known(|site| site.fetch_origins().iter().collect())),
+        ("origins", has_same_origins && is_subset(list_content_origins)),
+        ("rule.forward_auth.url", is_subset(|site| site.list_auth_services().collect())),
+        ("function.fetch_origins", is_subset(|site| site.fetch_origins().iter().collect())),
     ];
     keys.into_iter().find_map(|(name, is_allowed)| (!is_allowed).then_some(name))
 }
 
 fn list_content_origins(site: &Site) -> Vec<&OriginRef> {
-    let of_rules = site.rule.iter().flat_map(|rule| &rule.origin);
-    site.origin.iter().chain(&site.origins).chain(&site.backup_origins).chain(of_rules).collect()
+    let rule_origins = site.rule.iter().flat_map(|rule| &rule.origin);
+    site.origin.iter().chain(&site.origins).chain(&site.backup_origins).chain(rule_origins).collect()
 }
 
 fn find_unlisted_change(old: Value, new: Value) -> Option<String> {
     let mut listed = list_allowed_keys();
     listed.extend(ROUTING_KEYS.map(str::to_owned));
     let [old, new] = [old, new].map(|site| {
-        let (mut file, mut found) = (json!({ "site": site }), BTreeSet::new());
+        let (mut file, mut unlisted) = (json!({ "site": site }), BTreeSet::new());
         use_new_names(&mut file);
         file.get("site")
             .into_iter()
-            .for_each(|site| collect_unlisted("", site, &listed, &mut found));
-        found
+            .for_each(|site| collect_unlisted("", site, &listed, &mut unlisted));
+        unlisted
     });
     old.symmetric_difference(&new).next().map(|(path, _)| path.clone())
 }
@@ -147,7 +148,7 @@ fn collect_unlisted(
     path: &str,
     value: &Value,
     listed: &BTreeSet<String>,
-    found: &mut BTreeSet<(String, String)>,
+    unlisted: &mut BTreeSet<(String, String)>,
 ) {
     if value.is_null() || listed.contains(path) {
         return;
@@ -158,14 +159,14 @@ fn collect_unlisted(
     match value {
         Value::Object(keys) if has_listed_keys => {
             for (name, value) in keys {
-                collect_unlisted(&join_path(path, name), value, listed, found);
+                collect_unlisted(&join_path(path, name), value, listed, unlisted);
             }
         }
         Value::Array(tables) if has_listed_keys => {
-            tables.iter().for_each(|table| collect_unlisted(path, table, listed, found));
+            tables.iter().for_each(|table| collect_unlisted(path, table, listed, unlisted));
         }
         _ => {
-            found.insert((path.to_owned(), value.to_string()));
+            unlisted.insert((path.to_owned(), value.to_string()));
         }
     }
 }

@@ -13,12 +13,12 @@ pub struct Statuses {
 }
 
 impl Statuses {
-    /// The lowest of them.
+    /// The lowest matching status.
     pub const fn first(self) -> u16 {
         self.first
     }
 
-    /// The highest of them.
+    /// The highest matching status.
     pub const fn last(self) -> u16 {
         self.last
     }
@@ -29,14 +29,14 @@ impl FromStr for Statuses {
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let class = |class: u16| Self { first: class * 100, last: class * 100 + 99 };
-        let found = match text.as_bytes() {
+        let parsed = match text.as_bytes() {
             [digit @ b'2'..=b'5', b'x', b'x'] => Some(class(u16::from(digit - b'0'))),
             [b'2'..=b'5', b'0'..=b'9', b'0'..=b'9'] => {
                 text.parse().ok().map(|code| Self { first: code, last: code })
             }
             _ => None,
         };
-        found.ok_or_else(|| "must be a final status such as 404, or a class such as 5xx".to_owned())
+        parsed.ok_or_else(|| "must be a final status such as 404, or a class such as 5xx".to_owned())
     }
 }
 

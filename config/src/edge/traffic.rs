@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::limits::{time_limit, within};
+use crate::checks::{check_timeout, check_range};
 use crate::units::HumanDuration;
 use crate::violation::{KeyPath, Violation};
 
@@ -33,10 +33,10 @@ impl Default for Traffic {
 }
 
 impl Traffic {
-    pub(super) fn check(&self, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
-        within(&at.key("remembered"), self.remembered, 0, 1_000_000_000, found);
-        within(&at.key("top"), self.top, 8, 65_536, found);
-        within(&at.key("max_tails"), self.max_tails, 0, 64, found);
-        time_limit(&at.key("max_trial"), self.max_trial, HumanDuration::secs(86_400), found);
+    pub(super) fn check(&self, at: &KeyPath<'_>, errors: &mut Vec<Violation>) {
+        check_range(&at.key("remembered"), self.remembered, 0, 1_000_000_000, errors);
+        check_range(&at.key("top"), self.top, 8, 65_536, errors);
+        check_range(&at.key("max_tails"), self.max_tails, 0, 64, errors);
+        check_timeout(&at.key("max_trial"), self.max_trial, HumanDuration::secs(86_400), errors);
     }
 }

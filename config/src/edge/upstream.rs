@@ -164,22 +164,23 @@ pub struct Upstream {
     pub s3: Option<S3>,
 }
 
-/// As nginx, Varnish and load balancers wait: reports and long polls take this long.
-const FIRST_BYTE: HumanDuration = HumanDuration::secs(60);
+/// The default, same as in nginx, Varnish and load balancers: reports and long polls take this
+/// long.
+const FIRST_BYTE_TIMEOUT: HumanDuration = HumanDuration::secs(60);
 /// Time for the queue, the connection and a retry, in addition to the first byte.
-const MORE: Duration = Duration::from_secs(5);
+const TOTAL_MARGIN: Duration = Duration::from_secs(5);
 
 /// Default of `max_slow_requests`.
 const SLOW_REQUESTS: u32 = 4_096;
 
 impl Upstream {
     /// The server at `url`, with default settings.
-    pub fn of_url(url: OriginUrl) -> Self {
+    pub fn from_url(url: OriginUrl) -> Self {
         let name = serde_json::json!({ "name": "url" });
         Self { url: Some(url), ..Self::deserialize(name).expect("only the name is required") }
     }
 
-    /// With the settings that the scheme of `url` implies.
+    /// Applies the settings that the scheme of `url` implies.
     #[must_use]
     pub fn with_url_defaults(mut self) -> Self {
         self = self.with_endpoint();
@@ -204,7 +205,7 @@ impl Upstream {
         self
     }
 
-    /// The settings that decide which object a path names, if it is a bucket.
+    /// For a bucket, the settings that determine which object a path maps to.
     pub fn describe_bucket(&self) -> Option<String> {
         self.s3.as_ref()?;
         let Self { url, s3, .. } = self.clone().with_endpoint();
@@ -214,18 +215,18 @@ impl Upstream {
     }
 
     /// Checks `s3`, and the keys that depend on it.
-    pub fn check_bucket(&self, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
+    pub fn check_bucket(&self, at: &KeyPath<'_>, errors: &mut Vec<Violation>) {
         let has_url = self.url.as_ref().is_some_and(OriginUrl::is_bucket);
         let Some(s3) = self.s3.clone().or_else(|| has_url.then(S3::default)) else { return };
-        s3.check(has_url, &at.key("s3"), found);
+        s3.check(has_url, &at.key("s3"), errors);
         let health = at.key("health");
         if let Some(host) = &self.health.host {
-            found.push(health.key("host").breaks(host, "cannot be combined with s3"));
+            errors.push(health.key("host").invalid(host, "cannot be combined with s3"));
         }
         if let Some(path) = &self.health.path
             && (path.contains('?') || path.ends_with('/') && s3.index.is_none())
         {
-            found.push(health.key("path").breaks(path, "must name an object of the bucket"));
+            errors.push(health.key("path").invalid(path, "must name an object of the bucket"));
         }
     }
 
@@ -238,25 +239,25 @@ impl Upstream {
     }
 
     /// `[origin.tls]`, if it is enabled.
-    pub fn secured(&self) -> Option<&OriginTls> {
+    pub fn enabled_tls(&self) -> Option<&OriginTls> {
         self.tls.as_ref().filter(|tls| tls.enabled)
     }
 
-    /// Time limit for the first byte of the answer; default 60s, or `total_timeout` if that is set and
-    /// shorter.
+    /// The timeout for the first byte of the response. Default: 60s, or `total_timeout` if that is
+    /// set and shorter.
     pub fn first_byte(&self) -> FirstByte {
-        let max = self.total_timeout.unwrap_or(FIRST_BYTE);
-        self.first_byte_timeout.unwrap_or(FirstByte::Fixed(FIRST_BYTE.min(max)))
+        let max = self.total_timeout.unwrap_or(FIRST_BYTE_TIMEOUT);
+        self.first_byte_timeout.unwrap_or(FirstByte::Fixed(FIRST_BYTE_TIMEOUT.min(max)))
     }
 
-    /// Time limit for the head of the answer; default 65s, or 5s more than the first byte may take, if
-    /// that is longer.
-    pub fn total(&self) -> HumanDuration {
+    /// The timeout for the response headers. Default: 65s, or 5s more than the first-byte timeout
+    /// if that is longer.
+    pub fn effective_total_timeout(&self) -> HumanDuration {
         let first_byte = match self.first_byte() {
             FirstByte::Fixed(time) => time,
             FirstByte::Adaptive => self.adaptive.ceiling,
         };
-        let max = first_byte.max(FIRST_BYTE).get() + MORE;
+        let max = first_byte.max(FIRST_BYTE_TIMEOUT).get() + TOTAL_MARGIN;
         self.total_timeout.unwrap_or_else(|| HumanDuration::from(max))
     }
 }
@@ -265,7 +266,7 @@ fn default_connect() -> HumanDuration {
     HumanDuration::secs(2)
 }
 fn default_queue_timeout() -> HumanDuration {
-    HumanDuration::secs(1) // a longer wait only adds to the crowd
+    HumanDuration::secs(1) // a longer wait only lengthens the queue
 }
 fn default_client_reserve() -> Ratio {
     Ratio::new(0.25)
@@ -283,7 +284,7 @@ fn default_min_rate() -> ByteSize {
     ByteSize::bytes(256) // same as for clients; a slower page is of no use
 }
 fn default_rate_grace() -> HumanDuration {
-    HumanDuration::secs(30) // a slow start is not cut
+    HumanDuration::secs(30) // tolerates a slow start
 }
 fn default_max_requests() -> NonZeroU32 {
     NonZeroU32::new(256).unwrap_or(NonZeroU32::MIN)

@@ -5,13 +5,13 @@ use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
-use crate::pattern::stars_match;
+use crate::pattern::glob_match;
 
 /// Max number of included files, and of matches of one pattern.
 pub(super) const MAX_FILES: usize = 100_000;
 
 /// The files that match `pattern`, sorted, and relative to `base` unless `pattern` is absolute. A
-/// path without `*` is returned whether it exists or not. Errors are rules for a violation.
+/// path without `*` is returned whether it exists or not. An error is the message for a violation.
 pub(super) fn expand(base: &Path, pattern: &Path) -> Result<Vec<PathBuf>, String> {
     let mut paths = vec![PathBuf::new()];
     let mut has_star = false;
@@ -22,12 +22,12 @@ pub(super) fn expand(base: &Path, pattern: &Path) -> Result<Vec<PathBuf>, String
         };
         let mut matches = Vec::new();
         for path in &paths {
-            let folder = base.join(path);
-            match list_names(&folder, wildcard) {
+            let dir = base.join(path);
+            match list_names(&dir, wildcard) {
                 Ok(names) => matches.extend(names.iter().map(|name| path.join(name))),
                 Err(error) if has_star && is_absent(&error) => {}
                 Err(error) => {
-                    return Err(format!("cannot list the directory {}: {error}", folder.display()));
+                    return Err(format!("cannot list the directory {}: {error}", dir.display()));
                 }
             }
             if matches.len() > MAX_FILES {
@@ -37,10 +37,10 @@ pub(super) fn expand(base: &Path, pattern: &Path) -> Result<Vec<PathBuf>, String
         (paths, has_star) = (matches, true);
     }
     if has_star {
-        // A broken link or an unreadable file stays, so that reading it fails.
+        // Keep broken links and unreadable files, so that reading them reports an error.
         paths.retain(|path| match fs::symlink_metadata(base.join(path)) {
-            Ok(found) if found.is_symlink() => !base.join(path).is_dir(),
-            Ok(found) => !found.is_dir(),
+            Ok(metadata) if metadata.is_symlink() => !base.join(path).is_dir(),
+            Ok(metadata) => !metadata.is_dir(),
             Err(error) => !is_absent(&error),
         });
     }
@@ -53,14 +53,14 @@ fn is_absent(error: &io::Error) -> bool {
 }
 
 /// As in a shell, `*` does not match a leading dot: editors and Kubernetes put such files there.
-fn list_names(folder: &Path, wildcard: &str) -> io::Result<Vec<PathBuf>> {
+fn list_names(dir: &Path, wildcard: &str) -> io::Result<Vec<PathBuf>> {
     let is_match = |name: &OsStr| {
         let name = name.to_string_lossy();
-        (wildcard.starts_with('.') || !name.starts_with('.')) && stars_match(wildcard, &name)
+        (wildcard.starts_with('.') || !name.starts_with('.')) && glob_match(wildcard, &name)
     };
     let mut names = Vec::new();
-    // `join` makes the empty path readable.
-    for entry in fs::read_dir(folder.join("."))? {
+    // `read_dir` fails on an empty path, so append `.`.
+    for entry in fs::read_dir(dir.join("."))? {
         let name = entry?.file_name();
         if is_match(&name) && names.len() <= MAX_FILES {
             names.push(name.into());

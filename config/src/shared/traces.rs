@@ -1,6 +1,7 @@
-//! `[telemetry]`: which requests are recorded, and the collector that gets the records.
+//! `[telemetry]`: which requests are traced, and the collector that receives the spans.
 //!
-//! What is not in the file may come from variables of the environment, which the node reads itself.
+//! Settings that are not in the file may come from environment variables, which the node reads
+//! itself.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU32;
@@ -9,7 +10,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-use crate::limits::{is_token, is_value, path, within};
+use crate::checks::{is_token, is_header_value, check_path, check_range};
 use crate::role::resolve;
 use crate::units::Ratio;
 use crate::violation::{KeyPath, Violation};
@@ -51,7 +52,7 @@ impl Default for Traces {
             endpoint: None,
             sample: None,
             clients: ClientTraces::Continue,
-            // Enough to look for an error; a client cannot fill a collector with it.
+            // Enough for debugging, but too few for a client to flood the collector.
             max_client_traces: NonZeroU32::new(100).unwrap_or(NonZeroU32::MIN),
             service: None,
             headers: BTreeMap::new(),
@@ -71,50 +72,50 @@ pub enum ClientTraces {
 }
 
 impl Traces {
-    pub(crate) fn check(&self, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
+    pub(crate) fn check(&self, at: &KeyPath<'_>, errors: &mut Vec<Violation>) {
         if let Some(endpoint) = &self.endpoint
             && let Err(rule) = endpoint.parse::<Endpoint>()
         {
-            found.push(at.key("endpoint").breaks(endpoint, rule));
+            errors.push(at.key("endpoint").invalid(endpoint, rule));
         }
         let max = NonZeroU32::new(1_000_000).unwrap_or(NonZeroU32::MAX);
         let key = at.key("max_client_traces");
-        within(&key, self.max_client_traces, NonZeroU32::MIN, max, found);
+        check_range(&key, self.max_client_traces, NonZeroU32::MIN, max, errors);
         if let Some(service) = &self.service
             && (service.is_empty() || service.len() > 255 || service.chars().any(char::is_control))
         {
             let rule = "must be 1-255 bytes of text without control characters";
-            found.push(at.key("service").breaks(service, rule));
+            errors.push(at.key("service").invalid(service, rule));
         }
         for (name, value) in &self.headers {
             let here = at.key("headers").key(name);
             if !is_token(name) {
-                found.push(here.lacks("must be a header name"));
-            } else if !is_value(value) {
+                errors.push(here.error("must be a header name"));
+            } else if !is_header_value(value) {
                 // The value may be a secret.
-                found.push(here.lacks("must be visible ASCII characters, and not empty"));
+                errors.push(here.error("must be visible ASCII characters, and not empty"));
             }
         }
         for (name, file) in &self.header_files {
             let here = at.key("header_files").key(name);
             if !is_token(name) {
-                found.push(here.lacks("must be a header name"));
+                errors.push(here.error("must be a header name"));
             }
-            path(&here, file, found);
+            check_path(&here, file, errors);
         }
     }
 
-    pub(crate) fn resolve(&mut self, folder: &Path) {
+    pub(crate) fn resolve(&mut self, dir: &Path) {
         for file in self.header_files.values_mut() {
-            resolve(file, folder);
+            resolve(file, dir);
         }
     }
 }
 
-/// Where a collector takes traces.
+/// The trace endpoint of a collector.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Endpoint {
-    /// Whether it speaks TLS.
+    /// Whether it uses TLS.
     pub is_https: bool,
     /// Its host, without the port.
     pub host: String,
@@ -142,7 +143,7 @@ impl FromStr for Endpoint {
         if rest.contains(['?', '#']) || !rest.bytes().all(|byte| byte.is_ascii_graphic()) {
             return Err("must have no query, fragment or spaces");
         }
-        let (authority, folder) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
+        let (authority, base_path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
         let (host, port) = match authority.rsplit_once(':') {
             Some((host, port)) if !port.ends_with(']') => {
                 (host, port.parse().map_err(|_not_a_port| rule)?)
@@ -153,8 +154,8 @@ impl FromStr for Endpoint {
         if host.is_empty() || !is_bracketed && host.contains([':', '[', ']']) {
             return Err(rule);
         }
-        let folder = folder.trim_end_matches('/');
-        let path = format!("{}{PATH}", folder.strip_suffix(PATH).unwrap_or(folder));
+        let base_path = base_path.trim_end_matches('/');
+        let path = format!("{}{PATH}", base_path.strip_suffix(PATH).unwrap_or(base_path));
         Ok(Self { is_https, host: host.to_owned(), port, path })
     }
 }

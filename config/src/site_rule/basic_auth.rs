@@ -9,21 +9,21 @@ use serde::{Deserialize, Serialize};
 
 use crate::violation::{KeyPath, Violation};
 
-/// The most users of a rule.
+/// Max number of users per rule.
 const MAX_USERS: usize = 1_000;
-/// Longest name of a user, in bytes.
+/// Max length of a user name, in bytes.
 const MAX_NAME_LENGTH: usize = 255;
-/// The highest cost of bcrypt: about a second. Each step doubles it.
-const MAX_BCRYPT: u32 = 14;
-/// The most memory of Argon2, in KiB, and the most passes.
+/// Max bcrypt cost: about a second. Each step doubles the time.
+const MAX_BCRYPT_COST: u32 = 14;
+/// Max Argon2 memory in KiB, and max passes.
 const MAX_ARGON2: (u32, u32) = (128 * 1_024, 10);
-/// The most rounds of SHA-crypt.
+/// Max SHA-crypt rounds.
 const MAX_ROUNDS: u32 = 500_000;
 
 /// Basic auth, for at most 1000 users. The credentials are not sent to the origin. `{}` cancels an
 /// earlier rule.
 #[derive(Clone, PartialEq, Eq, Deserialize, Serialize)]
-#[serde(from = "Written", into = "Written")]
+#[serde(from = "RawBasicAuth", into = "RawBasicAuth")]
 pub struct BasicAuth {
     /// The realm, which browsers may show in their password prompt.
     pub realm: String,
@@ -43,7 +43,7 @@ pub struct BasicAuth {
 /// The keys as they are written.
 #[derive(Default, Deserialize, Serialize)]
 #[serde(default)]
-struct Written {
+struct RawBasicAuth {
     #[serde(skip_serializing_if = "Option::is_none")]
     realm: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -54,15 +54,15 @@ struct Written {
     htpasswd_file: Option<PathBuf>,
 }
 
-impl From<Written> for BasicAuth {
-    fn from(written: Written) -> Self {
-        let given = [written.realm.is_some(), written.users.is_some(), written.htpasswd.is_some()];
+impl From<RawBasicAuth> for BasicAuth {
+    fn from(raw: RawBasicAuth) -> Self {
+        let given = [raw.realm.is_some(), raw.users.is_some(), raw.htpasswd.is_some()];
         let default = Self::default();
         let rule = Self {
-            realm: written.realm.unwrap_or(default.realm),
-            users: written.users.unwrap_or(default.users),
-            htpasswd: written.htpasswd.unwrap_or(default.htpasswd),
-            htpasswd_file: written.htpasswd_file,
+            realm: raw.realm.unwrap_or(default.realm),
+            users: raw.users.unwrap_or(default.users),
+            htpasswd: raw.htpasswd.unwrap_or(default.htpasswd),
+            htpasswd_file: raw.htpasswd_file,
             is_blank: false,
         };
         let is_blank = rule.is_open() && given.contains(&true);
@@ -70,7 +70,7 @@ impl From<Written> for BasicAuth {
     }
 }
 
-impl From<BasicAuth> for Written {
+impl From<BasicAuth> for RawBasicAuth {
     fn from(rule: BasicAuth) -> Self {
         if rule.is_open() {
             return Self::default();
@@ -99,8 +99,8 @@ impl Default for BasicAuth {
     }
 }
 
-/// Rules are logged when a site changes; hashes are not. Uses the old name, for the same reason as a
-/// rule does.
+/// Omits the hashes, because rules are logged when a site changes. Uses the old name, because edges
+/// keep a hash of this text.
 impl std::fmt::Debug for BasicAuth {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Passwords").field("realm", &self.realm).finish_non_exhaustive()
@@ -114,9 +114,9 @@ impl BasicAuth {
     }
 
     /// All users with their hashes.
-    pub fn all(&self) -> impl Iterator<Item = (&str, &str)> {
+    pub fn list_users(&self) -> impl Iterator<Item = (&str, &str)> {
         let users = self.users.iter().map(|(name, hash)| (name.as_str(), hash.trim()));
-        users.chain(self.lines().filter_map(|(_, line)| user(line)))
+        users.chain(self.lines().filter_map(|(_, line)| parse_user(line)))
     }
 
     /// The lines of `htpasswd` that name a user, with their numbers.
@@ -126,96 +126,96 @@ impl BasicAuth {
         numbered.filter(|(_, line)| !line.is_empty() && !line.starts_with('#'))
     }
 
-    pub(super) fn check(&self, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
+    pub(super) fn check(&self, at: &KeyPath<'_>, errors: &mut Vec<Violation>) {
         if self.is_open() {
             return;
         }
         if self.realm.is_empty() || !self.realm.bytes().all(|byte| (b' '..=b'~').contains(&byte)) {
             let rule = "must be visible ASCII characters: browsers display it";
-            found.push(at.key("realm").breaks(&self.realm, rule));
+            errors.push(at.key("realm").invalid(&self.realm, rule));
         }
         if self.htpasswd_file.is_none() {
-            self.check_users("htpasswd", at, found);
+            self.check_users("htpasswd", at, errors);
         } else if !self.htpasswd.is_empty() {
             let rule = "cannot be combined with htpasswd: use one of them";
-            found.push(at.key("htpasswd_file").lacks(rule));
+            errors.push(at.key("htpasswd_file").error(rule));
         }
     }
 
-    /// Whether a hash is MD5.
+    /// Whether any hash is MD5.
     pub(crate) fn has_weak_hash(&self) -> bool {
-        self.all().any(|(_, hash)| hash.starts_with("$apr1$") || hash.starts_with("$1$"))
+        self.list_users().any(|(_, hash)| hash.starts_with("$apr1$") || hash.starts_with("$1$"))
     }
 
-    /// `key` is the one that the text of `htpasswd` comes from.
-    pub(crate) fn check_users(&self, key: &str, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
+    /// `key` is the configuration key that the text of `htpasswd` came from.
+    pub(crate) fn check_users(&self, key: &str, at: &KeyPath<'_>, errors: &mut Vec<Violation>) {
         let count = self.users.len() + self.lines().count();
         if count == 0 {
             let rule = "has no users, so no client could log in: add one to users; {} cancels an \
                         earlier rule";
-            found.push(at.protects_nothing(rule));
+            errors.push(at.empty_access_rule(rule));
         } else if count > MAX_USERS {
-            found.push(at.lacks(format!("must have at most {MAX_USERS} users, and has {count}")));
+            errors.push(at.error(format!("must have at most {MAX_USERS} users, and has {count}")));
         }
         for (name, hash) in &self.users {
-            let rule = broken_name(name).map(str::to_owned).or_else(|| broken_hash(hash.trim()));
-            found.extend(rule.map(|rule| at.key("users").key(name).lacks(rule)));
+            let rule = find_name_error(name).map(str::to_owned).or_else(|| find_hash_error(hash.trim()));
+            errors.extend(rule.map(|rule| at.key("users").key(name).error(rule)));
         }
         let mut seen = BTreeMap::new();
         for (number, line) in self.lines() {
-            let rule = match user(line) {
+            let rule = match parse_user(line) {
                 None => Some("must be NAME:HASH, as in an .htpasswd file".to_owned()),
                 Some((name, _)) if self.users.contains_key(name) => {
                     Some("names a user who is already in users".to_owned())
                 }
                 Some((name, hash)) => match seen.insert(name, number) {
-                    Some(before) => Some(format!("names the same user as line {before}")),
-                    None => broken_name(name).map(str::to_owned).or_else(|| broken_hash(hash)),
+                    Some(earlier) => Some(format!("names the same user as line {earlier}")),
+                    None => find_name_error(name).map(str::to_owned).or_else(|| find_hash_error(hash)),
                 },
             };
             let rule = rule.map(|rule| format!("line {number} {rule}"));
-            found.extend(rule.map(|rule| at.key(key).lacks(rule)));
+            errors.extend(rule.map(|rule| at.key(key).error(rule)));
         }
     }
 }
 
 /// The name and the hash in a line. Some programs add a comment.
-fn user(line: &str) -> Option<(&str, &str)> {
+fn parse_user(line: &str) -> Option<(&str, &str)> {
     let (name, rest) = line.split_once(':')?;
     Some((name.trim(), rest.split(':').next().unwrap_or_default().trim()))
 }
 
-fn broken_name(name: &str) -> Option<&'static str> {
-    let fits = (1..=MAX_NAME_LENGTH).contains(&name.len())
-        && !name.contains(|letter: char| letter == ':' || letter.is_control());
-    (!fits).then_some("must be a user name: 1 to 255 bytes without ':'")
+fn find_name_error(name: &str) -> Option<&'static str> {
+    let is_valid = (1..=MAX_NAME_LENGTH).contains(&name.len())
+        && !name.contains(|c: char| c == ':' || c.is_control());
+    (!is_valid).then_some("must be a user name: 1 to 255 bytes without ':'")
 }
 
-/// What is wrong with a hash, without showing it.
-fn broken_hash(hash: &str) -> Option<String> {
+/// Why a hash is invalid, if it is. The message does not contain the hash.
+fn find_hash_error(hash: &str) -> Option<String> {
     let parts: Vec<&str> = hash.split('$').collect();
     let rule = match *parts.as_slice() {
-        ["", "2a" | "2b" | "2y", cost, rest] if rest.len() == 53 && is_code(rest) => {
-            let is_within = |cost: u32| (4..=MAX_BCRYPT).contains(&cost);
+        ["", "2a" | "2b" | "2y", cost, rest] if rest.len() == 53 && is_hash_text(rest) => {
+            let is_within = |cost: u32| (4..=MAX_BCRYPT_COST).contains(&cost);
             return (!cost.parse().is_ok_and(is_within)).then(|| {
                 format!(
-                    "must have a cost from 4 to {MAX_BCRYPT}: each step doubles the time of a check"
+                    "must have a cost from 4 to {MAX_BCRYPT_COST}: each step doubles the time of a check"
                 )
             });
         }
         ["", "argon2id" | "argon2i" | "argon2d", "v=19" | "v=16", costs, salt, hash]
-            if salt.len() >= 11 && hash.len() >= 16 && is_code(salt) && is_code(hash) =>
+            if salt.len() >= 11 && hash.len() >= 16 && is_hash_text(salt) && is_hash_text(hash) =>
         {
-            return broken_argon2(costs);
+            return find_argon2_error(costs);
         }
-        ["", method @ ("5" | "6"), ref between @ .., salt, hash]
+        ["", method @ ("5" | "6"), ref params @ .., salt, hash]
             if salt.len() <= 16
-                && is_code(hash)
+                && is_hash_text(hash)
                 && hash.len() == if method == "5" { 43 } else { 86 } =>
         {
-            return broken_rounds(between);
+            return find_rounds_error(params);
         }
-        ["", "apr1" | "1", salt, hash] if salt.len() <= 8 && hash.len() == 22 && is_code(hash) => {
+        ["", "apr1" | "1", salt, hash] if salt.len() <= 8 && hash.len() == 22 && is_hash_text(hash) => {
             return None;
         }
         ["", "y" | "gy" | "7", ..] => {
@@ -234,28 +234,28 @@ fn broken_hash(hash: &str) -> Option<String> {
 }
 
 /// Whether a text has only the characters of salts and hashes.
-fn is_code(text: &str) -> bool {
+fn is_hash_text(text: &str) -> bool {
     text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"./+".contains(&byte))
 }
 
-fn broken_argon2(costs: &str) -> Option<String> {
+fn find_argon2_error(costs: &str) -> Option<String> {
     let cost = |name: &str| {
-        let own = costs.split(',').find_map(|one| one.strip_prefix(name))?;
-        own.strip_prefix('=')?.parse::<u32>().ok()
+        let value = costs.split(',').find_map(|param| param.strip_prefix(name))?;
+        value.strip_prefix('=')?.parse::<u32>().ok()
     };
     let (memory, passes) = MAX_ARGON2;
-    let fits = cost("m").is_some_and(|kib| (8..=memory).contains(&kib))
+    let is_valid = cost("m").is_some_and(|kib| (8..=memory).contains(&kib))
         && cost("t").is_some_and(|times| (1..=passes).contains(&times))
         && cost("p").is_some_and(|lanes| (1..=16).contains(&lanes));
-    (!fits).then(|| {
+    (!is_valid).then(|| {
         format!(
             "must have at most m={memory}, t={passes} and p=16: every password check costs that much"
         )
     })
 }
 
-fn broken_rounds(between: &[&str]) -> Option<String> {
-    let fits = match between {
+fn find_rounds_error(params: &[&str]) -> Option<String> {
+    let is_valid = match params {
         [] => true,
         [rounds] => rounds
             .strip_prefix("rounds=")
@@ -263,5 +263,5 @@ fn broken_rounds(between: &[&str]) -> Option<String> {
             .is_some_and(|count: u32| (1_000..=MAX_ROUNDS).contains(&count)),
         _ => false,
     };
-    (!fits).then(|| format!("must have 1000 to {MAX_ROUNDS} rounds"))
+    (!is_valid).then(|| format!("must have 1000 to {MAX_ROUNDS} rounds"))
 }

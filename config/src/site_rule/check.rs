@@ -1,19 +1,19 @@
 //! Checks of `[[site.rule]]` that types cannot express.
 
 use crate::control_loss::{MAX_LAG, MIN_LAG};
-use crate::limits::{is_token, is_value, unique, within};
+use crate::checks::{is_token, is_header_value, check_unique, check_range};
 use crate::site_rule::condition::Condition;
 use crate::site_rule::delta::check_delta;
 use crate::site_rule::forward_auth::AuthScope;
-use crate::site_rule::header_template::{Variable, advise_on_foreign, list_variables};
+use crate::site_rule::header_template::{Variable, find_nginx_variable_error, list_variables};
 use crate::site_rule::image_types::check_image_types;
 use crate::site_rule::rate_limits::check_rate_limits;
 use crate::site_rule::when::{MAX_ENTRIES, check_unless, check_when};
-use crate::site_rule::{MAX_RULES, SiteRule, error_pages, field_line, rewrite};
+use crate::site_rule::{MAX_RULES, SiteRule, error_pages, split_header, rewrite};
 use crate::units::HumanDuration;
 use crate::violation::{KeyPath, Violation};
 
-/// Fields of the connection or the message framing, and those that Meridian sets itself.
+/// Hop-by-hop and framing headers, and the headers that Meridian sets itself.
 const RESERVED_HEADERS: [&str; 21] = [
     "age",
     "cdn-loop",
@@ -38,7 +38,7 @@ const RESERVED_HEADERS: [&str; 21] = [
     "via",
 ];
 
-/// Request fields that select which part of a shared answer a client gets.
+/// Request headers that select which part of a shared response a client gets.
 const CONDITIONAL_HEADERS: [&str; 6] = [
     "accept-encoding",
     "if-match",
@@ -48,7 +48,7 @@ const CONDITIONAL_HEADERS: [&str; 6] = [
     "if-unmodified-since",
 ];
 
-/// Fields for purges and surrogates.
+/// Headers for purges and surrogates.
 const SURROGATE_HEADERS: [&str; 3] = ["cache-tag", "surrogate-control", "surrogate-key"];
 
 /// Checks the `rules` of a site at `here`.
@@ -56,47 +56,47 @@ pub(crate) fn check_rules(
     rules: &[SiteRule],
     here: &KeyPath<'_>,
     max_ttl: HumanDuration,
-    found: &mut Vec<Violation>,
+    errors: &mut Vec<Violation>,
 ) {
     if rules.len() > MAX_RULES {
         let rule = format!("must have at most {MAX_RULES} rules");
-        found.push(here.breaks(&rules.len(), rule));
+        errors.push(here.invalid(&rules.len(), rule));
     }
-    unique(here, Some("name"), rules.iter().map(|rule| rule.name.as_str()), found);
+    check_unique(here, Some("name"), rules.iter().map(|rule| rule.name.as_str()), errors);
     for (index, rule) in rules.iter().enumerate() {
         let at = here.index(index);
-        check_when(&rule.when, &at.key("when"), found);
+        check_when(&rule.when, &at.key("when"), errors);
         if let Some(unless) = &rule.unless {
-            check_unless(unless, &at.key("unless"), found);
+            check_unless(unless, &at.key("unless"), errors);
         }
-        check_actions(rule, &at, max_ttl, found);
-        check_request_side(rule, &at, found);
-        check_layers(rule, &at, found);
-        check_fields(rule, &at, found);
+        check_actions(rule, &at, max_ttl, errors);
+        check_request_side(rule, &at, errors);
+        check_pre_cache(rule, &at, errors);
+        check_headers(rule, &at, errors);
         if let Some(limits) = &rule.rate_limits {
-            check_rate_limits(limits, &at.key("rate_limits"), found);
+            check_rate_limits(limits, &at.key("rate_limits"), errors);
         }
-        check_image_types(rule, &at, found);
-        check_delta(rule, &at, found);
-        check_variables(rule, &at, found);
+        check_image_types(rule, &at, errors);
+        check_delta(rule, &at, errors);
+        check_variables(rule, &at, errors);
         if let Some(cookies) = &rule.cookies {
-            cookies.check(&at.key("cookies"), found);
+            cookies.check(&at.key("cookies"), errors);
         }
         if let Some(basic_auth) = &rule.basic_auth {
-            basic_auth.check(&at.key("basic_auth"), found);
+            basic_auth.check(&at.key("basic_auth"), errors);
         }
         if let Some(signed) = &rule.signed {
-            signed.check(&at.key("signed"), found);
+            signed.check(&at.key("signed"), errors);
         }
         if let Some(auth) = &rule.forward_auth {
-            auth.check(&at.key("forward_auth"), is_reserved, found);
+            auth.check(&at.key("forward_auth"), is_reserved, errors);
         }
         if let Some(later) = find_overriding(rule, rules.get(index + 1..).unwrap_or_default()) {
             let text = format!(
                 "never has an effect: rule {} comes later, matches the same requests, and sets the same keys",
                 later.name
             );
-            found.push(at.key("name").breaks(&rule.name, text));
+            errors.push(at.key("name").invalid(&rule.name, text));
         }
     }
 }
@@ -106,25 +106,25 @@ fn check_actions(
     rule: &SiteRule,
     at: &KeyPath<'_>,
     max_ttl: HumanDuration,
-    found: &mut Vec<Violation>,
+    errors: &mut Vec<Violation>,
 ) {
-    let lifetimes = [
+    let ttls = [
         ("ttl", rule.ttl),
         ("browser_ttl", rule.browser_ttl),
         ("stale_while_revalidate", rule.stale_while_revalidate),
         ("stale_if_error", rule.stale_if_error),
         ("last_resort", rule.last_resort),
     ];
-    for (key, lifetime) in lifetimes {
-        if let Some(lifetime) = lifetime {
-            within(&at.key(key), lifetime, HumanDuration::millis(0), max_ttl, found);
+    for (key, ttl) in ttls {
+        if let Some(ttl) = ttl {
+            check_range(&at.key(key), ttl, HumanDuration::millis(0), max_ttl, errors);
         }
     }
     if let Some(lag) = rule.max_control_lag {
-        within(&at.key("max_control_lag"), lag, MIN_LAG, MAX_LAG, found);
+        check_range(&at.key("max_control_lag"), lag, MIN_LAG, MAX_LAG, errors);
     }
     if rule.bypass == Some(true) {
-        let of_store = [
+        let cache_settings = [
             ("control_loss", rule.control_loss.is_some()),
             ("max_control_lag", rule.max_control_lag.is_some()),
             ("disk", rule.disk.is_some()),
@@ -137,29 +137,29 @@ fn check_actions(
             ("key_headers", !rule.key_headers.is_empty()),
             ("key_cookies", !rule.key_cookies.is_empty()),
         ];
-        for (key, _) in of_store.into_iter().filter(|(_, is_given)| *is_given) {
+        for (key, _) in cache_settings.into_iter().filter(|(_, is_set)| *is_set) {
             let rule = format!("turns caching off, so {key} has no effect");
-            found.push(at.key("bypass").breaks(&true, rule).with(&at.key(key)));
+            errors.push(at.key("bypass").invalid(&true, rule).with(&at.key(key)));
         }
     }
     if rule.override_no_store && rule.ttl.is_none() {
         let rule = "requires ttl in the same rule";
-        found.push(at.key("override_no_store").breaks(&true, rule).with(&at.key("ttl")));
+        errors.push(at.key("override_no_store").invalid(&true, rule).with(&at.key("ttl")));
     }
-    if !does_something(rule) {
-        found.push(at.lacks("does nothing: it must set something other than name and when"));
+    if !has_effect(rule) {
+        errors.push(at.error("does nothing: it must set something other than name and when"));
     }
     if let Some(query) = &rule.query {
-        query.check(&at.key("query"), found);
+        query.check(&at.key("query"), errors);
     }
 }
 
-fn does_something(rule: &SiteRule) -> bool {
-    of_store(rule).iter().chain(&layers(rule)).any(|(_, is_given)| *is_given)
+fn has_effect(rule: &SiteRule) -> bool {
+    cache_keys(rule).iter().chain(&pre_cache_keys(rule)).any(|(_, is_set)| *is_set)
 }
 
-/// What is decided before the cache is asked.
-fn layers(rule: &SiteRule) -> [(&'static str, bool); 14] {
+/// The settings that apply before the cache lookup, and whether each is set.
+fn pre_cache_keys(rule: &SiteRule) -> [(&'static str, bool); 14] {
     let has_auth = |scope| rule.forward_auth.as_ref().is_some_and(|auth| auth.replaces(scope));
     [
         ("forward_auth", has_auth(AuthScope::All)),
@@ -179,8 +179,8 @@ fn layers(rule: &SiteRule) -> [(&'static str, bool); 14] {
     ]
 }
 
-/// What counts for the path under which a response is stored.
-fn of_store(rule: &SiteRule) -> [(&'static str, bool); 21] {
+/// The settings that apply to the path under which a response is cached, and whether each is set.
+fn cache_keys(rule: &SiteRule) -> [(&'static str, bool); 21] {
     [
         ("bypass", rule.bypass.is_some()),
         ("origin", rule.origin.is_some()),
@@ -206,54 +206,54 @@ fn of_store(rule: &SiteRule) -> [(&'static str, bool); 21] {
     ]
 }
 
-fn check_layers(rule: &SiteRule, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
+fn check_pre_cache(rule: &SiteRule, at: &KeyPath<'_>, errors: &mut Vec<Violation>) {
     if let Some(cors) = &rule.cors {
-        cors.check(&at.key("cors"), found);
+        cors.check(&at.key("cors"), errors);
     }
-    if let Some(fields) = &rule.security_headers {
-        fields.check(&at.key("security_headers"), found);
+    if let Some(headers) = &rule.security_headers {
+        headers.check(&at.key("security_headers"), errors);
     }
     if let Some(pages) = &rule.error_pages {
-        error_pages::check(pages, &at.key("error_pages"), found);
+        error_pages::check(pages, &at.key("error_pages"), errors);
     }
     if let Some(networks) = &rule.networks {
-        networks.check(&at.key("networks"), found);
+        networks.check(&at.key("networks"), errors);
     }
     if let Some(redirect) = &rule.redirect {
-        redirect.check(&rule.when, &at.key("redirect"), found);
+        redirect.check(&rule.when, &at.key("redirect"), errors);
     }
     if rule.redirects.is_some() && rule.redirects_file.is_some() {
-        found.push(at.key("redirects_file").lacks("cannot be combined with redirects"));
+        errors.push(at.key("redirects_file").error("cannot be combined with redirects"));
     }
     if let Some(respond) = &rule.respond {
-        respond.check(&at.key("respond"), found);
+        respond.check(&at.key("respond"), errors);
         let others = [
             ("redirect", rule.redirect.is_some()),
             ("rewrite", rule.rewrite.is_some()),
             ("delta", rule.delta.is_some()),
         ];
-        let others = others.into_iter().chain(of_store(rule));
-        let mut unused = others.filter(|(key, is_given)| *is_given && *key != "response_set");
+        let others = others.into_iter().chain(cache_keys(rule));
+        let mut unused = others.filter(|(key, is_set)| *is_set && *key != "response_set");
         if let (Some(_), Some((key, _))) = (respond.effective_status(), unused.next()) {
             let rule = format!("answers the request, so {key} has no effect");
-            found.push(at.key("respond").lacks(rule).with(&at.key(key)));
+            errors.push(at.key("respond").error(rule).with(&at.key(key)));
         }
     }
     if let Some(rewrite) = &rule.rewrite {
-        rewrite::check(rewrite, &rule.when, &at.key("rewrite"), found);
-        let of_store = of_store(rule).into_iter().find(|(_, is_given)| *is_given);
+        rewrite::check(rewrite, &rule.when, &at.key("rewrite"), errors);
+        let cache_setting = cache_keys(rule).into_iter().find(|(_, is_set)| *is_set);
         if let Some((key, _)) =
-            of_store.filter(|_| !rule.is_route() && rewrite::leads_away(rewrite, &rule.when))
+            cache_setting.filter(|_| !rule.is_route() && rewrite::leaves_rule(rewrite, &rule.when))
         {
-            let why = format!(
+            let message = format!(
                 "leads to a path that this rule does not match: move {key} to a rule for the new path"
             );
-            found.push(at.key("rewrite").breaks(rewrite, why).with(&at.key(key)));
+            errors.push(at.key("rewrite").invalid(rewrite, message).with(&at.key(key)));
         }
     }
 }
 
-fn field_lists(rule: &SiteRule) -> [(&'static str, &[String]); 6] {
+fn header_lists(rule: &SiteRule) -> [(&'static str, &[String]); 6] {
     [
         ("key_headers", &rule.key_headers),
         ("key_cookies", &rule.key_cookies),
@@ -265,7 +265,7 @@ fn field_lists(rule: &SiteRule) -> [(&'static str, &[String]); 6] {
 }
 
 /// Settings that are needed before a lookup cannot depend on the response.
-fn check_request_side(rule: &SiteRule, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
+fn check_request_side(rule: &SiteRule, at: &KeyPath<'_>, errors: &mut Vec<Violation>) {
     let request_side = [
         ("origin", rule.origin.is_some()),
         ("query", rule.query.is_some()),
@@ -281,17 +281,17 @@ fn check_request_side(rule: &SiteRule, at: &KeyPath<'_>, found: &mut Vec<Violati
         ("response_set", rule.variables == Some(true) && rule.request_set.is_empty()),
     ];
     if let Some(condition) = rule.conditions().find(|condition| condition.needs_response()) {
-        let of_response = condition.name();
-        let request_side = request_side.into_iter().chain(layers(rule));
-        for (key, _) in request_side.filter(|(_, is_given)| *is_given) {
+        let name = condition.name();
+        let request_side = request_side.into_iter().chain(pre_cache_keys(rule));
+        for (key, _) in request_side.filter(|(_, is_set)| *is_set) {
             let rule =
-                format!("applies before there is a response: it cannot depend on {of_response}");
-            let place = at.key(key);
-            found.push(place.lacks(rule).with(&at.key("when").key(of_response)));
+                format!("applies before there is a response: it cannot depend on {name}");
+            let here = at.key(key);
+            errors.push(here.error(rule).with(&at.key("when").key(name)));
         }
     }
     if rule.query.is_some() {
-        // A purge knows only the URL, and must find the responses of every request for it.
+        // A purge has only the URL, and must find the responses to every request for it.
         let others = rule.conditions().filter(|condition| {
             !condition.needs_response()
                 && !matches!(condition, Condition::Path(_) | Condition::PathRegex(_))
@@ -299,25 +299,25 @@ fn check_request_side(rule: &SiteRule, at: &KeyPath<'_>, found: &mut Vec<Violati
         for key in others.map(Condition::name) {
             let rule =
                 format!("may depend on the path only, not on {key}: a purge knows only the URL");
-            found.push(at.key("query").lacks(rule).with(&at.key("when").key(key)));
+            errors.push(at.key("query").error(rule).with(&at.key("when").key(key)));
         }
     }
 }
 
-fn check_fields(rule: &SiteRule, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
-    for (key, list) in field_lists(rule) {
+fn check_headers(rule: &SiteRule, at: &KeyPath<'_>, errors: &mut Vec<Violation>) {
+    for (key, list) in header_lists(rule) {
         let here = at.key(key);
         if list.len() > MAX_ENTRIES {
-            found
-                .push(here.breaks(&list.len(), format!("must have at most {MAX_ENTRIES} entries")));
+            errors
+                .push(here.invalid(&list.len(), format!("must have at most {MAX_ENTRIES} entries")));
         }
-        let sets = key == "request_set" || key == "response_set";
-        let names = list.iter().map(|entry| if sets { field_line(entry).0 } else { entry });
+        let has_value = key == "request_set" || key == "response_set";
+        let names = list.iter().map(|entry| if has_value { split_header(entry).0 } else { entry });
         let lower: Vec<String> = names.map(str::to_ascii_lowercase).collect();
-        unique(&here, None, lower.iter().map(String::as_str), found);
+        check_unique(&here, None, lower.iter().map(String::as_str), errors);
         for (index, (name, entry)) in lower.iter().zip(list).enumerate() {
-            let broken = match key {
-                _ if !is_token(name) && sets => {
+            let error = match key {
+                _ if !is_token(name) && has_value => {
                     Some("must be a header name and value, such as \"X-Frame-Options: DENY\"")
                 }
                 _ if !is_token(name) => Some("must be a name of letters, digits and '-'"),
@@ -325,7 +325,7 @@ fn check_fields(rule: &SiteRule, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
                 "key_headers" if name == "cookie" => {
                     Some("differs for each client: name cookies in key_cookies")
                 }
-                _ if sets && !is_value(field_line(entry).1) => {
+                _ if has_value && !is_header_value(split_header(entry).1) => {
                     Some("must have a value of visible characters after the ':'")
                 }
                 "request_set" if name == "host" => {
@@ -353,7 +353,7 @@ fn check_fields(rule: &SiteRule, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
                 }
                 _ => None,
             };
-            found.extend(broken.map(|rule| here.index(index).breaks(entry, rule)));
+            errors.extend(error.map(|rule| here.index(index).invalid(entry, rule)));
         }
     }
     let both: [(&str, &[String], &str, &[String]); 2] = [
@@ -362,15 +362,15 @@ fn check_fields(rule: &SiteRule, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
     ];
     for (set, lines, remove, names) in both {
         let clash =
-            |line: &&String| names.iter().any(|n| n.eq_ignore_ascii_case(field_line(line).0));
+            |line: &&String| names.iter().any(|n| n.eq_ignore_ascii_case(split_header(line).0));
         for line in lines.iter().filter(clash) {
             let rule = format!("is also in {remove}: use only one of them");
-            found.push(at.key(set).breaks(line, rule).with(&at.key(remove)));
+            errors.push(at.key(set).invalid(line, rule).with(&at.key(remove)));
         }
     }
 }
 
-fn check_variables(rule: &SiteRule, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
+fn check_variables(rule: &SiteRule, at: &KeyPath<'_>, errors: &mut Vec<Violation>) {
     if rule.variables == Some(false) {
         return;
     }
@@ -378,11 +378,11 @@ fn check_variables(rule: &SiteRule, at: &KeyPath<'_>, found: &mut Vec<Violation>
     {
         for (index, line) in lines.iter().enumerate() {
             let here = at.key(key).index(index);
-            found.extend(advise_on_foreign(line).map(|advice| here.habit(line, advice)));
+            errors.extend(find_nginx_variable_error(line).map(|advice| here.foreign_syntax(line, advice)));
             let is_outcome =
-                |one| matches!(one, Variable::CacheStatus | Variable::UpstreamCacheStatus);
+                |variable| matches!(variable, Variable::CacheStatus | Variable::UpstreamCacheStatus);
             if key == "request_set" && list_variables(line).any(is_outcome) {
-                found.push(here.breaks(line, "cannot have the cache status, which is known later"));
+                errors.push(here.invalid(line, "cannot have the cache status, which is known later"));
             }
         }
     }
@@ -397,15 +397,15 @@ pub(crate) fn is_reserved(name: &str) -> bool {
 
 /// The first of the `later` rules that always overrides all settings of `rule`.
 pub(crate) fn find_overriding<'r>(rule: &SiteRule, later: &'r [SiteRule]) -> Option<&'r SiteRule> {
-    let adds_up = field_lists(rule).iter().any(|(_, list)| !list.is_empty())
+    let is_additive = header_lists(rule).iter().any(|(_, list)| !list.is_empty())
         || rule.cookies.is_some()
         || rule.redirects.is_some()
         || rule.redirects_file.is_some();
-    if adds_up || !does_something(rule) {
+    if is_additive || !has_effect(rule) {
         return None;
     }
     let covers = |later: &&SiteRule| {
-        let keys = |rule| of_store(rule).into_iter().chain(layers(rule));
+        let keys = |rule| cache_keys(rule).into_iter().chain(pre_cache_keys(rule));
         (later.conditions().next().is_none()
             || (&later.when, &later.unless) == (&rule.when, &rule.unless))
             && keys(rule).zip(keys(later)).all(|(own, other)| !own.1 || other.1)

@@ -5,7 +5,7 @@ use crate::host_pattern::HostPattern;
 use crate::network_set::NetworkSet;
 use crate::pattern::PathPattern;
 use crate::regex_pattern::RegexPattern;
-use crate::site_rule::field_test::FieldTest;
+use crate::site_rule::value_matcher::FieldTest;
 
 /// One key of `when`, with its entries.
 #[derive(Debug, Clone, Copy)]

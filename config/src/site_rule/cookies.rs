@@ -2,8 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::limits::is_token;
-use crate::site_rule::habits;
+use crate::checks::is_token;
+use crate::site_rule::foreign_syntax;
 use crate::site_rule::when::MAX_ENTRIES;
 use crate::violation::{KeyPath, Violation};
 
@@ -21,22 +21,22 @@ pub struct Cookies {
 }
 
 impl Cookies {
-    pub(super) fn check(&self, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
+    pub(super) fn check(&self, at: &KeyPath<'_>, errors: &mut Vec<Violation>) {
         if self.keep.is_empty() && self.remove.is_empty() {
             let rule = "names no cookie; request_remove = [\"Cookie\"] removes all of them";
-            found.push(at.lacks(rule));
+            errors.push(at.error(rule));
         }
         for (key, names) in [("keep", &self.keep), ("remove", &self.remove)] {
-            let (here, before) = (at.key(key), found.len());
-            habits::check_names(names, &here, found);
-            if found.len() > before {
+            let (here, before) = (at.key(key), errors.len());
+            foreign_syntax::check_names(names, &here, errors);
+            if errors.len() > before {
                 continue;
             } else if names.len() > MAX_ENTRIES {
-                found.push(here.lacks(format!("must have at most {MAX_ENTRIES} entries")));
+                errors.push(here.error(format!("must have at most {MAX_ENTRIES} entries")));
             }
             for (index, name) in names.iter().enumerate().filter(|(_, name)| !is_token(name)) {
                 let rule = "must be the name of a cookie, such as \"theme\" or \"_ga*\"";
-                found.push(here.index(index).breaks(name, rule));
+                errors.push(here.index(index).invalid(name, rule));
             }
         }
     }

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::limits::{is_token, within};
+use crate::checks::{is_token, check_range};
 use crate::units::HumanDuration;
 use crate::violation::{KeyPath, Violation};
 
@@ -39,18 +39,18 @@ impl Default for Cors {
             headers: Vec::new(),
             expose: Vec::new(),
             credentials: false,
-            max_age: HumanDuration::secs(3_600), // half of what Chromium keeps at most
+            max_age: HumanDuration::secs(3_600), // half of Chromium's max
         }
     }
 }
 
 impl Cors {
-    pub(crate) fn check(&self, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
+    pub(crate) fn check(&self, at: &KeyPath<'_>, errors: &mut Vec<Violation>) {
         if self.origins.is_empty() && self != &Self::default() {
-            found.push(at.lacks("needs origins: the web origins that may read responses"));
+            errors.push(at.error("needs origins: the web origins that may read responses"));
         }
         for (index, origin) in self.origins.iter().enumerate() {
-            let broken = match origin.as_str() {
+            let error = match origin.as_str() {
                 "*" if self.credentials => Some(
                     "cannot be combined with credentials: any page could read a visitor's private responses",
                 ),
@@ -60,28 +60,28 @@ impl Cors {
                     "must be a scheme and a host without a path, such as \"https://app.example\"",
                 ),
             };
-            found.extend(broken.map(|rule| at.key("origins").index(index).breaks(origin, rule)));
+            errors.extend(error.map(|rule| at.key("origins").index(index).invalid(origin, rule)));
         }
         let lists =
             [("methods", &self.methods), ("headers", &self.headers), ("expose", &self.expose)];
         for (key, names) in lists {
-            let wrong = names.iter().enumerate().filter(|(_, name)| !is_token(name));
-            for (index, name) in wrong {
+            let invalid = names.iter().enumerate().filter(|(_, name)| !is_token(name));
+            for (index, name) in invalid {
                 let rule = "must be a name, without spaces";
-                found.push(at.key(key).index(index).breaks(name, rule));
+                errors.push(at.key(key).index(index).invalid(name, rule));
             }
         }
         let (min, max) = (HumanDuration::millis(0), HumanDuration::secs(86_400));
-        within(&at.key("max_age"), self.max_age, min, max, found);
+        check_range(&at.key("max_age"), self.max_age, min, max, errors);
     }
 
-    /// Entries that no browser matches. They allow nothing, and released versions accept them, so
-    /// they are not errors.
-    pub(crate) fn add_warnings(&self, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
+    /// Warns about entries that no browser matches. They allow nothing, and released versions
+    /// accept them, so they are not errors.
+    pub(crate) fn add_warnings(&self, at: &KeyPath<'_>, warnings: &mut Vec<Violation>) {
         for (index, origin) in self.origins.iter().enumerate() {
             if has_invalid_port(origin) {
                 let text = "never matches: a port is a number up to 65535 without leading zeros";
-                found.push(at.key("origins").index(index).breaks(origin, text));
+                warnings.push(at.key("origins").index(index).invalid(origin, text));
             }
         }
         for (key, names) in [("methods", &self.methods), ("expose", &self.expose)] {
@@ -93,7 +93,7 @@ impl Cors {
                 } else {
                     continue;
                 };
-                found.push(at.key(key).index(index).breaks(name, text));
+                warnings.push(at.key(key).index(index).invalid(name, text));
             }
         }
     }
@@ -108,7 +108,7 @@ fn has_invalid_port(origin: &str) -> bool {
 
 /// Browsers convert these methods to upper case, and then compare case-sensitively.
 fn is_miscased_method(name: &str) -> bool {
-    ["DELETE", "OPTIONS", "PUT"].iter().any(|one| name.eq_ignore_ascii_case(one) && name != *one)
+    ["DELETE", "OPTIONS", "PUT"].iter().any(|method| name.eq_ignore_ascii_case(method) && name != *method)
 }
 
 fn is_web_origin(text: &str) -> bool {

@@ -1,12 +1,12 @@
-//! `error_pages` of a rule: pages of the site in place of errors.
+//! `error_pages` of a rule: custom error pages from the site.
 
 use std::collections::BTreeMap;
 
 use crate::site_rule::status_range;
 use crate::violation::{KeyPath, Violation};
 
-/// The page for a status: one for exactly this status counts more than one for its class.
-pub fn page_for(pages: &BTreeMap<String, String>, status: u16) -> Option<&str> {
+/// The page for a status. An exact match takes precedence over the status class.
+pub fn find_page(pages: &BTreeMap<String, String>, status: u16) -> Option<&str> {
     let (exact, class) = (status.to_string(), format!("{}xx", status / 100));
     pages.get(&exact).or_else(|| pages.get(&class)).map(String::as_str)
 }
@@ -14,7 +14,7 @@ pub fn page_for(pages: &BTreeMap<String, String>, status: u16) -> Option<&str> {
 pub(crate) fn check(
     pages: &BTreeMap<String, String>,
     at: &KeyPath<'_>,
-    found: &mut Vec<Violation>,
+    errors: &mut Vec<Violation>,
 ) {
     for (status, page) in pages {
         let is_error = status_range(status).is_some_and(|(first, _)| first >= 400);
@@ -27,6 +27,6 @@ pub(crate) fn check(
         } else {
             continue;
         };
-        found.push(at.key(status).breaks(page, rule));
+        errors.push(at.key(status).invalid(page, rule));
     }
 }

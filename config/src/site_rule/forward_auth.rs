@@ -1,11 +1,11 @@
-//! `forward_auth` of a rule: an auth service decides who may pass.
+//! `forward_auth` of a rule: an external auth service authorizes requests.
 
 use std::fmt;
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-use crate::limits::{is_token, is_value, time_limit};
+use crate::checks::{is_token, is_header_value, check_timeout};
 use crate::origin_url::{OriginRef, OriginUrl};
 use crate::units::{HumanDuration, serde_as_text};
 use crate::violation::{KeyPath, Violation};
@@ -16,7 +16,7 @@ const MAX_HEADERS: usize = 16;
 /// cookies and `Authorization`, and the request in `X-Forwarded-*`. A 2xx lets the request pass, and
 /// a 3xx or 4xx goes to the client. `{}` cancels earlier rules.
 #[derive(Debug, Clone, PartialEq, Deserialize, Serialize)]
-#[serde(from = "Written", into = "Written")]
+#[serde(from = "RawForwardAuth", into = "RawForwardAuth")]
 pub struct ForwardAuth {
     /// The URL of the service, or the name of an `[[upstream]]` with that URL. It may end in a
     /// query.
@@ -44,7 +44,7 @@ pub struct ForwardAuth {
 /// The keys as they are written.
 #[derive(Default, Deserialize, Serialize)]
 #[serde(default)]
-struct Written {
+struct RawForwardAuth {
     #[serde(skip_serializing_if = "Option::is_none")]
     url: Option<AuthUrl>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -59,9 +59,9 @@ struct Written {
     timeout: Option<HumanDuration>,
 }
 
-impl From<Written> for ForwardAuth {
-    fn from(written: Written) -> Self {
-        let Written { url, copy_headers, on, on_401, on_error, timeout } = written;
+impl From<RawForwardAuth> for ForwardAuth {
+    fn from(raw: RawForwardAuth) -> Self {
+        let RawForwardAuth { url, copy_headers, on, on_401, on_error, timeout } = raw;
         let given = [
             copy_headers.is_some(),
             on.is_some(),
@@ -82,7 +82,7 @@ impl From<Written> for ForwardAuth {
     }
 }
 
-impl From<ForwardAuth> for Written {
+impl From<ForwardAuth> for RawForwardAuth {
     fn from(rule: ForwardAuth) -> Self {
         if rule == ForwardAuth::default() {
             return Self::default();
@@ -135,14 +135,14 @@ pub enum OnAuthError {
 /// The URL of an auth service.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AuthUrl {
-    /// Without the query.
+    /// The URL without its query, or the name of an upstream.
     pub server: OriginRef,
-    /// With its `?`, or empty.
+    /// The query with its `?`, or empty.
     query: String,
 }
 
 impl AuthUrl {
-    /// The path and query of requests. `url` is that of [`Self::server`].
+    /// The path and query for auth requests. `url` is the resolved URL of [`Self::server`].
     pub fn format_target(&self, url: &OriginUrl) -> String {
         let slash = if url.base_path.is_empty() || url.as_str().ends_with('/') { "/" } else { "" };
         format!("{}{slash}{}", url.base_path, self.query)
@@ -182,15 +182,15 @@ impl ForwardAuth {
         &self,
         at: &KeyPath<'_>,
         is_reserved: fn(&str) -> bool,
-        found: &mut Vec<Violation>,
+        errors: &mut Vec<Violation>,
     ) {
         if self.url.is_none() && *self != Self::default() {
-            found.push(at.key("url").lacks("is required; {} cancels an earlier rule"));
+            errors.push(at.key("url").error("is required; {} cancels an earlier rule"));
         }
-        time_limit(&at.key("timeout"), self.timeout, HumanDuration::secs(60), found);
+        check_timeout(&at.key("timeout"), self.timeout, HumanDuration::secs(60), errors);
         let here = at.key("copy_headers");
         if self.copy_headers.len() > MAX_HEADERS {
-            found.push(here.lacks(format!("must have at most {MAX_HEADERS} entries")));
+            errors.push(here.error(format!("must have at most {MAX_HEADERS} entries")));
         }
         for (index, name) in self.copy_headers.iter().enumerate() {
             let lower = name.to_ascii_lowercase();
@@ -209,24 +209,24 @@ impl ForwardAuth {
                 .any(|start| lower.starts_with(start));
             if !is_token(name) || name.contains('*') || is_reserved(&lower) || !is_identity {
                 let rule = "must be the name of an identity header, such as \"Remote-User\"";
-                found.push(here.index(index).breaks(name, rule));
+                errors.push(here.index(index).invalid(name, rule));
             }
         }
         if self.on == AuthScope::Misses && !self.copy_headers.is_empty() {
-            found.push(
-                here.lacks("needs on = \"all\": hits would have no identity").with(&at.key("on")),
+            errors.push(
+                here.error("needs on = \"all\": hits would have no identity").with(&at.key("on")),
             );
         }
         if self.on == AuthScope::All && self.on_error == OnAuthError::Pass {
             let rule = "needs on = \"misses\": a failure would open the protected pages";
-            found.push(at.key("on_error").breaks(&self.on_error, rule).with(&at.key("on")));
+            errors.push(at.key("on_error").invalid(&self.on_error, rule).with(&at.key("on")));
         }
         if let Some(to) = &self.on_401 {
             let is_url = ["/", "http://", "https://"].iter().any(|start| to.starts_with(start));
-            if !is_url || !is_value(to) || to.replace("$url", "").contains(['$', ' ']) {
-                found.push(
+            if !is_url || !is_header_value(to) || to.replace("$url", "").contains(['$', ' ']) {
+                errors.push(
                     at.key("on_401")
-                        .breaks(to, "must be a path or a URL, whose only variable is $url"),
+                        .invalid(to, "must be a path or a URL, whose only variable is $url"),
                 );
             }
         }

@@ -19,11 +19,11 @@ pub enum Variable {
     RequestId,
     /// The outcome, as in metrics and logs.
     CacheStatus,
-    /// The same in the words of nginx.
+    /// The outcome, with the values of nginx.
     UpstreamCacheStatus,
 }
 
-/// Each with the names that nginx has for it.
+/// The variables by name, including their nginx aliases.
 const VARIABLES: [(&str, Variable); 10] = [
     ("client_ip", Variable::ClientIp),
     ("remote_addr", Variable::ClientIp),
@@ -37,13 +37,13 @@ const VARIABLES: [(&str, Variable); 10] = [
     ("upstream_cache_status", Variable::UpstreamCacheStatus),
 ];
 
-/// How other variables of nginx begin.
-const FOREIGN: &str = "arg_ cookie_ geoip http_ proxy_ query_string remote_ request_ sent_http_ server_ ssl_ upstream_";
+/// Prefixes of other nginx variables.
+const NGINX_PREFIXES: &str = "arg_ cookie_ geoip http_ proxy_ query_string remote_ request_ sent_http_ server_ ssl_ upstream_";
 
 /// A part of a value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Part<'t> {
-    /// As it is written.
+    /// Literal text.
     Text(&'t str),
     /// Filled in for each request.
     Variable(Variable),
@@ -51,9 +51,9 @@ pub enum Part<'t> {
 
 /// Each `$` in `text`: its position, and the name after it.
 fn list_names(text: &str) -> impl Iterator<Item = (usize, &str)> {
-    text.match_indices('$').filter_map(|(at, _)| {
-        let mut words = text.get(at + 1..)?.split(|one: char| one != '_' && !one.is_alphanumeric());
-        Some((at, words.next()?))
+    text.match_indices('$').filter_map(|(index, _)| {
+        let mut words = text.get(index + 1..)?.split(|c: char| c != '_' && !c.is_alphanumeric());
+        Some((index, words.next()?))
     })
 }
 
@@ -63,14 +63,14 @@ fn find_variable(name: &str) -> Option<Variable> {
 
 /// The parts of `text`.
 pub fn split_value(text: &str) -> Vec<Part<'_>> {
-    let (mut parts, mut done) = (Vec::new(), 0);
-    for (at, name) in list_names(text) {
+    let (mut parts, mut offset) = (Vec::new(), 0);
+    for (index, name) in list_names(text) {
         let Some(variable) = find_variable(name) else { continue };
         parts
-            .extend([Part::Text(text.get(done..at).unwrap_or_default()), Part::Variable(variable)]);
-        done = at + 1 + name.len();
+            .extend([Part::Text(text.get(offset..index).unwrap_or_default()), Part::Variable(variable)]);
+        offset = index + 1 + name.len();
     }
-    parts.push(Part::Text(text.get(done..).unwrap_or_default()));
+    parts.push(Part::Text(text.get(offset..).unwrap_or_default()));
     parts.retain(|part| *part != Part::Text(""));
     parts
 }
@@ -84,10 +84,10 @@ pub(super) fn has_variable(text: &str) -> bool {
     list_variables(text).next().is_some()
 }
 
-/// What is wrong if `text` has a variable of nginx that does not exist here.
-pub(super) fn advise_on_foreign(text: &str) -> Option<String> {
+/// An error message if `text` has an nginx variable that is not supported here.
+pub(super) fn find_nginx_variable_error(text: &str) -> Option<String> {
     let is_foreign = |name: &&str| {
-        let is_listed = FOREIGN.split(' ').any(|start| name.starts_with(start));
+        let is_listed = NGINX_PREFIXES.split(' ').any(|start| name.starts_with(start));
         find_variable(name).is_none() && (is_listed || ["uri", "args"].contains(name))
     };
     Some(match list_names(text).map(|(_, name)| name).find(is_foreign)? {
@@ -98,7 +98,7 @@ pub(super) fn advise_on_foreign(text: &str) -> Option<String> {
     })
 }
 
-/// Sets `variables` in those rules of a site that use some and do not have the key.
+/// Sets `variables` in each rule of a site that uses variables and does not have the key.
 pub(crate) fn mark_rules(site: &mut Value, variables: bool) {
     let rules = site.get_mut("rule").and_then(Value::as_array_mut).into_iter().flatten();
     for rule in rules.filter_map(Value::as_object_mut) {
@@ -128,7 +128,7 @@ mod tests {
         ];
         for (text, want) in rows {
             assert_eq!(split_value(text), want);
-            assert_eq!(advise_on_foreign(text), None);
+            assert_eq!(find_nginx_variable_error(text), None);
         }
     }
 }

@@ -1,8 +1,8 @@
-//! `networks` of a rule: where clients may come from.
+//! `networks` of a rule: access control by IP address and country.
 
 use serde::{Deserialize, Serialize};
 
-use crate::countries::country;
+use crate::countries::country_location;
 use crate::network_set::NetworkSet;
 use crate::violation::{KeyPath, Violation};
 
@@ -10,7 +10,7 @@ use crate::violation::{KeyPath, Violation};
 /// `allow_countries` has entries, a client must be in one of the two. `deny` and `deny_countries`
 /// take precedence. Countries need `[geoip]`. `{}` cancels an earlier rule.
 #[derive(Debug, Clone, PartialEq, Default, Deserialize, Serialize)]
-#[serde(from = "Written", into = "Written")]
+#[serde(from = "RawNetworks", into = "RawNetworks")]
 pub struct Networks {
     /// Networks or addresses that are allowed.
     /// Example: `["10.0.0.0/8"]`
@@ -31,7 +31,7 @@ pub struct Networks {
 /// The keys as they are written.
 #[derive(Default, Deserialize, Serialize)]
 #[serde(default)]
-struct Written {
+struct RawNetworks {
     #[serde(skip_serializing_if = "Option::is_none")]
     allow: Option<NetworkSet>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -42,16 +42,16 @@ struct Written {
     deny_countries: Option<Vec<String>>,
 }
 
-impl From<Written> for Networks {
-    fn from(written: Written) -> Self {
-        let writes_allow = written.allow.is_some() || written.allow_countries.is_some();
-        let writes_deny = written.deny.is_some() || written.deny_countries.is_some();
+impl From<RawNetworks> for Networks {
+    fn from(raw: RawNetworks) -> Self {
+        let writes_allow = raw.allow.is_some() || raw.allow_countries.is_some();
+        let writes_deny = raw.deny.is_some() || raw.deny_countries.is_some();
         let default = Self::default();
         let rule = Self {
-            allow: written.allow.unwrap_or(default.allow),
-            deny: written.deny.unwrap_or(default.deny),
-            allow_countries: written.allow_countries.unwrap_or(default.allow_countries),
-            deny_countries: written.deny_countries.unwrap_or(default.deny_countries),
+            allow: raw.allow.unwrap_or(default.allow),
+            deny: raw.deny.unwrap_or(default.deny),
+            allow_countries: raw.allow_countries.unwrap_or(default.allow_countries),
+            deny_countries: raw.deny_countries.unwrap_or(default.deny_countries),
             is_blank: false,
         };
         let is_blank = (writes_allow && !rule.has_allow_list()) || (writes_deny && rule.is_open());
@@ -59,7 +59,7 @@ impl From<Written> for Networks {
     }
 }
 
-impl From<Networks> for Written {
+impl From<Networks> for RawNetworks {
     fn from(rule: Networks) -> Self {
         let (has_allow_list, is_blank) = (rule.has_allow_list(), rule.is_blank);
         let writes_deny =
@@ -84,27 +84,27 @@ impl Networks {
     }
 
     /// Whether it depends on the client's country.
-    pub fn names_countries(&self) -> bool {
+    pub fn has_countries(&self) -> bool {
         !self.allow_countries.is_empty() || !self.deny_countries.is_empty()
     }
 
-    pub(crate) fn check(&self, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
+    pub(crate) fn check(&self, at: &KeyPath<'_>, errors: &mut Vec<Violation>) {
         if self.is_blank {
             let rule = if self.deny.is_empty() && self.deny_countries.is_empty() {
                 "names no network or country; {} cancels an earlier rule"
             } else {
                 "allows no network or country; omit allow and allow_countries to allow all that are not denied"
             };
-            found.push(at.protects_nothing(rule));
+            errors.push(at.empty_access_rule(rule));
         }
         let lists =
             [("allow_countries", &self.allow_countries), ("deny_countries", &self.deny_countries)];
         for (key, codes) in lists {
             for (index, code) in
-                codes.iter().enumerate().filter(|(_, code)| country(code).is_none())
+                codes.iter().enumerate().filter(|(_, code)| country_location(code).is_none())
             {
                 let rule = "must be a two-letter country code, such as \"DE\"";
-                found.push(at.key(key).index(index).breaks(code, rule));
+                errors.push(at.key(key).index(index).invalid(code, rule));
             }
         }
     }

@@ -7,15 +7,15 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::limits::within;
+use crate::checks::check_range;
 use crate::units::{HumanDuration, serde_as_text};
 use crate::violation::{KeyPath, Violation};
 
-/// Most limits of one rule: each request is compared with all of them.
+/// Max rate limits per rule: each request is checked against all of them.
 const MAX_LIMITS: usize = 8;
-/// The highest rate, in requests a second.
+/// Max rate, in requests per second.
 const MAX_RATE: u32 = 1_000_000;
-/// The longest time of a rate, and the longest that a client waits for its whole burst.
+/// Max period of a rate, and max time to refill a complete burst.
 const MAX_PERIOD: Duration = Duration::from_secs(31 * 86_400);
 
 /// A rate limit, which needs `rate` or `in_flight`. A rule may have 8. A request must stay within
@@ -27,7 +27,7 @@ pub struct RateLimit {
     /// value of a header (`"header:x-api-key"`) or a cookie (`"cookie:session"`), those for one
     /// `"path"`, or all that the rule matches (`"site"`). Requests without the header or cookie are
     /// counted by address.
-    pub by: By,
+    pub by: LimitKey,
     /// Requests per period, such as `"10/s"`, `"600/min"`, `"5/h"` or `"100/10s"`. The period is
     /// between a second and 31 days, and the rate at most a million per second.
     /// Default: unlimited.
@@ -68,7 +68,7 @@ pub struct RateLimit {
     pub max_counters: NonZeroU32,
 }
 
-/// Uses the old names, for the same reason as a rule does.
+/// Uses the old names, because edges keep a hash of this text.
 impl fmt::Debug for RateLimit {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self {
@@ -104,7 +104,7 @@ impl Default for RateLimit {
     fn default() -> Self {
         let number = |n| NonZeroU32::new(n).unwrap_or(NonZeroU32::MIN);
         Self {
-            by: By::Address,
+            by: LimitKey::Address,
             rate: None,
             burst: None,
             in_flight: None,
@@ -119,22 +119,22 @@ impl Default for RateLimit {
     }
 }
 
-/// Which requests count together.
+/// The key by which requests are counted.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum By {
-    /// Those of an address, or of a subnet.
+pub enum LimitKey {
+    /// The client's address or subnet.
     Address,
-    /// Those with the same value in this request field.
+    /// The value of this request header.
     Header(String),
-    /// Those with the same value of this cookie.
+    /// The value of this cookie.
     Cookie(String),
-    /// Those for a path, of all clients.
+    /// The path, for all clients together.
     Path,
-    /// All that the rule matches.
+    /// One counter for all requests that the rule matches.
     Site,
 }
 
-impl fmt::Display for By {
+impl fmt::Display for LimitKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Address => f.write_str("address"),
@@ -146,7 +146,7 @@ impl fmt::Display for By {
     }
 }
 
-impl FromStr for By {
+impl FromStr for LimitKey {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
@@ -156,25 +156,25 @@ impl FromStr for By {
             ("address", true) => Ok(Self::Address),
             ("path", true) => Ok(Self::Path),
             ("site", true) => Ok(Self::Site),
-            ("header", false) if is_name(name) => Ok(Self::Header(name.to_ascii_lowercase())),
-            ("cookie", false) if is_name(name) => Ok(Self::Cookie(name.to_owned())),
+            ("header", false) if is_token(name) => Ok(Self::Header(name.to_ascii_lowercase())),
+            ("cookie", false) if is_token(name) => Ok(Self::Cookie(name.to_owned())),
             _ => Err("must be \"address\", \"header:NAME\", \"cookie:NAME\", \"path\" or \"site\""
                 .to_owned()),
         }
     }
 }
 
-/// Whether it has no delimiter (RFC 9110 §5.6.2).
-fn is_name(text: &str) -> bool {
+/// Whether `text` has no delimiter (RFC 9110 §5.6.2).
+fn is_token(text: &str) -> bool {
     text.bytes().all(|byte| byte.is_ascii_graphic() && !b"\"(),/:;<=>?@[\\]{}".contains(&byte))
 }
 
-/// A number of requests in a time: `"10/s"`, `"600/min"`, `"100/10s"`.
+/// A number of requests per period: `"10/s"`, `"600/min"`, `"100/10s"`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Rate {
-    /// The requests.
+    /// The number of requests.
     pub requests: NonZeroU32,
-    /// The time.
+    /// The period.
     pub time: HumanDuration,
 }
 
@@ -200,8 +200,8 @@ impl FromStr for Rate {
         let (requests, time) =
             lower.split_once('/').or_else(|| lower.split_once(" per ")).ok_or(rule)?;
         let requests = requests.trim();
-        let words = ["requests", "request", "reqs", "req", "r"]; // nginx writes 10r/s
-        let number = words.iter().find_map(|word| requests.strip_suffix(word)).unwrap_or(requests);
+        let suffixes = ["requests", "request", "reqs", "req", "r"]; // nginx writes 10r/s
+        let number = suffixes.iter().find_map(|suffix| requests.strip_suffix(suffix)).unwrap_or(requests);
         let requests: NonZeroU32 = number.trim_end().parse().map_err(|_none| rule)?;
         let time = time.trim();
         let has_number = time.starts_with(|c: char| c.is_ascii_digit());
@@ -210,8 +210,8 @@ impl FromStr for Rate {
         if time.get() < Duration::from_secs(1) || time.get() > MAX_PERIOD {
             return Err("must have a period between 1 second and 31 days".to_owned());
         }
-        let fastest = time.get().as_secs_f64() * f64::from(MAX_RATE);
-        if f64::from(requests.get()) > fastest {
+        let max_requests = time.get().as_secs_f64() * f64::from(MAX_RATE);
+        if f64::from(requests.get()) > max_requests {
             return Err(format!("must be at most {MAX_RATE} requests per second"));
         }
         Ok(Self { requests, time })
@@ -219,15 +219,15 @@ impl FromStr for Rate {
 }
 
 serde_as_text! {
-    By: "\"address\", \"header:NAME\", \"cookie:NAME\", \"path\" or \"site\"",
+    LimitKey: "\"address\", \"header:NAME\", \"cookie:NAME\", \"path\" or \"site\"",
     Rate: "a rate such as \"10/s\" or \"600/min\"",
 }
 
 impl RateLimit {
-    /// Requests that may come at once.
+    /// `burst`, or by default the number of requests per period.
     pub fn effective_burst(&self) -> u32 {
-        let of_rate = self.rate.map_or(NonZeroU32::MIN, |rate| rate.requests);
-        self.burst.unwrap_or(of_rate).get()
+        let default = self.rate.map_or(NonZeroU32::MIN, |rate| rate.requests);
+        self.burst.unwrap_or(default).get()
     }
 }
 
@@ -235,54 +235,54 @@ impl RateLimit {
 pub(crate) fn check_rate_limits(
     limits: &[RateLimit],
     at: &KeyPath<'_>,
-    found: &mut Vec<Violation>,
+    errors: &mut Vec<Violation>,
 ) {
     if limits.len() > MAX_LIMITS {
-        found.push(at.breaks(&limits.len(), format!("must have at most {MAX_LIMITS} rate limits")));
+        errors.push(at.invalid(&limits.len(), format!("must have at most {MAX_LIMITS} rate limits")));
     }
-    let counts = |limit: &RateLimit| (limit.by.clone(), limit.rate, limit.count_hits);
+    let identity = |limit: &RateLimit| (limit.by.clone(), limit.rate, limit.count_hits);
     for (index, limit) in limits.iter().enumerate() {
-        let earlier = limits.iter().take(index).position(|other| counts(other) == counts(limit));
+        let earlier = limits.iter().take(index).position(|other| identity(other) == identity(limit));
         if let Some(earlier) = earlier {
             let rule = format!(
                 "has the same by, rate and count_hits as the rate limit at index {earlier}"
             );
-            found.push(at.index(index).lacks(rule).with(&at.index(earlier)));
+            errors.push(at.index(index).error(rule).with(&at.index(earlier)));
         }
-        check_rate_limit(limit, &at.index(index), found);
+        check_rate_limit(limit, &at.index(index), errors);
     }
 }
 
-fn check_rate_limit(limit: &RateLimit, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
+fn check_rate_limit(limit: &RateLimit, at: &KeyPath<'_>, errors: &mut Vec<Violation>) {
     match (limit.rate, limit.burst) {
         (None, _) if limit.in_flight.is_none() => {
-            found.push(at.lacks("limits nothing: set rate or in_flight"));
+            errors.push(at.error("limits nothing: set rate or in_flight"));
         }
         (None, Some(burst)) => {
             let rule = "requires rate";
-            found.push(at.key("burst").breaks(&burst, rule).with(&at.key("rate")));
+            errors.push(at.key("burst").invalid(&burst, rule).with(&at.key("rate")));
         }
         (Some(rate), Some(burst)) => {
-            let whole = rate.time.get().as_secs_f64() / f64::from(rate.requests.get());
-            if whole * f64::from(burst.get()) > MAX_PERIOD.as_secs_f64() {
+            let interval = rate.time.get().as_secs_f64() / f64::from(rate.requests.get());
+            if interval * f64::from(burst.get()) > MAX_PERIOD.as_secs_f64() {
                 let rule = format!("must not exceed what {rate} allows in 31 days");
-                found.push(at.key("burst").breaks(&burst, rule).with(&at.key("rate")));
+                errors.push(at.key("burst").invalid(&burst, rule).with(&at.key("rate")));
             }
         }
         (_, None) => {}
     }
     if limit.region && limit.rate.is_none() {
         let rule = "requires rate: each edge counts its own in_flight";
-        found.push(at.key("region").breaks(&true, rule).with(&at.key("rate")));
+        errors.push(at.key("region").invalid(&true, rule).with(&at.key("rate")));
     }
     if limit.headers && limit.rate.is_none() {
         let rule = "requires rate: the headers report the remaining quota";
-        found.push(at.key("headers").breaks(&true, rule).with(&at.key("rate")));
+        errors.push(at.key("headers").invalid(&true, rule).with(&at.key("rate")));
     }
-    within(&at.key("ipv4_prefix"), limit.ipv4_prefix, 8, 32, found);
-    within(&at.key("ipv6_prefix"), limit.ipv6_prefix, 16, 128, found);
-    within(&at.key("per_address"), limit.per_address.get(), 1, 1_000, found);
-    within(&at.key("max_counters"), limit.max_counters.get(), 1, 1_000_000, found);
+    check_range(&at.key("ipv4_prefix"), limit.ipv4_prefix, 8, 32, errors);
+    check_range(&at.key("ipv6_prefix"), limit.ipv6_prefix, 16, 128, errors);
+    check_range(&at.key("per_address"), limit.per_address.get(), 1, 1_000, errors);
+    check_range(&at.key("max_counters"), limit.max_counters.get(), 1, 1_000_000, errors);
 }
 
 #[cfg(test)]
@@ -321,11 +321,11 @@ mod tests {
     #[test]
     fn reads_what_counts_together() {
         for text in ["address", "header:x-api-key", "cookie:SID", "path", "site"] {
-            assert_eq!(text.parse::<By>().unwrap().to_string(), text);
+            assert_eq!(text.parse::<LimitKey>().unwrap().to_string(), text);
         }
-        assert_eq!("Header: X-Api-Key".parse(), Ok(By::Header("x-api-key".to_owned())));
+        assert_eq!("Header: X-Api-Key".parse(), Ok(LimitKey::Header("x-api-key".to_owned())));
         for text in ["", "ip", "cookie", "cookie:", "header:a b", "path:/x"] {
-            assert!(text.parse::<By>().is_err(), "{text}");
+            assert!(text.parse::<LimitKey>().is_err(), "{text}");
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::site_rule::template::{Piece, missing_star, pieces};
+use crate::site_rule::template::{TemplatePart, find_capture_error, parse_template};
 use crate::site_rule::when::When;
 use crate::violation::{KeyPath, Violation};
 
@@ -26,33 +26,33 @@ pub struct Redirect {
 
 impl Default for Redirect {
     fn default() -> Self {
-        Self { to: String::new(), status: 302 } // browsers keep a wrong 301 for ever
+        Self { to: String::new(), status: 302 } // browsers cache a wrong 301 forever
     }
 }
 
 impl Redirect {
     /// Checks it for a rule with these conditions.
-    pub(crate) fn check(&self, when: &When, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
+    pub(crate) fn check(&self, when: &When, at: &KeyPath<'_>, errors: &mut Vec<Violation>) {
         if !STATUSES.contains(&self.status) {
             let rule = "must be 301, 302, 303, 307 or 308";
-            found.push(at.key("status").breaks(&self.status, rule));
+            errors.push(at.key("status").invalid(&self.status, rule));
         }
         if self == &Self::default() {
             return;
         }
-        let broken = match pieces(&self.to) {
-            Ok(pieces) => missing_star(&pieces, when).or_else(|| misleading(&self.to, &pieces)),
-            Err(why) => Some(why),
+        let error = match parse_template(&self.to) {
+            Ok(parts) => find_capture_error(&parts, when).or_else(|| find_target_error(&self.to, &parts)),
+            Err(reason) => Some(reason),
         };
-        found.extend(broken.map(|rule| at.key("to").breaks(&self.to, rule)));
+        errors.extend(error.map(|rule| at.key("to").invalid(&self.to, rule)));
     }
 }
 
-/// What is wrong with the place that clients are sent to.
-fn misleading(to: &str, pieces: &[Piece]) -> Option<String> {
+/// Why the redirect target is invalid, if it is.
+fn find_target_error(to: &str, parts: &[TemplatePart]) -> Option<String> {
     let url = to.strip_prefix("https://").or_else(|| to.strip_prefix("http://"));
     let Some(url) = url else {
-        let is_path = to.starts_with('/') || pieces.first() == Some(&Piece::Path);
+        let is_path = to.starts_with('/') || parts.first() == Some(&TemplatePart::Path);
         return if !is_path {
             Some(
                 "must be a path such as \"/new/$1\", or a URL such as \"https://store.example/$1\""

@@ -6,16 +6,16 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::str::FromStr;
 use std::sync::Arc;
 
-use crate::rows::{Row, rows, separator};
+use crate::rows::{Row, parse_rows, detect_separator};
 use crate::site_rule::redirect::STATUSES;
 use crate::units::{Host, serde_as_text};
 
 /// Max rows of a table.
 const MAX_ROWS: usize = 1_000_000;
-/// Max redirects in a row that are followed to find a loop. Browsers give up after as many.
+/// Max length of a redirect chain before it is reported as a loop. Browsers have the same limit.
 const MAX_HOPS: usize = 20;
 
-/// Headings of the columns, as plugins and spreadsheets write them.
+/// Column names that plugins and spreadsheets use.
 const FROM: [&str; 7] = ["from", "source", "sourceurl", "old", "oldurl", "oldpath", "url"];
 const TO: [&str; 7] = ["to", "target", "targeturl", "new", "newurl", "newpath", "destination"];
 const STATUS: [&str; 4] = ["status", "code", "statuscode", "type"];
@@ -27,7 +27,7 @@ pub struct RedirectTable(Arc<str>);
 /// One redirect, in ASCII.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Entry {
-    /// The path with its query, if any, after the host, if any: `/a`, `shop.example/a?b`.
+    /// The source: an optional host, the path and an optional query: `/a`, `shop.example/a?b`.
     pub from: String,
     /// A path or a URL.
     pub to: String,
@@ -46,16 +46,16 @@ impl RedirectTable {
 fn read_entries(text: &str) -> impl Iterator<Item = Result<Entry, String>> {
     let is_row = |line: &&str| !line.trim().is_empty() && !line.trim_start().starts_with('#');
     let first = text.lines().find(is_row).unwrap_or_default();
-    let mut rows = rows(text, separator(first).or(Some(b','))).peekable();
-    let heading = rows.next_if(|row| !row.cells.iter().any(|cell| cell.contains('/')));
-    let named = heading.and_then(|row| {
-        Some([row.column(&FROM)?, row.column(&TO)?, row.column(&STATUS).unwrap_or(usize::MAX)])
+    let mut rows = parse_rows(text, detect_separator(first).or(Some(b','))).peekable();
+    let header = rows.next_if(|row| !row.cells.iter().any(|cell| cell.contains('/')));
+    let columns = header.and_then(|row| {
+        Some([row.find_column(&FROM)?, row.find_column(&TO)?, row.find_column(&STATUS).unwrap_or(usize::MAX)])
     });
     rows.map(move |row| {
-        let entry = if named.is_none() && row.cells.iter().skip(3).any(|cell| !cell.is_empty()) {
+        let entry = if columns.is_none() && row.cells.iter().skip(3).any(|cell| !cell.is_empty()) {
             Err("has more than three columns: put a URL with the separator in quotes".to_owned())
         } else {
-            read_entry(&row, named.unwrap_or([0, 1, 2]))
+            read_entry(&row, columns.unwrap_or([0, 1, 2]))
         };
         entry.map_err(|rule| format!("line {} {rule}", row.line))
     })
@@ -79,17 +79,18 @@ fn read_entry(row: &Row, [from, to, status]: [usize; 3]) -> Result<Entry, String
             .filter(|status| STATUSES.contains(status)),
     };
     let status = status.ok_or("must have the status 301, 302, 303, 307 or 308")?;
-    let wrong = |what| format!("must have a path or an http(s) URL as its {what}");
-    let (_, host, path) = split_url(from).ok_or_else(|| wrong("source"))?;
+    let invalid = |what| format!("must have a path or an http(s) URL as its {what}");
+    let (_, host, path) = split_url(from).ok_or_else(|| invalid("source"))?;
     let from = format!(
         "{}{path}",
         host.rsplit_once(':').filter(|_| !host.ends_with(']')).map_or(&*host, |(name, _)| name)
     );
-    let (scheme, host, path) = split_url(to).ok_or_else(|| wrong("target"))?;
+    let (scheme, host, path) = split_url(to).ok_or_else(|| invalid("target"))?;
     Ok(Entry { from, to: format!("{scheme}{host}{path}"), status, line: row.line })
 }
 
-/// The scheme with `://`, the host and the rest, in ASCII. A path has only the last.
+/// Splits a URL into the scheme with `://`, the host and the rest, in ASCII. For a path, the first
+/// two are empty.
 fn split_url(url: &str) -> Option<(&'static str, String, String)> {
     if url.starts_with('/') {
         return (!url.starts_with("//")).then(|| ("", String::new(), encode_path(url)));
@@ -104,7 +105,7 @@ fn split_url(url: &str) -> Option<(&'static str, String, String)> {
     Some((scheme, host.to_string(), format!("{slash}{}", encode_path(path))))
 }
 
-/// Percent-encodes what browsers would.
+/// Percent-encodes the same characters as browsers.
 fn encode_path(text: &str) -> String {
     let mut encoded = String::with_capacity(text.len());
     for byte in text.bytes() {

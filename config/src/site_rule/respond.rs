@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::limits::is_value;
+use crate::checks::is_header_value;
 use crate::violation::{KeyPath, Violation};
 
 const MAX_BODY: usize = 64 << 10;
@@ -34,10 +34,10 @@ impl Respond {
         (*self != Self::default()).then(|| self.status.unwrap_or(200))
     }
 
-    pub(super) fn check(&self, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
+    pub(super) fn check(&self, at: &KeyPath<'_>, errors: &mut Vec<Violation>) {
         let Some(status) = self.effective_status() else { return };
         let length = self.body.as_ref().map_or(0, String::len);
-        let broken = match status {
+        let error = match status {
             ..200 | 600.. => Some("must be from 200 to 599"),
             300..400 => Some("is a redirect: use the key redirect"),
             444 => Some("does not close the connection, as in nginx: use 403"),
@@ -45,15 +45,15 @@ impl Respond {
             204 | 205 if length > 0 => Some("cannot have a body"),
             _ => None,
         };
-        found.extend(broken.map(|rule| at.key("status").breaks(&status, rule)));
+        errors.extend(error.map(|rule| at.key("status").invalid(&status, rule)));
         if length > MAX_BODY {
-            found.push(at.key("body").lacks("must be at most 64KiB"));
+            errors.push(at.key("body").error("must be at most 64KiB"));
         }
         if let Some(media_type) = &self.content_type
-            && !(is_value(media_type) && media_type.contains('/') && self.body.is_some())
+            && !(is_header_value(media_type) && media_type.contains('/') && self.body.is_some())
         {
             let rule = "needs a body, and a media type such as \"application/json\"";
-            found.push(at.key("content_type").breaks(media_type, rule));
+            errors.push(at.key("content_type").invalid(media_type, rule));
         }
     }
 }

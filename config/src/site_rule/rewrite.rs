@@ -1,47 +1,49 @@
-//! `rewrite` of a rule: the path by which the cache key and the origin know a request.
+//! `rewrite` of a rule: changes the path for the cache key and the origin.
 
 use crate::pattern::PathPattern;
-use crate::site_rule::template::{Piece, missing_star, pieces};
+use crate::site_rule::template::{TemplatePart, find_capture_error, parse_template};
 use crate::site_rule::when::When;
 use crate::violation::{KeyPath, Violation};
 
-/// Checks `to` for a rule with these conditions. An empty text cancels that of an earlier rule.
-pub(crate) fn check(to: &str, when: &When, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
-    let broken = match pieces(to) {
-        Ok(pieces) => missing_star(&pieces, when).or_else(|| no_path(to, &pieces)),
-        Err(why) => Some(why),
+/// Checks `to` for a rule with these conditions. An empty text cancels the rewrite of an earlier
+/// rule.
+pub(crate) fn check(to: &str, when: &When, at: &KeyPath<'_>, errors: &mut Vec<Violation>) {
+    let error = match parse_template(to) {
+        Ok(parts) => find_capture_error(&parts, when).or_else(|| find_path_error(to, &parts)),
+        Err(reason) => Some(reason),
     };
-    found.extend(broken.map(|rule| at.breaks(&to, rule)));
+    errors.extend(error.map(|rule| at.invalid(&to, rule)));
 }
 
-/// A path that `to` can lead to from a path that matches `from`.
-fn example(to: &[Piece], from: &PathPattern) -> String {
-    let some = from.as_str().replace('*', "x");
-    let some = if some.starts_with('/') { some } else { format!("/{some}") };
-    let stars = from.captures(&some).unwrap_or_default();
-    let part = |piece: &Piece| match piece {
-        Piece::Text(text) => text.clone(),
-        Piece::Star(index) => stars.get(*index).copied().unwrap_or_default().to_owned(),
-        Piece::Path => some.clone(),
-        Piece::Host | Piece::Query => "x".to_owned(),
+/// An example of a path that `to` produces from a path that matches `from`.
+fn sample_target(to: &[TemplatePart], from: &PathPattern) -> String {
+    let sample = from.as_str().replace('*', "x");
+    let sample = if sample.starts_with('/') { sample } else { format!("/{sample}") };
+    let captures = from.captures(&sample).unwrap_or_default();
+    let expand = |part: &TemplatePart| match part {
+        TemplatePart::Text(text) => text.clone(),
+        TemplatePart::Capture(index) => captures.get(*index).copied().unwrap_or_default().to_owned(),
+        TemplatePart::Path => sample.clone(),
+        TemplatePart::Host | TemplatePart::Query => "x".to_owned(),
     };
-    let whole: String = to.iter().map(part).collect();
-    whole.split('?').next().unwrap_or_default().to_owned()
+    let target: String = to.iter().map(expand).collect();
+    target.split('?').next().unwrap_or_default().to_owned()
 }
 
-/// Whether what a rule with these conditions says of stored responses is lost: they follow the rules for the new path.
-pub(crate) fn leads_away(to: &str, when: &When) -> bool {
-    let Ok(to) = pieces(to) else { return false };
+/// Whether the rewritten path no longer matches `when`. The rule's cache settings then have no
+/// effect, because responses follow the rules for the new path.
+pub(crate) fn leaves_rule(to: &str, when: &When) -> bool {
+    let Ok(to) = parse_template(to) else { return false };
     let paths = &when.path;
     let stays = |from: &PathPattern| {
-        let path = example(&to, from);
+        let path = sample_target(&to, from);
         paths.iter().any(|pattern| pattern.matches(&path))
     };
     !to.is_empty() && when.has_path() && !paths.iter().any(stays)
 }
 
-fn no_path(to: &str, pieces: &[Piece]) -> Option<String> {
-    let is_path = to.is_empty() || to.starts_with('/') || pieces.first() == Some(&Piece::Path);
+fn find_path_error(to: &str, parts: &[TemplatePart]) -> Option<String> {
+    let is_path = to.is_empty() || to.starts_with('/') || parts.first() == Some(&TemplatePart::Path);
     if !is_path {
         return Some(
             "must be a path, such as \"/new/$1\": use redirect for other hosts".to_owned(),

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::limits::{is_token, is_value};
+use crate::checks::{is_token, is_header_value};
 use crate::violation::{KeyPath, Violation};
 
 /// Safe for every site: no content type sniffing, no framing by other sites, and no paths or queries
@@ -26,40 +26,40 @@ pub enum SecurityHeaders {
 }
 
 impl SecurityHeaders {
-    /// Their names and values.
-    pub fn all(&self) -> Vec<(&str, &str)> {
-        let own = match self {
+    /// The names and values of the headers to add.
+    pub fn list_headers(&self) -> Vec<(&str, &str)> {
+        let custom = match self {
             Self::Usual(false) => return Vec::new(),
             Self::Usual(true) => None,
-            Self::Own(own) => Some(own),
+            Self::Own(custom) => Some(custom),
         };
-        let own = || own.into_iter().flatten().map(|(name, value)| (name.as_str(), value.as_str()));
-        let is_own = |usual: &str| own().any(|(name, _)| name.eq_ignore_ascii_case(usual));
-        let usual = DEFAULT_HEADERS.into_iter().filter(|(name, _)| !is_own(name));
-        usual.chain(own()).filter(|(_, value)| !value.is_empty()).collect()
+        let custom = || custom.into_iter().flatten().map(|(name, value)| (name.as_str(), value.as_str()));
+        let is_custom = |default: &str| custom().any(|(name, _)| name.eq_ignore_ascii_case(default));
+        let default = DEFAULT_HEADERS.into_iter().filter(|(name, _)| !is_custom(name));
+        default.chain(custom()).filter(|(_, value)| !value.is_empty()).collect()
     }
 
-    pub(crate) fn check(&self, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
-        let Self::Own(own) = self else { return };
-        for (name, value) in own {
+    pub(crate) fn check(&self, at: &KeyPath<'_>, errors: &mut Vec<Violation>) {
+        let Self::Own(custom) = self else { return };
+        for (name, value) in custom {
             let is_known =
-                DEFAULT_HEADERS.iter().any(|(usual, _)| usual.eq_ignore_ascii_case(name));
-            let about_security = ["policy", "options", "protection", "policies", "report-only"];
+                DEFAULT_HEADERS.iter().any(|(default, _)| default.eq_ignore_ascii_case(name));
+            let suffixes = ["policy", "options", "protection", "policies", "report-only"];
             let lower = name.to_ascii_lowercase();
             let rule = if !is_token(name) {
                 "must be a header name"
-            } else if !value.is_empty() && !is_value(value) {
+            } else if !value.is_empty() && !is_header_value(value) {
                 "must be a value of visible characters"
             } else if lower == "strict-transport-security" {
                 "is set by the site's hsts key"
-            } else if !about_security.iter().any(|end| lower.ends_with(end)) {
+            } else if !suffixes.iter().any(|suffix| lower.ends_with(suffix)) {
                 "is not a security header: use response_set for other headers"
             } else if value.is_empty() && !is_known {
                 "must have a value: only the default headers can be omitted"
             } else {
                 continue;
             };
-            found.push(at.key(name).breaks(value, rule));
+            errors.push(at.key(name).invalid(value, rule));
         }
     }
 }
@@ -74,11 +74,11 @@ mod tests {
             let pairs = pairs.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
             SecurityHeaders::Own(pairs.collect())
         };
-        assert_eq!(SecurityHeaders::Usual(true).all(), DEFAULT_HEADERS);
-        assert_eq!(SecurityHeaders::Usual(false).all(), []);
+        assert_eq!(SecurityHeaders::Usual(true).list_headers(), DEFAULT_HEADERS);
+        assert_eq!(SecurityHeaders::Usual(false).list_headers(), []);
         let some = own(&[("x-frame-options", "DENY"), ("Referrer-Policy", "")]);
-        assert_eq!(some.all(), [DEFAULT_HEADERS[0], ("x-frame-options", "DENY")]);
+        assert_eq!(some.list_headers(), [DEFAULT_HEADERS[0], ("x-frame-options", "DENY")]);
         let more = own(&[("Content-Security-Policy", "default-src 'self'")]);
-        assert_eq!(more.all().len(), DEFAULT_HEADERS.len() + 1);
+        assert_eq!(more.list_headers().len(), DEFAULT_HEADERS.len() + 1);
     }
 }

@@ -4,21 +4,22 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::limits::within;
+use crate::checks::check_range;
 use crate::units::HumanDuration;
 use crate::violation::{KeyPath, Violation};
 
-/// The most keys: the present one, and those before and after it. Each wrong signature is compared with all.
+/// Max number of keys: the current one, plus earlier and later ones for rotation. An invalid
+/// signature is compared with all of them.
 const MAX_KEYS: usize = 4;
-/// Lengths of a key. A client with a signed URL can guess a short one without asking the edge.
-const KEY: std::ops::RangeInclusive<usize> = 32..=256;
-/// The longest leeway: clocks that differ by more need to be set.
+/// Allowed key lengths. A client with a signed URL could brute-force a short key offline.
+const KEY_LENGTH: std::ops::RangeInclusive<usize> = 32..=256;
+/// Max leeway: clocks with more skew need to be fixed.
 const MAX_LEEWAY: HumanDuration = HumanDuration::secs(3_600);
 
 /// Signed URLs: requests need a valid signature in a query parameter, a cookie or the path.
 /// `meridian sign` creates one. `{}` cancels an earlier rule.
 #[derive(Clone, PartialEq, Eq, Deserialize, Serialize)]
-#[serde(from = "Written", into = "Written")]
+#[serde(from = "RawSigned", into = "RawSigned")]
 pub struct Signed {
     /// Up to four keys, each of 32 to 256 visible ASCII characters. A signature by any of them is
     /// valid. `meridian sign` uses the first.
@@ -39,7 +40,7 @@ pub struct Signed {
 /// The keys as they are written.
 #[derive(Default, Deserialize, Serialize)]
 #[serde(default)]
-struct Written {
+struct RawSigned {
     #[serde(skip_serializing_if = "Option::is_none")]
     keys: Option<Vec<String>>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -50,15 +51,15 @@ struct Written {
     leeway: Option<HumanDuration>,
 }
 
-impl From<Written> for Signed {
-    fn from(written: Written) -> Self {
-        let given = [written.keys.is_some(), written.parameter.is_some(), written.leeway.is_some()];
+impl From<RawSigned> for Signed {
+    fn from(raw: RawSigned) -> Self {
+        let given = [raw.keys.is_some(), raw.parameter.is_some(), raw.leeway.is_some()];
         let default = Self::default();
         let rule = Self {
-            keys: written.keys.unwrap_or(default.keys),
-            parameter: written.parameter.unwrap_or(default.parameter),
-            cookie: written.cookie,
-            leeway: written.leeway.unwrap_or(default.leeway),
+            keys: raw.keys.unwrap_or(default.keys),
+            parameter: raw.parameter.unwrap_or(default.parameter),
+            cookie: raw.cookie,
+            leeway: raw.leeway.unwrap_or(default.leeway),
             is_blank: false,
         };
         let is_blank = rule.is_open() && given.contains(&true);
@@ -66,7 +67,7 @@ impl From<Written> for Signed {
     }
 }
 
-impl From<Signed> for Written {
+impl From<Signed> for RawSigned {
     fn from(rule: Signed) -> Self {
         if rule.is_open() {
             return Self::default();
@@ -89,7 +90,7 @@ impl Default for Signed {
     }
 }
 
-/// Rules are logged when a site changes; keys are not.
+/// Omits the keys, because rules are logged when a site changes.
 impl std::fmt::Debug for Signed {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let Self { keys, parameter, cookie, leeway, is_blank: _ } = self;
@@ -108,39 +109,39 @@ impl Signed {
         *self == Self::default()
     }
 
-    pub(super) fn check(&self, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
+    pub(super) fn check(&self, at: &KeyPath<'_>, errors: &mut Vec<Violation>) {
         if self.is_open() {
             return;
         }
         let here = at.key("keys");
         if self.keys.is_empty() {
-            found.push(here.protects_nothing("must have a key; {} cancels an earlier rule"));
+            errors.push(here.empty_access_rule("must have a key; {} cancels an earlier rule"));
         }
         if self.keys.len() > MAX_KEYS {
             let rule = format!("must have at most {MAX_KEYS} keys, but has {}", self.keys.len());
-            found.push(here.lacks(rule));
+            errors.push(here.error(rule));
         }
         for (index, key) in self.keys.iter().enumerate() {
-            let before = self.keys.iter().position(|other| other == key);
-            if !KEY.contains(&key.len()) || !key.bytes().all(|byte| byte.is_ascii_graphic()) {
+            let earlier = self.keys.iter().position(|other| other == key);
+            if !KEY_LENGTH.contains(&key.len()) || !key.bytes().all(|byte| byte.is_ascii_graphic()) {
                 let rule = "must be 32 to 256 visible ASCII characters: `openssl rand -hex 32` creates a key";
-                found.push(here.index(index).lacks(rule));
-            } else if let Some(before) = before.filter(|before| *before < index) {
-                found.push(
-                    here.index(index).lacks(format!("duplicates the entry at index {before}")),
+                errors.push(here.index(index).error(rule));
+            } else if let Some(earlier) = earlier.filter(|earlier| *earlier < index) {
+                errors.push(
+                    here.index(index).error(format!("duplicates the entry at index {earlier}")),
                 );
             }
         }
         let names = [("parameter", Some(&self.parameter)), ("cookie", self.cookie.as_ref())];
         for (key, name) in names {
-            let is_sign = |byte: u8| byte.is_ascii_alphanumeric() || b"-._".contains(&byte);
+            let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-._".contains(&byte);
             if let Some(name) = name
-                && !((1..=64).contains(&name.len()) && name.bytes().all(is_sign))
+                && !((1..=64).contains(&name.len()) && name.bytes().all(is_allowed))
             {
                 let rule = "must be a name of 1 to 64 letters, digits, '-', '.' and '_'";
-                found.push(at.key(key).breaks(name, rule));
+                errors.push(at.key(key).invalid(name, rule));
             }
         }
-        within(&at.key("leeway"), self.leeway, HumanDuration::secs(0), MAX_LEEWAY, found);
+        check_range(&at.key("leeway"), self.leeway, HumanDuration::secs(0), MAX_LEEWAY, errors);
     }
 }

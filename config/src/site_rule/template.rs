@@ -1,14 +1,14 @@
-//! Texts of rules with references to the request: `https://store.example/$1`.
+//! URL templates of rules, with variables from the request: `https://store.example/$1`.
 
 use crate::site_rule::when::When;
 
-/// A part of such a text.
+/// A part of a template.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Piece {
-    /// As it is written.
+pub enum TemplatePart {
+    /// Literal text.
     Text(String),
-    /// `$1` to `$9`: what a star of the path pattern matches, counted from 0.
-    Star(usize),
+    /// `$1` to `$9`: the text that a `*` of the path pattern matches, indexed from 0.
+    Capture(usize),
     /// `$host`: host and port.
     Host,
     /// `$path`.
@@ -17,28 +17,28 @@ pub enum Piece {
     Query,
 }
 
-/// The parts of `text`.
+/// Parses `text` into its parts.
 ///
 /// # Errors
-/// If something else follows a `$`, or there is a character that no URL has.
-pub fn pieces(text: &str) -> Result<Vec<Piece>, String> {
-    if text.chars().any(|letter| letter.is_whitespace() || letter.is_control()) {
+/// If an unknown variable follows a `$`, or a character is not allowed in URLs.
+pub fn parse_template(text: &str) -> Result<Vec<TemplatePart>, String> {
+    if text.chars().any(|c| c.is_whitespace() || c.is_control()) {
         return Err("must be URL-encoded: write a space as %20".to_owned());
     }
-    let mut parts = text.split('$');
-    let mut pieces = Vec::new();
-    push(&mut pieces, parts.next().unwrap_or_default());
-    while let Some(part) = parts.next() {
-        let named = part.find(|letter: char| !letter.is_ascii_alphabetic()).unwrap_or(part.len());
-        let star = part.bytes().next().filter(|digit| (b'1'..=b'9').contains(digit));
-        let (piece, length) = match (part.get(..named).unwrap_or_default(), star) {
-            ("host", _) => (Piece::Host, named),
-            ("path", _) => (Piece::Path, named),
-            ("query", _) => (Piece::Query, named),
-            ("", Some(digit)) => (Piece::Star(usize::from(digit - b'1')), 1),
-            ("", None) if part.is_empty() && parts.clone().next().is_some() => {
-                push(&mut pieces, "$");
-                push(&mut pieces, parts.next().unwrap_or_default());
+    let mut segments = text.split('$');
+    let mut parts = Vec::new();
+    push_text(&mut parts, segments.next().unwrap_or_default());
+    while let Some(segment) = segments.next() {
+        let name_len = segment.find(|c: char| !c.is_ascii_alphabetic()).unwrap_or(segment.len());
+        let capture = segment.bytes().next().filter(|digit| (b'1'..=b'9').contains(digit));
+        let (part, length) = match (segment.get(..name_len).unwrap_or_default(), capture) {
+            ("host", _) => (TemplatePart::Host, name_len),
+            ("path", _) => (TemplatePart::Path, name_len),
+            ("query", _) => (TemplatePart::Query, name_len),
+            ("", Some(digit)) => (TemplatePart::Capture(usize::from(digit - b'1')), 1),
+            ("", None) if segment.is_empty() && segments.clone().next().is_some() => {
+                push_text(&mut parts, "$");
+                push_text(&mut parts, segments.next().unwrap_or_default());
                 continue;
             }
             ("request" | "uri" | "args" | "is", _) => {
@@ -51,27 +51,27 @@ pub fn pieces(text: &str) -> Result<Vec<Piece>, String> {
                 return Err(format!("has an unknown variable after $: expected {known}"));
             }
         };
-        pieces.push(piece);
-        push(&mut pieces, part.get(length..).unwrap_or_default());
+        parts.push(part);
+        push_text(&mut parts, segment.get(length..).unwrap_or_default());
     }
-    Ok(pieces)
+    Ok(parts)
 }
 
-fn push(pieces: &mut Vec<Piece>, text: &str) {
-    match pieces.last_mut() {
+fn push_text(parts: &mut Vec<TemplatePart>, text: &str) {
+    match parts.last_mut() {
         _ if text.is_empty() => {}
-        Some(Piece::Text(before)) => before.push_str(text),
-        _ => pieces.push(Piece::Text(text.to_owned())),
+        Some(TemplatePart::Text(before)) => before.push_str(text),
+        _ => parts.push(TemplatePart::Text(text.to_owned())),
     }
 }
 
-/// What is wrong with the stars that `pieces` name, given the conditions of their rule.
-pub(crate) fn missing_star(pieces: &[Piece], when: &When) -> Option<String> {
-    let stars = pieces.iter().filter_map(|piece| match piece {
-        Piece::Star(index) => Some(index + 1),
-        Piece::Text(_) | Piece::Host | Piece::Path | Piece::Query => None,
+/// An error message if `parts` use a capture that the conditions of their rule do not provide.
+pub(crate) fn find_capture_error(parts: &[TemplatePart], when: &When) -> Option<String> {
+    let captures = parts.iter().filter_map(|part| match part {
+        TemplatePart::Capture(index) => Some(index + 1),
+        TemplatePart::Text(_) | TemplatePart::Host | TemplatePart::Path | TemplatePart::Query => None,
     });
-    let max = stars.max()?;
+    let max = captures.max()?;
     if let Some(short) = when.path_regex.iter().find(|regex| regex.groups() < max) {
         return Some(format!(
             "has ${max}, but the path_regex {short} has {} groups",
@@ -81,8 +81,8 @@ pub(crate) fn missing_star(pieces: &[Piece], when: &When) -> Option<String> {
     if !when.has_path() {
         return Some(format!("has ${max}, but the rule has no path with a star"));
     }
-    let short = when.path.iter().find(|path| path.stars() < max)?;
-    Some(format!("has ${max}, but the path {short} has {} stars", short.stars()))
+    let short = when.path.iter().find(|path| path.wildcard_count() < max)?;
+    Some(format!("has ${max}, but the path {short} has {} stars", short.wildcard_count()))
 }
 
 #[cfg(test)]
@@ -91,25 +91,25 @@ mod tests {
 
     #[test]
     fn texts_are_split_at_references() {
-        let text = |text: &str| Piece::Text(text.to_owned());
+        let text = |text: &str| TemplatePart::Text(text.to_owned());
         let rows = [
             ("", vec![]),
             ("/a", vec![text("/a")]),
-            ("$path", vec![Piece::Path]),
-            ("/$1-$9", vec![text("/"), Piece::Star(0), text("-"), Piece::Star(8)]),
-            ("/$10", vec![text("/"), Piece::Star(0), text("0")]),
+            ("$path", vec![TemplatePart::Path]),
+            ("/$1-$9", vec![text("/"), TemplatePart::Capture(0), text("-"), TemplatePart::Capture(8)]),
+            ("/$10", vec![text("/"), TemplatePart::Capture(0), text("0")]),
             (
                 "https://www.$host/?$query",
-                vec![text("https://www."), Piece::Host, text("/?"), Piece::Query],
+                vec![text("https://www."), TemplatePart::Host, text("/?"), TemplatePart::Query],
             ),
             ("/a$$b$$", vec![text("/a$b$")]),
             ("/$$1", vec![text("/$1")]),
         ];
         for (from, want) in rows {
-            assert_eq!(pieces(from), Ok(want), "{from}");
+            assert_eq!(parse_template(from), Ok(want), "{from}");
         }
         for wrong in ["$", "/$", "$0", "$hosts", "/$-", "/a b", "/a\n"] {
-            assert!(pieces(wrong).is_err(), "{wrong}");
+            assert!(parse_template(wrong).is_err(), "{wrong}");
         }
     }
 }

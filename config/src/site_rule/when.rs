@@ -4,15 +4,15 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::countries::country;
+use crate::countries::country_location;
 use crate::host_pattern::HostPattern;
-use crate::limits::is_token;
+use crate::checks::is_token;
 use crate::network_set::NetworkSet;
 use crate::pattern::PathPattern;
 use crate::regex_pattern::RegexPattern;
 use crate::site_rule::condition::Condition;
-use crate::site_rule::field_test::FieldTest;
-use crate::site_rule::habits;
+use crate::site_rule::value_matcher::FieldTest;
+use crate::site_rule::foreign_syntax;
 use crate::violation::{KeyPath, Violation};
 
 /// Max entries of a list in a rule: a request may be compared with all of them.
@@ -22,7 +22,7 @@ pub(super) const MAX_ENTRIES: usize = 64;
 /// matching entry is enough, unless its description says otherwise. Each list except `network` may
 /// have 64 entries.
 #[derive(Clone, PartialEq, Default, Deserialize, Serialize)]
-#[serde(from = "Written", into = "Written")]
+#[serde(from = "RawWhen", into = "RawWhen")]
 pub struct When {
     /// Patterns for the path. `*` matches any characters, including `/`. The path is normalized as
     /// in the cache key, so `%41` is `A`.
@@ -63,11 +63,11 @@ pub struct When {
     pub form: Form,
 }
 
-/// What the checks and the serializer need to know about conditions. It does not affect what they match, so all
-/// values are equal.
+/// Metadata about the conditions, for the checks and the serializer. It does not affect matching,
+/// so all values compare equal.
 #[derive(Debug, Clone, Default)]
 pub struct Form {
-    /// They exempt requests from an access rule.
+    /// The conditions exempt requests from an access rule.
     pub(super) is_exception: bool,
     /// The keys that were written without entries.
     empty_lists: Vec<&'static str>,
@@ -82,7 +82,7 @@ impl PartialEq for Form {
 /// The keys as they are written.
 #[derive(Default, Deserialize, Serialize)]
 #[serde(default)]
-struct Written {
+struct RawWhen {
     #[serde(skip_serializing_if = "Option::is_none")]
     path: Option<Vec<PathPattern>>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -109,21 +109,21 @@ struct Written {
     response_header: Option<Vec<FieldTest>>,
 }
 
-impl From<Written> for When {
-    fn from(written: Written) -> Self {
+impl From<RawWhen> for When {
+    fn from(raw: RawWhen) -> Self {
         let mut empty_lists = Vec::new();
         macro_rules! read {
             ($key:ident) => {{
-                if written.$key.as_ref().is_some_and(|list| list.is_empty()) {
+                if raw.$key.as_ref().is_some_and(|list| list.is_empty()) {
                     empty_lists.push(stringify!($key));
                 }
-                written.$key.unwrap_or_default()
+                raw.$key.unwrap_or_default()
             }};
         }
         Self {
             path: read!(path),
             path_regex: read!(path_regex),
-            ignore_case: written.ignore_case,
+            ignore_case: raw.ignore_case,
             host: read!(host),
             method: read!(method),
             cookie: read!(cookie),
@@ -138,28 +138,28 @@ impl From<Written> for When {
     }
 }
 
-impl From<When> for Written {
+impl From<When> for RawWhen {
     fn from(when: When) -> Self {
         // The oldest keys are written even if empty, because edges keep a hash of this text.
-        let is_kept = !when.form.is_exception;
+        let keep_empty = !when.form.is_exception;
         macro_rules! write_list {
             ($key:ident, $is_kept:expr) => {
                 ($is_kept || !when.$key.is_empty()).then_some(when.$key)
             };
         }
         Self {
-            path: write_list!(path, is_kept),
+            path: write_list!(path, keep_empty),
             path_regex: write_list!(path_regex, false),
             ignore_case: when.ignore_case,
-            host: write_list!(host, is_kept),
-            method: write_list!(method, is_kept),
+            host: write_list!(host, keep_empty),
+            method: write_list!(method, keep_empty),
             cookie: write_list!(cookie, false),
             network: write_list!(network, false),
             country: write_list!(country, false),
-            header: write_list!(header, is_kept),
-            query: write_list!(query, is_kept),
-            status: write_list!(status, is_kept),
-            response_header: write_list!(response_header, is_kept),
+            header: write_list!(header, keep_empty),
+            query: write_list!(query, keep_empty),
+            status: write_list!(status, keep_empty),
+            response_header: write_list!(response_header, keep_empty),
         }
     }
 }
@@ -216,7 +216,8 @@ pub fn status_range(text: &str) -> Option<(u16, u16)> {
     range.filter(|(first, last)| *first >= 200 && *last <= 599)
 }
 
-/// Has newer keys only if they are set, because edges keep a hash of this text: see [`super::SiteRule`].
+/// Prints newer keys only if they are set, because edges keep a hash of this text: see
+/// [`super::SiteRule`].
 impl fmt::Debug for When {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut fields = f.debug_struct("When");
@@ -240,37 +241,37 @@ impl fmt::Debug for When {
 }
 
 /// Checks conditions, of a rule or of a function.
-pub(crate) fn check_when(when: &When, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
+pub(crate) fn check_when(when: &When, at: &KeyPath<'_>, errors: &mut Vec<Violation>) {
     for condition in when.conditions() {
         let (here, count) = (at.key(condition.name()), condition.entry_count());
         if count > MAX_ENTRIES && !matches!(condition, Condition::Network(_)) {
-            found.push(here.breaks(&count, format!("must have at most {MAX_ENTRIES} entries")));
+            errors.push(here.invalid(&count, format!("must have at most {MAX_ENTRIES} entries")));
         }
-        check_condition(condition, &here, found);
+        check_condition(condition, &here, errors);
     }
     for key in when.form.empty_lists.iter().filter(|_| when.form.is_exception) {
         let rule = "is empty, which would exempt more requests from an access rule: add an entry, or remove the key";
-        found.push(at.key(key).lacks(rule));
+        errors.push(at.key(key).error(rule));
     }
     if !when.path.is_empty() && !when.path_regex.is_empty() {
         let rule = "cannot be combined with path: use one of them, or two rules";
-        found.push(at.key("path_regex").lacks(rule).with(&at.key("path")));
+        errors.push(at.key("path_regex").error(rule).with(&at.key("path")));
     }
     if when.ignore_case && !when.has_path() && when.cookie.is_empty() {
         let rule = "applies only to path, path_regex and cookie: a header or parameter has its own";
-        found.push(at.key("ignore_case").breaks(&true, rule).with(at));
+        errors.push(at.key("ignore_case").invalid(&true, rule).with(at));
     }
 }
 
-fn check_condition(condition: Condition<'_>, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
+fn check_condition(condition: Condition<'_>, at: &KeyPath<'_>, errors: &mut Vec<Violation>) {
     let mut check_each = |entries: &[String], is_valid: fn(&str) -> bool, rule: &str| {
-        let broken = entries.iter().enumerate().filter(|(_, entry)| !is_valid(entry));
-        found.extend(broken.map(|(index, entry)| at.index(index).breaks(entry, rule)));
+        let invalid = entries.iter().enumerate().filter(|(_, entry)| !is_valid(entry));
+        errors.extend(invalid.map(|(index, entry)| at.index(index).invalid(entry, rule)));
     };
     match condition {
         Condition::Network(_) => {} // checked when they are parsed
-        Condition::Path(patterns) => habits::check_paths(patterns, at, found),
-        Condition::Host(hosts) => habits::check_hosts(hosts, at, found),
+        Condition::Path(patterns) => foreign_syntax::check_paths(patterns, at, errors),
+        Condition::Host(hosts) => foreign_syntax::check_hosts(hosts, at, errors),
         Condition::PathRegex(regexes) => {
             let texts: Vec<String> = regexes.iter().map(ToString::to_string).collect();
             let is_valid =
@@ -287,7 +288,7 @@ fn check_condition(condition: Condition<'_>, at: &KeyPath<'_>, found: &mut Vec<V
         }
         Condition::Country(codes) => {
             let rule = "must be a two-letter country code, such as \"DE\"";
-            check_each(codes, |code| country(code).is_some(), rule);
+            check_each(codes, |code| country_location(code).is_some(), rule);
         }
         Condition::Cookie(cookies) => {
             let is_valid = |cookie: &str| {
@@ -298,69 +299,69 @@ fn check_condition(condition: Condition<'_>, at: &KeyPath<'_>, found: &mut Vec<V
                 is_valid,
                 "must be one cookie, such as \"session*\" or \"lang=de\"",
             );
-            habits::check_names(cookies, at, found);
+            foreign_syntax::check_names(cookies, at, errors);
         }
-        Condition::Header(tests) | Condition::ResponseHeader(tests) => {
-            check_tests(tests, is_token, "must be a header name", at, found);
+        Condition::Header(matchers) | Condition::ResponseHeader(matchers) => {
+            check_matchers(matchers, is_token, "must be a header name", at, errors);
         }
-        Condition::Query(tests) => {
-            check_tests(tests, |name| !name.is_empty(), "must be a parameter name", at, found);
+        Condition::Query(matchers) => {
+            check_matchers(matchers, |name| !name.is_empty(), "must be a parameter name", at, errors);
         }
     }
 }
 
-fn check_tests(
-    tests: &[FieldTest],
+fn check_matchers(
+    matchers: &[FieldTest],
     is_name: fn(&str) -> bool,
     rule: &str,
     at: &KeyPath<'_>,
-    found: &mut Vec<Violation>,
+    errors: &mut Vec<Violation>,
 ) {
-    for (index, test) in tests.iter().enumerate() {
+    for (index, matcher) in matchers.iter().enumerate() {
         let here = at.index(index);
-        if !is_name(&test.name) {
-            found.push(here.key("name").breaks(&test.name, rule));
+        if !is_name(&matcher.name) {
+            errors.push(here.key("name").invalid(&matcher.name, rule));
         }
-        check_test(test, &here, found);
+        check_matcher(matcher, &here, errors);
     }
 }
 
-fn check_test(test: &FieldTest, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
+fn check_matcher(matcher: &FieldTest, at: &KeyPath<'_>, errors: &mut Vec<Violation>) {
     let given = [
-        ("present", test.present.is_some()),
-        ("equals", test.equals.is_some()),
-        ("one_of", test.one_of.is_some()),
-        ("matches", test.matches.is_some()),
-        ("regex", test.regex.is_some()),
+        ("present", matcher.present.is_some()),
+        ("equals", matcher.equals.is_some()),
+        ("one_of", matcher.one_of.is_some()),
+        ("matches", matcher.matches.is_some()),
+        ("regex", matcher.regex.is_some()),
     ];
-    let mut given = given.into_iter().filter_map(|(key, is_given)| is_given.then_some(key));
+    let mut given = given.into_iter().filter_map(|(key, is_set)| is_set.then_some(key));
     match (given.next(), given.next()) {
         (Some(first), Some(second)) => {
-            let rule = format!("sets both {first} and {second} for {}: use only one", test.name);
-            found.push(at.lacks(rule).with(&at.key(first)).with(&at.key(second)));
+            let rule = format!("sets both {first} and {second} for {}: use only one", matcher.name);
+            errors.push(at.error(rule).with(&at.key(first)).with(&at.key(second)));
         }
-        (None | Some("present"), _) if test.ignore_case => {
+        (None | Some("present"), _) if matcher.ignore_case => {
             let rule = "needs a value to compare: equals, one_of, matches or regex";
-            found.push(at.key("ignore_case").breaks(&true, rule).with(at));
+            errors.push(at.key("ignore_case").invalid(&true, rule).with(at));
         }
         _ => {}
     }
-    if test.one_of.as_ref().is_some_and(|values| !(1..=MAX_ENTRIES).contains(&values.len())) {
-        found.push(at.key("one_of").lacks(format!("must have 1 to {MAX_ENTRIES} entries")));
+    if matcher.one_of.as_ref().is_some_and(|values| !(1..=MAX_ENTRIES).contains(&values.len())) {
+        errors.push(at.key("one_of").error(format!("must have 1 to {MAX_ENTRIES} entries")));
     }
-    if let Some(pattern) = &test.matches {
-        habits::check_value_pattern(pattern, &at.key("matches"), found);
+    if let Some(pattern) = &matcher.matches {
+        foreign_syntax::check_value_pattern(pattern, &at.key("matches"), errors);
     }
 }
 
-/// Checks `unless` of the rule at `at`.
-pub(super) fn check_unless(unless: &When, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
-    check_when(unless, at, found);
-    let of_response = unless.conditions().filter(|condition| condition.needs_response()).count();
+/// Checks the `unless` table at `at`.
+pub(super) fn check_unless(unless: &When, at: &KeyPath<'_>, errors: &mut Vec<Violation>) {
+    check_when(unless, at, errors);
+    let on_response = unless.conditions().filter(|condition| condition.needs_response()).count();
     let all = unless.conditions().count();
     if all == 0 {
-        found.push(at.lacks("has no condition, so the rule would never apply"));
-    } else if of_response != 0 && of_response != all {
-        found.push(at.lacks("cannot combine conditions on the request and on the response"));
+        errors.push(at.error("has no condition, so the rule would never apply"));
+    } else if on_response != 0 && on_response != all {
+        errors.push(at.error("cannot combine conditions on the request and on the response"));
     }
 }

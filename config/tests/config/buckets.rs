@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use meridian_config::edge::s3_key::S3Key;
-use meridian_config::edge::site_value::site_from_json;
+use meridian_config::edge::site_json::site_from_json;
 use meridian_config::load::parse_site;
 use serde_json::json;
 

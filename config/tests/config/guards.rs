@@ -4,11 +4,11 @@
 
 use std::path::Path;
 
-use meridian_config::edge::site_value::{
+use meridian_config::edge::site_json::{
     format_site_file, parse_remote_site, site_from_json, stored_site_from_json, without_defaults,
 };
 use meridian_config::load::parse_site;
-use meridian_config::site_rule::guard::{has_long_form, shorten_unchanged_rules};
+use meridian_config::site_rule::empty_lists::{has_long_form, shorten_unchanged_rules};
 use serde_json::{Value, json};
 
 const HASH: &str = "$2y$05$abcdefghijklmnopqrstuuVWu8RjbNovPZWAMRdd7iqaaG0mI53Uu";

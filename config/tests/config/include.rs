@@ -205,7 +205,7 @@ fn depth_and_total_size_are_bounded() {
 #[test]
 fn the_fingerprint_changes_with_any_included_file() {
     let folder = Folder::new("include = ['s/*.toml']", &[("s/a.toml", ""), ("t/n", "")]);
-    let take = |last| Fingerprint::take(&folder.path("edge.toml"), last).unwrap();
+    let take = |last| Fingerprint::from_file(&folder.path("edge.toml"), last).unwrap();
     let mut last = take(None);
     let steps = [
         ("s/notes.txt", "x", false),

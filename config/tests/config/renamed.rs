@@ -8,14 +8,14 @@ use std::path::Path;
 
 use meridian_config::control::Control;
 use meridian_config::control::ap::MergeRule;
-use meridian_config::edge::site_value::site_from_json;
+use meridian_config::edge::site_json::site_from_json;
 use meridian_config::edge::{Edge, Site};
 use meridian_config::load::{parse, parse_any};
 use meridian_config::old_names::RENAMED;
 use meridian_config::renamed::{
     other_site_name, respell_reloaded, respell_violation, to_stored_site, to_toml, use_new_names,
 };
-use meridian_config::site_secrets::{SEALED, has_sealed, hidden, replace_secrets};
+use meridian_config::site_secrets::{ENCRYPTED_PREFIX, has_encrypted, redact_site, replace_secrets};
 use meridian_config::violation::Violation;
 use serde_json::{Value, json};
 
@@ -144,7 +144,7 @@ fn errors_have_the_name_and_line_as_written() {
                 for violation in found {
                     assert_eq!(violation.key.replace("[0]", ""), case.write_path(name), "{text}");
                     assert!(
-                        !violation.by_default && violation.rule != "is required",
+                        !violation.is_default && violation.rule != "is required",
                         "{violation}"
                     );
                     let line = text.lines().nth(violation.line.unwrap() - 1).unwrap();
@@ -281,11 +281,11 @@ fn secrets_have_the_same_places_under_both_names() {
         let (mut encrypted, mut places) = (site.clone(), Vec::new());
         let Ok(()) = replace_secrets(&mut encrypted, &mut |place, _| {
             places.push(place.to_owned());
-            Ok::<_, Infallible>(Some(format!("{SEALED}x")))
+            Ok::<_, Infallible>(Some(format!("{ENCRYPTED_PREFIX}x")))
         });
         assert_eq!(places, ["rule.passwords.users.anna", "rule.passwords.htpasswd"]);
-        assert!(has_sealed(&encrypted) && !encrypted.to_string().contains(HASH));
-        assert!(site.to_string().contains(HASH) && !hidden(&site).to_string().contains(HASH));
+        assert!(has_encrypted(&encrypted) && !encrypted.to_string().contains(HASH));
+        assert!(site.to_string().contains(HASH) && !redact_site(&site).to_string().contains(HASH));
     }
 }
 

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use meridian_config::edge::Site;
-use meridian_config::edge::site_value::{site_from_json, without_defaults};
+use meridian_config::edge::site_json::{site_from_json, without_defaults};
 use meridian_config::load::parse_site;
 use meridian_config::violation::KeyPath;
 use serde_json::json;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use http::Request;
 use meridian_config::control::Front;
-use meridian_config::loopback::Guard;
+use meridian_config::loopback::LoopbackGuard;
 use meridian_control_node::client_body::ClientBody;
 use meridian_control_node::http3::offer::Http3;
 use meridian_control_node::identity::Identity;
@@ -203,7 +203,7 @@ impl Bound {
         tasks.spawn(renewal::look(Arc::clone(&door), stop.clone()));
         let (limits, stopped) = (limits_of(&door.config.limits), stop.clone());
         let limits = Limits { tls: door.identity.tls(), ..limits };
-        let guard = Guard::of(admin).named(&door.config.admin_hosts, [door.config.name.as_str()]);
+        let guard = LoopbackGuard::new(admin).with_hosts(&door.config.admin_hosts, [door.config.name.as_str()]);
         let is_loopback = guard.is_loopback();
         let service = Guarded::new(guard, Admin { door: Arc::clone(&door), proxy, is_loopback });
         tasks.spawn(serve_api(admin_listener, limits, Arc::new(service), stopped));

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use http::uri::Authority;
 use http::{HeaderValue, Method, Request};
-use meridian_config::loopback::Guard;
+use meridian_config::loopback::LoopbackGuard;
 
 use crate::boxed::BoxFuture;
 use crate::client_body::ClientBody;
@@ -21,7 +21,7 @@ const HEALTH: [&str; 2] = ["/healthz", "/readyz"];
 ///
 /// # Errors
 /// If a web page may have sent it: cause and remedy, for a response with status 403.
-pub fn check<B>(guard: &Guard, request: &Request<B>) -> Result<(), String> {
+pub fn check<B>(guard: &LoopbackGuard, request: &Request<B>) -> Result<(), String> {
     if request.method().is_safe() && HEALTH.contains(&request.uri().path()) {
         return Ok(());
     }
@@ -33,13 +33,13 @@ pub fn check<B>(guard: &Guard, request: &Request<B>) -> Result<(), String> {
 /// An API protected by the guard of its listener.
 #[derive(Debug)]
 pub struct Guarded<H> {
-    guard: Guard,
+    guard: LoopbackGuard,
     handler: H,
 }
 
 impl<H> Guarded<H> {
     /// Lets only those requests through to `handler` that `guard` accepts.
-    pub fn new(guard: Guard, handler: H) -> Self {
+    pub fn new(guard: LoopbackGuard, handler: H) -> Self {
         Self { guard, handler }
     }
 }

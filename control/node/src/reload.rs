@@ -14,7 +14,7 @@ use http::{HeaderValue, Response, StatusCode};
 use meridian_config::file::read_text;
 use meridian_config::include::Fingerprint;
 use meridian_config::load::{check, parse};
-use meridian_config::reload::{Changes, changes};
+use meridian_config::reload::{Changes, diff_config};
 use meridian_config::renamed::respell_reloaded;
 use meridian_config::role::Role;
 use meridian_config::violation::Violations;
@@ -112,8 +112,8 @@ impl<C: Role + Clone + Send + 'static> Reloads<C> {
     /// Tells changes of its files. `None`: there is no file, or it is just being replaced. Blocks.
     pub fn take_fingerprint(&self, last: Option<Fingerprint>) -> Option<Fingerprint> {
         match &self.text {
-            Some(text) => Some(Fingerprint::take_of_text(text, self.file()?, last)),
-            None => Fingerprint::take(self.file()?, last).ok(),
+            Some(text) => Some(Fingerprint::from_text(text, self.file()?, last)),
+            None => Fingerprint::from_file(self.file()?, last).ok(),
         }
     }
 
@@ -215,21 +215,21 @@ impl<C: Role + Clone + Send + 'static> Reloads<C> {
     fn apply_file(&self, file: &Path, state: &mut State<C>) -> Result<Reloaded, ReloadError> {
         let text = self.text.clone().map_or_else(|| read_text(file), Ok)?;
         let wanted: C = parse(&text, file)?;
-        let changes = changes(&state.running, wanted);
+        let changes = diff_config(&state.running, wanted);
         let changes = changes.map_err(|error| ReloadError::Unusable(error.to_string()))?;
-        let Changes { now, mut applied, mut restart } = changes;
+        let Changes { effective, mut applied, mut restart } = changes;
         respell_reloaded(&mut applied, &text);
         respell_reloaded(&mut restart, &text);
         if !restart.is_empty() {
             // The rest has to fit what stays as it was.
-            check(&now, &format!("{} without the changes that need a restart", file.display()))?;
+            check(&effective, &format!("{} without the changes that need a restart", file.display()))?;
         }
         let take = state.node.as_ref().ok_or(ReloadError::NotRunning)?;
-        take(&now).map_err(ReloadError::Unusable)?;
+        take(&effective).map_err(ReloadError::Unusable)?;
         if let Some(process) = state.process {
-            process(&now);
+            process(&effective);
         }
-        state.running = now;
+        state.running = effective;
         Ok(Reloaded { applied, restart })
     }
 }

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use http::header::AUTHORIZATION;
 use http::{HeaderMap, HeaderValue};
 use meridian_config::shared::{Scope, Token};
-use meridian_config::text::{TextError, text_in};
+use meridian_config::text::{TextError, read_text_file};
 use meridian_config::units::SiteName;
 use parking_lot::RwLock;
 use serde::{Deserialize, Serialize};
@@ -279,7 +279,7 @@ pub fn bearer_of(secret: &str) -> Option<HeaderValue> {
 /// What is wrong with the file, without the secret.
 pub fn secret_in(file: &Path) -> Result<String, String> {
     let rule = || "must contain one line, a secret of at least 16 visible characters".to_owned();
-    let text = text_in(file, MAX_FILE).map_err(|error| match error {
+    let text = read_text_file(file, MAX_FILE).map_err(|error| match error {
         TextError::Read(error) => format!("cannot be read: {error}"),
         _ => rule(), // without the text, which may be the secret
     })?;

@@ -1,10 +1,10 @@
 //! What the values of registers have to be.
 
-use meridian_config::control::consistency::Class;
+use meridian_config::control::consistency::DataClass;
 use meridian_config::edge::Site;
-use meridian_config::edge::site_value::site_from_json;
+use meridian_config::edge::site_json::site_from_json;
 use meridian_config::renamed::to_stored_site;
-use meridian_config::units::{CODE, CodeName};
+use meridian_config::units::{CODE_PREFIX, CodeName};
 use meridian_config::violation::{KeyPath, Violations};
 use meridian_control_front::refusal::Refusal;
 use meridian_control_wire::problem::{Broken, ErrorCode};
@@ -16,7 +16,7 @@ use crate::context::Context;
 
 /// The code of a function has the name of its content, so that it never changes.
 fn check_code(key: &str, hash: &str, value: &Value) -> Result<(), Refusal> {
-    let code = value.as_str().map(|code| CodeName::of(&Sha256::digest(code.as_bytes())));
+    let code = value.as_str().map(|code| CodeName::from_digest(&Sha256::digest(code.as_bytes())));
     if code.is_some_and(|name| name.hash() == hash) {
         return Ok(());
     }
@@ -34,7 +34,7 @@ pub(super) fn check_value(context: &Context, key: &str, value: &Value) -> Result
         let detail = format!("the value exceeds journal.register_size = {most}");
         return Err(Refusal::new(ErrorCode::TooLarge, detail));
     }
-    if let Some(hash) = key.strip_prefix(CODE) {
+    if let Some(hash) = key.strip_prefix(CODE_PREFIX) {
         return check_code(key, hash, value);
     }
     let Some(name) = key.strip_prefix("site/") else { return Ok(()) };
@@ -56,9 +56,9 @@ pub(super) fn check_site(context: &Context, key: &str, site: &Value) -> Result<V
 /// Edges would reject a site whose code is gone, and keep the bad version.
 pub(super) async fn check_code_exists(context: &Context, site: &Site) -> Result<(), Refusal> {
     let Some(function) = &site.function else { return Ok(()) };
-    let keys: Vec<_> = function.codes().map(|code| code.register()).collect();
+    let keys: Vec<_> = function.code_names().map(|code| code.register_key()).collect();
     for key in keys {
-        if context.store(Class::Config).register(&key).await.map_err(denied)?.is_none() {
+        if context.store(DataClass::Config).register(&key).await.map_err(denied)?.is_none() {
             let detail =
                 format!("this revision needs {key}, which was removed: deploy that function again");
             return Err(Refusal::new(ErrorCode::InvalidValue, detail));

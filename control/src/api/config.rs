@@ -11,9 +11,9 @@ use std::time::Instant;
 
 use http::header::ETAG;
 use http::{HeaderValue, StatusCode};
-use meridian_config::control::consistency::Class;
+use meridian_config::control::consistency::DataClass;
 use meridian_config::shared::Scope;
-use meridian_config::site_secrets::is_sealed;
+use meridian_config::site_secrets::is_encrypted;
 use meridian_control_front::refusal::Refusal;
 use meridian_control_node::response::{Answer, empty, json};
 use meridian_control_node::trace_context::TraceContext;
@@ -46,7 +46,7 @@ const MAX_TRIES: u32 = 8;
 pub(super) async fn read(call: Call<'_>) -> Result<Answer, Refusal> {
     let Call { context, name: key, .. } = call;
     check_key(key)?;
-    let found = context.store(Class::Config).register(key).await.map_err(denied)?;
+    let found = context.store(DataClass::Config).register(key).await.map_err(denied)?;
     let none = || Refusal::new(ErrorCode::NotFound, format!("no configuration key {key}"));
     let found = found.ok_or_else(none)?;
     refuse_secret(key, &found)?;
@@ -85,7 +85,7 @@ pub(super) async fn change_register(
     change: Change,
     clear: Option<Value>,
 ) -> Result<Arc<Revision>, Refusal> {
-    let store = context.store(Class::Config);
+    let store = context.store(DataClass::Config);
     let changed = match store.change(change.clone()).await {
         Err(Denied::Older(_)) if clear.is_some() => {
             store.change(Change { value: clear, ..change }).await
@@ -97,7 +97,7 @@ pub(super) async fn change_register(
 
 /// Sets a register below `tls/`, unless the control plane has or needs it.
 async fn set_unless_secret(context: &Context, change: &Change) -> Result<Arc<Revision>, Refusal> {
-    let (key, store) = (&change.key, context.store(Class::Config));
+    let (key, store) = (&change.key, context.store(DataClass::Config));
     if context.config.acme.is_some() && is_own(key) {
         let detail = format!("{key} is reserved for ACME certificates ([acme]): use another name");
         return Err(Refusal::new(ErrorCode::Forbidden, detail));
@@ -143,7 +143,7 @@ pub(super) async fn delete(call: Call<'_>) -> Result<Answer, Refusal> {
     let condition = condition(headers)?;
     let change = Change { key: key.to_owned(), value: None, condition, by: by.clone() };
     let recorder = Recorder::begin(context, key).await?;
-    let revision = context.store(Class::Config).change(change).await.map_err(denied)?;
+    let revision = context.store(DataClass::Config).change(change).await.map_err(denied)?;
     tracing::info!(token = by, key, revision = revision.seq, "configuration key removed");
     trace_site(context, TraceContext::of(headers), &revision, key, begun);
     if let Some(recorder) = recorder {
@@ -216,7 +216,7 @@ pub(super) fn check_change(key: &str) -> Result<(), Refusal> {
 /// Whether a register holds a secret of the control plane. Other registers below `tls/` are free storage.
 pub(super) fn is_secret(key: &str, revision: &Revision) -> bool {
     let text = revision.value.as_ref().and_then(Value::as_str);
-    key.starts_with(SECRETS) && text.is_some_and(is_sealed)
+    key.starts_with(SECRETS) && text.is_some_and(is_encrypted)
 }
 
 fn refuse_secret(key: &str, revision: &Revision) -> Result<(), Refusal> {

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use http::StatusCode;
-use meridian_config::control::consistency::Class;
+use meridian_config::control::consistency::DataClass;
 use meridian_config::shared::Scope;
 use meridian_config::timestamp;
 use meridian_control_front::refusal::Refusal;
@@ -58,10 +58,10 @@ pub(super) async fn list(context: &Context) -> Result<Answer, Refusal> {
 
 /// A purge, if it is still in the history.
 async fn purge(context: &Context, id: &str) -> Result<RepeatedPurge, Refusal> {
-    let seq = context.store(Class::Purges).place_of(id).await.map_err(denied)?;
+    let seq = context.store(DataClass::Purges).place_of(id).await.map_err(denied)?;
     let mut purge = RepeatedPurge { id: id.to_owned(), ..RepeatedPurge::default() };
     if let Some(before) = seq.and_then(|seq| seq.checked_sub(1))
-        && let Ok(entries) = context.store(Class::Purges).entries(before, 1).await
+        && let Ok(entries) = context.store(DataClass::Purges).entries(before, 1).await
         && let Some(entry) = entries.into_iter().next()
         && let What::Purge(operation) = entry.row.what
     {
@@ -80,7 +80,7 @@ pub(super) async fn resolve(call: Call<'_>) -> Result<Answer, Refusal> {
     check_key(key)?;
     let none = || Refusal::new(ErrorCode::NotFound, format!("{key} has no conflict"));
     let store = context
-        .exchanged(Class::Config)
+        .exchanged(DataClass::Config)
         .filter(|_| !key.starts_with(HISTORY_PREFIX))
         .ok_or_else(none)?;
     let register = store.log.register(key).filter(|one| one.is_in_conflict()).ok_or_else(none)?;

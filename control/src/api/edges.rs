@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use http::header::{CACHE_CONTROL, CONTENT_TYPE};
 use http::{HeaderMap, HeaderValue, Request, Response, StatusCode};
-use meridian_config::control::consistency::Class;
+use meridian_config::control::consistency::DataClass;
 use meridian_config::hex;
 use meridian_config::shared::Scope;
 use meridian_config::units::{Address, NodeName};
@@ -45,7 +45,7 @@ pub(super) fn list(context: &Context) -> Answer {
     let edges = list_edges(context);
     let observers = context.ledger.register().observers(now);
     let is_empty = observers.is_some() && context.ledger.position() == 0;
-    let recovering = is_empty || !context.store(Class::Health).has_recovered();
+    let recovering = is_empty || !context.store(DataClass::Health).has_recovered();
     let refused = context.ledger.refusals.lock().list(now);
     json(StatusCode::OK, &Edges { edges, observers, recovering, refused })
 }
@@ -82,7 +82,7 @@ pub(super) async fn register(call: Call<'_>) -> Result<Answer, Refusal> {
     let (id, region) = (registration.name.clone(), registration.region.clone());
     let url = registration.url.clone();
     let fingerprint = Fingerprint::of(secret.expose());
-    let enrolled = context.ledger.enrol(context.store(Class::Health), registration, fingerprint);
+    let enrolled = context.ledger.enrol(context.store(DataClass::Health), registration, fingerprint);
     let known = enrolled.await.map_err(denied)?;
     let history = match (known_disk, disk) {
         (Some(known), Some(now)) => Some(known.joined(now)),
@@ -104,8 +104,8 @@ pub(super) async fn register(call: Call<'_>) -> Result<Answer, Refusal> {
 /// registrations are not: the replica that accepts a purge asks a majority for the registered
 /// edges.
 async fn spread(context: &Context, edge: &NodeName) {
-    let beside = context.config.consistency.exchanges_beside_purges(Class::Health);
-    let Some(store) = context.exchanged(Class::Health).filter(|_| beside) else { return };
+    let beside = context.config.consistency.is_ap_with_cp_purges(DataClass::Health);
+    let Some(store) = context.exchanged(DataClass::Health).filter(|_| beside) else { return };
     let place = LogPosition { numbering: store.numbering(), seq: store.state().last };
     let Reached { wanted, reached, .. } = store.durable(place, WriteLevel::Quorum).await;
     if reached < wanted {
@@ -150,7 +150,7 @@ fn record_sign(
 /// `POST /v1/edge/{id}/ping`.
 pub(super) async fn ping(call: Call<'_>) -> Result<Answer, Refusal> {
     let Call { context, name: id, request, .. } = call;
-    let (secret, store) = (bearer(request.headers())?.to_owned(), context.store(Class::Purges));
+    let (secret, store) = (bearer(request.headers())?.to_owned(), context.store(DataClass::Purges));
     authentic(context, id, request.headers()).await?; // it may have just registered at another replica
     let is_passed_on = request.headers().contains_key(FORWARDED);
     let sign = if is_passed_on { Sign::PassedOn } else { Sign::Ping };
@@ -213,7 +213,7 @@ pub(super) async fn authentic(
     if let Ok(edge) = known(context, id, headers) {
         return Ok(edge);
     }
-    context.store(Class::Health).catch_up().await.map_err(denied)?;
+    context.store(DataClass::Health).catch_up().await.map_err(denied)?;
     known(context, id, headers)
 }
 
@@ -255,7 +255,7 @@ pub(super) async fn ack(call: Call<'_>) -> Result<Answer, Refusal> {
     if !context.hub.acked(&edge, &ack.cursor).await.map_err(denied)? {
         return Err(bad_cursor("the cursor belongs to another history: nothing is acknowledged"));
     }
-    if let Some(store) = context.exchanged(Class::Purges) {
+    if let Some(store) = context.exchanged(DataClass::Purges) {
         store.exchange.hurry(); // a client of another replica may wait for it
     }
     Ok(empty(StatusCode::NO_CONTENT))
@@ -286,7 +286,7 @@ pub(super) async fn remove(call: Call<'_>) -> Result<Answer, Refusal> {
     disk_histories::remember(context, id, history.or(disk)).await;
     let struck = context
         .ledger
-        .strike(context.store(Class::Health), name)
+        .strike(context.store(DataClass::Health), name)
         .await
         .map_err(denied)?
         .ok_or_else(|| unknown(id))?;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use http::{HeaderName, HeaderValue, Request, StatusCode};
-use meridian_config::control::consistency::Class;
+use meridian_config::control::consistency::DataClass;
 use meridian_config::shared::Scope;
 use meridian_config::timestamp;
 use meridian_config::units::{HumanDuration, NodeName};
@@ -142,9 +142,9 @@ pub(super) async fn submit(
 ) -> Result<PurgeReceipt, Refusal> {
     let PurgeOptions { wait, timeout, trace, begun, level } = options;
     let (by, selectors, soft) = (purge.by.clone(), purge.order.selectors.len(), purge.order.soft);
-    let numbering = context.store(Class::Purges).numbering();
+    let numbering = context.store(DataClass::Purges).numbering();
     let Accepted { id, seq, replayed } =
-        context.store(Class::Purges).purge(purge).await.map_err(denied)?;
+        context.store(DataClass::Purges).purge(purge).await.map_err(denied)?;
     let mut place = LogPosition { numbering, seq };
     if replayed {
         context.metrics.replays.inc();
@@ -166,14 +166,14 @@ pub(super) async fn submit(
         let edges = context.hub.delivery(place.seq, &members());
         // Numbers change their meaning with the numbering: then the edge may have acknowledged
         // another purge.
-        let numbering = context.store(Class::Purges).numbering();
+        let numbering = context.store(DataClass::Purges).numbering();
         if numbering == place.numbering {
             break edges;
         }
-        let seq = context.store(Class::Purges).place_of(&id).await.map_err(denied)?;
+        let seq = context.store(DataClass::Purges).place_of(&id).await.map_err(denied)?;
         place = LogPosition {
             numbering,
-            seq: seq.unwrap_or(context.store(Class::Purges).state().low_water),
+            seq: seq.unwrap_or(context.store(DataClass::Purges).state().low_water),
         };
     };
     if edges.total == 0 {
@@ -185,8 +185,8 @@ pub(super) async fn submit(
 /// Fetches the registered edges of a majority. If registrations are not in `cp` mode, this replica
 /// may have missed one from before the purge.
 async fn fetch_members(context: &Context) -> Result<(), Refusal> {
-    if context.config.consistency.exchanges_beside_purges(Class::Health) {
-        context.store(Class::Health).catch_up().await.map_err(denied)?;
+    if context.config.consistency.is_ap_with_cp_purges(DataClass::Health) {
+        context.store(DataClass::Health).catch_up().await.map_err(denied)?;
     }
     Ok(())
 }
@@ -212,9 +212,9 @@ pub(super) async fn one(call: Call<'_>) -> Result<Answer, Refusal> {
         let detail = format!("purge {id} is not in the history");
         Refusal::new(ErrorCode::NotFound, detail)
     };
-    let seq = context.store(Class::Purges).place_of(id).await.map_err(denied)?;
+    let seq = context.store(DataClass::Purges).place_of(id).await.map_err(denied)?;
     let seq = seq.and_then(|seq| seq.checked_sub(1)).ok_or_else(none)?;
-    let entries = match context.store(Class::Purges).entries(seq, 1).await {
+    let entries = match context.store(DataClass::Purges).entries(seq, 1).await {
         Err(Denied::Compacted { .. }) => return Err(none()),
         entries => entries.map_err(denied)?,
     };
@@ -287,7 +287,7 @@ pub(super) async fn history(call: Call<'_>) -> Result<Answer, Refusal> {
 
 /// The newest purges before an entry, or of all, with the counts of edges.
 async fn newest(context: &Context, before: Option<u64>, most: usize) -> Result<Answer, Refusal> {
-    let store = context.store(Class::Purges);
+    let store = context.store(DataClass::Purges);
     let state = store.state();
     let mut end = before.unwrap_or(u64::MAX).min(state.last.saturating_add(1)); // the first that is left out
     let (mut found, mut read, mut step) = (Vec::new(), 0, most.max(FIRST_STEP));
@@ -326,11 +326,11 @@ async fn newest(context: &Context, before: Option<u64>, most: usize) -> Result<A
 
 /// The purges after an entry, or after the beginning of the log.
 async fn oldest(context: &Context, after: Option<u64>) -> Result<Answer, Refusal> {
-    let after = after.unwrap_or_else(|| context.store(Class::Purges).state().low_water);
+    let after = after.unwrap_or_else(|| context.store(DataClass::Purges).state().low_water);
     let mut purges: Vec<PurgeEntry> = Vec::new();
     let mut at = after;
     while purges.len() <= PAGE {
-        let entries = context.store(Class::Purges).entries(at, PAGE + 1).await.map_err(denied)?;
+        let entries = context.store(DataClass::Purges).entries(at, PAGE + 1).await.map_err(denied)?;
         let Some(last) = entries.last() else { break };
         at = last.seq;
         purges.extend(entries.into_iter().filter_map(purge_of));

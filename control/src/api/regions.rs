@@ -1,7 +1,7 @@
 //! `/v1/regions`: the state of regions, and drains.
 
 use http::StatusCode;
-use meridian_config::control::consistency::Class;
+use meridian_config::control::consistency::DataClass;
 use meridian_config::shared::Scope;
 use meridian_config::units::Region;
 use meridian_control_front::refusal::Refusal;
@@ -30,7 +30,7 @@ pub(super) async fn intend(call: Call<'_>) -> Result<Answer, Refusal> {
     let unknown = || Refusal::new(ErrorCode::NotFound, format!("unknown region {label}"));
     let region: Region = label.parse().map_err(|_rule: String| unknown())?;
     let order: IntentOrder = body_of(context, request).await?;
-    let intended = context.ledger.intend(context.store(Class::Health), region, order.state).await;
+    let intended = context.ledger.intend(context.store(DataClass::Health), region, order.state).await;
     let view = intended.map_err(|why| match why {
         Denied::Refused(Refused::UnknownRegion) => unknown(),
         other => denied(other),

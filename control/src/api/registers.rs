@@ -7,7 +7,7 @@ pub(crate) mod rollouts;
 pub(super) mod sites;
 
 use http::StatusCode;
-use meridian_config::control::consistency::Class;
+use meridian_config::control::consistency::DataClass;
 use meridian_config::shared::Scope;
 use meridian_control_front::refusal::Refusal;
 use meridian_control_node::response::{Answer, json};
@@ -60,7 +60,7 @@ pub(super) async fn list(call: Call<'_>) -> Result<Answer, Refusal> {
         grant.check_site(key.strip_prefix(SITE)).is_ok()
             && (secrets == Secrets::Stored || !key.starts_with(HISTORY_PREFIX))
     };
-    let mut page = if let Some(store) = context.exchanged(Class::Config) {
+    let mut page = if let Some(store) = context.exchanged(DataClass::Config) {
         store.catch_up().await.map_err(denied)?; // a copy needs what only other replicas have
         let mut all = store.log.registers();
         all.retain(|(key, _)| is_listed(key));
@@ -74,7 +74,7 @@ pub(super) async fn list(call: Call<'_>) -> Result<Answer, Refusal> {
             Register::Single(config::shown(context, key, &merged, secrets))
         })
     } else {
-        let mut all = context.store(Class::Config).registers("");
+        let mut all = context.store(DataClass::Config).registers("");
         all.retain(|(key, revision)| is_listed(key) && !config::is_secret(key, revision));
         page(all, &after, |key, held| Register::Single(config::shown(context, key, held, secrets)))
     };
@@ -112,7 +112,7 @@ pub(super) async fn read(call: Call<'_>) -> Result<Answer, Refusal> {
         let detail = format!("a history may contain secrets: use /v1/sites/{site}/history");
         return Err(Refusal::new(ErrorCode::Forbidden, detail));
     }
-    match call.context.exchanged(Class::Config) {
+    match call.context.exchanged(DataClass::Config) {
         Some(store) => siblings::read(call.context, store, call.name),
         None => config::read(call).await,
     }
@@ -124,7 +124,7 @@ pub(super) async fn put(call: Call<'_>) -> Result<Answer, Refusal> {
     if let Some(site) = call.name.strip_prefix(HISTORY_PREFIX) {
         return sites::import_history(call, site).await;
     }
-    match call.context.exchanged(Class::Config) {
+    match call.context.exchanged(DataClass::Config) {
         Some(store) => siblings::put(store, call).await,
         None => config::put(call).await,
     }
@@ -132,7 +132,7 @@ pub(super) async fn put(call: Call<'_>) -> Result<Answer, Refusal> {
 
 /// `DELETE /v1/config/{key}`.
 pub(super) async fn delete(call: Call<'_>) -> Result<Answer, Refusal> {
-    match call.context.exchanged(Class::Config) {
+    match call.context.exchanged(DataClass::Config) {
         Some(store) => siblings::delete(store, call).await,
         None => config::delete(call).await,
     }

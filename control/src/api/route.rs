@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use http::header::ALLOW;
 use http::{HeaderValue, Method, Request};
 use meridian_config::control::Control;
-use meridian_config::control::consistency::{Class, Consistency, Engine};
+use meridian_config::control::consistency::{DataClass, Consistency, Engine};
 use meridian_control_front::refusal::Refusal;
 use meridian_control_node::client_body::ClientBody;
 use meridian_control_node::response::Answer;
@@ -101,18 +101,18 @@ impl AnsweredBy {
 }
 
 impl Data {
-    pub(super) fn class(self, classes: Consistency) -> Class {
+    pub(super) fn class(self, classes: Consistency) -> DataClass {
         match self {
-            Self::Purges => Class::Purges,
-            Self::Config => Class::Config,
-            Self::Health => Class::Health,
+            Self::Purges => DataClass::Purges,
+            Self::Config => DataClass::Config,
+            Self::Health => DataClass::Health,
             Self::Agreed => {
-                let agreed = |class: &Class| classes.of(*class) == Engine::Cp;
-                [Class::Config, Class::Health].into_iter().find(agreed).unwrap_or(Class::Purges)
+                let agreed = |class: &DataClass| classes.engine(*class) == Engine::Cp;
+                [DataClass::Config, DataClass::Health].into_iter().find(agreed).unwrap_or(DataClass::Purges)
             }
-            Self::Conflicts if classes.exchanges_beside_purges(Class::Config) => Class::Config,
-            Self::ConfigAndPurges if classes.config == Engine::Cp => Class::Config,
-            Self::Conflicts | Self::ConfigAndPurges => Class::Purges,
+            Self::Conflicts if classes.is_ap_with_cp_purges(DataClass::Config) => DataClass::Config,
+            Self::ConfigAndPurges if classes.config == Engine::Cp => DataClass::Config,
+            Self::Conflicts | Self::ConfigAndPurges => DataClass::Purges,
         }
     }
 }

@@ -2,7 +2,7 @@
 //! `/v1/edge/{id}/seeds`: the tasks of an edge.
 
 use http::{HeaderName, HeaderValue, StatusCode};
-use meridian_config::control::consistency::Class;
+use meridian_config::control::consistency::DataClass;
 use meridian_config::hex;
 use meridian_config::shared::Scope;
 use meridian_control_front::refusal::Refusal;
@@ -37,7 +37,7 @@ const REPLAYED: HeaderName = HeaderName::from_static("idempotency-replayed");
 pub(super) async fn seed(call: Call<'_>) -> Result<Answer, Refusal> {
     let Call { context, request, .. } = call;
     let by = context.tokens.authorize(request.headers(), Scope::Publish)?;
-    if context.exchanged(Class::Config).is_some() {
+    if context.exchanged(DataClass::Config).is_some() {
         let detail = "seeds need consistency.config = \"cp\": other modes are not supported yet";
         return Err(Refusal::new(ErrorCode::NotOffered, detail));
     }
@@ -56,7 +56,7 @@ pub(super) async fn seed(call: Call<'_>) -> Result<Answer, Refusal> {
     let (urls, at) = (order.urls.len(), Moment::at(sys::wall()));
     let record = Record::Running { order: order.clone(), by: by.clone(), at };
     let change = seeding::change(&id, &record, Condition::Absent, &by);
-    match context.store(Class::Config).change(change).await {
+    match context.store(DataClass::Config).change(change).await {
         Ok(_) => {}
         Err(Denied::Refused(Refused::Conflict { .. })) => {
             let known = found(context, &id).await?.ok_or_else(|| denied(Denied::Unknown))?;
@@ -76,7 +76,7 @@ fn id_of(key: &[u8; 32]) -> String {
 }
 
 async fn found(context: &Context, id: &str) -> Result<Option<std::sync::Arc<Revision>>, Refusal> {
-    context.store(Class::Config).register(&format!("{PREFIX}{id}")).await.map_err(denied)
+    context.store(DataClass::Config).register(&format!("{PREFIX}{id}")).await.map_err(denied)
 }
 
 /// The answer to a repeated request with the same key.
@@ -178,7 +178,7 @@ fn none(id: &str) -> Refusal {
 /// `GET /v1/seeds`.
 pub(super) fn list(context: &Context) -> Answer {
     seeding::take_up(context);
-    let mut registers = context.store(Class::Config).registers(PREFIX);
+    let mut registers = context.store(DataClass::Config).registers(PREFIX);
     registers.sort_by_key(|(_, revision)| std::cmp::Reverse(revision.seq));
     let view = |(key, revision): (String, std::sync::Arc<Revision>)| {
         let id = key.strip_prefix(PREFIX).unwrap_or(&key);

@@ -5,11 +5,11 @@
 //! - No replica shows a secret: without a seal file it shows placeholders. Only a backup gets what is stored.
 //! - A site is stored with the old names of renamed keys, which all releases read.
 
-use meridian_config::control::consistency::Class;
+use meridian_config::control::consistency::DataClass;
 use meridian_config::edge::Site;
-use meridian_config::edge::site_value::stored_site_from_json;
-use meridian_config::site_rule::guard::{has_long_form, shorten_unchanged_rules};
-use meridian_config::site_secrets::has_sealed;
+use meridian_config::edge::site_json::stored_site_from_json;
+use meridian_config::site_rule::empty_lists::{has_long_form, shorten_unchanged_rules};
+use meridian_config::site_secrets::has_encrypted;
 use meridian_control_front::refusal::Refusal;
 use meridian_control_tls::redacted_sites::{is_redacted, redact, restore};
 use meridian_control_tls::sealed_sites::{conceal, opened};
@@ -62,7 +62,7 @@ impl Storable {
         if let Some(seals) = seals {
             conceal(seals, site, &mut value);
         }
-        let clear = has_sealed(&value).then_some(clear);
+        let clear = has_encrypted(&value).then_some(clear);
         Ok(Self { value, clear })
     }
 }
@@ -77,12 +77,12 @@ pub(super) fn parse_site(context: &Context, name: &str, value: &Value) -> Result
 
 /// The stored value of a register, or all values that are in conflict.
 pub(super) async fn read_stored(context: &Context, key: &str) -> Result<Vec<Value>, Refusal> {
-    if let Some(store) = context.exchanged(Class::Config) {
+    if let Some(store) = context.exchanged(DataClass::Config) {
         let register = store.log.register(key);
         let siblings = register.iter().flat_map(|register| register.siblings());
         return Ok(siblings.filter_map(|write| write.value.clone()).collect());
     }
-    let found = context.store(Class::Config).register(key).await.map_err(denied)?;
+    let found = context.store(DataClass::Config).register(key).await.map_err(denied)?;
     Ok(found.and_then(|found| found.value.clone()).into_iter().collect())
 }
 

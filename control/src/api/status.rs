@@ -4,7 +4,7 @@ pub(super) mod problems;
 
 use http::{HeaderMap, StatusCode};
 use meridian_config::control::Control;
-use meridian_config::control::consistency::Class;
+use meridian_config::control::consistency::DataClass;
 use meridian_control_front::refusal::Refusal;
 use meridian_control_node::response::{Answer, json, text};
 use meridian_control_node::sys;
@@ -28,7 +28,7 @@ pub(super) fn status(context: &Context) -> Answer {
         let mut register = context.ledger.register();
         (register.edges(now), register.regions(now))
     };
-    let journal = context.store(Class::Purges).state();
+    let journal = context.store(DataClass::Purges).state();
     let config = &context.config;
     let agreement = context.agreement().unwrap_or_else(|| alone(config, journal.last));
     let certificates = certificates(context);
@@ -125,7 +125,7 @@ pub(super) fn metrics(context: &Context, request: &HeaderMap) -> Answer {
         let mut register = context.ledger.register();
         (register.edges(now), register.regions(now))
     };
-    let journal = context.store(Class::Purges).state();
+    let journal = context.store(DataClass::Purges).state();
     context.metrics.observe_journal(journal.last, journal.low_water);
     if let Some(view) = context.agreement() {
         context.metrics.raft.observe(view.role, view.term, view.applied);

@@ -8,7 +8,7 @@
 //!   its own state.
 
 use http::StatusCode;
-use meridian_config::control::consistency::Class;
+use meridian_config::control::consistency::DataClass;
 use meridian_control_front::refusal::Refusal;
 use meridian_control_front::steering::client_location::{PlaceResult, parse_place};
 use meridian_control_front::steering::nearest_edge::{Doubts, Map};
@@ -28,7 +28,7 @@ use crate::replication::store::{Barrier, ReadLevel};
 /// Answers with the requested consistency, and reports the actual one.
 pub(super) async fn steer(call: Call<'_>) -> Result<Answer, Refusal> {
     let Call { context, request, begun, .. } = call;
-    let (store, headers) = (context.store(Class::Health), request.headers());
+    let (store, headers) = (context.store(DataClass::Health), request.headers());
     let level = match store.mode() {
         Mode::Cp if !headers.contains_key("consistency") => Level::Read(ReadLevel::Local),
         mode => Level::read(headers, mode)?,

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use http::header::{ETAG, IF_NONE_MATCH};
 use http::{HeaderValue, StatusCode};
-use meridian_config::control::consistency::Class;
+use meridian_config::control::consistency::DataClass;
 use meridian_config::hex;
 use meridian_control_front::refusal::Refusal;
 use meridian_control_node::response::{Answer, bytes_of, empty, json};
@@ -39,7 +39,7 @@ pub(super) fn read(call: Call<'_>) -> Result<Answer, Refusal> {
             acme.encryption_key_file of the replicas";
         return Err(Refusal::new(ErrorCode::Forbidden, detail));
     }
-    let store = context.store(Class::Config);
+    let store = context.store(DataClass::Config);
     let (sites, tls) = (store.registers("site/"), store.registers(PREFIX));
     let tag = tag(&sites, &tls);
     let mut answer = if request.headers().get(IF_NONE_MATCH) == Some(&tag) {
@@ -59,7 +59,7 @@ pub(super) fn read(call: Call<'_>) -> Result<Answer, Refusal> {
 
 /// For front doors, also without a seal and without `[acme]`.
 pub(super) fn local_hosts(context: &Context) -> Answer {
-    let sites = context.store(Class::Config).sites(u64::MAX);
+    let sites = context.store(DataClass::Config).sites(u64::MAX);
     json(StatusCode::OK, &LocalHosts { hosts: hosts(&sites) })
 }
 

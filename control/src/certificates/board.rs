@@ -4,7 +4,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use meridian_config::control::consistency::{Class, Engine};
+use meridian_config::control::consistency::{DataClass, Engine};
 use meridian_config::units::NodeName;
 use meridian_control_node::sys;
 use meridian_control_wire::EdgeState;
@@ -57,19 +57,19 @@ pub(crate) trait Board: Send + Sync + 'static {
 
 impl Board for Arc<Context> {
     fn leads(&self) -> bool {
-        self.store(Class::Config).leads().is_some()
+        self.store(DataClass::Config).leads().is_some()
     }
 
     fn registers(&self, prefix: &str) -> Registers {
-        self.store(Class::Config).registers(prefix)
+        self.store(DataClass::Config).registers(prefix)
     }
 
     fn change(&self, change: Change) -> Promise<'_, Arc<Revision>> {
-        self.store(Class::Config).change(change)
+        self.store(DataClass::Config).change(change)
     }
 
     fn last(&self) -> watch::Receiver<u64> {
-        self.store(Class::Config).last()
+        self.store(DataClass::Config).last()
     }
 
     fn agrees_on<'b>(&'b self, directory: &'b str) -> Answer<'b> {
@@ -92,7 +92,7 @@ impl Board for Arc<Context> {
                 // Edges acknowledge positions of another log.
                 return tokio::time::sleep(patience).await;
             }
-            let place = LogPosition { numbering: self.store(Class::Purges).numbering(), seq };
+            let place = LogPosition { numbering: self.store(DataClass::Purges).numbering(), seq };
             let connected = || -> Vec<Member> {
                 let edges = self.ledger.register().edges(sys::now()).into_iter();
                 let healthy = edges.filter(|edge| edge.state == EdgeState::Healthy);

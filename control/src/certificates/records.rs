@@ -17,7 +17,7 @@ use std::sync::Arc;
 use meridian_config::control::acme::{Challenge, SHORT_LIVED};
 use meridian_config::hex;
 use meridian_config::host_pattern::HostPattern;
-use meridian_config::site_secrets::is_sealed;
+use meridian_config::site_secrets::is_encrypted;
 use meridian_control_tls::error::SealError;
 use meridian_control_tls::seal::Seals;
 use meridian_control_tls::site_tls::{CERTIFICATE, Private, SiteCertificate, is_for_edges};
@@ -241,7 +241,7 @@ pub(crate) fn opened<T: DeserializeOwned>(
     revision: &Revision,
 ) -> Result<T, Unreadable> {
     let text = revision.value.as_ref().and_then(Value::as_str);
-    let Some(sealed) = text.filter(|text| is_sealed(text)) else {
+    let Some(sealed) = text.filter(|text| is_encrypted(text)) else {
         return Err(Unreadable::OfOperator { key: key.to_owned() });
     };
     let plain = seals.open(key, sealed)?;

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use instant_acme::{Account as Client, CertificateIdentifier};
-use meridian_config::site_secrets::is_sealed;
+use meridian_config::site_secrets::is_encrypted;
 use meridian_config::timestamp;
 use meridian_control_node::sys;
 use meridian_control_tls::authority::new_key;
@@ -455,7 +455,7 @@ impl<B: Board> Renewer<B> {
         for (key, revision) in self.board.registers(PREFIX) {
             let at = Some(revision.seq);
             let text = revision.value.as_ref().and_then(Value::as_str).unwrap_or_default();
-            if !is_sealed(text) {
+            if !is_encrypted(text) {
                 continue; // a value of an operator
             }
             if key.starts_with(PROOF) {

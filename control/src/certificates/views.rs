@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use meridian_config::control::consistency::Class;
+use meridian_config::control::consistency::DataClass;
 use meridian_control_tls::site_tls::PREFIX;
 use meridian_control_wire::replica_status::CertificateStatus;
 use meridian_control_wire::seed::Moment;
@@ -18,7 +18,7 @@ pub(crate) fn certificates(context: &Context) -> Vec<CertificateStatus> {
     let (Some(seals), Some(acme)) = (&context.seals, &context.config.acme) else {
         return Vec::new();
     };
-    let store = context.store(Class::Config);
+    let store = context.store(DataClass::Config);
     let (sites, tls) = (store.registers("site/"), store.registers(PREFIX));
     let directory = directory_in_use(seals, &tls).unwrap_or_else(|| acme.directory.clone());
     let sites = read(seals, &directory, &acme.profile, &sites, &tls);

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
 use meridian_config::control::Control;
-use meridian_config::places::place;
+use meridian_config::places::find_place;
 use meridian_config::units::{NodeName, Region};
 use meridian_control_node::sys;
 use meridian_control_node::sys::millis;
@@ -130,7 +130,7 @@ impl Ledger {
         intent: Intent,
     ) -> Result<RegionView, Denied> {
         // A region can thus be drained before its first edge gets clients.
-        let ahead = place(region.as_str()).is_some();
+        let ahead = find_place(region.as_str()).is_some();
         store.edge(EdgeChange::Intend { region: region.clone(), intent, ahead }).await?;
         let mut register = self.register();
         register.advance_to(sys::now());

@@ -14,7 +14,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use meridian_config::places::place;
+use meridian_config::places::find_place;
 use meridian_config::shared::Location;
 use meridian_config::units::{NodeName, Region};
 use meridian_control_node::sys::millis;
@@ -495,7 +495,7 @@ impl Register {
 
 /// Location of a region: from its first edge, else from the table of places.
 fn whereabouts(region: &Region, edge: Option<&Registration>) -> (String, Option<Location>) {
-    match (edge, place(region.as_str())) {
+    match (edge, find_place(region.as_str())) {
         (Some(edge), _) => (edge.city.clone(), Some(edge.location)),
         (None, Some(place)) => (place.city.to_owned(), Some(place.location)),
         (None, None) => (String::new(), None),

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use meridian_config::hex;
 use meridian_config::shared::Peers;
-use meridian_config::text::text_in;
+use meridian_config::text::read_text_file;
 use meridian_control_node::sys;
 use meridian_control_node::tokens::secret_in;
 use meridian_control_tls::authority::public_key_of;
@@ -120,7 +120,7 @@ impl NodeDirectory {
 /// # Errors
 /// With the name of the file.
 pub fn read_text(file: &Path) -> io::Result<String> {
-    text_in(file, MAX_FILE).map_err(|error| name_file(file, error))
+    read_text_file(file, MAX_FILE).map_err(|error| name_file(file, error))
 }
 
 /// Replaces a file atomically, readable only by its owner.

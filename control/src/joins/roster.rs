@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use meridian_config::places::place;
+use meridian_config::places::find_place;
 use meridian_config::units::{Address, NodeName, Region};
 use meridian_control_wire::join::{InviteOrder, JoinRequest, JoinRole, NodeCredentials};
 use serde::{Deserialize, Serialize};
@@ -119,7 +119,7 @@ impl Roster {
             "an invitation with a name, or for a replica, has one use",
         )?;
         require(
-            place(region.as_str()).is_some(),
+            find_place(region.as_str()).is_some(),
             format!("unknown region {region}: `meridian up --help` lists the codes"),
         )?;
         name.iter().try_for_each(|name| self.check_name(name, existing))?;

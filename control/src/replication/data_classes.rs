@@ -12,7 +12,7 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use meridian_config::control::consistency::{Class, Consistency, Engine};
+use meridian_config::control::consistency::{DataClass, Consistency, Engine};
 
 use crate::replication::store::ControlStore;
 
@@ -36,23 +36,23 @@ impl Stores {
         exchanged: &Arc<dyn ControlStore>,
         agreed: &Arc<dyn ControlStore>,
     ) -> Self {
-        let store = |class| match classes.of(class) {
+        let store = |class| match classes.engine(class) {
             Engine::Ap => Arc::clone(exchanged),
             Engine::Cp => Arc::clone(agreed),
         };
         Self {
-            purges: store(Class::Purges),
-            config: store(Class::Config),
-            health: store(Class::Health),
+            purges: store(DataClass::Purges),
+            config: store(DataClass::Config),
+            health: store(DataClass::Health),
         }
     }
 
     /// The store of `class`.
-    pub(crate) fn of(&self, class: Class) -> &Arc<dyn ControlStore> {
+    pub(crate) fn of(&self, class: DataClass) -> &Arc<dyn ControlStore> {
         match class {
-            Class::Purges => &self.purges,
-            Class::Config => &self.config,
-            Class::Health => &self.health,
+            DataClass::Purges => &self.purges,
+            DataClass::Config => &self.config,
+            DataClass::Health => &self.health,
         }
     }
 
@@ -73,7 +73,7 @@ mod tests {
     use std::sync::Arc;
 
     use meridian_config::control::Control;
-    use meridian_config::control::consistency::{Class, Consistency};
+    use meridian_config::control::consistency::{DataClass, Consistency};
     use meridian_config::load::parse;
 
     use super::Stores;
@@ -103,7 +103,7 @@ mod tests {
         ] {
             let classes: Consistency = classes.parse().unwrap();
             let stores = Stores::mixed(classes, &exchanged, &agreed);
-            let found = [Class::Purges, Class::Config, Class::Health]
+            let found = [DataClass::Purges, DataClass::Config, DataClass::Health]
                 .map(|class| Arc::ptr_eq(stores.of(class), &exchanged));
             assert_eq!(found, exchanges, "{classes}");
         }

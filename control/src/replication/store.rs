@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use meridian_config::units::{CODE, NodeName};
+use meridian_config::units::{CODE_PREFIX, NodeName};
 use meridian_control_tls::site_tls::is_for_edges;
 use meridian_control_wire::cursor::Cursor;
 use meridian_control_wire::frame::{Mode, SnapItem};
@@ -289,6 +289,6 @@ pub(crate) fn seq_of(id: &str) -> Option<u64> {
 /// Whether the register `key` is sent to edges: sites, their rollouts, the code of their functions, and what edges need for
 /// their TLS.
 pub(crate) fn is_site(key: &str) -> bool {
-    ["site/", ROLLOUT_PREFIX, CODE].iter().any(|prefix| key.starts_with(prefix))
+    ["site/", ROLLOUT_PREFIX, CODE_PREFIX].iter().any(|prefix| key.starts_with(prefix))
         || is_for_edges(key)
 }

@@ -16,8 +16,8 @@
 use std::collections::BTreeMap;
 
 use http::{HeaderMap, HeaderName};
-use meridian_config::site_secrets::has_sealed;
-use meridian_config::units::{CODE, NodeName};
+use meridian_config::site_secrets::has_encrypted;
+use meridian_config::units::{CODE_PREFIX, NodeName};
 use meridian_control_tls::site_tls::is_for_edges;
 use meridian_control_wire::rollout::ROLLOUT_PREFIX;
 use meridian_control_wire::selector::Selector;
@@ -64,7 +64,7 @@ pub(crate) fn of_purge(selectors: &[Selector], site: Option<&str>) -> u64 {
 pub(crate) fn of_register(key: &str) -> u64 {
     match key {
         _ if key.starts_with(ROLLOUT_PREFIX) => 5,
-        _ if key.starts_with(CODE) => 3,
+        _ if key.starts_with(CODE_PREFIX) => 3,
         _ if is_for_edges(key) => 2,
         _ => FIRST,
     }
@@ -73,7 +73,7 @@ pub(crate) fn of_register(key: &str) -> u64 {
 /// The version that reads `value` in the register `key`. Earlier replicas take a site with sealed secrets for an
 /// invalid one.
 pub(crate) fn of_value(key: &str, value: Option<&Value>) -> u64 {
-    let is_sealed = key.starts_with("site/") && value.is_some_and(has_sealed);
+    let is_sealed = key.starts_with("site/") && value.is_some_and(has_encrypted);
     of_register(key).max(if is_sealed { 3 } else { FIRST })
 }
 

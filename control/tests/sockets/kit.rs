@@ -531,7 +531,7 @@ pub(crate) struct FakeEdge {
 
 /// The registration of an edge.
 pub(crate) fn registration(name: &str, region: &str) -> Value {
-    let place = meridian_config::places::place(region).unwrap();
+    let place = meridian_config::places::find_place(region).unwrap();
     json!({
         "name": name, "region": region, "city": place.city,
         "location": [place.location.0, place.location.1],

@@ -4,7 +4,7 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 
 use meridian_config::control::acme::{Acme, Challenge};
-use meridian_config::site_secrets::is_sealed;
+use meridian_config::site_secrets::is_encrypted;
 use meridian_control_wire::frame::Frame;
 use serde_json::{Value, json};
 
@@ -184,7 +184,7 @@ async fn secrets_are_sent_sealed_and_never_shown() {
     let mut stream = Listening::open(replica.address, &edge, None).await;
     match stream.news().await {
         Frame::Config { key, value: Some(Value::String(value)), .. } => {
-            assert_eq!((key.as_str(), is_sealed(&value)), ("tls/tickets", true));
+            assert_eq!((key.as_str(), is_encrypted(&value)), ("tls/tickets", true));
         }
         other => panic!("{other:?}"),
     }

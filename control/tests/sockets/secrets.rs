@@ -5,7 +5,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use meridian_config::control::Control;
-use meridian_config::site_secrets::has_sealed;
+use meridian_config::site_secrets::has_encrypted;
 use meridian_control_wire::frame::Frame;
 use serde_json::{Value, json};
 
@@ -101,7 +101,7 @@ async fn no_file_and_no_answer_has_a_secret() {
         // A program that changes something else writes back what it has read.
         let read = replica.get(SITE).await;
         let mut value = read.json()["value"].clone();
-        assert!(has_sealed(&value), "{value}");
+        assert!(has_encrypted(&value), "{value}");
         value["rule"][0]["name"] = json!("other");
         let fields = value["rule"][0]["request_set"].as_array_mut().unwrap();
         fields.push(json!(format!("X-Key: {SECRET}")));
@@ -184,7 +184,7 @@ async fn old_sites_are_sealed_and_sealed_again_with_a_new_secret() {
             let edge = FakeEdge::start(replica.address, "fra-1", "fra").await;
             before = eventually("the site is sealed", async || {
                 Some(told(replica.address, &edge).await)
-                    .filter(|told| has_sealed(told) && *told != before)
+                    .filter(|told| has_encrypted(told) && *told != before)
             })
             .await;
         }
@@ -247,7 +247,7 @@ async fn secrets_wait_for_replicas_that_cannot_read_them_sealed() {
         assert_eq!(told(cluster.address(0), &edge).await, clear, "{classes}");
         cluster.hide_versions(2, false);
         eventually("the site is sealed", async || {
-            has_sealed(&told(cluster.address(0), &edge).await).then_some(())
+            has_encrypted(&told(cluster.address(0), &edge).await).then_some(())
         })
         .await;
         cluster.stop_all().await;

@@ -12,7 +12,7 @@ use std::convert::Infallible;
 
 use aws_lc_rs::digest::{SHA256, digest};
 use meridian_config::hex;
-use meridian_config::site_secrets::{hidden, is_sealed, replace_secrets};
+use meridian_config::site_secrets::{redact_site, is_encrypted, replace_secrets};
 use serde_json::{Value, json};
 
 const PREFIX: &str = "sealed:1:redacted:";
@@ -46,7 +46,7 @@ fn layout_prefix(site: &Value) -> String {
     let rules = rules.filter_map(|rule| {
         let alone = json!({ "rule": [rule] });
         let own = places(&alone);
-        let name = rule.get("name").cloned().unwrap_or_else(|| hidden(&alone));
+        let name = rule.get("name").cloned().unwrap_or_else(|| redact_site(&alone));
         (!own.is_empty()).then_some((name, own))
     });
     let layout = json!([rules.collect::<Vec<_>>(), places(site)]).to_string();
@@ -60,7 +60,7 @@ pub fn redact(site: &mut Value) {
     let (prefix, mut number) = (layout_prefix(site), 0);
     let Ok(()) = replace_secrets(site, &mut |_, text| {
         number += 1;
-        Ok::<_, Infallible>((!is_sealed(text)).then(|| format!("{prefix}{number}")))
+        Ok::<_, Infallible>((!is_encrypted(text)).then(|| format!("{prefix}{number}")))
     });
 }
 

@@ -22,8 +22,8 @@ use aws_lc_rs::rand;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use meridian_config::hex;
-use meridian_config::site_secrets::SEALED;
-use meridian_config::text::text;
+use meridian_config::site_secrets::ENCRYPTED_PREFIX;
+use meridian_config::text::read_all_text;
 
 use crate::certificate::read_secret;
 use crate::error::SealError;
@@ -162,7 +162,7 @@ impl Key {
         let unique = Nonce::assume_unique_for_key(nonce);
         let done = self.key.seal_in_place_append_tag(unique, aad, &mut sealed);
         done.expect("only values above 64 GiB are too long");
-        format!("{SEALED}{}", STANDARD.encode([&self.id, &nonce[..], &sealed].concat()))
+        format!("{ENCRYPTED_PREFIX}{}", STANDARD.encode([&self.id, &nonce[..], &sealed].concat()))
     }
 
     fn nonce_of(&self, name: &str, plain: &[u8]) -> [u8; NONCE_LEN] {
@@ -182,7 +182,7 @@ impl fmt::Debug for Seals {
 
 /// The fingerprint of the secret, and the rest.
 fn parts(sealed: &str) -> Option<([u8; ID], Vec<u8>)> {
-    let bytes = STANDARD.decode(sealed.strip_prefix(SEALED)?).ok()?;
+    let bytes = STANDARD.decode(sealed.strip_prefix(ENCRYPTED_PREFIX)?).ok()?;
     let (id, rest) = bytes.split_first_chunk()?;
     Some((*id, rest.to_vec()))
 }
@@ -195,7 +195,7 @@ pub fn is_sealed_empty(sealed: &str) -> bool {
 fn keys_in(file: &Path) -> Result<Vec<Arc<Key>>, SealError> {
     let broken = |rule: String| SealError::Secret { path: file.to_owned(), rule };
     let bytes = read_secret(file)?;
-    let text = text(bytes.as_slice(), MAX_FILE)
+    let text = read_all_text(bytes.as_slice(), MAX_FILE)
         .map_err(|_may_show_it| broken("must be a text file with one key per line".to_owned()))?;
     let lines: Vec<&str> = text.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
     let is_good =
@@ -245,7 +245,7 @@ mod tests {
     fn a_value_opens_only_under_its_name() {
         let one = seals(&format!("\u{feff}{OLD}\r\n")).unwrap();
         let sealed = one.seal("tls/a", b"private").unwrap();
-        assert!(sealed.starts_with(SEALED) && !sealed.contains("private"));
+        assert!(sealed.starts_with(ENCRYPTED_PREFIX) && !sealed.contains("private"));
         assert_ne!(sealed, one.seal("tls/a", b"private").unwrap());
         assert_eq!(seals(OLD).unwrap().open("tls/a", &sealed).unwrap(), b"private");
         assert!(matches!(one.open("tls/b", &sealed), Err(SealError::Damaged { .. })));

@@ -9,7 +9,7 @@
 use std::borrow::Cow;
 use std::convert::Infallible;
 
-use meridian_config::site_secrets::{has_sealed, is_sealed, replace_secrets};
+use meridian_config::site_secrets::{has_encrypted, is_encrypted, replace_secrets};
 use serde_json::Value;
 
 use crate::error::SealError;
@@ -24,7 +24,7 @@ fn name(site: &str, place: &str) -> String {
 pub fn conceal(seals: &Seals, site: &str, value: &mut Value) {
     let Ok(()) = replace_secrets(value, &mut |place, text| {
         let sealed = || seals.seal_alike(&name(site, place), text.as_bytes());
-        Ok::<_, Infallible>((!is_sealed(text)).then(sealed))
+        Ok::<_, Infallible>((!is_encrypted(text)).then(sealed))
     });
 }
 
@@ -37,13 +37,13 @@ pub fn opened<'v>(
     site: &str,
     value: &'v Value,
 ) -> Result<Cow<'v, Value>, SealError> {
-    if !has_sealed(value) {
+    if !has_encrypted(value) {
         return Ok(Cow::Borrowed(value));
     }
     let seals = seals.ok_or_else(|| SealError::NoFile { site: site.to_owned() })?;
     let mut value = value.clone();
     replace_secrets(&mut value, &mut |place, text| {
-        if !is_sealed(text) {
+        if !is_encrypted(text) {
             return Ok(None);
         }
         let misplaced = || SealError::Misplaced { site: site.to_owned(), place: place.to_owned() };

@@ -215,7 +215,7 @@ proptest! {
         registered["beat_ms"] = beat.into();
         for bytes in [edge.to_string().into_bytes(), registered.to_string().into_bytes(), bytes] {
         if let Some(edge) = read::<Registration>(&bytes) {
-            prop_assert!(edge.city.len() <= MAX_CITY && edge.location.is_on_earth());
+            prop_assert!(edge.city.len() <= MAX_CITY && edge.location.is_valid());
             prop_assert!(!edge.city.chars().any(char::is_control));
         }
         if let Some(registered) = read::<Registered>(&bytes) {

@@ -469,7 +469,7 @@ fn maybe_location<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Location>
 }
 
 fn on_earth<E: de::Error>(place: Location) -> Result<Location, E> {
-    if place.is_on_earth() {
+    if place.is_valid() {
         Ok(place)
     } else {
         Err(E::custom("location must be [latitude, longitude], within 90 and 180 degrees of zero"))

@@ -11,7 +11,7 @@ use std::net::SocketAddr;
 use http::request::Parts;
 use http::uri::Authority;
 use http::{HeaderMap, HeaderValue, header};
-use meridian_config::loopback::Guard;
+use meridian_config::loopback::LoopbackGuard;
 use meridian_config::units::Host;
 use meridian_control_node::problem::{Code, Problem};
 use meridian_control_node::tokens::{Fingerprint, bearer};
@@ -19,7 +19,7 @@ use meridian_control_node::tokens::{Fingerprint, bearer};
 /// Decides about requests.
 #[derive(Debug)]
 pub(crate) struct Access {
-    guard: Guard,
+    guard: LoopbackGuard,
     /// Only programs on this machine reach it: they may read without the key.
     is_private: bool,
     key: Fingerprint,
@@ -36,16 +36,16 @@ pub(crate) enum Caller {
 impl Access {
     /// For a listener at `address` that also answers to the names in `hosts`.
     pub(crate) fn new(address: SocketAddr, hosts: &[Host], key: &str) -> Self {
-        let guard = Guard::of(address);
+        let guard = LoopbackGuard::new(address);
         let is_private = guard.is_loopback() && hosts.is_empty();
-        Self { guard: guard.named(hosts, None), is_private, key: Fingerprint::of(key) }
+        Self { guard: guard.with_hosts(hosts, None), is_private, key: Fingerprint::of(key) }
     }
 
     /// Refuses a request for another name.
     pub(crate) fn check_host(&self, request: &Parts) -> Result<(), Problem> {
         let authority = request.uri.authority().map(Authority::as_str).map(str::as_bytes);
         let field = request.headers.get(header::HOST).map(HeaderValue::as_bytes);
-        match authority.into_iter().chain(field).find(|name| !self.guard.answers_to(name)) {
+        match authority.into_iter().chain(field).find(|name| !self.guard.accepts_host(name)) {
             None => Ok(()),
             Some(name) => {
                 let name = String::from_utf8_lossy(name);

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use meridian_config::places::place;
+use meridian_config::places::find_place;
 use meridian_control_wire::replica_status::ReplicaStatus;
 use meridian_control_wire::{EdgeState, EdgeView, Intent};
 use serde::Serialize;
@@ -266,7 +266,7 @@ fn regions(seen: &Seen, nodes: &[NodeView], cut: &BTreeSet<&str>) -> Vec<RegionV
 fn spot(region: &str, edge: Option<&EdgeView>) -> Spot {
     let known = edge.map(|edge| (edge.city.clone(), edge.location));
     let known =
-        known.or_else(|| place(region).map(|place| (place.city.to_owned(), place.location)));
+        known.or_else(|| find_place(region).map(|place| (place.city.to_owned(), place.location)));
     let Some((city, location)) = known else { return Spot::default() };
     Spot { city, latitude: Some(location.0), longitude: Some(location.1) }
 }

@@ -12,7 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{Method, Request, StatusCode};
 use http_body_util::{BodyExt, LengthLimitError, Limited};
-use meridian_config::loopback::Guard;
+use meridian_config::loopback::LoopbackGuard;
 use meridian_config::shared::Scope;
 use meridian_control_node::boxed::BoxFuture;
 use meridian_control_node::client_body::ClientBody;
@@ -53,7 +53,7 @@ const STREAMS: u32 = 100;
 pub(crate) struct Api {
     pub(crate) table: Arc<Table>,
     pub(crate) tokens: Tokens,
-    pub(crate) guard: Guard,
+    pub(crate) guard: LoopbackGuard,
 }
 
 /// Serves `listener` until it is dropped.

@@ -12,7 +12,7 @@ use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use meridian_config::loopback::Guard;
+use meridian_config::loopback::LoopbackGuard;
 use meridian_config::shared::Token;
 use meridian_config::units::{Address, NodeName};
 use meridian_control_node::sys::taken_listener;
@@ -93,7 +93,7 @@ impl Net {
         let (listener, address) = prepared(spec.api)?;
         let listener = taken_listener(listener.into())
             .map_err(|source| NetError::Listener { address, source })?;
-        let api = Api { table: Arc::clone(&table), tokens, guard: Guard::of(address) };
+        let api = Api { table: Arc::clone(&table), tokens, guard: LoopbackGuard::new(address) };
         drop(runtime.spawn(api::serve(Arc::new(api), listener)));
         drop(entered);
         let (pool, seed, laid) = (Arc::default(), spec.seed, AtomicU64::new(0));

@@ -14,7 +14,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use http::uri::PathAndQuery;
-use meridian_config::text::utf8;
+use meridian_config::text::decode_utf8;
 use meridian_origin_trace::path::path_of;
 use meridian_origin_trace::reader::Reader;
 use serde::{Deserialize, Serialize};
@@ -109,7 +109,7 @@ fn write_rows(file: &Path, objects: impl Iterator<Item = Object>) -> Result<(), 
 pub fn read_paths(file: &Path) -> Result<Vec<Listed>, LoadError> {
     let failed = |source| LoadError::File { verb: "read", file: file.into(), source };
     let mut found = Vec::new();
-    let text = File::open(file).and_then(utf8).map_err(failed)?;
+    let text = File::open(file).and_then(decode_utf8).map_err(failed)?;
     for (number, line) in (1..).zip(text.lines()) {
         let line = line.map_err(failed)?;
         let line = line.trim();

@@ -12,7 +12,7 @@ use std::str::FromStr;
 use std::sync::Arc;
 
 use csv::Trim;
-use meridian_config::text::utf8;
+use meridian_config::text::decode_utf8;
 use meridian_config::units::ByteSize;
 use meridian_origin_trace::error::TraceError;
 use meridian_origin_trace::reader::Reader;
@@ -160,7 +160,7 @@ fn quantiles(file: &Path) -> Result<Vec<(f64, f64)>, String> {
     }
 
     let failed = |error: csv::Error| format!("{}: {error}", file.display());
-    let text = File::open(file).and_then(utf8).map_err(|error| failed(error.into()))?;
+    let text = File::open(file).and_then(decode_utf8).map_err(|error| failed(error.into()))?;
     let mut rows = csv::ReaderBuilder::new().trim(Trim::All).from_reader(text);
     let point = |row: csv::Result<Row>| row.map(|row| (row.quantile, row.size.get() as f64));
     rows.deserialize().map(point).collect::<Result<_, _>>().map_err(failed)

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use meridian_config::places::named_region;
+use meridian_config::places::parse_region;
 use meridian_config::units::Region;
 
 /// Shares by region, written `fra=2,iad=1` (any scale); regions that are not named get nothing.
@@ -19,7 +19,7 @@ impl FromStr for Shares {
         for part in text.split(',') {
             let (region, share) =
                 part.split_once('=').ok_or_else(|| format!("{part:?} must be region=share"))?;
-            let region = named_region(region).map_err(|rule| format!("{region:?} {rule}"))?;
+            let region = parse_region(region).map_err(|rule| format!("{region:?} {rule}"))?;
             let share = share
                 .parse::<f64>()
                 .ok()

@@ -34,7 +34,7 @@ pub(super) fn check_start(file: &str, role: &AnyRole) -> Result<(), Violations> 
         AnyRole::Control(control) => check.check_control(control),
         AnyRole::Front(front) => check.check_front(front),
     }
-    Violations::none_of(check.found)
+    Violations::check_empty(check.found)
 }
 
 struct StartCheck<'f> {
@@ -48,7 +48,7 @@ impl StartCheck<'_> {
         if let Some(Err(error)) =
             identity.map(|identity| meridian_edge::check_files(edge, &identity))
         {
-            self.found.push(self.root.lacks(error.to_string()));
+            self.found.push(self.root.error(error.to_string()));
         }
         if let Some(control) = &edge.control {
             self.read("control.token_file", Some(&control.token_file), secret_in);
@@ -84,7 +84,7 @@ impl StartCheck<'_> {
         self.read_identity(control.identity.as_ref(), NodeRole::Control);
         self.report("token", Tokens::read_distinct(&control.token));
         self.require_token("listen", control.listen, &control.token);
-        let has_peers = control.replicas.len() > 1 || control.consistency.has(Engine::Ap);
+        let has_peers = control.replicas.len() > 1 || control.consistency.uses(Engine::Ap);
         if (has_peers || control.join.is_some()) && control.cp.engine == CpEngine::Raft {
             self.read("raft.secret", control.raft.secret.as_ref(), secret_in);
         }
@@ -98,7 +98,7 @@ impl StartCheck<'_> {
         let file = account.map(|account| &account.hmac_key_file);
         self.read("acme.external_account.hmac_key_file", file, meridian_control::check_hmac_key);
         if let Err(error) = meridian_control::joins::check_files(control) {
-            self.found.push(self.root.lacks(error.to_string()));
+            self.found.push(self.root.error(error.to_string()));
         }
         self.check_steering(&control.steering);
         self.check_traces(&control.telemetry);
@@ -135,7 +135,7 @@ impl StartCheck<'_> {
     fn require_token(&mut self, key: &str, address: SocketAddr, tokens: &[Token]) {
         if tokens.is_empty() && !address.ip().to_canonical().is_loopback() {
             let rule = "is not a loopback address, so the node needs a [[token]]";
-            self.found.push(self.root.key(key).breaks(&address, rule));
+            self.found.push(self.root.key(key).invalid(&address, rule));
         }
     }
 
@@ -153,6 +153,6 @@ impl StartCheck<'_> {
 
     fn report<T>(&mut self, key: &str, result: Result<T, impl Display>) -> Option<T> {
         let at = key.split('.').fold(self.root.clone(), |at, name| at.key(name));
-        result.map_err(|error| self.found.push(at.lacks(error.to_string()))).ok()
+        result.map_err(|error| self.found.push(at.error(error.to_string()))).ok()
     }
 }

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand, ValueEnum};
 use meridian_config::origin_url::OriginUrl;
-use meridian_config::places::named_region;
+use meridian_config::places::parse_region;
 use meridian_config::units::{HumanDuration, Ratio, Region};
 use meridian_control_wire::wait::Wait;
 
@@ -103,7 +103,7 @@ pub(crate) struct FunctionDeployArgs {
     /// The JavaScript module
     pub(crate) file: PathBuf,
     /// Deploy only to these regions
-    #[arg(long, value_name = "REGIONS", value_delimiter = ',', value_parser = named_region)]
+    #[arg(long, value_name = "REGIONS", value_delimiter = ',', value_parser = parse_region)]
     pub(crate) region: Vec<Region>,
     /// Deploy only to this share of clients, such as 5%; each client stays on one version
     #[arg(long, value_name = "SHARE", value_parser = share)]

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use meridian_config::edge::origin_networks::OriginNetwork;
-use meridian_config::places::named_region;
+use meridian_config::places::parse_region;
 use meridian_config::units::{HumanDuration, NodeName, Region};
 use meridian_control_wire::base_url::BaseUrl;
 use meridian_control_wire::join::JoinRole;
@@ -24,7 +24,7 @@ pub(crate) struct InitArgs {
     /// The IP address or host name at which other nodes reach this host
     pub(crate) address: String,
     /// The region of this host
-    #[arg(long, value_parser = named_region)]
+    #[arg(long, value_parser = parse_region)]
     pub(crate) region: Region,
     /// Where the origins of sites may be: networks, public, or unix:DIRECTORY
     #[arg(long, value_name = "LIST", value_delimiter = ',', default_value = "public")]
@@ -70,7 +70,7 @@ pub(crate) struct InviteArgs {
     /// The role of the new node: edge, front or control
     pub(crate) role: JoinRole,
     /// Its region
-    #[arg(long, value_parser = named_region)]
+    #[arg(long, value_parser = parse_region)]
     pub(crate) region: Region,
     /// Its name [default: the region or the role, and a number]
     #[arg(long)]

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::str::FromStr;
 
 use clap::{Args, Subcommand};
-use meridian_config::places::named_region;
+use meridian_config::places::parse_region;
 use meridian_config::units::{ByteSize, HumanDuration, Region};
 use meridian_load::endpoint::Endpoint;
 use meridian_load::lifetimes::Lifetimes;
@@ -220,7 +220,7 @@ impl FromStr for ForeignTarget {
             _ => (None, text),
         };
         let named =
-            |name: &str| named_region(name).map_err(|rule| format!("region {name:?} {rule}"));
+            |name: &str| parse_region(name).map_err(|rule| format!("region {name:?} {rule}"));
         Ok(Self { region: region.map(named).transpose()?, url: url.parse()? })
     }
 }

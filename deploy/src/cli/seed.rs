@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::{ArgGroup, Args};
-use meridian_config::places::named_region;
+use meridian_config::places::parse_region;
 use meridian_config::units::{HumanDuration, Region};
 
 use crate::cli::target::TargetArgs;
@@ -58,7 +58,7 @@ pub(crate) struct SeedArgs {
     #[arg(default_value = "1d", requires = "push")]
     pub(crate) lifetime: HumanDuration,
     /// Seed only the edges of this region; repeatable [default: all]
-    #[arg(long = "region", value_name = "REGION", value_delimiter = ',', value_parser = named_region)]
+    #[arg(long = "region", value_name = "REGION", value_delimiter = ',', value_parser = parse_region)]
     pub(crate) regions: Vec<Region>,
     /// Pin the responses for a duration or until a time: `2h`, `2026-12-24T08:00:00Z`
     #[arg(long, value_name = "TIME")]

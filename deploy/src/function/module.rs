@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use http::StatusCode;
-use meridian_config::text::text_in;
+use meridian_config::text::read_text_file;
 use meridian_config::units::CodeName;
 use meridian_edge::code_parts::{CodeParts, MAX_CODE_SIZE, hash_code, list_parts, split_code};
 use meridian_edge::suggest_bundling;
@@ -45,13 +45,13 @@ pub(crate) struct Module {
 impl Module {
     pub(crate) fn read(file: &Path) -> Result<Self, CommandError> {
         let wrong = |rule: String| CommandError::Usage(format!("{}: {rule}", file.display()));
-        let source = text_in(file, MAX_CODE_SIZE).map_err(|error| wrong(error.to_string()))?;
+        let source = read_text_file(file, MAX_CODE_SIZE).map_err(|error| wrong(error.to_string()))?;
         if source.trim().is_empty() {
             return Err(wrong("is empty".to_owned()));
         }
         let hash: [u8; 32] = Sha256::digest(source.as_bytes()).into();
         let name = file.file_name().unwrap_or(file.as_os_str()).to_string_lossy().into_owned();
-        Ok(Self { name: CodeName::of(&hash), file: name, source: source.into(), hash })
+        Ok(Self { name: CodeName::from_digest(&hash), file: name, source: source.into(), hash })
     }
 
     /// The code for the engine.
@@ -95,7 +95,7 @@ impl Module {
 }
 
 fn format_path(code: &CodeName) -> String {
-    format!("/v1/config/{}", query_value(&code.register()))
+    format!("/v1/config/{}", query_value(&code.register_key()))
 }
 
 /// Writes one register, unless it exists.
@@ -111,7 +111,7 @@ async fn store_code(control: &Client, text: &str) -> Result<(), ClientError> {
 
 /// Removes code and its parts. The index goes first, as a rollback only checks that.
 pub(super) async fn remove_code(control: &Client, code: &CodeName) -> Result<(), CommandError> {
-    let Some((text, _)) = current_in(control, &code.register()).await? else { return Ok(()) };
+    let Some((text, _)) = current_in(control, &code.register_key()).await? else { return Ok(()) };
     for name in [code].into_iter().chain(&list_parts(text.as_str().unwrap_or_default())) {
         match control.delete_if(&format_path(name), None).await {
             Err(error) if !error.is_missing() => return Err(error.into()),

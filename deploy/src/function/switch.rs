@@ -143,7 +143,7 @@ mod tests {
 
     #[test]
     fn a_change_keeps_the_rest_of_the_function() {
-        let name = |n: u8| CodeName::of(&[n; 32]);
+        let name = |n: u8| CodeName::from_digest(&[n; 32]);
         let (one, two) = (name(1), name(2));
         let first =
             Change { on_error: Some(OnErrorArg::Pass), ..Change::all_to(&one) }.applied(None);

@@ -237,7 +237,7 @@ mod tests {
     use super::*;
 
     fn name(n: u8) -> CodeName {
-        CodeName::of(&[n; 32])
+        CodeName::from_digest(&[n; 32])
     }
 
     fn versions(all: &[u8]) -> Versions {

@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{env, io};
 
-use meridian_config::text::text;
+use meridian_config::text::read_all_text;
 use meridian_config::units::Address;
 use meridian_control::joins::directory::{
     CERTIFICATE_LIFETIME, NODE_SECRETS, NodeDirectory, generate_secret, hash_hex, read_text,
@@ -159,7 +159,7 @@ fn read_token(file: &Path) -> Result<Token, CommandError> {
     let invalid =
         |why: String| CommandError::Usage(format!("--token-file {}: {why}", file.display()));
     let read = if file == Path::new("-") {
-        text(io::stdin(), MAX_TOKEN_FILE).map_err(|error| error.to_string())
+        read_all_text(io::stdin(), MAX_TOKEN_FILE).map_err(|error| error.to_string())
     } else {
         secret_in(file)
     };

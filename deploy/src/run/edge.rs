@@ -60,11 +60,11 @@ pub(crate) fn list_acme_warnings(edge: &Edge, root: &KeyPath<'_>) -> Vec<Violati
     let sites = edge.site.iter().enumerate().filter(|(_, site)| is_wanted(site));
     let warnings = sites.filter_map(|(index, site)| {
         let at = root.key("site").index(index).key("certificate");
-        Some(at.breaks(&site.certificate, explain_missing_certificate(edge, site)?))
+        Some(at.invalid(&site.certificate, explain_missing_certificate(edge, site)?))
     });
     let is_unused = edge.acme.is_some() && !edge.site.iter().any(is_wanted);
     let unused = "orders nothing: no site has certificate = \"acme\"";
-    warnings.chain(is_unused.then(|| root.key("acme").lacks(unused))).collect()
+    warnings.chain(is_unused.then(|| root.key("acme").error(unused))).collect()
 }
 
 fn explain_missing_certificate(edge: &Edge, site: &Site) -> Option<String> {

@@ -12,7 +12,7 @@
 //! - Without names or quotes, a comma or semicolon is a part of the URL, as it can be one.
 //! - Only lines above the first URL are names or titles. Any other line without a URL is an error.
 
-use meridian_config::rows::{Row, rows, separator};
+use meridian_config::rows::{Row, parse_rows, detect_separator};
 use meridian_control_wire::seed::{Digest, SeedUrl};
 
 use crate::typed;
@@ -57,10 +57,10 @@ pub(super) fn manifest(text: &str) -> Result<List, String> {
         return lines.first().map_or_else(|| Ok(List::default()), |line| Err(wrong(line)));
     };
     let names = above.last().copied();
-    let has = |mark: &u8| rows(first, Some(*mark)).any(|row| row.cells.len() > 1);
-    let mark = names.and_then(|(_, names)| separator(names)).filter(has);
+    let has = |mark: &u8| parse_rows(first, Some(*mark)).any(|row| row.cells.len() > 1);
+    let mark = names.and_then(|(_, names)| detect_separator(names)).filter(has);
     if mark.is_some() || !is_entry(first) {
-        let mark = mark.or_else(|| separator(first));
+        let mark = mark.or_else(|| detect_separator(first));
         return table(text, mark, names.map_or(0, |(number, _)| number), all);
     }
     let read = |(number, line): &(usize, &str)| {
@@ -78,7 +78,7 @@ fn is_entry(line: &str) -> bool {
 
 /// Whether a column of `line` holds a whole URL or path.
 fn has_url(line: &str) -> bool {
-    rows(line, separator(line)).any(|row| row.cells.iter().any(|cell| is_whole(cell)))
+    parse_rows(line, detect_separator(line)).any(|row| row.cells.iter().any(|cell| is_whole(cell)))
 }
 
 fn is_whole(text: &str) -> bool {
@@ -104,11 +104,11 @@ fn url(text: &str) -> Result<SeedUrl, String> {
 
 /// Why a list without names of columns may have been meant as a table.
 fn doubts(names: Option<(usize, &str)>, all: &[(usize, &str)]) -> Vec<String> {
-    let is_name = |line: &str| rows(line, None).any(|row| row.column(&URLS).is_some());
+    let is_name = |line: &str| parse_rows(line, None).any(|row| row.find_column(&URLS).is_some());
     let skipped = names.filter(|(_, line)| !is_name(line));
     let skipped =
         skipped.map(|(number, line)| format!("line {number} is read as a heading: {line}"));
-    let mark = all.first().and_then(|(_, line)| separator(line)).filter(|mark| *mark != b'\t');
+    let mark = all.first().and_then(|(_, line)| detect_separator(line)).filter(|mark| *mark != b'\t');
     let is_in_all = |mark: &u8| all.iter().all(|(_, line)| line.as_bytes().contains(mark));
     let mark = mark.filter(|mark| all.len() > 1 && is_in_all(mark));
     let joined = mark.zip(all.first()).map(|(mark, (number, line))| {
@@ -130,13 +130,13 @@ fn table(
 ) -> Result<List, String> {
     let begin = lines.first().map_or(0, |(number, _)| *number);
     let (mut header, mut columns, mut urls) = (None, None, Vec::new());
-    for row in rows(text, separator) {
+    for row in parse_rows(text, separator) {
         if row.line < begin {
             header = Some(row).filter(|row| row.line == names).or(header);
             continue;
         }
         let wrong = |rule: String| format!("line {}: {rule}", row.line);
-        let named = |names: &[&str]| header.as_ref().and_then(|row: &Row| row.column(names));
+        let named = |names: &[&str]| header.as_ref().and_then(|row: &Row| row.find_column(names));
         let column = *columns.get_or_insert_with(|| {
             let whole = |column: &usize| is_url(row.cell(*column));
             let first = row.cells.iter().position(|cell| is_whole(cell));
@@ -157,7 +157,7 @@ fn table(
         let (sha256, size) = (cell(&SUMS).parse().ok(), cell(&SIZES).parse().ok());
         urls.push(SeedUrl { sha256, size, ..url });
     }
-    let title = header.filter(|header| header.column(&URLS).is_none());
+    let title = header.filter(|header| header.find_column(&URLS).is_none());
     let title = title.map(|row| format!("line {} is read as names of columns", row.line));
     Ok(List { urls, remarks: title.into_iter().collect() })
 }

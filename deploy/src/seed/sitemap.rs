@@ -10,7 +10,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::path::Path;
 use std::time::Duration;
 
-use meridian_config::text::{text, text_in};
+use meridian_config::text::{read_all_text, read_text_file};
 use meridian_control_wire::seed::SeedUrl;
 use quick_xml::Reader;
 use quick_xml::escape::resolve_predefined_entity;
@@ -109,7 +109,7 @@ async fn fetch_from(server: &Client, place: &str) -> Result<String, CommandError
         rest.find('/').and_then(|start| rest.get(start..)).unwrap_or("/")
     });
     let bytes = server.bytes(path).await?;
-    text(&*bytes, LONGEST_LIST)
+    read_all_text(&*bytes, LONGEST_LIST)
         .map_err(|error| CommandError::Usage(format!("--sitemap {place}: {error}")))
 }
 
@@ -123,7 +123,7 @@ async fn fetched(
     let named =
         |error: &dyn std::fmt::Display| CommandError::Usage(format!("--sitemap {place}: {error}"));
     let Some((scheme, rest)) = place.split_once("://") else {
-        let read = text_in(Path::new(place), LONGEST_LIST).map_err(|error| named(&error))?;
+        let read = read_text_file(Path::new(place), LONGEST_LIST).map_err(|error| named(&error))?;
         return Ok((read, None));
     };
     let (host, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
@@ -140,7 +140,7 @@ async fn fetched(
         }
         error => error.into(),
     })?;
-    Ok((text(&*bytes, LONGEST_LIST).map_err(|error| named(&error))?, Some(client)))
+    Ok((read_all_text(&*bytes, LONGEST_LIST).map_err(|error| named(&error))?, Some(client)))
 }
 
 /// Reads the `<loc>` of every `<url>` and `<sitemap>`, or the lines of a plain list.

@@ -4,7 +4,7 @@ use std::convert::Infallible;
 use std::time::{Duration, Instant};
 
 use http::StatusCode;
-use meridian_config::site_rule::guard::shorten_long_forms;
+use meridian_config::site_rule::empty_lists::shorten_long_forms;
 use meridian_config::site_secrets::replace_secrets;
 use meridian_config::units::SiteName;
 use meridian_control_wire::edge_status::EdgeStatus;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use meridian_config::edge::site_value::format_site_file;
+use meridian_config::edge::site_json::format_site_file;
 use meridian_control_wire::site_history::{
     RollbackOrder, RollbackReceipt, SiteDiff, SiteHistory, SiteRevision,
 };

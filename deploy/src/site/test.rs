@@ -13,7 +13,7 @@ use meridian_config::edge::Site;
 use meridian_config::load::{load_site, parse_site};
 use meridian_config::origin_url::{OriginRef, OriginUrl};
 use meridian_config::preset::Preset;
-use meridian_config::text::text_in;
+use meridian_config::text::read_text_file;
 use meridian_config::violation::{KeyPath, Violations};
 use meridian_control_node::sys;
 use serde_json::json;
@@ -31,7 +31,7 @@ pub(super) async fn run_tests(args: &SiteTestArgs) -> Result<(), CommandError> {
     let (name, text) = match (&args.tests, args.preset) {
         (Some(path), _) => {
             let unreadable = |error| CommandError::Usage(format!("{}: {error}", path.display()));
-            (path.display().to_string(), text_in(path, MAX_FILE).map_err(unreadable)?)
+            (path.display().to_string(), read_text_file(path, MAX_FILE).map_err(unreadable)?)
         }
         (None, Some(preset)) if args.print => return write_text(preset.test_file()),
         (None, Some(preset)) => {
@@ -105,6 +105,6 @@ pub(crate) fn build_site(
     let mut found = Vec::new();
     site.preset = preset;
     site.expand_preset(&KeyPath::root("--preset"), &mut found);
-    Violations::none_of(found)?;
+    Violations::check_empty(found)?;
     Ok(site)
 }

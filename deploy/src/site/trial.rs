@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use meridian_config::edge::Site;
-use meridian_config::edge::site_value::without_defaults;
+use meridian_config::edge::site_json::without_defaults;
 use meridian_console::traffic::{Unreachable, compute_share};
 use meridian_control_wire::trial::{Conflict, TrialCounts, TrialOrder, TrialReport};
 use serde::Serialize;

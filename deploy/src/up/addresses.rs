@@ -86,7 +86,7 @@ impl Addresses {
                 edges.push(EdgeAddresses { name, place, pair: pair()?, https: None });
             }
         }
-        let agree = options.replicas > 1 && options.consistency.has(Engine::Cp);
+        let agree = options.replicas > 1 && options.consistency.uses(Engine::Cp);
         for control in controls.iter_mut().filter(|_| agree) {
             control.among = Some(ports.next()?); // users do not type this port, so it comes after those that they do
         }

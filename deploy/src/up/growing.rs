@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use meridian_config::places::place;
+use meridian_config::places::find_place;
 use meridian_config::units::{NodeName, Region};
 use meridian_links::net::Net;
 
@@ -42,7 +42,7 @@ impl Running {
         edges: u16,
     ) -> Result<BTreeSet<usize>, String> {
         let place =
-            place(region.as_str()).ok_or_else(|| format!("{region} is not a known region"))?;
+            find_place(region.as_str()).ok_or_else(|| format!("{region} is not a known region"))?;
         let described = |error: UpError| chain(&error);
         let growth = yard.ground.grow(yard.options, yard.dir, yard.ports, place, edges.max(1));
         let growth = growth.map_err(described)?;

@@ -13,7 +13,7 @@ use meridian_config::edge::origin_networks::OriginNetwork;
 use meridian_config::edge::s3::S3;
 use meridian_config::loopback::is_address;
 use meridian_config::network::Network;
-use meridian_config::places::{Place, named_place, places};
+use meridian_config::places::{Place, parse_place, places};
 use meridian_config::preset::Preset;
 use meridian_config::shared::Level;
 use meridian_config::units::{ByteSize, HumanDuration};
@@ -312,7 +312,7 @@ fn refuse_inside(dir: &Path, site: &Site) -> Result<(), UpError> {
 fn regions(codes: &[String]) -> Result<Vec<&'static Place>, UpError> {
     let mut found: Vec<&'static Place> = Vec::new();
     for code in codes {
-        let Some(place) = named_place(code) else {
+        let Some(place) = parse_place(code) else {
             let text =
                 format!("--regions: {code:?} is not a known region; similar: {}", nearest(code));
             return Err(UpError::Option(text));
@@ -327,7 +327,7 @@ fn regions(codes: &[String]) -> Result<Vec<&'static Place>, UpError> {
 
 /// The shield region: one of those with edges, but not the only one.
 fn shield(code: &str, regions: &[&'static Place]) -> Result<&'static Place, UpError> {
-    let found = named_place(code).and_then(|named| regions.iter().find(|place| **place == named));
+    let found = parse_place(code).and_then(|named| regions.iter().find(|place| **place == named));
     let named = || regions.iter().map(|place| place.code).collect::<Vec<_>>().join(", ");
     match (found, regions.len()) {
         (Some(_), 1) => {

@@ -297,7 +297,7 @@ impl Planner<'_> {
                 listen: *among,
                 peers: self.ground.wiring.among(&name),
                 allow_local_reads: true, // only on request, and the console shows what a replica has
-                ..Raft::default().apart(self.ground.wiring.farthest(&replicas))
+                ..Raft::default().for_round_trip(self.ground.wiring.farthest(&replicas))
             },
             etcd: Etcd::default(),
             health: Health::default(),

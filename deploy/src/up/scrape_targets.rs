@@ -26,7 +26,7 @@ mod tests {
     use std::net::SocketAddr;
     use std::time::Duration;
 
-    use meridian_config::places::place;
+    use meridian_config::places::find_place;
     use serde_json::{Value, json};
 
     use super::targets;
@@ -37,7 +37,7 @@ mod tests {
         let node = |name: &str, kind, region, health| Node {
             name: name.parse().unwrap(),
             kind,
-            place: place(region),
+            place: find_place(region),
             listen: SocketAddr::from(([127, 0, 0, 1], 1)),
             health: SocketAddr::from(([127, 0, 0, 1], health)),
             config: String::new(),

@@ -28,7 +28,7 @@ pub(crate) struct WatchedSite {
 
 impl WatchedSite {
     pub(crate) fn load(path: &Path, preserve_host: Option<bool>) -> Result<Self, CommandError> {
-        let fingerprint = Fingerprint::take(path, None).ok(); // first: a save meanwhile applies later
+        let fingerprint = Fingerprint::from_file(path, None).ok(); // first: a save meanwhile applies later
         let loaded = load_absolute(path)?;
         Ok(Self { path: path.to_owned(), loaded, preserve_host, fingerprint })
     }
@@ -39,7 +39,7 @@ impl WatchedSite {
         loop {
             sleep(POLL_INTERVAL).await;
             let (path, last) = (self.path.clone(), watched.last.clone());
-            let Ok(Ok(now)) = sys::blocking(move || Fingerprint::take(&path, last)).await else {
+            let Ok(Ok(now)) = sys::blocking(move || Fingerprint::from_file(&path, last)).await else {
                 continue;
             };
             if watched.saw(now) && saved.send(()).await.is_err() {

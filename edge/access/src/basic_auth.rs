@@ -80,7 +80,7 @@ impl BasicAuthUsers {
     /// Builds it from a validated config. `None` cancels the basic auth of earlier rules.
     pub fn new(config: &Config) -> Option<Self> {
         let hashes: BTreeMap<Box<str>, Arc<str>> =
-            config.all().map(|(name, hash)| (name.into(), hash.into())).collect();
+            config.list_users().map(|(name, hash)| (name.into(), hash.into())).collect();
         let realm = config.realm.replace('\\', "\\\\").replace('"', "\\\"");
         let challenge = format!("Basic realm=\"{realm}\", charset=\"UTF-8\"");
         let salt = stable_hash(&hashes);

@@ -8,9 +8,9 @@
 use std::fmt;
 use std::net::IpAddr;
 
-use meridian_config::countries::country;
+use meridian_config::countries::country_location;
 use meridian_config::network::Network;
-use meridian_config::rows::{Row, rows, separator};
+use meridian_config::rows::{Row, parse_rows, detect_separator};
 
 /// How many columns after the network are searched for misplaced countries.
 const MAX_COLUMNS: usize = 8;
@@ -22,7 +22,7 @@ pub struct Country([u8; 2]);
 impl Country {
     /// Parses a country code. `None` if no country has it.
     pub fn from_code(code: &str) -> Option<Self> {
-        country(code)?;
+        country_location(code)?;
         let code = <[u8; 2]>::try_from(code.as_bytes()).ok()?;
         Some(Self(code.map(|letter| letter.to_ascii_uppercase())))
     }
@@ -67,7 +67,7 @@ impl GeoIpTable {
     pub fn parse(text: &str) -> Result<Self, String> {
         let first = text.lines().find(|line| parse_range(line.split([',', ';', '\t', '|'])).is_some());
         let (mut ranges, mut per_column) = (Vec::new(), [0_usize; MAX_COLUMNS]);
-        for row in rows(text, first.and_then(separator)) {
+        for row in parse_rows(text, first.and_then(detect_separator)) {
             let (range, column) = match parse_row(&row) {
                 Ok(parsed) => parsed,
                 Err(_names) if ranges.is_empty() && !begins_with_digit(&row) => continue,
@@ -141,7 +141,7 @@ fn parse_range<'c>(mut cells: impl Iterator<Item = &'c str>) -> Option<(u128, u1
         return (start.is_ipv4() == end.is_ipv4()).then(|| (address_bits(start), address_bits(end), 2));
     }
     let network = first.parse::<Network>().ok()?;
-    let (start, end) = network.ends();
+    let (start, end) = network.bounds();
     Some((address_bits(start), address_bits(end), 1))
 }
 

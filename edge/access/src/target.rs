@@ -2,7 +2,7 @@
 
 use meridian_config::pattern::PathPattern;
 use meridian_config::site_rule::When;
-use meridian_config::site_rule::template::{Piece, pieces};
+use meridian_config::site_rule::template::{TemplatePart, parse_template};
 use regex::bytes::Regex;
 
 /// The parts of a request's URL that templates can refer to.
@@ -21,7 +21,7 @@ pub struct RequestUrl<'a> {
 /// A template with variables, and the path patterns whose wildcards it refers to.
 #[derive(Debug)]
 pub struct Template {
-    pieces: Vec<Piece>,
+    pieces: Vec<TemplatePart>,
     /// In lower case if `ignore_case` is set.
     paths: Box<[PathPattern]>,
     regexes: Box<[Regex]>,
@@ -34,7 +34,7 @@ impl Template {
     /// Compiles a validated template for a rule with these conditions.
     pub fn new(text: &str, when: &When) -> Self {
         // An invalid template expands to nothing rather than to a wrong URL.
-        let pieces = pieces(text).unwrap_or_default();
+        let pieces = parse_template(text).unwrap_or_default();
         let ignore_case = when.ignore_case;
         let fold = |path: &PathPattern| {
             let lower = path.as_str().to_ascii_lowercase().parse().ok().filter(|_| ignore_case);
@@ -74,13 +74,13 @@ impl Template {
         let mut text = String::new();
         for piece in &self.pieces {
             text.push_str(match piece {
-                Piece::Text(text) => text,
-                Piece::Star(index) => {
+                TemplatePart::Text(text) => text,
+                TemplatePart::Capture(index) => {
                     stars.iter().flatten().nth(*index).copied().unwrap_or_default()
                 }
-                Piece::Host => url.host,
-                Piece::Path => url.path,
-                Piece::Query => url.query.unwrap_or_default(),
+                TemplatePart::Host => url.host,
+                TemplatePart::Path => url.path,
+                TemplatePart::Query => url.query.unwrap_or_default(),
             });
         }
         match url.query {
@@ -103,14 +103,14 @@ impl Template {
         let (mut parts, mut part) = (Vec::new(), String::new());
         for piece in &self.pieces {
             match piece {
-                Piece::Text(text) => {
+                TemplatePart::Text(text) => {
                     let mut between = text.split('*');
                     part.extend(between.next());
                     parts.extend(between.map(|next| std::mem::replace(&mut part, next.to_owned())));
                 }
-                Piece::Star(index) => part.extend(stars.get(*index).copied()),
-                Piece::Path => part.push_str(path),
-                Piece::Host | Piece::Query => {}
+                TemplatePart::Capture(index) => part.extend(stars.get(*index).copied()),
+                TemplatePart::Path => part.push_str(path),
+                TemplatePart::Host | TemplatePart::Query => {}
             }
         }
         parts.push(part);
@@ -123,9 +123,9 @@ impl Template {
         let (mut shape, mut variables) = (String::new(), Vec::new());
         for piece in &self.pieces {
             match piece {
-                Piece::Text(text) => shape.push_str(text),
-                Piece::Host => shape.push_str(url.host),
-                Piece::Star(_) | Piece::Path | Piece::Query => {
+                TemplatePart::Text(text) => shape.push_str(text),
+                TemplatePart::Host => shape.push_str(url.host),
+                TemplatePart::Capture(_) | TemplatePart::Path | TemplatePart::Query => {
                     shape.push('*');
                     variables.push(piece);
                 }
@@ -145,11 +145,11 @@ impl Template {
         } else {
             shape.captures(path)?
         };
-        let find = |wanted: Piece| {
+        let find = |wanted: TemplatePart| {
             let at = variables.iter().position(|piece| **piece == wanted)?;
             captures.get(at).copied()
         };
-        let source = match find(Piece::Path) {
+        let source = match find(TemplatePart::Path) {
             Some(path) => path.to_owned(),
             None => {
                 let (pattern, stars) =
@@ -157,13 +157,13 @@ impl Template {
                 let mut parts = pattern.as_str().split('*');
                 let mut source = parts.next()?.to_owned();
                 for (index, (star, part)) in stars.into_iter().zip(parts).enumerate() {
-                    source.push_str(find(Piece::Star(index)).unwrap_or(star));
+                    source.push_str(find(TemplatePart::Capture(index)).unwrap_or(star));
                     source.push_str(part);
                 }
                 source
             }
         };
-        let captured_query = find(Piece::Query).filter(|query| !query.is_empty());
+        let captured_query = find(TemplatePart::Query).filter(|query| !query.is_empty());
         Some(join_query(&source, if self.has_query { captured_query } else { query }))
     }
 }

@@ -38,7 +38,7 @@ pub(crate) fn describe_layers(rule: &SiteRule) -> Vec<String> {
         origins => format!("cors for {origins}"),
     });
     let headers = rule.security_headers.as_ref().map(|headers| {
-        let names: Vec<&str> = headers.all().into_iter().map(|(name, _)| name).collect();
+        let names: Vec<&str> = headers.list_headers().into_iter().map(|(name, _)| name).collect();
         prefix_or("adds ", &names.join(", "), "no security headers")
     });
     let pages = rule.error_pages.as_ref().map(|pages| {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use http::header::{self, HeaderName};
 use http::{HeaderMap, Method, Response, StatusCode, Uri};
-use meridian_config::site_rule::error_pages::page_for;
+use meridian_config::site_rule::error_pages::find_page;
 use meridian_edge_rules::cache_status::CacheStatus;
 use meridian_edge_rules::exchange::RequestView;
 
@@ -113,7 +113,7 @@ impl ErrorPages {
 
     fn find_page(&self, status: StatusCode) -> Option<Response<Body>> {
         let Self { core, site, matched, method, .. } = self;
-        let path = page_for(site.error_pages(*matched)?, status.as_u16())?;
+        let path = find_page(site.error_pages(*matched)?, status.as_u16())?;
         let request = PageRequest::new(core, site, path).ok()?;
         let PageRequest { target, headers, client, .. } = &request;
         let effective: Uri = client.target.parse().ok()?;

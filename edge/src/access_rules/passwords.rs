@@ -67,7 +67,7 @@ pub(super) fn check_basic_auth(
 /// Describes the rule, for `explain`.
 pub(crate) fn describe_rule(rule: &SiteRule) -> Option<String> {
     let passwords = rule.basic_auth.as_ref()?;
-    Some(match passwords.all().count() {
+    Some(match passwords.list_users().count() {
         0 if passwords.is_open() => "no basic auth".to_owned(),
         users => format!("basic auth for {users} users"),
     })

@@ -8,7 +8,7 @@ use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Uri, h
 use http_body::Body as _;
 use http_body_util::{BodyExt, Limited};
 use meridian_config::edge::Edge as EdgeConfig;
-use meridian_config::loopback::Guard;
+use meridian_config::loopback::LoopbackGuard;
 use meridian_config::shared::Scope;
 use meridian_control_node::client_body::ClientBody;
 use meridian_control_node::metrics_format;
@@ -53,7 +53,7 @@ pub(crate) struct Admin {
     pub(crate) registry: Arc<Registry>,
     /// Cancelled on shutdown, which makes the readiness check fail.
     pub(crate) stop: CancellationToken,
-    pub(crate) guard: Arc<Guard>,
+    pub(crate) guard: Arc<LoopbackGuard>,
     /// Applies a changed configuration file.
     pub(crate) reloader: Arc<Reloads<EdgeConfig>>,
     pub(crate) require_read_token: bool,
@@ -81,7 +81,7 @@ impl Admin {
     /// Creates the admin handler of `edge`.
     pub(crate) fn new(
         edge: &Arc<Edge>,
-        guard: Arc<Guard>,
+        guard: Arc<LoopbackGuard>,
         reloader: Arc<Reloads<EdgeConfig>>,
         stop: CancellationToken,
     ) -> Self {

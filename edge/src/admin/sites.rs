@@ -4,7 +4,7 @@
 //! the control plane.
 
 use http::{Response, StatusCode};
-use meridian_config::edge::site_value::without_defaults;
+use meridian_config::edge::site_json::without_defaults;
 use meridian_config::shared::Scope;
 use meridian_control_tls::redacted_sites::redact;
 use meridian_control_tls::sealed_sites::conceal;

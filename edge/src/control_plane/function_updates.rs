@@ -12,7 +12,7 @@ use std::path::PathBuf;
 use std::sync::atomic::Ordering;
 
 use meridian_config::edge::{Edge as EdgeConfig, Site as SiteConfig};
-use meridian_config::units::{CODE, CodeName};
+use meridian_config::units::{CODE_PREFIX, CodeName};
 use meridian_control_wire::frame::Frame;
 use serde_json::Value;
 
@@ -58,7 +58,7 @@ pub(super) async fn preload_code(edge: &Edge, frames: &[Frame], may_queue: bool)
     }
     for frame in frames {
         let Some((key, value)) = read_value(frame) else { continue };
-        if let Some(Ok(code)) = key.strip_prefix(CODE).map(str::parse::<CodeName>) {
+        if let Some(Ok(code)) = key.strip_prefix(CODE_PREFIX).map(str::parse::<CodeName>) {
             for (site, value) in code_store.sites_waiting_for(&code) {
                 load_code(edge, &site, &value, may_queue).await;
             }
@@ -119,7 +119,7 @@ pub(super) fn check_site(
     if let Some(file) = function.file.as_ref().filter(|file| code_store.file(file).is_none()) {
         return Err(FunctionNotReady::UnknownFile(file.clone()));
     }
-    for code in function.codes().filter(|_| previous.is_some()) {
+    for code in function.code_names().filter(|_| previous.is_some()) {
         if code_store.is_queued(code) {
             return Err(FunctionNotReady::Loading(code.clone()));
         }
@@ -160,7 +160,7 @@ mod tests {
         let mut empty = edge("");
         empty.site.clear();
         assert!(check_functions(&shelf, &empty, &after).is_ok(), "a new site serves what it can");
-        shelf.apply_register(&text.name.register(), Some("export default {}"));
+        shelf.apply_register(&text.name.register_key(), Some("export default {}"));
         assert!(check_functions(&shelf, &before, &after).is_ok());
         let unknown = edge("[site.function]\nfile = \"/etc/shadow\"");
         assert!(matches!(check_functions(&shelf, &before, &unknown), Err(FunctionNotReady::UnknownFile(_))));
@@ -171,10 +171,10 @@ mod tests {
         let (shelf, split) = (CodeStore::default(), split_code("export default {}").unwrap());
         let (index, part) = (hash_code(&split.index), hash_code(&split.parts[0]));
         let (before, after) = (edge(""), edge(&format!("function.code = \"{index}\"")));
-        shelf.apply_register(&index.register(), Some(&split.index));
+        shelf.apply_register(&index.register_key(), Some(&split.index));
         shelf.set_rejected_update("a", check_functions(&shelf, &before, &after).unwrap_err().to_rejected_update(&json!({})));
         assert_eq!(shelf.sites_waiting_for(&part).len(), 1);
-        shelf.apply_register(&part.register(), Some(&split.parts[0]));
+        shelf.apply_register(&part.register_key(), Some(&split.parts[0]));
         assert!(shelf.queue_if_large("a", &index));
         assert!(matches!(check_functions(&shelf, &before, &after), Err(FunctionNotReady::Loading(_))));
         shelf.dequeue(&index);
@@ -183,7 +183,7 @@ mod tests {
 
     #[test]
     fn finds_the_code_of_all_versions() {
-        let name = |n: u8| CodeName::of(&[n; 32]);
+        let name = |n: u8| CodeName::from_digest(&[n; 32]);
         let site = json!({"function": {"code": name(1), "canary": [{"code": name(2)}, {"x": 1}]}});
         assert_eq!(list_code_names(&site), [name(1), name(2)]);
         assert_eq!(list_code_names(&json!({"function": 7})), []);

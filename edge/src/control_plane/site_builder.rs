@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, OnceLock};
 
 use http::HeaderName;
-use meridian_config::edge::site_value::{default_site, stored_site_from_json};
+use meridian_config::edge::site_json::{default_site, stored_site_from_json};
 use meridian_config::edge::{Edge as EdgeConfig, Profile, Site as SiteConfig};
 use meridian_config::load;
 use meridian_config::origin_url::OriginRef;

@@ -29,7 +29,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use arc_swap::ArcSwap;
 use meridian_config::control_loss::ControlLoss;
-use meridian_config::edge::site_value::stored_site_from_json;
+use meridian_config::edge::site_json::stored_site_from_json;
 use meridian_config::edge::{Edge as EdgeConfig, Site as SiteConfig};
 use meridian_config::load;
 use meridian_config::loopback::is_address;
@@ -135,7 +135,7 @@ impl SiteRegistry {
             (state.map(|dir| dir.join(SITES_FILE)), state.map(|dir| StoredCode::in_state_dir(dir)));
         let code_store = CodeStore::with_files(function_files(file));
         for text in code.iter().flat_map(StoredCode::load_all) {
-            code_store.apply_register(&text.name.register(), Some(&text.source));
+            code_store.apply_register(&text.name.register_key(), Some(&text.source));
         }
         let encryption_key_file =
             file.control.as_ref().and_then(|control| control.encryption_key_file.as_ref());

@@ -66,7 +66,7 @@ impl StoredCode {
     pub(super) fn retain_keys(&self, keys: &BTreeSet<String>) {
         let entries = fs::read_dir(&self.0).into_iter().flatten().flatten();
         for name in entries.filter_map(|entry| parse_code_name(&entry.path())) {
-            if !keys.contains(&name.register()) {
+            if !keys.contains(&name.register_key()) {
                 self.save(&name, None);
             }
         }
@@ -100,7 +100,7 @@ mod tests {
             stored.load_all().into_iter().map(|text| text.name).collect::<BTreeSet<_>>()
         };
         assert_eq!(names(&stored), [one.name.clone(), two.name.clone()].into());
-        stored.retain_keys(&[one.name.register(), "site/a".to_owned()].into());
+        stored.retain_keys(&[one.name.register_key(), "site/a".to_owned()].into());
         assert_eq!(names(&stored), [one.name.clone()].into());
         fs::write(stored.path_for(&one.name), "export default 3").unwrap();
         assert!(stored.load_all().is_empty(), "another hash");

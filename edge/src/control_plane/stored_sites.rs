@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 
 use meridian_config::atomic_file::{DEFAULT_MODE, sync_parent_dir, write_atomically};
 use meridian_config::edge::Site;
-use meridian_config::edge::site_value::{site_to_json, stored_site_from_json};
+use meridian_config::edge::site_json::{site_to_json, stored_site_from_json};
 use meridian_control_tls::seal::Seals;
 use meridian_control_tls::sealed_sites::{conceal, opened};
 use serde_json::{Map, Value};

@@ -209,7 +209,7 @@ mod tests {
     #[test]
     fn counters_go_on_when_a_version_comes_back() {
         let record = FunctionActivity::default();
-        let name = |n: u8| CodeName::of(&[n; 32]);
+        let name = |n: u8| CodeName::from_digest(&[n; 32]);
         record.counters(&name(1)).record_call(FunctionOutcome::Threw, Duration::from_millis(2));
         for n in 2..=16 {
             record.counters(&name(n));

@@ -34,7 +34,7 @@ pub struct CodeParts {
 
 /// The name of the register with this text.
 pub fn hash_code(text: &str) -> CodeName {
-    CodeName::of(&Sha256::digest(text))
+    CodeName::from_digest(&Sha256::digest(text))
 }
 
 /// Compresses and splits `source`.
@@ -44,7 +44,7 @@ pub fn hash_code(text: &str) -> CodeName {
 pub fn split_code(source: &str) -> io::Result<CodeParts> {
     let mut compressed = Vec::new();
     GzEncoder::new(source.as_bytes(), Compression::default()).read_to_end(&mut compressed)?;
-    let owner = CodeName::of(&Sha256::digest(&compressed));
+    let owner = CodeName::from_digest(&Sha256::digest(&compressed));
     let encode = |part| format!("{owner} {}", BASE64_STANDARD.encode(part));
     let parts: Vec<_> = compressed.chunks(PART_SIZE).map(encode).collect();
     let names: Vec<_> = parts.iter().map(|part| hash_code(part).to_string()).collect();

@@ -12,8 +12,8 @@ use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use arc_swap::ArcSwap;
-use meridian_config::text::text_in;
-use meridian_config::units::{CODE, CodeName};
+use meridian_config::text::read_text_file;
+use meridian_config::units::{CODE_PREFIX, CodeName};
 use meridian_control_node::sys;
 use meridian_edge_function::call::ScriptError;
 use parking_lot::Mutex;
@@ -119,7 +119,7 @@ fn log_load_error(activity: &FunctionActivity, code: &CodeName, error: &CodeErro
 }
 
 fn read_source(path: &Path) -> io::Result<SourceCode> {
-    text_in(path, MAX_CODE_SIZE).map(|source_code| SourceCode::new(&source_code)).map_err(io::Error::other)
+    read_text_file(path, MAX_CODE_SIZE).map(|source_code| SourceCode::new(&source_code)).map_err(io::Error::other)
 }
 
 impl WatchedFile {
@@ -216,7 +216,7 @@ impl CodeStore {
 
     /// Applies the value of a code register from the control plane; `None`: it was removed.
     pub(crate) fn apply_register(&self, key: &str, source: Option<&str>) {
-        let Some(Ok(name)) = key.strip_prefix(CODE).map(str::parse::<CodeName>) else { return };
+        let Some(Ok(name)) = key.strip_prefix(CODE_PREFIX).map(str::parse::<CodeName>) else { return };
         let mut state = self.state.lock();
         match source {
             Some(source) => drop(state.received.insert(name, source.into())),
@@ -232,7 +232,7 @@ impl CodeStore {
     pub(crate) fn retain_keys(&self, keys: &BTreeSet<String>) {
         let mut state = self.state.lock();
         let State { received, assembled, load_results, rejected, .. } = &mut *state;
-        received.retain(|name, _| keys.contains(&name.register()));
+        received.retain(|name, _| keys.contains(&name.register_key()));
         assembled.retain(|name, _| received.contains_key(name));
         load_results.retain(|name, _| received.contains_key(name));
         rejected.retain(|site, _| keys.contains(&format!("site/{site}")));

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use meridian_config::edge::{Edge as EdgeConfig, Follow};
+use meridian_config::edge::{Edge as EdgeConfig, ControlPlane};
 use meridian_config::shared::Location;
 use meridian_control_wire::Registration;
 use meridian_control_wire::base_url::BaseUrl;
@@ -19,7 +19,7 @@ use crate::state::Edge;
 
 pub(super) fn build_registrar(
     config: &EdgeConfig,
-    control: &Follow,
+    control: &ControlPlane,
     edge: &Arc<Edge>,
     stream: ChangeStream,
     listen: SocketAddr,

@@ -192,7 +192,7 @@ mod tests {
         let shelf = Arc::new(CodeStore::default());
         let names = CODES.map(|source| {
             let name = SourceCode::new(source).name;
-            shelf.apply_register(&name.register(), Some(source));
+            shelf.apply_register(&name.register_key(), Some(source));
             name
         });
         let canary = canary.replace("ONE", names[1].as_str()).replace("TWO", names[2].as_str());
@@ -239,7 +239,7 @@ mod tests {
         let region = "fra".parse().unwrap();
         let function = SiteFunction::new("s", &config, &region, &shelf, str::to_owned);
         assert!(function.main_version().is_none());
-        shelf.apply_register(&text.name.register(), Some(CODES[0]));
+        shelf.apply_register(&text.name.register_key(), Some(CODES[0]));
         assert!(function.main_version().is_some());
     }
 }

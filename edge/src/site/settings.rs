@@ -116,7 +116,7 @@ impl EdgeSettings {
             stall_timeouts: compute_stall_timeouts(&config.accept, &upstreams),
             accept: Arc::new(config.accept.clone()),
             cache: config.cache.clone(),
-            pin_capacity: config.seeding.pinned_of(config.cache.capacity).get(),
+            pin_capacity: config.seeding.pinned_capacity(config.cache.capacity).get(),
             shields: Shields::from_upstreams(&upstreams),
             upstreams,
             tokens: Arc::new(Tokens::read(&config.token)?),

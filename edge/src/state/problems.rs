@@ -156,7 +156,7 @@ fn count_calls(function: &SiteFunction) -> ErrorCounts {
 /// A new site is accepted even if its code cannot be used.
 fn check_function(edge: &Edge, site: &str, function: &SiteFunction, problems: &mut Problems) {
     let code_store = &edge.functions.code_store;
-    for code in function.config.codes() {
+    for code in function.config.code_names() {
         if let Some(load_error) = code_store.load_error(code) {
             let message = format_args!("its function {} cannot be loaded: {load_error}", short_name(code));
             problems.add("function_rejected", site, message);

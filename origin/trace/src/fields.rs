@@ -4,7 +4,7 @@
 
 use std::borrow::Cow;
 
-use meridian_config::rows::plain;
+use meridian_config::rows::normalize_name;
 
 use crate::answer::{Answer, Found, request_line};
 use crate::path::path_of;
@@ -37,7 +37,7 @@ pub(crate) type Name = (Field, u8);
 
 /// The columns of a trace.
 pub(crate) fn of_trace(name: &str) -> Option<Name> {
-    Some(match plain(name).as_str() {
+    Some(match normalize_name(name).as_str() {
         "key" => (Field::Key, 0),
         "size" => (Field::Size, 0),
         "sizebytes" | "sizeinbytes" => (Field::Size, 1),
@@ -53,7 +53,7 @@ pub(crate) fn of_trace(name: &str) -> Option<Name> {
 
 /// The fields of logs: nginx's variables, Caddy, W3C names (CloudFront, IIS), OpenTelemetry, Meridian's edges.
 pub(crate) fn of_log(name: &str) -> Option<Name> {
-    Some(match plain(name).as_str() {
+    Some(match normalize_name(name).as_str() {
         "request" | "requestline" => (Field::RequestLine, 0),
         "requesturi" => (Field::Target, 0),
         "uri" | "csuristem" => (Field::Target, 1),

@@ -10,7 +10,7 @@ use std::fs::File;
 use std::io::{self, Cursor, Read};
 use std::path::{Path, PathBuf};
 
-use meridian_config::text::{Input, utf8};
+use meridian_config::text::{Input, decode_utf8};
 
 use crate::answer::Found;
 use crate::detect::{Format, detect};
@@ -90,7 +90,7 @@ impl Reader {
     /// If it is unreadable, or in an unknown format.
     pub fn new(from: impl Read + Send + 'static, file: &Path) -> Result<Self, TraceError> {
         let failed = |source| TraceError::Read { file: file.into(), source };
-        let mut input = utf8(from).map_err(failed)?;
+        let mut input = decode_utf8(from).map_err(failed)?;
         let mut head = Vec::new();
         input.by_ref().take(HEAD).read_to_end(&mut head).map_err(failed)?;
         let text = String::from_utf8_lossy(&head);

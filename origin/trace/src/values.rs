@@ -1,11 +1,11 @@
 //! Values that people write in more than one way.
 
-use meridian_config::places::{named_place, place};
+use meridian_config::places::{parse_place, find_place};
 
 /// The region that a person names: `fra` for `FRA` and `Frankfurt`.
 pub(crate) fn place_of(name: &str) -> String {
     // Most rows have a code, which is found sooner than a city.
-    let found = place(name).or_else(|| named_place(name));
+    let found = find_place(name).or_else(|| parse_place(name));
     found.map_or_else(|| name.to_lowercase(), |place| place.code.to_owned())
 }
 

@@ -31,7 +31,7 @@ async fn with_disk(
     change: impl FnOnce(&mut Edge),
 ) -> EdgeProcess {
     EdgeProcess::start(origin, |edge| {
-        let disk = Disk::at(folder.join("disk"));
+        let disk = Disk::new(folder.join("disk"));
         edge.disk = Some(Disk { capacity: ByteSize::gib(1), keep_free: ByteSize::mib(1), ..disk });
         // A request waits 250 ms for the disk, but 10 s if its origin is unhealthy. It is used all the same.
         for upstream in &mut edge.origin {

@@ -291,7 +291,7 @@ async fn copies_take_only_their_share_of_a_full_cache() {
             configure(LAST_RESORT)(edge);
             edge.cache = Cache {
                 last_resort: serde_json::from_str(share).unwrap(),
-                ..Cache::of(ByteSize::mib(1))
+                ..Cache::with_capacity(ByteSize::mib(1))
             };
         })
         .await;

@@ -151,7 +151,7 @@ async fn conditions_apply_to_responses_on_disk() {
     let origin = ScriptedOrigin::start().await;
     serve_file(&origin, "/a", "max-age=3600");
     let mut edge = EdgeProcess::start(&origin, |edge| {
-        let disk = Disk::at("disk".into());
+        let disk = Disk::new("disk".into());
         edge.disk = Some(Disk { capacity: ByteSize::gib(1), keep_free: ByteSize::mib(1), ..disk });
     })
     .await;

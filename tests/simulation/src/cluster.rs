@@ -57,7 +57,7 @@ pub(crate) const TOKEN: &str = "0123456789abcdef0123456789abcdef";
 /// Sets the number of replicas for `seed`: five in a quarter of the runs with agreement, else
 /// three.
 pub(crate) fn count_replicas(seed: u64, classes: Consistency) {
-    let count = if !classes.has(Engine::Ap) && seed.is_multiple_of(4) { REPLICAS.len() } else { 3 };
+    let count = if !classes.uses(Engine::Ap) && seed.is_multiple_of(4) { REPLICAS.len() } else { 3 };
     PRESENT.store(count, Ordering::Relaxed);
 }
 

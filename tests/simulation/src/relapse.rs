@@ -25,7 +25,7 @@ pub(crate) struct Relapse {
 
 /// The folder of the data that replicas agree on, if there is any.
 fn agreed(folder: &Path, classes: Consistency) -> Option<PathBuf> {
-    match (classes.has(Engine::Cp), classes.has(Engine::Ap)) {
+    match (classes.uses(Engine::Cp), classes.uses(Engine::Ap)) {
         (false, _) => None,
         (true, false) => Some(folder.to_owned()),
         (true, true) => Some(folder.join("agreed")),

@@ -1,4 +1,4 @@
-//! What differs between operating systems.
+//! Platform-specific defaults of the access log.
 
 /// The socket of the system log.
 pub(super) const SYSLOG: &str =

@@ -2,7 +2,7 @@
 
 use std::fmt::Debug;
 
-use meridian_config::reload::changes;
+use meridian_config::reload::diff_config;
 use meridian_config::role::Role;
 use serde_json::{Value, json};
 
@@ -82,11 +82,11 @@ fn judges_each_key<C: Role + Clone + PartialEq + Debug>(role: &C) {
             serde_json::from_value::<C>(value).ok().filter(|changed| changed != role)
         });
         let changed = changed.unwrap_or_else(|| panic!("{} {key}: no other value", C::NAME));
-        let found = changes(role, changed.clone()).unwrap();
+        let found = diff_config(role, changed.clone()).unwrap();
         let (applied, restart) = (found.applied.len(), found.restart.len());
         assert!((applied > 0) != (restart > 0), "{} {key}: {found:?}", C::NAME);
         let want = if applied > 0 { &changed } else { role };
-        assert_eq!(&found.now, want, "{} {key}", C::NAME);
+        assert_eq!(&found.effective, want, "{} {key}", C::NAME);
     }
 }
 

@@ -17,7 +17,7 @@ use meridian_config::edge::resilience::{self, Adaptive, Breaker, FirstByte, Retr
 use meridian_config::edge::seeding::Seeding;
 use meridian_config::edge::shield::Shield;
 use meridian_config::edge::traffic::Traffic;
-use meridian_config::edge::{Accept, Cache, Edge, Follow, Profile, RangeFill, Site, Upstream};
+use meridian_config::edge::{Accept, Cache, Edge, ControlPlane, Profile, RangeFill, Site, Upstream};
 use meridian_config::identity::Identity;
 use meridian_config::network::ProxyProtocol;
 use meridian_config::query::Query;
@@ -27,7 +27,7 @@ use meridian_config::site_rule::basic_auth::BasicAuth;
 use meridian_config::site_rule::cookies::Cookies;
 use meridian_config::site_rule::cors::Cors;
 use meridian_config::site_rule::networks::Networks;
-use meridian_config::site_rule::rate_limits::{By, RateLimit};
+use meridian_config::site_rule::rate_limits::{LimitKey, RateLimit};
 use meridian_config::site_rule::redirect::Redirect;
 use meridian_config::site_rule::security_headers::SecurityHeaders;
 use meridian_config::site_rule::signed::Signed;
@@ -95,14 +95,14 @@ pub(crate) fn full_edge() -> Edge {
         disk: Some(Disk {
             purge_sync_timeout: Some(HumanDuration::secs(2)),
             min_uses: 3.try_into().ok(),
-            ..Disk::at("d".into())
+            ..Disk::new("d".into())
         }),
         compression: Compressor::default(),
         purge: Purge::default(),
         password_checks: PasswordChecks::default(),
         seeding: Seeding::default(),
         functions: Functions::default(),
-        control: Some(Follow {
+        control: Some(ControlPlane {
             replicas: vec!["c".parse().unwrap()],
             token_file: "t".into(),
             heartbeat_interval: HumanDuration::millis(1),
@@ -375,7 +375,7 @@ pub(crate) fn full_rule() -> SiteRule {
 
 pub(crate) fn full_limit() -> RateLimit {
     RateLimit {
-        by: By::Path,
+        by: LimitKey::Path,
         rate: Some("1/s".parse().unwrap()),
         burst: Some(some(1)),
         in_flight: Some(some(1)),

@@ -130,7 +130,7 @@ fn stated_defaults_are_those_of_the_code() {
     let origin = read("origin.name").origin.remove(0);
     let first_byte: FirstByte = origin.first_byte();
     assert_eq!(stated("origin.first_byte_timeout", 0), json!(first_byte));
-    assert_eq!(stated("origin.total_timeout", 0), json!(origin.total()));
+    assert_eq!(stated("origin.total_timeout", 0), json!(origin.effective_total_timeout()));
     for (index, profile) in ["cdn", "rfc"].into_iter().enumerate() {
         let site = json!({"name": "s", "origins": [], "profile": profile});
         let site: Site = serde_json::from_value(site).unwrap();

@@ -190,7 +190,7 @@ impl File {
             return Vec::new();
         }
         let file = self.build("tls.http3", Some(json!(true)));
-        serde_json::from_value::<R>(file).unwrap().fixed()
+        serde_json::from_value::<R>(file).unwrap().restart_keys()
     }
 
     /// Adds what the compiled code knows about the keys in `table`.

@@ -7,7 +7,7 @@ use meridian_config::control::Control;
 use meridian_config::edge::Edge;
 use meridian_config::load::{AnyRole, check, load, parse, parse_any};
 use meridian_config::origin::Origin;
-use meridian_config::together::check_together;
+use meridian_config::cluster_check::check_cluster;
 use meridian_config::units::ByteSize;
 
 use crate::violations::control::CONTROL;
@@ -236,15 +236,15 @@ fn checks_files_against_each_other() {
         let text = CONTROL.replace("control-1", name);
         (name.to_owned(), parse_any(&text, Path::new(name)).unwrap())
     };
-    assert_eq!(check_together(&[follow("999ms"), control("control-1")]), Ok(()));
-    let found = check_together(&[follow("1s"), control("control-1")]).unwrap_err().to_string();
+    assert_eq!(check_cluster(&[follow("999ms"), control("control-1")]), Ok(()));
+    let found = check_cluster(&[follow("1s"), control("control-1")]).unwrap_err().to_string();
     assert_eq!(
         found,
         "edge: control.heartbeat_interval = \"1s\": must be below health.heartbeat_timeout = \"1s\" of control-1"
     );
     // Replicas of another cluster are ignored.
-    assert_eq!(check_together(&[follow("1s"), control("control-9")]), Ok(()));
-    let found = check_together(&[control("control-1"), control("control-1")]).unwrap_err();
+    assert_eq!(check_cluster(&[follow("1s"), control("control-9")]), Ok(()));
+    let found = check_cluster(&[control("control-1"), control("control-1")]).unwrap_err();
     let want = "control-1: name = \"control-1\": is already the name of the node in control-1";
     assert_eq!(found.to_string(), want);
 }

@@ -11,7 +11,7 @@ use std::net::IpAddr;
 
 use meridian_config::control::Prefix;
 use meridian_config::control::steering::Steering;
-use meridian_config::places::place;
+use meridian_config::places::find_place;
 use meridian_config::shared::Location;
 use meridian_config::units::Region;
 
@@ -65,7 +65,7 @@ pub(crate) fn located(
     label: &Region,
     region: impl Fn(&Region) -> Option<Location>,
 ) -> Option<Asker> {
-    let location = place(label.as_str()).map(|place| place.location).or_else(|| region(label))?;
+    let location = find_place(label.as_str()).map(|place| place.location).or_else(|| region(label))?;
     Some(Asker { label: Some(label.clone()), location })
 }
 

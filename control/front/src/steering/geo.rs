@@ -12,9 +12,9 @@ use std::path::Path;
 
 use maxminddb::PathElement::Key;
 use maxminddb::{LookupResult, PathElement, Reader, WithinOptions, path};
-use meridian_config::countries::country;
+use meridian_config::countries::country_location;
 use meridian_config::shared::Location;
-use meridian_config::text::unpacked;
+use meridian_config::text::decompress;
 
 use crate::error::NodeError;
 
@@ -35,7 +35,7 @@ const COUNTRY: [&[PathElement<'_>]; 4] = [
 fn bytes_of(file: &Path) -> Result<Vec<u8>, String> {
     let mut bytes = Vec::new();
     File::open(file)
-        .and_then(unpacked)
+        .and_then(decompress)
         .and_then(|input| input.take(LARGEST + 1).read_to_end(&mut bytes))
         .map_err(|error: io::Error| error.to_string())?;
     if u64::try_from(bytes.len()).is_ok_and(|length| length > LARGEST) {
@@ -86,8 +86,8 @@ fn located(found: &LookupResult<'_, Vec<u8>>) -> Option<Location> {
     let degrees = |name| found.decode_path::<f64>(&path!["location", name]).ok()?;
     let at =
         degrees("latitude").zip(degrees("longitude")).map(|(north, east)| Location(north, east));
-    at.filter(|at| at.is_on_earth()).or_else(|| {
-        COUNTRY.into_iter().find_map(|path| country(found.decode_path::<&str>(path).ok()??))
+    at.filter(|at| at.is_valid()).or_else(|| {
+        COUNTRY.into_iter().find_map(|path| country_location(found.decode_path::<&str>(path).ok()??))
     })
 }
 
@@ -99,7 +99,7 @@ mod tests {
     use flate2::Compression;
     use flate2::write::GzEncoder;
     use meridian_config::control::steering::Steering;
-    use meridian_config::countries::country;
+    use meridian_config::countries::country_location;
     use meridian_config::shared::Location;
 
     use super::Database;
@@ -164,7 +164,7 @@ mod tests {
     fn databases_locate_by_city_or_country() {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("d.mmdb");
-        let japan = country("JP");
+        let japan = country_location("JP");
         let rows = [
             (
                 "Test-City",

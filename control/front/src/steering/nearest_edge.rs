@@ -20,7 +20,7 @@ use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use meridian_config::places::{estimate, great_circle_km, measured, place, round_trip};
+use meridian_config::places::{estimate_round_trip, great_circle_km, measured_round_trip, find_place, round_trip};
 use meridian_config::shared::Location;
 use meridian_config::signed_path::strip_token;
 use meridian_config::units::{NodeName, Region};
@@ -138,7 +138,7 @@ impl Map {
         let areas = regions.into_iter().filter_map(|(region, mut views)| {
             views.sort_by(|a, b| a.name.cmp(&b.name));
             let stated = views.first()?.location;
-            let location = place(region.as_str()).map_or(stated, |place| place.location);
+            let location = find_place(region.as_str()).map_or(stated, |place| place.location);
             let edges = views.into_iter().map(|view| Candidate {
                 name: view.name.clone(),
                 url: view.url.clone(),
@@ -350,10 +350,10 @@ fn reach(asker: &Asker, area: &Area) -> Reach {
     let from = asker.label.as_ref().map(Region::as_str);
     let to = area.region.as_str();
     let by_table =
-        from.and_then(|from| if from == to { round_trip(from, to) } else { measured(from, to) });
+        from.and_then(|from| if from == to { round_trip(from, to) } else { measured_round_trip(from, to) });
     match by_table {
         Some(round_trip) => Reach { km, round_trip, basis: RoundTripBasis::Table },
-        None => Reach { km, round_trip: estimate(km), basis: RoundTripBasis::GreatCircle },
+        None => Reach { km, round_trip: estimate_round_trip(km), basis: RoundTripBasis::GreatCircle },
     }
 }
 

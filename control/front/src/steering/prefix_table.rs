@@ -16,11 +16,11 @@ use std::net::IpAddr;
 use std::path::Path;
 
 use meridian_config::control::Prefix;
-use meridian_config::countries::country;
-use meridian_config::places::named_place;
-use meridian_config::rows::{Row, rows, separator};
+use meridian_config::countries::country_location;
+use meridian_config::places::parse_place;
+use meridian_config::rows::{Row, parse_rows, detect_separator};
 use meridian_config::shared::Location;
-use meridian_config::text::text_in;
+use meridian_config::text::read_text_file;
 
 use crate::error::NodeError;
 use crate::steering::geo::LARGEST;
@@ -50,7 +50,7 @@ struct Columns {
 /// Reads the networks in `file`. Blocks.
 pub(crate) fn prefixes_in(file: &Path) -> Result<Vec<Prefix>, NodeError> {
     let broken = |why: String| NodeError::Places { file: file.to_owned(), why };
-    let text = text_in(file, LARGEST).map_err(|error| broken(error.to_string()))?;
+    let text = read_text_file(file, LARGEST).map_err(|error| broken(error.to_string()))?;
     networks(&text).map_err(broken)
 }
 
@@ -58,7 +58,7 @@ fn networks(text: &str) -> Result<Vec<Prefix>, String> {
     let first = text.lines().find(|line| !line.trim_start().starts_with('#') && has_network(line));
     let (mut names, mut columns) = (None, None);
     let mut found = Vec::new();
-    for row in rows(text, first.and_then(separator)) {
+    for row in parse_rows(text, first.and_then(detect_separator)) {
         let row = in_words(row);
         let line = row.line;
         if columns.is_none() && row.cells.iter().any(|cell| is_network(cell)) {
@@ -108,7 +108,7 @@ fn unlike(row: &Row) -> String {
 impl Columns {
     /// Of the table with these `names`, if it has any, and with the row `first`.
     fn of(names: Option<&Row>, first: &Row) -> Self {
-        let named = |all: &[&str]| names.and_then(|names| names.column(all));
+        let named = |all: &[&str]| names.and_then(|names| names.find_column(all));
         let network = named(&NETWORKS)
             .filter(|column| is_network(first.cell(*column)))
             .or_else(|| first.cells.iter().position(|cell| is_network(cell)))
@@ -149,7 +149,7 @@ impl Columns {
             format!("{latitude},{longitude}")
         } else if self.is_place(cell(self.place)) {
             cell(self.place).to_owned()
-        } else if country(cell(self.country)).is_some() {
+        } else if country_location(cell(self.country)).is_some() {
             cell(self.country).to_owned()
         } else {
             let mut given: Vec<usize> = [self.place, self.country, self.latitude, self.longitude]
@@ -177,8 +177,8 @@ impl Columns {
     }
 
     fn is_place(&self, text: &str) -> bool {
-        let is_country = self.country.is_none() && country(text).is_some();
-        named_place(text).is_some() || is_country || text.parse::<Location>().is_ok()
+        let is_country = self.country.is_none() && country_location(text).is_some();
+        parse_place(text).is_some() || is_country || text.parse::<Location>().is_ok()
     }
 }
 

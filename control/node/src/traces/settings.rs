@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use http::header::{HOST, HeaderMap, HeaderName, HeaderValue, USER_AGENT};
 use meridian_config::shared::traces::{Endpoint, Traces};
-use meridian_config::text::{TextError, text_in};
+use meridian_config::text::{TextError, read_text_file};
 use meridian_control_tls::error::TlsError;
 use opentelemetry::KeyValue;
 use opentelemetry_sdk::Resource;
@@ -229,7 +229,7 @@ fn add_variable(
 /// The value of a field: the only line of `file`.
 fn value_in(file: &Path) -> Result<String, String> {
     let rule = || "must contain one line, the header value".to_owned();
-    let text = text_in(file, MAX_FILE).map_err(|error| match error {
+    let text = read_text_file(file, MAX_FILE).map_err(|error| match error {
         TextError::Read(error) => format!("cannot be read: {error}"),
         _ => rule(), // without the text, which may be the secret
     })?;

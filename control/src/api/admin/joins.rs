@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::{HeaderValue, StatusCode};
-use meridian_config::control::consistency::Class;
+use meridian_config::control::consistency::DataClass;
 use meridian_config::shared::{Peers, Scope};
 use meridian_config::timestamp;
 use meridian_control_front::refusal::Refusal;
@@ -156,7 +156,7 @@ async fn invite(call: Call<'_>) -> Result<Answer, Refusal> {
     let fingerprint = hash_hex(joins.authority.certificate.as_bytes());
     let token =
         Secret::new(format!("{role}.{}.{fingerprint}", generate_secret())).map_err(internal)?;
-    let store = context.store(Class::Config);
+    let store = context.store(DataClass::Config);
     let id = joins
         .update(store, &by, |roster| roster.invite(&order, token.expose(), &existing, now))
         .await?;
@@ -171,7 +171,7 @@ async fn join(call: Call<'_>) -> Result<Answer, Refusal> {
     let joins = context.joins.as_ref().ok_or(JoinError::NoInvitation)?;
     let request: JoinRequest = body_of(context, request).await?;
     let (existing, now) = (list_existing(context)?, sys::wall().as_secs());
-    let joining = joins.update(context.store(Class::Config), "join", |roster| {
+    let joining = joins.update(context.store(DataClass::Config), "join", |roster| {
         let (name, node) = roster.join(&token, &request, &existing, now)?;
         // Before the write, so that an invalid key does not use up the invitation.
         let certificate =
@@ -200,7 +200,7 @@ async fn renew(call: Call<'_>) -> Result<Answer, Refusal> {
     let by = context.tokens.authorize(request.headers(), Scope::Read)?;
     let joins = require_joins(context)?;
     let credentials: NodeCredentials = body_of(context, request).await?;
-    let (store, now) = (context.store(Class::Config), sys::wall().as_secs());
+    let (store, now) = (context.store(DataClass::Config), sys::wall().as_secs());
     let (name, node) = joins.update(store, &by, |roster| roster.renew(&credentials, now)).await?;
     let certificate = joins.issue(&name, node.role, &credentials.public_key, node.issued)?;
     tracing::info!(node = %name, "node certificate renewed");

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::future::ready;
 
 use http::StatusCode;
-use meridian_config::control::consistency::Class;
+use meridian_config::control::consistency::DataClass;
 use meridian_config::shared::Scope;
 use meridian_config::units::NodeName;
 use meridian_control_front::refusal::Refusal;
@@ -68,7 +68,7 @@ pub(in crate::api) const DRAIN: Route = leader_route(
 /// The registered edges, with the drains of single ones.
 pub(in crate::api) fn list_edges(context: &Context) -> Vec<EdgeView> {
     let mut edges = context.ledger.register().edges(sys::now());
-    for (key, _) in context.store(Class::Config).registers(DRAINED) {
+    for (key, _) in context.store(DataClass::Config).registers(DRAINED) {
         let name = key.strip_prefix(DRAINED);
         if let Some(edge) = edges.iter_mut().find(|edge| Some(edge.name.as_str()) == name) {
             edge.intent = Intent::Drained;
@@ -94,7 +94,7 @@ async fn list_nodes(call: Call<'_>) -> Result<Answer, Refusal> {
         nodes.insert(name.clone(), NodeView { name, role, state: state.to_owned(), expires });
     };
     if let Some(joins) = &context.joins {
-        let store = context.store(Class::Config);
+        let store = context.store(DataClass::Config);
         store.barrier(ReadLevel::Linearizable).await.map_err(denied)?;
         let roster = joins.decode(store.register(ROSTER).await.map_err(denied)?.as_deref())?;
         for (id, invitation) in roster.invitations {
@@ -119,7 +119,7 @@ async fn list_nodes(call: Call<'_>) -> Result<Answer, Refusal> {
 async fn set_intent(call: Call<'_>) -> Result<Answer, Refusal> {
     let Call { context, name, request, .. } = call;
     let by = context.tokens.authorize(request.headers(), Scope::Operate)?;
-    if context.exchanged(Class::Config).is_some() {
+    if context.exchanged(DataClass::Config).is_some() {
         let detail = "draining one edge needs consistency.config = \"cp\": drain its region";
         return Err(Refusal::new(ErrorCode::NotOffered, detail));
     }
@@ -138,7 +138,7 @@ async fn write_intent(
     intent: Intent,
     by: &str,
 ) -> Result<bool, Refusal> {
-    let (store, key) = (context.store(Class::Config), format!("{DRAINED}{edge}"));
+    let (store, key) = (context.store(DataClass::Config), format!("{DRAINED}{edge}"));
     store.barrier(ReadLevel::Linearizable).await.map_err(denied)?;
     let is_drained = store.register(&key).await.map_err(denied)?.is_some();
     let is_known = is_drained || context.ledger.register().member(edge).is_some();
@@ -165,7 +165,7 @@ async fn remove_node(call: Call<'_>) -> Result<Answer, Refusal> {
     }
     // First, or the leader would add a replica again.
     let was_listed = joins
-        .update(context.store(Class::Config), &by, |roster| Ok(roster.remove(name.as_str())))
+        .update(context.store(DataClass::Config), &by, |roster| Ok(roster.remove(name.as_str())))
         .await?;
     if let Some(raft) = raft {
         let changed = raft
@@ -175,7 +175,7 @@ async fn remove_node(call: Call<'_>) -> Result<Answer, Refusal> {
         // It would register again at once.
         write_intent(context, name.as_str(), Intent::Drained, &by).await?;
     } else if write_intent(context, name.as_str(), Intent::Active, &by).await? {
-        context.ledger.strike(context.store(Class::Health), name.clone()).await.map_err(denied)?;
+        context.ledger.strike(context.store(DataClass::Health), name.clone()).await.map_err(denied)?;
     } else if !was_listed {
         return Err(refuse_unknown(name.as_str()));
     }

@@ -9,7 +9,7 @@ use std::cell::LazyCell;
 use std::collections::BTreeSet;
 
 use http::HeaderMap;
-use meridian_config::control::consistency::Class;
+use meridian_config::control::consistency::DataClass;
 use meridian_config::edge::site_token::find_forbidden_change;
 use meridian_config::host_pattern::{HostPattern, list_parents};
 use meridian_config::loopback::is_address;
@@ -104,7 +104,7 @@ pub(in crate::api) async fn confine_purge(
     let Some(names) = &grant.sites else { return Ok(order) };
     let mut sites = Vec::new();
     for name in names.iter() {
-        let stored = context.store(Class::Config).register(&format!("{SITE}{name}")).await;
+        let stored = context.store(DataClass::Config).register(&format!("{SITE}{name}")).await;
         match stored.map_err(denied)?.and_then(|site| Routing::parse(site.value.as_ref())) {
             Some(routing) => sites.push((name.as_str(), routing)),
             // It may be in the files of edges, where `all` would then leave its pages.

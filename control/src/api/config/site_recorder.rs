@@ -3,7 +3,7 @@
 //! # Invariants
 //! - A history that cannot be written fails no change of a site, which may be urgent.
 
-use meridian_config::control::consistency::Class;
+use meridian_config::control::consistency::DataClass;
 use meridian_config::timestamp;
 use meridian_control_front::refusal::Refusal;
 use meridian_control_node::sys;
@@ -30,8 +30,8 @@ pub(in crate::api) struct Recorder<'c> {
 impl<'c> Recorder<'c> {
     /// Reads the history of `site`.
     pub(in crate::api) async fn open(context: &'c Context, site: &'c str) -> Result<Self, Refusal> {
-        if context.exchanged(Class::Config).is_none() {
-            context.store(Class::Config).catch_up().await.map_err(denied)?;
+        if context.exchanged(DataClass::Config).is_none() {
+            context.store(DataClass::Config).catch_up().await.map_err(denied)?;
         }
         let history = History::open(context, site).await.map_err(denied)?;
         let mut recorder = Self { context, site, history, is_unsaved: false };

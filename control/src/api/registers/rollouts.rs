@@ -7,7 +7,7 @@ use std::num::NonZeroU64;
 use std::time::Duration;
 
 use http::StatusCode;
-use meridian_config::control::consistency::Class;
+use meridian_config::control::consistency::DataClass;
 use meridian_config::control::etcd::CpEngine;
 use meridian_config::edge::Site;
 use meridian_config::timestamp;
@@ -127,7 +127,7 @@ async fn start_rollout(call: Call<'_>) -> Result<Answer, Refusal> {
         let detail = format!("at most {MAX_ROLLOUTS} rollouts can run at once");
         return Err(Refusal::new(ErrorCode::BadRequest, detail));
     }
-    let current = context.store(Class::Config).register(&key).await.map_err(denied)?;
+    let current = context.store(DataClass::Config).register(&key).await.map_err(denied)?;
     let old = current.as_ref().and_then(|site| site.value.as_ref());
     let (old, new) = (
         old.map(|old| parse_site(context, name, old)).transpose()?,
@@ -153,7 +153,7 @@ async fn start_rollout(call: Call<'_>) -> Result<Answer, Refusal> {
 }
 
 fn check_engine(context: &Context) -> Result<(), Refusal> {
-    if context.exchanged(Class::Config).is_some() {
+    if context.exchanged(DataClass::Config).is_some() {
         return Err(Refusal::new(
             ErrorCode::NotOffered,
             "staged rollouts need consistency.config = \"cp\"",
@@ -195,7 +195,7 @@ fn plan_rollout(context: &Context, order: &RolloutOrder, by: &str) -> Result<Rol
     }
     stages.extend(REST.parse::<Region>().ok().filter(|_| !left.is_empty() || known.is_empty()));
     Ok(Rollout {
-        id: context.store(Class::Config).state().last.saturating_add(1),
+        id: context.store(DataClass::Config).state().last.saturating_add(1),
         state: RolloutState::Running,
         by: by.to_owned(),
         started_at: timestamp::format_millis(sys::wall()),

@@ -9,10 +9,10 @@ use std::collections::HashMap;
 use std::convert::Infallible;
 
 use http::StatusCode;
-use meridian_config::control::consistency::Class;
+use meridian_config::control::consistency::DataClass;
 use meridian_config::diff::format_diff;
 use meridian_config::edge::Site;
-use meridian_config::edge::site_value::{format_site_file, without_defaults};
+use meridian_config::edge::site_json::{format_site_file, without_defaults};
 use meridian_config::shared::Scope;
 use meridian_config::site_secrets::replace_secrets;
 use meridian_config::units::SiteName;
@@ -189,9 +189,9 @@ async fn roll_back(call: Call<'_>) -> Result<Answer, Refusal> {
     let (grant, options) = (authorize(&call)?, PurgeOptions::parse(&call)?);
     let Call { context, name, request, .. } = call;
     let order: RollbackOrder = body_of(context, request).await?;
-    if context.config.consistency.exchanges_beside_purges(Class::Config) {
+    if context.config.consistency.is_ap_with_cp_purges(DataClass::Config) {
         // The leader of purges may lack what the client has read at another replica.
-        context.store(Class::Config).catch_up().await.map_err(denied)?;
+        context.store(DataClass::Config).catch_up().await.map_err(denied)?;
     }
     let (site, revision) = restore_revision(context, name, &grant, &order).await?;
     let mut purge = None;
@@ -218,13 +218,13 @@ async fn restore_revision(
     grant: &Grant,
     order: &RollbackOrder,
 ) -> Result<(Site, u64), Refusal> {
-    let (key, store, to) = (format!("{SITE}{name}"), context.store(Class::Config), order.to);
+    let (key, store, to) = (format!("{SITE}{name}"), context.store(DataClass::Config), order.to);
     let mut recorder = Recorder::open(context, name).await?;
     if let Some(mut rollout) = Driver::read_running(context, name).await? {
         rollout.settle(&mut recorder).await?;
     }
     let current = store.register(&key).await.map_err(denied)?;
-    let siblings = context.exchanged(Class::Config).and_then(|store| store.log.register(&key));
+    let siblings = context.exchanged(DataClass::Config).and_then(|store| store.log.register(&key));
     if siblings.is_some_and(|register| register.is_in_conflict()) {
         let detail = format!("{key} has conflicting values: use `meridian config resolve` first");
         return Err(Refusal::new(ErrorCode::RevConflict, detail));
@@ -280,7 +280,7 @@ pub(in crate::api) async fn import_history(call: Call<'_>, site: &str) -> Result
     history.revisions = revisions;
     history.save().await.map_err(denied)?;
     tracing::info!(token = by, site, "site history restored");
-    let position = Position::of(context.store(Class::Config).state().last);
+    let position = Position::of(context.store(DataClass::Config).state().last);
     Ok(json(
         StatusCode::OK,
         &SingleValue { key: key.to_owned(), value: json!(history.revisions), position },

@@ -1,11 +1,11 @@
 //! The table of routes: every path has one row, and answers with the right engine.
 
-use meridian_config::control::consistency::Class;
+use meridian_config::control::consistency::DataClass;
 use meridian_control_wire::endpoint::Found;
 
 use super::{ROUTES, resources};
 
-fn class(path: &str, mix: &str) -> Class {
+fn class(path: &str, mix: &str) -> DataClass {
     match Found::of(ROUTES, "GET", path) {
         Found::Route(route, _) | Found::OtherMethods(route, _) => {
             route.data.class(mix.parse().unwrap())
@@ -45,16 +45,16 @@ fn unsupported_methods_get_a_list_of_allowed_ones() {
 #[test]
 fn the_class_of_data_selects_the_engine() {
     let rows = [
-        ("/v1/purges", "purges=ap,config=ap", Class::Purges),
-        ("/v1/edge/fra-1/ping", "purges=ap,config=ap", Class::Purges),
-        ("/v1/config/site/shop", "purges=ap,config=ap", Class::Config),
-        ("/v1/edges", "purges=ap,config=ap", Class::Health),
-        ("/v1/conflicts", "purges=ap,config=ap", Class::Purges),
-        ("/v1/conflicts", "config=ap", Class::Config),
-        ("/v1/admin/members", "cp", Class::Config),
-        ("/v1/admin/members", "purges=ap", Class::Config),
-        ("/v1/admin/members", "purges=ap,config=ap", Class::Health),
-        ("/v1/admin/members", "ap", Class::Purges),
+        ("/v1/purges", "purges=ap,config=ap", DataClass::Purges),
+        ("/v1/edge/fra-1/ping", "purges=ap,config=ap", DataClass::Purges),
+        ("/v1/config/site/shop", "purges=ap,config=ap", DataClass::Config),
+        ("/v1/edges", "purges=ap,config=ap", DataClass::Health),
+        ("/v1/conflicts", "purges=ap,config=ap", DataClass::Purges),
+        ("/v1/conflicts", "config=ap", DataClass::Config),
+        ("/v1/admin/members", "cp", DataClass::Config),
+        ("/v1/admin/members", "purges=ap", DataClass::Config),
+        ("/v1/admin/members", "purges=ap,config=ap", DataClass::Health),
+        ("/v1/admin/members", "ap", DataClass::Purges),
     ];
     for (path, mix, want) in rows {
         assert_eq!(class(path, mix), want, "{path} {mix}");

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use meridian_config::control::consistency::Class;
+use meridian_config::control::consistency::DataClass;
 use meridian_config::units::NodeName;
 use meridian_control_node::sys;
 use meridian_control_wire::node_problem::{NodeProblem, Problems};
@@ -65,7 +65,7 @@ pub(crate) fn list_all(
         problems.add("no_edge", "", "every region is drained");
     }
     check_certificates(certificates, &mut problems);
-    let conflicts = context.exchanged(Class::Config).map(|store| store.log.conflicts());
+    let conflicts = context.exchanged(DataClass::Config).map(|store| store.log.conflicts());
     for (key, _) in conflicts
         .iter()
         .flatten()

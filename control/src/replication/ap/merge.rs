@@ -10,7 +10,7 @@ use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
 use meridian_config::control::ap::MergeRule;
-use meridian_config::edge::site_value::is_site;
+use meridian_config::edge::site_json::is_site;
 use meridian_config::units::{ByteSize, HumanDuration};
 use serde_json::{Map, Value};
 

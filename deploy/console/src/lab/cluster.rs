@@ -10,7 +10,7 @@ use bytes::Bytes;
 use http::header::CONTENT_TYPE;
 use http::request::Builder;
 use http::{Request, Response};
-use meridian_config::places::named_place;
+use meridian_config::places::parse_place;
 use meridian_control_node::problem::{Code, Problem};
 use meridian_control_node::sys;
 use meridian_lab::cluster::PrivateCluster;
@@ -223,5 +223,5 @@ fn last_line(log: &str) -> String {
 
 pub(crate) fn city(node: &Node) -> String {
     let region = node.region.as_deref().unwrap_or(&node.name);
-    named_place(region).map_or(region, |place| place.city).to_owned()
+    parse_place(region).map_or(region, |place| place.city).to_owned()
 }

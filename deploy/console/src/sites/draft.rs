@@ -1,7 +1,7 @@
 //! Converts a stored site to the text in the editor, and an edited text back. Pure.
 
 use meridian_config::diff::format_diff;
-use meridian_config::edge::site_value::{
+use meridian_config::edge::site_json::{
     format_site_file, parse_remote_site, stored_site_from_json, without_defaults,
 };
 use meridian_config::units::SiteName;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use http::header::{CONTENT_TYPE, ETAG, IF_MATCH, IF_NONE_MATCH};
 use http::request::Builder;
 use http::{HeaderValue, Request, StatusCode};
-use meridian_config::site_secrets::hidden;
+use meridian_config::site_secrets::redact_site;
 use meridian_config::units::SiteName;
 use meridian_control_node::problem::{Code, Problem};
 use meridian_control_wire::problem::Broken;
@@ -109,7 +109,7 @@ impl Stored {
     }
 
     pub(super) fn compute_version(&self) -> String {
-        let content = self.site_etag.is_none().then(|| hidden(&self.site).to_string());
+        let content = self.site_etag.is_none().then(|| redact_site(&self.site).to_string());
         compute_id((&self.site_etag, &self.comments_etag, content))
     }
 

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use meridian_config::edge::site_value::{site_from_json, without_defaults};
+use meridian_config::edge::site_json::{site_from_json, without_defaults};
 use meridian_config::load::parse_site;
 use meridian_config::preset::Preset;
 use meridian_control_tls::redacted_sites::{redact, restore};

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use meridian_config::load::parse_site;
-use meridian_config::pattern::stars_match;
+use meridian_config::pattern::glob_match;
 use meridian_config::query::Query;
 use meridian_control_wire::traffic::{
     COOKIE, Cause, Detail, EdgeTraffic, Evidence, HEADER, PARAMETER, SET_COOKIE, UNCHANGED,
@@ -100,7 +100,7 @@ impl<'t> Advisor<'t> {
         let (Some(query), Some(name)) = (&self.query, input.strip_prefix(PARAMETER)) else {
             return false;
         };
-        let has_name = |patterns: &[String]| patterns.iter().any(|one| stars_match(one, name));
+        let has_name = |patterns: &[String]| patterns.iter().any(|one| glob_match(one, name));
         has_name(&query.drop) || query.keep.as_deref().is_some_and(|keep| !has_name(keep))
     }
 

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use http::StatusCode;
-use meridian_config::text::text;
+use meridian_config::text::read_all_text;
 use meridian_config::units::{ByteSize, HumanDuration};
 use meridian_origin_release::references::{Syntax, list_references};
 use tokio::time::{Instant, sleep, timeout_at};
@@ -215,7 +215,7 @@ impl Crawler<'_> {
             let Some(path) = next.filter(|path| self.robots.allows(path)) else { break };
             let response = self.fetcher.fetch(&path).await?;
             if response.status.is_success() {
-                let decoded = text(&*response.body, MAX_BODY.get());
+                let decoded = read_all_text(&*response.body, MAX_BODY.get());
                 return Ok(Some(
                     decoded
                         .unwrap_or_else(|_| String::from_utf8_lossy(&response.body).into_owned()),

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use meridian_config::pattern::stars_match;
+use meridian_config::pattern::glob_match;
 
 #[derive(Debug, Default)]
 pub(super) struct Robots {
@@ -75,7 +75,7 @@ fn normalize_escapes(text: &str) -> String {
 
 fn matches_pattern(pattern: &str, path: &str) -> bool {
     let pattern = pattern.strip_suffix('$').map_or_else(|| format!("{pattern}*"), str::to_owned);
-    stars_match(&pattern, path)
+    glob_match(&pattern, path)
 }
 
 #[cfg(test)]

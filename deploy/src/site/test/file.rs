@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::env;
 
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Uri};
-use meridian_config::text::look_alike;
+use meridian_config::text::typography_hint;
 use meridian_config::units::HumanDuration;
 use meridian_control_wire::purge::PurgeOrder;
 use meridian_control_wire::selector::Selector;
@@ -201,7 +201,7 @@ impl TestFile {
     pub(super) fn parse(text: &str) -> Result<Self, String> {
         let at = |offset, rule: &str| {
             let line = find_line(text, offset);
-            format!("{rule}{} (line {line})", look_alike(text, line))
+            format!("{rule}{} (line {line})", typography_hint(text, line))
         };
         let locate =
             |error: toml::de::Error| at(error.span().unwrap_or_default().start, error.message());

@@ -3,7 +3,7 @@
 use std::fmt::Debug;
 
 use http::{Method, Uri};
-use meridian_config::pattern::stars_match;
+use meridian_config::pattern::glob_match;
 use meridian_control_wire::purge::PurgeOrder;
 use meridian_control_wire::selector::Selector;
 
@@ -97,7 +97,7 @@ async fn check_request(
     for (name, pattern) in &expect.headers {
         let value = read(name);
         let matches =
-            stars_match(pattern, &value) && pattern.is_empty() != headers.contains_key(name);
+            glob_match(pattern, &value) && pattern.is_empty() != headers.contains_key(name);
         wrong.push((!matches).then(|| format!("{name} is {value:?}, expected {pattern:?}")));
     }
     let body = String::from_utf8_lossy(&body);

@@ -46,7 +46,7 @@ pub(super) fn read_bucket(args: &UpArgs) -> Result<Option<Bucket>, UpError> {
         key: Some(format!("{id}\n{secret}\n{}", token.unwrap_or_default()).into()),
         ..defaults
     };
-    let (origin, mut found) = (Upstream { s3: Some(s3), ..Upstream::of_url(url) }, Vec::new());
+    let (origin, mut found) = (Upstream { s3: Some(s3), ..Upstream::from_url(url) }, Vec::new());
     origin.check_bucket(&KeyPath::root(site), &mut found);
     if let Some(violation) = found.first() {
         return Err(UpError::Option(violation.to_string()));

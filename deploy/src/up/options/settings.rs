@@ -8,7 +8,7 @@ use meridian_config::edge::Edge;
 use meridian_config::load::parse;
 use meridian_config::renamed::to_toml;
 use meridian_config::role::Role;
-use meridian_config::text::text_in;
+use meridian_config::text::read_text_file;
 use meridian_config::violation::{Violation, Violations};
 use toml::{Table, Value};
 
@@ -96,7 +96,7 @@ pub(super) fn read_origin_settings(file: &Path) -> Result<Table, CommandError> {
 }
 
 fn read_table(file: &Path) -> Result<Table, UpError> {
-    let text = text_in(file, MAX_SIZE).map_err(|error| reject_file(file, error))?;
+    let text = read_text_file(file, MAX_SIZE).map_err(|error| reject_file(file, error))?;
     toml::from_str(&text).map_err(|error| reject_file(file, error))
 }
 
@@ -125,7 +125,7 @@ fn reject_violations<E: From<UpError>>(
     found: Vec<Violation>,
     wrap: impl FnOnce(Violations) -> E,
 ) -> E {
-    Violations::none_of(found).map_or_else(wrap, |()| reject_file(file, "cannot be read").into())
+    Violations::check_empty(found).map_or_else(wrap, |()| reject_file(file, "cannot be read").into())
 }
 
 fn reject_file(file: &Path, rule: impl Display) -> UpError {

@@ -11,7 +11,7 @@ use meridian_config::edge::purge::Purge;
 use meridian_config::edge::seeding::Seeding;
 use meridian_config::edge::shield::Shield;
 use meridian_config::edge::{
-    Accept, Cache, Edge, Follow, Site as EdgeSite, Upstream, default_admin_connections,
+    Accept, Cache, Edge, ControlPlane, Site as EdgeSite, Upstream, default_admin_connections,
 };
 use meridian_config::shared::traces::Traces;
 use meridian_config::units::{HumanDuration, NodeName, Ratio};
@@ -76,7 +76,7 @@ impl Planner<'_> {
             password_checks: PasswordChecks::default(),
             seeding: Seeding::default(),
             functions: Functions { allow_unsandboxed: !HAS_SANDBOX, ..Functions::default() },
-            control: Some(Follow {
+            control: Some(ControlPlane {
                 token_file: self.dir.token_file(),
                 state: Some(self.dir.data(&edge.name)),
                 encryption_key_file: Some(self.dir.encryption_key_file()),
@@ -134,13 +134,13 @@ impl Planner<'_> {
     }
 
     fn cache(&self) -> Cache {
-        self.options.capacity.map(Cache::of).unwrap_or_default()
+        self.options.capacity.map(Cache::with_capacity).unwrap_or_default()
     }
 
     /// What an edge keeps for its next start.
     fn disk(&self, edge: &NodeName) -> Option<Disk> {
         let capacity = self.options.disk?;
-        Some(Disk { capacity, ..Disk::at(self.dir.disk(edge)) })
+        Some(Disk { capacity, ..Disk::new(self.dir.disk(edge)) })
     }
 }
 

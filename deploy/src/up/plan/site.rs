@@ -35,7 +35,7 @@ impl Planner<'_> {
 
     /// The site of a file, with what `up URL` would add to it.
     fn adapt_site(&self, file: &SiteFile) -> EdgeSite {
-        let (mut site, is_written) = (file.site.clone(), |key: &str| file.written.contains(key));
+        let (mut site, is_written) = (file.site.clone(), |key: &str| file.explicit_keys.contains(key));
         site.default = true; // visitors come by the local address
         if !is_written("profile") {
             site.profile = self.options.profile;

@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use http::header::{COOKIE, HeaderMap};
-use meridian_config::site_rule::rate_limits::{By, RateLimit as Config};
+use meridian_config::site_rule::rate_limits::{LimitKey, RateLimit as Config};
 use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 
@@ -252,14 +252,14 @@ impl Limit {
     fn charges(&self, input: &LimitInput<'_>) -> ([Option<Charge>; 2], Option<CounterKey>) {
         let address = self.subnet(input.address);
         let value = match &self.config.by {
-            By::Address => return ([Some((CounterKey::Address(address), 1)), None], None),
-            By::Site => return ([Some((CounterKey::Shared, 1)), None], None),
-            By::Path => {
+            LimitKey::Address => return ([Some((CounterKey::Address(address), 1)), None], None),
+            LimitKey::Site => return ([Some((CounterKey::Shared, 1)), None], None),
+            LimitKey::Path => {
                 let path = CounterKey::Value(hash([input.path.as_bytes()]));
                 return ([Some((path, 1)), None], None);
             }
-            By::Header(name) => value_key(input.headers.get_all(name).iter().map(|v| v.as_bytes())),
-            By::Cookie(name) => value_key(cookies(input.headers, name.as_bytes())),
+            LimitKey::Header(name) => value_key(input.headers.get_all(name).iter().map(|v| v.as_bytes())),
+            LimitKey::Cookie(name) => value_key(cookies(input.headers, name.as_bytes())),
         };
         let Some(value) = value else { return ([Some((CounterKey::Address(address), 1)), None], None) };
         let all_values = Some((CounterKey::ValuesOf(address), self.config.per_address.get()));

@@ -13,7 +13,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use meridian_config::units::CODE;
+use meridian_config::units::CODE_PREFIX;
 use meridian_control_node::sys;
 use meridian_control_wire::frame::{Bye, Frame};
 use meridian_control_wire::operation::Operation;
@@ -39,7 +39,7 @@ const DELAY_PER_SITE: Duration = Duration::from_micros(5);
 
 fn changes_sites(frame: &Frame) -> bool {
     let Frame::Config { key, .. } = frame else { return false };
-    ["site/", ROLLOUT_PREFIX, CODE].iter().any(|prefix| key.starts_with(prefix))
+    ["site/", ROLLOUT_PREFIX, CODE_PREFIX].iter().any(|prefix| key.starts_with(prefix))
 }
 
 impl ChangeStream {

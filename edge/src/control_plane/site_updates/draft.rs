@@ -19,7 +19,7 @@ use std::sync::atomic::Ordering;
 use meridian_config::edge::{Edge as EdgeConfig, Site as SiteConfig, Upstream};
 use meridian_config::load;
 use meridian_config::tls::CertificateSource;
-use meridian_config::units::{CODE, CodeName};
+use meridian_config::units::{CODE_PREFIX, CodeName};
 use meridian_control_wire::frame::Frame;
 use meridian_control_wire::rollout::ROLLOUT_PREFIX;
 use meridian_control_wire::site_purge::find_host;
@@ -149,7 +149,7 @@ impl Draft<'_> {
             }
             self.add_rollout(key, name, value);
         }
-        let Some(Ok(code)) = key.strip_prefix(CODE).map(str::parse::<CodeName>) else {
+        let Some(Ok(code)) = key.strip_prefix(CODE_PREFIX).map(str::parse::<CodeName>) else {
             return ControlFlow::Continue(());
         };
         let Some(source) = value.and_then(Value::as_str) else {
@@ -281,7 +281,7 @@ impl Draft<'_> {
             self.record_changes();
         }
         for code in &self.removed_code {
-            self.registry.code_store.apply_register(&code.register(), None);
+            self.registry.code_store.apply_register(&code.register_key(), None);
             self.registry.code.iter().for_each(|stored| stored.save(code, None));
         }
     }

@@ -2,7 +2,7 @@
 
 use http::header::{ACCEPT, COOKIE};
 use http::{HeaderMap, HeaderValue};
-use meridian_config::pattern::stars_match;
+use meridian_config::pattern::glob_match;
 
 use crate::http::cookies::list_cookies;
 use crate::http::signed::is_signed;
@@ -73,7 +73,7 @@ impl SiteRules {
         let lists = || self.request_rules(matched).filter_map(|rule| rule.cookies.as_ref());
         let is_allowed = |name: &[u8]| {
             let name = String::from_utf8_lossy(name);
-            let matches = |pattern: &String| stars_match(pattern, &name);
+            let matches = |pattern: &String| glob_match(pattern, &name);
             let mut keep = lists().flat_map(|cookies| &cookies.keep).peekable();
             (keep.peek().is_none() || keep.any(matches))
                 && !lists().flat_map(|cookies| &cookies.remove).any(matches)

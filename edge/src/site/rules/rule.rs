@@ -12,7 +12,7 @@ use meridian_config::site_rule::condition::Condition;
 use meridian_config::site_rule::cookies::Cookies;
 use meridian_config::site_rule::header_template::Variable;
 use meridian_config::site_rule::image_types::MAX_IMAGE_TYPES;
-use meridian_config::site_rule::{SetCookie, SiteRule, field_line};
+use meridian_config::site_rule::{SetCookie, SiteRule, split_header};
 use meridian_edge_access::target::Template as PathTemplate;
 use meridian_edge_rules::accept::ImageTypes;
 use meridian_edge_rules::policy::RuleOverrides;
@@ -72,7 +72,7 @@ type Templates = Box<[(HeaderName, HeaderTemplate)]>;
 /// Splits lines into those with a fixed value and those with variables.
 fn split_lines<'l>(lines: &'l [String], rule: &SiteRule) -> (Vec<&'l String>, Templates) {
     let read = |line: &String| {
-        let (name, value) = field_line(line);
+        let (name, value) = split_header(line);
         let template = HeaderTemplate::new(value).filter(|_| rule.variables == Some(true))?;
         Some((HeaderName::from_bytes(name.as_bytes()).ok()?, template))
     };
@@ -84,7 +84,7 @@ fn split_lines<'l>(lines: &'l [String], rule: &SiteRule) -> (Vec<&'l String>, Te
 
 fn compile_changes(remove: &[String], set: Vec<&String>) -> HeaderChanges {
     let line = |line: &String| {
-        let (name, value) = field_line(line);
+        let (name, value) = split_header(line);
         let name = HeaderName::from_bytes(name.as_bytes()).ok()?;
         Some((name, Some(HeaderValue::from_str(value).ok()?)))
     };

@@ -11,7 +11,7 @@ use arc_swap::ArcSwap;
 use http::HeaderMap;
 use http::header::HeaderName;
 use meridian_config::edge::geoip::GeoIp as Config;
-use meridian_config::text::text_in;
+use meridian_config::text::read_text_file;
 use meridian_edge_access::countries::{GeoIpTable, Country};
 use parking_lot::Mutex;
 use tracing::{info, warn};
@@ -92,7 +92,7 @@ impl GeoIpResolver {
             return Ok(false);
         }
         *file_version = version; // a file with an error is reported once
-        let text = text_in(file, MAX_FILE_SIZE).map_err(|error| error.to_string())?;
+        let text = read_text_file(file, MAX_FILE_SIZE).map_err(|error| error.to_string())?;
         self.table.store(GeoIpTable::parse(&text)?.into());
         Ok(true)
     }

@@ -43,7 +43,7 @@ fn edge(name: &str, region: &str, at: (f64, f64), state: EdgeState, intent: Inte
 }
 
 fn at(label: &str) -> Asker {
-    let place = meridian_config::places::place(label).unwrap();
+    let place = meridian_config::places::find_place(label).unwrap();
     Asker { label: Some(label.parse().unwrap()), location: place.location }
 }
 
@@ -80,7 +80,7 @@ fn earlier_clients_do_not_change_the_ranking() {
 #[test]
 fn full_regions_spill_over_unless_all_are_full() {
     let busy = |name: &str, region: &str, active_requests: u64| {
-        let place = meridian_config::places::place(region).unwrap().location;
+        let place = meridian_config::places::find_place(region).unwrap().location;
         EdgeView { active_requests, ..edge(name, region, (place.0, place.1), Healthy, Active) }
     };
     let rows = [

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use meridian_config::control::consistency::Class;
+use meridian_config::control::consistency::DataClass;
 use meridian_control_front::refusal::Refusal;
 use meridian_control_node::sys;
 use meridian_control_tls::sealed_sites::reseal;
@@ -42,7 +42,7 @@ pub(crate) async fn run(context: Arc<Context>, stop: CancellationToken) {
         loop {
             tokio::time::sleep(INTERVAL).await;
             let sites = context
-                .store(Class::Config)
+                .store(DataClass::Config)
                 .leads()
                 .map(|_| list_running(&context))
                 .unwrap_or_default();
@@ -64,7 +64,7 @@ pub(crate) async fn run(context: Arc<Context>, stop: CancellationToken) {
 
 /// The names of the sites with a running rollout.
 pub(super) fn list_running(context: &Context) -> Vec<String> {
-    let all = context.store(Class::Config).registers(ROLLOUT_PREFIX).into_iter();
+    let all = context.store(DataClass::Config).registers(ROLLOUT_PREFIX).into_iter();
     let running = all.filter(|(_, one)| {
         one.value.as_ref().and_then(|stored| stored.get("value")).is_some_and(Value::is_object)
     });
@@ -100,7 +100,7 @@ fn require_position(seq: Option<u64>) -> Condition {
 
 impl<'c> Driver<'c> {
     pub(super) async fn read(context: &'c Context, site: &'c str) -> Result<Option<Self>, Refusal> {
-        let found = context.store(Class::Config).register(&format!("{ROLLOUT_PREFIX}{site}")).await;
+        let found = context.store(DataClass::Config).register(&format!("{ROLLOUT_PREFIX}{site}")).await;
         Ok(found.map_err(denied)?.and_then(|found| {
             let stored = StoredRollout::deserialize(found.value.as_ref()?).ok()?;
             Some(Self { context, site, stored, seq: Some(found.seq) })
@@ -130,7 +130,7 @@ impl<'c> Driver<'c> {
 
     pub(super) async fn read_site(&self) -> Result<Option<Arc<Revision>>, Refusal> {
         self.context
-            .store(Class::Config)
+            .store(DataClass::Config)
             .register(&format!("{SITE}{}", self.site))
             .await
             .map_err(denied)
@@ -165,7 +165,7 @@ impl<'c> Driver<'c> {
             let (key, by) = (format!("{SITE}{}", self.site), &self.stored.rollout.by);
             let condition = require_position(self.stored.base);
             let change = Change { key, value: Some(value.clone()), condition, by: by.clone() };
-            context.store(Class::Config).change(change).await.map_err(denied)?;
+            context.store(DataClass::Config).change(change).await.map_err(denied)?;
             recorder.record(Some(&value), by, None).await;
         }
         self.stored.rollout.stage = self.stored.rollout.last_stage();
@@ -217,7 +217,7 @@ impl<'c> Driver<'c> {
             condition: require_position(self.seq),
             by: rollout.by.clone(),
         };
-        self.seq = Some(context.store(Class::Config).change(change).await.map_err(denied)?.seq);
+        self.seq = Some(context.store(DataClass::Config).change(change).await.map_err(denied)?.seq);
         let (stage, reason) = (rollout.stage, &rollout.reason);
         match rollout.state {
             RolloutState::RolledBack => tracing::warn!(site, stage, reason, "rollout rolled back"),

@@ -1,4 +1,4 @@
-//! Translates serde's errors into rules for users.
+//! Translates serde's errors into messages for users.
 
 use std::fmt;
 
@@ -6,23 +6,23 @@ use serde::de::{self, Expected, Unexpected};
 
 use crate::key::Key;
 
-/// An error while reading, and its position.
+/// A deserialization error and its position.
 #[derive(Debug)]
-pub(crate) struct Fault {
+pub(crate) struct DecodeError {
     /// The invalid value, or the table without a required key. Set by the innermost value.
     at: Option<Key>,
-    what: What,
+    cause: Cause,
 }
 
 #[derive(Debug)]
-enum What {
+enum Cause {
     Rule(String),
     Missing(&'static str),
 }
 
-impl Fault {
+impl DecodeError {
     /// Adds `key`, unless a deeper value has set its position.
-    pub(crate) fn at(mut self, key: &Key) -> Self {
+    pub(crate) fn with_key(mut self, key: &Key) -> Self {
         self.at.get_or_insert_with(|| key.clone());
         self
     }
@@ -30,59 +30,59 @@ impl Fault {
     /// The key and the rule; no rule if the key is missing.
     pub(crate) fn into_parts(self) -> (Key, Option<String>) {
         let at = self.at.unwrap_or_default();
-        match self.what {
-            What::Rule(rule) => (at, Some(rule)),
-            What::Missing(name) => (at.name(name), None),
+        match self.cause {
+            Cause::Rule(rule) => (at, Some(rule)),
+            Cause::Missing(name) => (at.name(name), None),
         }
     }
 
     fn rule(text: String) -> Self {
-        Self { at: None, what: What::Rule(text) }
+        Self { at: None, cause: Cause::Rule(text) }
     }
 }
 
-impl de::Error for Fault {
+impl de::Error for DecodeError {
     fn custom<T: fmt::Display>(message: T) -> Self {
         Self::rule(message.to_string())
     }
 
     fn invalid_type(unexpected: Unexpected<'_>, expected: &dyn Expected) -> Self {
-        Self::rule(format!("must be {}, not {}", plain(expected), kind(&unexpected)))
+        Self::rule(format!("must be {}, not {}", describe_expected(expected), describe_unexpected(&unexpected)))
     }
 
     fn invalid_value(_: Unexpected<'_>, expected: &dyn Expected) -> Self {
-        Self::rule(format!("must be {}", plain(expected)))
+        Self::rule(format!("must be {}", describe_expected(expected)))
     }
 
     fn invalid_length(length: usize, expected: &dyn Expected) -> Self {
-        Self::rule(format!("must be {}, not {length} elements", plain(expected)))
+        Self::rule(format!("must be {}, not {length} elements", describe_expected(expected)))
     }
 
     fn unknown_variant(variant: &str, expected: &'static [&'static str]) -> Self {
         let known: Vec<String> = expected.iter().map(|name| format!("\"{name}\"")).collect();
-        let hint = nearest(variant, expected)
+        let hint = find_similar(variant, expected)
             .map_or_else(String::new, |name| format!("; did you mean \"{name}\"?"));
         Self::rule(format!("must be one of {}{hint}", known.join(", ")))
     }
 
     fn missing_field(field: &'static str) -> Self {
-        Self { at: None, what: What::Missing(field) }
+        Self { at: None, cause: Cause::Missing(field) }
     }
 }
 
-impl fmt::Display for Fault {
+impl fmt::Display for DecodeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match &self.what {
-            What::Rule(rule) => f.write_str(rule),
-            What::Missing(name) => write!(f, "{name} is required"),
+        match &self.cause {
+            Cause::Rule(rule) => f.write_str(rule),
+            Cause::Missing(name) => write!(f, "{name} is required"),
         }
     }
 }
 
-impl std::error::Error for Fault {}
+impl std::error::Error for DecodeError {}
 
-/// Serde's expectation in words for users.
-fn plain(expected: &dyn Expected) -> String {
+/// Describes what serde expected, in terms that users know.
+fn describe_expected(expected: &dyn Expected) -> String {
     let text = expected.to_string();
     match text.as_str() {
         "a nonzero u16" => "a whole number from 1 to 65535".to_owned(),
@@ -104,7 +104,7 @@ fn plain(expected: &dyn Expected) -> String {
     }
 }
 
-fn kind(unexpected: &Unexpected<'_>) -> &'static str {
+fn describe_unexpected(unexpected: &Unexpected<'_>) -> &'static str {
     match unexpected {
         Unexpected::Bool(_) => "a boolean",
         Unexpected::Unsigned(_) | Unexpected::Signed(_) => "a whole number",
@@ -117,12 +117,12 @@ fn kind(unexpected: &Unexpected<'_>) -> &'static str {
 }
 
 /// The word in `known` that is most similar to `word`, if at most a third of its letters differ.
-pub(crate) fn nearest<'k>(word: &str, known: &[&'k str]) -> Option<&'k str> {
-    let letters = |word: &str| word.chars().count();
+pub(crate) fn find_similar<'k>(word: &str, known: &[&'k str]) -> Option<&'k str> {
+    let char_count = |word: &str| word.chars().count();
     known
         .iter()
         .map(|known| (strsim::damerau_levenshtein(word, known), *known))
-        .filter(|(slips, known)| slips * 3 <= letters(word).max(letters(known)))
+        .filter(|(distance, known)| distance * 3 <= char_count(word).max(char_count(known)))
         .min()
         .map(|(_, known)| known)
 }

@@ -1,7 +1,7 @@
 //! Reads a site from JSON: the value of a configuration register `site/<name>`.
 //!
-//! Reports everything that is wrong with it. Only each edge can check whether it has the named
-//! origins, and whether the hosts are free.
+//! Reports all of its errors. Only an edge can check whether it has the named origins, and whether
+//! the hosts are unclaimed.
 
 use std::sync::LazyLock;
 
@@ -10,88 +10,91 @@ use serde_json::{Map, Value, json};
 use crate::decode::decode;
 use crate::document::Document;
 use crate::edge::Site;
-use crate::environment::expanded;
+use crate::environment::expand_variables;
 use crate::load::parse_unchecked;
 use crate::old_names::SITE;
 use crate::renamed::use_new_names;
 use crate::site_rule::SiteRule;
-use crate::site_rule::guard::{replace_null_lists, shorten_long_forms};
+use crate::site_rule::empty_lists::{replace_null_lists, shorten_long_forms};
 use crate::site_rule::header_template::mark_rules;
-use crate::site_secrets::{has_sealed, touched};
+use crate::site_secrets::{has_encrypted, find_secret};
 use crate::units::SiteName;
 use crate::violation::{KeyPath, MAX_VIOLATIONS, Violation, Violations};
 
 /// Reads `value` as the site `name`, which the value may omit.
 ///
 /// # Errors
-/// Everything that is wrong. Violations name the register instead of a file, and have no lines.
+/// All violations. They name the register instead of a file, and have no line numbers.
 pub fn site_from_json(name: &str, value: &Value) -> Result<Site, Violations> {
-    require_unsealed(name, value)?;
-    read(name, value, Source::New)
+    require_decrypted(name, value)?;
+    parse_value(name, value, Source::New)
 }
 
-/// Like [`site_from_json`], for a site that the control plane has accepted already. Earlier releases accepted access
-/// rules without users, keys or networks. Such a site loads, and these rules refuse every client: dropping the site
-/// would leave its hosts to the default site, or to an unprotected one of the same name.
+/// Like [`site_from_json`], for a site that the control plane has already accepted. Earlier
+/// releases accepted access rules without users, keys or networks. Such a site loads, and these
+/// rules reject every client: dropping the site would leave its hosts to the default site, or to an
+/// unprotected one of the same name.
 ///
 /// # Errors
-/// Everything else that is wrong.
+/// All other violations.
 pub fn stored_site_from_json(name: &str, value: &Value) -> Result<Site, Violations> {
-    require_unsealed(name, value)?;
-    read(name, value, Source::Stored)
+    require_decrypted(name, value)?;
+    parse_value(name, value, Source::Stored)
 }
 
-/// Reads a site file that came over the network as the site `name`, and returns it with its warnings. Unlike
-/// [`crate::load::parse_site`], it opens no file, and it treats all environment variables as unset.
+/// Reads a site file received over the network as the site `name`, and returns it with its
+/// warnings. Unlike [`crate::load::parse_site`], it opens no file, and it treats all environment
+/// variables as unset.
 ///
 /// # Errors
-/// Everything that is wrong, in the order of the lines.
+/// All violations, sorted by line.
 pub fn parse_remote_site(
     name: &SiteName,
     text: &str,
 ) -> Result<(Site, Vec<Violation>), Vec<Violation>> {
     let (file, at) = (name.as_str(), KeyPath::root(name.as_str()));
-    let explain = |one: Violation| Violation {
-        rule: format!("{}; there are no environment variables here, and $${{ writes ${{", one.rule),
-        ..one
+    let explain = |error: Violation| Violation {
+        rule: format!("{}; there are no environment variables here, and $${{ writes ${{", error.rule),
+        ..error
     };
-    let text = expanded(file, text, |_| None)
-        .map_err(|found| Vec::from_iter(found.into_iter().take(MAX_VIOLATIONS).map(explain)))?;
+    let text = expand_variables(file, text, |_| None)
+        .map_err(|errors| Vec::from_iter(errors.into_iter().take(MAX_VIOLATIONS).map(explain)))?;
     let mut document = Document::parse_file(file, &text)?.rooted_at(SITE);
     let [has_name, has_preset] = ["name", "preset"].map(|key| document.root().contains_key(key));
     document.add_site_defaults(false);
-    let mut found = Vec::new();
-    let site = judged(file, &document, &mut found);
+    let mut errors = Vec::new();
+    let site = decode_and_check(file, &document, &mut errors);
     if let Some(site) = site.as_ref().filter(|site| has_name && site.name != *name) {
-        found.push(at.key("name").breaks(&site.name, format!("must be {name}, or be omitted")));
+        errors.push(at.key("name").invalid(&site.name, format!("must be {name}, or be omitted")));
     }
-    let locate = |found: Vec<Violation>| {
-        let found = found.into_iter().take(MAX_VIOLATIONS);
-        let mut found: Vec<_> = found.map(|one| document.locate(one)).collect();
-        found.sort_by_key(|one| one.line);
-        found
+    let locate = |errors: Vec<Violation>| {
+        let errors = errors.into_iter().take(MAX_VIOLATIONS);
+        let mut errors: Vec<_> = errors.map(|error| document.locate(error)).collect();
+        errors.sort_by_key(|error| error.line);
+        errors
     };
     match site {
-        Some(site) if found.is_empty() => {
+        Some(site) if errors.is_empty() => {
             // The rules of a preset shift the indexes, so lines would be wrong.
             let warnings = if has_preset { site.warnings(&at) } else { locate(site.warnings(&at)) };
             Ok((Site { name: name.clone(), ..site }, warnings))
         }
-        None if found.is_empty() => Err(unreadable(&at).into_iter().collect()),
-        _ => Err(locate(found)),
+        None if errors.is_empty() => Err(invalid_site(&at).into_iter().collect()),
+        _ => Err(locate(errors)),
     }
 }
 
-/// Whether `value` is the stored site `name`, as far as that can be told while its secrets are sealed.
+/// Whether `value` is a valid stored site `name`, as far as that can be checked while its secrets
+/// are encrypted.
 pub fn is_site(name: &str, value: &Value) -> bool {
-    let is_hidden = |violation: &Violation| touched(&violation.at).is_some();
-    match read(name, value, Source::Stored) {
+    let is_secret = |violation: &Violation| find_secret(&violation.at).is_some();
+    match parse_value(name, value, Source::Stored) {
         Ok(_) => true,
-        Err(found) => has_sealed(value) && found.iter().all(is_hidden),
+        Err(errors) => has_encrypted(value) && errors.iter().all(is_secret),
     }
 }
 
-/// A site without origins, whose other keys have their defaults in a file.
+/// A site without origins, with the same defaults as in a configuration file.
 pub fn default_site(name: SiteName) -> Site {
     static DEFAULTS: LazyLock<Site> = LazyLock::new(|| {
         parse_unchecked("name = 'site'", "site").expect("no other key is required")
@@ -99,7 +102,7 @@ pub fn default_site(name: SiteName) -> Site {
     Site { name, ..DEFAULTS.clone() }
 }
 
-/// All keys of `site`. Not generic, so that callers do not compile the serializer again.
+/// Serializes all keys of `site`. Not generic, so that callers do not compile the serializer again.
 ///
 /// # Errors
 /// If a path is not UTF-8.
@@ -110,10 +113,10 @@ pub fn site_to_json(site: &Site) -> serde_json::Result<Value> {
 /// The keys of `site` that differ from their defaults in the control plane, and those without a default.
 pub fn without_defaults(site: &Site) -> Value {
     let mut value = json!(site);
-    let plain = json!(Site { upgrade: Vec::new(), ..default_site(site.name.clone()) });
+    let defaults = json!(Site { upgrade: Vec::new(), ..default_site(site.name.clone()) });
     if let Some(keys) = value.as_object_mut() {
         keys.retain(|key, value| {
-            matches!(key.as_str(), "name" | "origins") || plain.get(key) != Some(value)
+            matches!(key.as_str(), "name" | "origins") || defaults.get(key) != Some(value)
         });
     }
     value
@@ -125,21 +128,21 @@ enum Source {
     Stored,
 }
 
-fn require_unsealed(name: &str, value: &Value) -> Result<(), Violations> {
-    if has_sealed(value) {
+fn require_decrypted(name: &str, value: &Value) -> Result<(), Violations> {
+    if has_encrypted(value) {
         let key = format!("site/{name}");
         return Err(KeyPath::root(&key)
-            .lacks("has encrypted secrets that were not decrypted")
+            .error("has encrypted secrets that were not decrypted")
             .into());
     }
     Ok(())
 }
 
-fn read(name: &str, value: &Value, source: Source) -> Result<Site, Violations> {
+fn parse_value(name: &str, value: &Value, source: Source) -> Result<Site, Violations> {
     let key = format!("site/{name}");
     let at = KeyPath::root(&key);
     let name: SiteName = name.parse().map_err(|rule: String| {
-        Violations::from(at.lacks(format!("the name after site/ {rule}")))
+        Violations::from(at.error(format!("the name after site/ {rule}")))
     })?;
     let mut value = value.clone();
     if source == Source::Stored {
@@ -150,39 +153,39 @@ fn read(name: &str, value: &Value, source: Source) -> Result<Site, Violations> {
         replace_null_lists(&mut value);
     }
     let Value::Object(mut fields) = value else {
-        return Err(at.lacks("must be an object: a site as in the file of an edge").into());
+        return Err(at.error("must be an object: a site as in the file of an edge").into());
     };
-    let (mut found, mut misnamed) = (Vec::new(), None);
-    without_nulls(&mut fields);
+    let (mut errors, mut name_error) = (Vec::new(), None);
+    remove_nulls(&mut fields);
     // Stored sites without the key have never allowed WebSocket, and older edges read them that way.
     fields.entry("upgrade").or_insert_with(|| Value::Array(Vec::new()));
-    let said = fields.entry("name").or_insert_with(|| Value::from(name.as_str())).clone();
-    if said.as_str() != Some(name.as_str()) {
-        misnamed = Some(at.key("name").breaks(&said, format!("must be {name}, or be omitted")));
+    let declared = fields.entry("name").or_insert_with(|| Value::from(name.as_str())).clone();
+    if declared.as_str() != Some(name.as_str()) {
+        name_error = Some(at.key("name").invalid(&declared, format!("must be {name}, or be omitted")));
         fields.insert("name".to_owned(), Value::from(name.as_str()));
     }
     let text = toml::to_string(&fields).map_err(|error| {
-        Violations::from(at.lacks(format!("cannot be written as TOML: {error}")))
+        Violations::from(at.error(format!("cannot be written as TOML: {error}")))
     })?;
     let document = Document::parse(&key, &text, MAX_VIOLATIONS)
-        .map_err(|found| Violations::none_of(found).err().unwrap_or_else(|| unreadable(&at)))?
+        .map_err(|errors| Violations::check_empty(errors).err().unwrap_or_else(|| invalid_site(&at)))?
         .rooted_at(SITE);
-    let site = judged(&key, &document, &mut found);
-    found.retain(|violation| source == Source::New || !violation.is_tolerated_if_stored());
-    // Lines of a generated text mean nothing.
+    let site = decode_and_check(&key, &document, &mut errors);
+    errors.retain(|violation| source == Source::New || !violation.is_tolerated_if_stored());
+    // Line numbers of the generated TOML would mean nothing to the user.
     let locate = |violation| Violation { line: None, ..document.locate(violation) };
-    let mut found: Vec<Violation> = found.into_iter().map(locate).collect();
-    found.extend(misnamed);
-    found.sort_by(|a, b| a.at.cmp(&b.at));
-    found.truncate(MAX_VIOLATIONS);
-    Violations::none_of(found)?;
-    site.ok_or_else(|| unreadable(&at))
+    let mut errors: Vec<Violation> = errors.into_iter().map(locate).collect();
+    errors.extend(name_error);
+    errors.sort_by(|a, b| a.at.cmp(&b.at));
+    errors.truncate(MAX_VIOLATIONS);
+    Violations::check_empty(errors)?;
+    site.ok_or_else(|| invalid_site(&at))
 }
 
-/// A stored site as a site file, without the keys of rules that have their defaults.
+/// Formats a stored site as a site file, omitting rule keys that have their default value.
 ///
 /// # Errors
-/// If `stored` is no table.
+/// If `stored` is not a table.
 pub fn format_site_file(stored: &Value) -> Result<String, toml::ser::Error> {
     let mut site = stored.clone();
     shorten_long_forms(&mut site);
@@ -192,56 +195,56 @@ pub fn format_site_file(stored: &Value) -> Result<String, toml::ser::Error> {
             keys.entry(key).or_insert(value);
         }
     }
-    let plain = parse_unchecked::<SiteRule>("", "rule").map(|rule| json!(rule)).unwrap_or_default();
+    let defaults = parse_unchecked::<SiteRule>("", "rule").map(|rule| json!(rule)).unwrap_or_default();
     for rule in site.get_mut("rule").and_then(Value::as_array_mut).into_iter().flatten() {
-        remove_same(rule, &plain);
+        remove_defaults(rule, &defaults);
     }
     let mut file = json!({ "site": site });
     use_new_names(&mut file);
-    inside_without_nulls(&mut file);
+    remove_nested_nulls(&mut file);
     toml::to_string(&file.get("site"))
 }
 
-/// Removes the keys of `value` that are the same in `plain`, at every depth.
-fn remove_same(value: &mut Value, plain: &Value) {
+/// Removes the keys of `value` that are the same in `defaults`, at every depth.
+fn remove_defaults(value: &mut Value, defaults: &Value) {
     let Some(keys) = value.as_object_mut() else { return };
-    keys.retain(|key, value| plain.get(key) != Some(value));
+    keys.retain(|key, value| defaults.get(key) != Some(value));
     for (key, value) in keys {
-        plain.get(key).into_iter().for_each(|plain| remove_same(value, plain));
+        defaults.get(key).into_iter().for_each(|defaults| remove_defaults(value, defaults));
     }
 }
 
 /// TOML has no null: removes such keys.
-fn without_nulls(fields: &mut Map<String, Value>) {
+fn remove_nulls(fields: &mut Map<String, Value>) {
     fields.retain(|_, field| !field.is_null());
-    fields.values_mut().for_each(inside_without_nulls);
+    fields.values_mut().for_each(remove_nested_nulls);
 }
 
-fn inside_without_nulls(value: &mut Value) {
+fn remove_nested_nulls(value: &mut Value) {
     match value {
-        Value::Object(inner) => without_nulls(inner),
-        Value::Array(elements) => elements.iter_mut().for_each(inside_without_nulls),
+        Value::Object(inner) => remove_nulls(inner),
+        Value::Array(elements) => elements.iter_mut().for_each(remove_nested_nulls),
         _ => {}
     }
 }
 
-fn judged(key: &str, document: &Document<'_>, found: &mut Vec<Violation>) -> Option<Site> {
+fn decode_and_check(key: &str, document: &Document<'_>, errors: &mut Vec<Violation>) -> Option<Site> {
     let mut decoded = decode::<Site>(key, document, MAX_VIOLATIONS);
-    let mut broken = Vec::new();
+    let mut violations = Vec::new();
     if let Some(site) = &mut decoded.value {
-        site.check_alone(&KeyPath::root(key), &mut broken);
-        site.refuse_files(&KeyPath::root(key), &mut broken);
-        if broken.is_empty() {
-            site.expand_preset(&KeyPath::root(key), &mut broken);
+        site.check_standalone(&KeyPath::root(key), &mut violations);
+        site.reject_file_paths(&KeyPath::root(key), &mut violations);
+        if violations.is_empty() {
+            site.expand_preset(&KeyPath::root(key), &mut violations);
         }
     }
-    decoded.add_checked(document, broken);
-    found.extend(decoded.found);
+    decoded.add_violations(document, violations);
+    errors.extend(decoded.errors);
     decoded.value
 }
 
-fn unreadable(at: &KeyPath<'_>) -> Violations {
-    at.lacks("is not a valid site").into()
+fn invalid_site(at: &KeyPath<'_>) -> Violations {
+    at.error("is not a valid site").into()
 }
 
 #[cfg(test)]

@@ -1,20 +1,22 @@
-//! Access rules whose lists are empty, in the JSON of a site.
+//! Handles empty lists in the access rules of a site's JSON.
 //!
-//! An empty list must not admit more clients, so the checks reject it: in an access rule, and in the conditions of an
-//! exception from one. Releases up to 0.3.0 wrote such lists themselves, by serializing every key. That long form looks
-//! exactly like a rule that has lost its last user, key or network.
+//! An empty list must not admit more clients, so the checks reject it: in an access rule, and in
+//! the conditions of an exception from one. Releases up to 0.3.0 wrote such lists themselves, by
+//! serializing every key. That "long form" looks exactly like a rule that has lost its last user,
+//! key or network.
 //!
 //! # Invariants
 //! - The long form is never serialized.
-//! - It is accepted only where it is known to be no edit: in stored sites, and in rules that are written back unchanged.
+//! - It is accepted only where it cannot be a user's edit: in stored sites, and in rules that are
+//!   written back unchanged.
 
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
 use crate::site_rule::when::When;
 
-/// The keys of a rule that control access, with old names.
-const GUARDS: [&str; 6] =
+/// The keys of a rule that control access, including old names.
+const ACCESS_KEYS: [&str; 6] =
     ["basic_auth", "passwords", "signed", "networks", "forward_auth", "respond"];
 const ALLOW_LISTS: [&str; 2] = ["allow", "allow_countries"];
 const DENY_LISTS: [&str; 2] = ["deny", "deny_countries"];
@@ -35,18 +37,18 @@ pub fn has_long_form(site: &Value) -> bool {
 /// read a site that an earlier release has stored, change something else, and write it back.
 pub fn shorten_unchanged_rules(site: &mut Value, mut stored: Value) {
     shorten_long_forms(&mut stored);
-    let known: Vec<_> = list_rules(&mut stored).filter_map(|rule| Access::read(rule)).collect();
+    let existing: Vec<_> = list_rules(&mut stored).filter_map(|rule| AccessSummary::from_rule(rule)).collect();
     for rule in list_rules(site) {
         let mut short = rule.clone();
         shorten_rule(&mut short);
-        if Access::read(&short).is_some_and(|access| known.contains(&access)) {
+        if AccessSummary::from_rule(&short).is_some_and(|access| existing.contains(&access)) {
             *rule = short;
         }
     }
 }
 
-/// Makes a list that is `null` an empty one, as YAML yields for a list without entries. It would otherwise be dropped
-/// like other nulls, and escape the checks.
+/// Replaces `null` lists with empty ones. YAML yields `null` for a list without entries, which
+/// would otherwise be dropped like other nulls and escape the checks.
 pub(crate) fn replace_null_lists(site: &mut Value) {
     for (name, table) in list_rules(site).flatten() {
         let Some(table) = table.as_object_mut() else { continue };
@@ -80,25 +82,25 @@ fn has_entries(table: &Map<String, Value>, lists: [&str; 2]) -> bool {
 }
 
 fn shorten_rule(rule: &mut Map<String, Value>) {
-    let (mut has_guard, mut cancels) = (false, false);
-    for name in GUARDS {
+    let (mut has_access_key, mut cancels) = (false, false);
+    for name in ACCESS_KEYS {
         let Some(Value::Object(table)) = rule.get_mut(name) else { continue };
         if is_long_cancel(name, table) {
             table.clear();
         } else if has_entries(table, DENY_LISTS) && !has_entries(table, ALLOW_LISTS) {
             table.retain(|key, _| !ALLOW_LISTS.contains(&key.as_str()));
         }
-        has_guard = true;
+        has_access_key = true;
         cancels |= table.is_empty();
     }
-    for (name, is_exception) in [("when", cancels), ("unless", has_guard)] {
+    for (name, is_exception) in [("when", cancels), ("unless", has_access_key)] {
         if let Some(Value::Object(conditions)) = rule.get_mut(name).filter(|_| is_exception) {
             conditions.retain(|_, list| !is_empty_list(list));
         }
     }
 }
 
-/// Whether earlier releases read `table`, the value of the guard `name`, as `{}`.
+/// Whether earlier releases read `table`, the value of the access key `name`, as `{}`.
 fn is_long_cancel(name: &str, table: &Map<String, Value>) -> bool {
     let mut set = table.clone();
     set.retain(|_, value| !value.is_null());
@@ -112,26 +114,26 @@ fn is_long_cancel(name: &str, table: &Map<String, Value>) -> bool {
     long == Value::Object(set)
 }
 
-/// What an empty list could change about a rule.
+/// The properties of a rule that an empty list could change.
 #[derive(PartialEq)]
-struct Access {
+struct AccessSummary {
     when: When,
     unless: When,
-    /// For each guard that the rule has: whether it cancels.
-    cancels: [Option<bool>; GUARDS.len() - 1],
+    /// For each access key that the rule has: whether it cancels an earlier rule.
+    cancels: [Option<bool>; ACCESS_KEYS.len() - 1],
     has_allow_list: bool,
 }
 
-impl Access {
-    /// Of a shortened rule. `None`: its conditions are invalid.
-    fn read(rule: &Map<String, Value>) -> Option<Self> {
+impl AccessSummary {
+    /// Summarizes a shortened rule. `None`: its conditions are invalid.
+    fn from_rule(rule: &Map<String, Value>) -> Option<Self> {
         let read_conditions = |name: &str| match rule.get(name) {
             None | Some(Value::Null) => Some(When::default()),
             Some(table) => When::deserialize(table).ok(),
         };
         let find_table = |name: &str| rule.get(name)?.as_object();
         let [new_name, old_name, signed, networks, forward_auth, respond] =
-            GUARDS.map(|name| find_table(name).map(Map::is_empty));
+            ACCESS_KEYS.map(|name| find_table(name).map(Map::is_empty));
         Some(Self {
             when: read_conditions("when")?,
             unless: read_conditions("unless")?,

@@ -38,7 +38,7 @@ pub struct FieldTest {
     pub ignore_case: bool,
 }
 
-/// Has newer keys only if they are set, because edges keep a hash of this text.
+/// Prints newer keys only if they are set, because edges keep a hash of this text.
 impl fmt::Debug for FieldTest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { name, present, equals, one_of, matches, regex, ignore_case } = self;

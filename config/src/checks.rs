@@ -12,122 +12,122 @@ use crate::units::{HumanDuration, NodeName};
 use crate::violation::{KeyPath, Violation};
 
 /// Checks that `value` is between `min` and `max`, inclusive.
-pub(crate) fn within<T: PartialOrd + Display + Serialize>(
+pub(crate) fn check_range<T: PartialOrd + Display + Serialize>(
     at: &KeyPath<'_>,
     value: T,
     min: T,
     max: T,
-    found: &mut Vec<Violation>,
+    errors: &mut Vec<Violation>,
 ) {
     if value < min {
-        found.push(at.breaks(&value, format!("must be at least {min}")));
+        errors.push(at.invalid(&value, format!("must be at least {min}")));
     } else if value > max {
-        found.push(at.breaks(&value, format!("must be at most {max}")));
+        errors.push(at.invalid(&value, format!("must be at most {max}")));
     }
 }
 
-/// The shortest time limit: below it, scheduling on a busy machine would exceed it.
+/// The min timeout: scheduling delays on a busy machine would exceed a shorter one.
 pub(crate) const MIN_TIMEOUT: HumanDuration = HumanDuration::millis(10);
 
 /// Checks that `value` is between [`MIN_TIMEOUT`] and `max`.
-pub(crate) fn time_limit(
+pub(crate) fn check_timeout(
     at: &KeyPath<'_>,
     value: HumanDuration,
     max: HumanDuration,
-    found: &mut Vec<Violation>,
+    errors: &mut Vec<Violation>,
 ) {
-    within(at, value, MIN_TIMEOUT, max, found);
+    check_range(at, value, MIN_TIMEOUT, max, errors);
 }
 
 /// Checks that the two listeners of a node have different ports.
-pub(crate) fn listeners_differ(
+pub(crate) fn check_admin_port(
     at: &KeyPath<'_>,
     listen: SocketAddr,
     admin: SocketAddr,
-    found: &mut Vec<Violation>,
+    errors: &mut Vec<Violation>,
 ) {
-    listener_apart(at, "admin", admin, "listen", listen, found);
+    check_listener(at, "admin", admin, "listen", listen, errors);
 }
 
-/// Two listeners of one process cannot share a port: that of `key` and the `other` one.
-pub(crate) fn listener_apart(
+/// Checks that the listeners `key` and `other`, both in the table at `at`, do not share a port.
+pub(crate) fn check_listener(
     at: &KeyPath<'_>,
     key: &str,
     address: SocketAddr,
     other: &str,
-    taken: SocketAddr,
-    found: &mut Vec<Violation>,
+    used: SocketAddr,
+    errors: &mut Vec<Violation>,
 ) {
-    apart(&at.key(key), address, &at.key(other), taken, found);
+    check_port_conflict(&at.key(key), address, &at.key(other), used, errors);
 }
 
-/// The same for the listener at `key` in any table, and that at `other`.
-pub(crate) fn apart(
+/// Checks that the listeners at `key` and `other`, in any tables, do not share a port.
+pub(crate) fn check_port_conflict(
     key: &KeyPath<'_>,
     address: SocketAddr,
     other: &KeyPath<'_>,
-    taken: SocketAddr,
-    found: &mut Vec<Violation>,
+    used: SocketAddr,
+    errors: &mut Vec<Violation>,
 ) {
     let same_ip =
-        address.ip() == taken.ip() || address.ip().is_unspecified() || taken.ip().is_unspecified();
-    if same_ip && address.port() == taken.port() && taken.port() != 0 {
-        let rule = format!("must not be the port of {} = \"{taken}\"", other.name());
-        found.push(key.breaks(&address, rule).with(other));
+        address.ip() == used.ip() || address.ip().is_unspecified() || used.ip().is_unspecified();
+    if same_ip && address.port() == used.port() && used.port() != 0 {
+        let rule = format!("must not be the port of {} = \"{used}\"", other.name());
+        errors.push(key.invalid(&address, rule).with(other));
     }
 }
 
-/// Checks that a listener for changes is on loopback or has tokens.
-pub(crate) fn guarded(
+/// Checks that a listener that accepts changes is on loopback or requires a token.
+pub(crate) fn check_listener_auth(
     at: &KeyPath<'_>,
     listener: &str,
     address: SocketAddr,
     tokens: &[Token],
-    found: &mut Vec<Violation>,
+    errors: &mut Vec<Violation>,
 ) {
     if !address.ip().to_canonical().is_loopback() && tokens.is_empty() {
         let rule = "must be a loopback address unless a [[token]] is configured";
-        found.push(at.key(listener).breaks(&address, rule).with(&at.key("token")));
+        errors.push(at.key(listener).invalid(&address, rule).with(&at.key("token")));
     }
 }
 
-/// Checks `proxy_protocol` in the table at `at`.
-pub(crate) fn proxy_protocol(
+/// Checks that a required PROXY protocol header comes with trusted proxies.
+pub(crate) fn check_proxy_protocol(
     at: &KeyPath<'_>,
     mode: ProxyProtocol,
     trusted: &[Network],
-    found: &mut Vec<Violation>,
+    errors: &mut Vec<Violation>,
 ) {
     if mode == ProxyProtocol::Required && trusted.is_empty() {
         let rule = "needs the addresses of the load balancers in trusted_proxies";
-        found.push(at.key("proxy_protocol").breaks(&mode, rule).with(&at.key("trusted_proxies")));
+        errors.push(at.key("proxy_protocol").invalid(&mode, rule).with(&at.key("trusted_proxies")));
     }
 }
 
 /// Checks that some token can read if `require_read_token` is set.
-pub(crate) fn read_token(
+pub(crate) fn check_read_token(
     at: &KeyPath<'_>,
     is_required: bool,
     tokens: &[Token],
-    found: &mut Vec<Violation>,
+    errors: &mut Vec<Violation>,
 ) {
     if is_required && !tokens.iter().any(|token| token.scopes.contains(&Scope::Read)) {
         let rule = "needs a [[token]] with the scope \"read\"";
-        found.push(at.key("require_read_token").breaks(&true, rule).with(&at.key("token")));
+        errors.push(at.key("require_read_token").invalid(&true, rule).with(&at.key("token")));
     }
 }
 
-/// How the rule of [`unique`] begins.
+/// The prefix of the message from [`check_unique`].
 pub(crate) const DUPLICATES: &str = "duplicates the entry";
 
 /// Checks that `names` of the array at `at` are unique; `key` is the name's key in an element.
-pub(crate) fn unique<'n>(
+pub(crate) fn check_unique<'n>(
     at: &KeyPath<'_>,
     key: Option<&str>,
     names: impl IntoIterator<Item = &'n str>,
-    found: &mut Vec<Violation>,
+    errors: &mut Vec<Violation>,
 ) {
-    let place = |index: usize| match key {
+    let path_at = |index: usize| match key {
         Some(key) => at.index(index).key(key),
         None => at.index(index),
     };
@@ -135,7 +135,7 @@ pub(crate) fn unique<'n>(
     for (index, name) in names.into_iter().enumerate() {
         if let Some(earlier) = first.get(name) {
             let rule = format!("{DUPLICATES} at index {earlier}");
-            found.push(place(index).breaks(&name, rule).with(&place(*earlier)));
+            errors.push(path_at(index).invalid(&name, rule).with(&path_at(*earlier)));
         } else {
             first.insert(name, index);
         }
@@ -143,86 +143,86 @@ pub(crate) fn unique<'n>(
 }
 
 /// Checks that `name`, at `at`, has an address in `[peers]`.
-pub(crate) fn reachable(
+pub(crate) fn check_peer(
     root: &KeyPath<'_>,
     at: &KeyPath<'_>,
     name: &NodeName,
     peers: &Peers,
-    found: &mut Vec<Violation>,
+    errors: &mut Vec<Violation>,
 ) {
     if !peers.contains_key(name) {
         let rule = format!("has no address in [peers]: add {name} = \"host:port\" there");
-        found.push(at.breaks(name, rule).with(&root.key("peers")));
+        errors.push(at.invalid(name, rule).with(&root.key("peers")));
     }
 }
 
 /// Checks a list of replicas: not empty, unique, each with an address.
-pub(crate) fn replicas(
+pub(crate) fn check_replicas(
     root: &KeyPath<'_>,
     at: &KeyPath<'_>,
     replicas: &[NodeName],
     peers: &Peers,
-    found: &mut Vec<Violation>,
+    errors: &mut Vec<Violation>,
 ) {
     if replicas.is_empty() {
-        found.push(at.breaks(&replicas, "must name at least one control replica"));
+        errors.push(at.invalid(&replicas, "must name at least one control replica"));
     }
-    unique(at, None, replicas.iter().map(NodeName::as_str), found);
+    check_unique(at, None, replicas.iter().map(NodeName::as_str), errors);
     for (index, name) in replicas.iter().enumerate() {
-        reachable(root, &at.index(index), name, peers, found);
+        check_peer(root, &at.index(index), name, peers, errors);
     }
 }
 
 /// Checks `[[token]]`: unique names that fit into a log line, with at least one scope.
-pub(crate) fn tokens(root: &KeyPath<'_>, tokens: &[Token], found: &mut Vec<Violation>) {
+pub(crate) fn check_tokens(root: &KeyPath<'_>, tokens: &[Token], errors: &mut Vec<Violation>) {
     let at = root.key("token");
-    unique(&at, Some("name"), tokens.iter().map(|token| token.name.as_str()), found);
+    check_unique(&at, Some("name"), tokens.iter().map(|token| token.name.as_str()), errors);
     for (index, token) in tokens.iter().enumerate() {
         let at = at.index(index);
         let visible = token.name.bytes().all(|byte| byte.is_ascii_graphic());
         if !visible || !(1..=63).contains(&token.name.len()) {
             let rule = "must be 1-63 visible ASCII characters, without spaces";
-            found.push(at.key("name").breaks(&token.name, rule));
+            errors.push(at.key("name").invalid(&token.name, rule));
         }
         if token.scopes.is_empty() {
-            found.push(at.key("scopes").breaks(&token.scopes, "must have at least one scope"));
+            errors.push(at.key("scopes").invalid(&token.scopes, "must have at least one scope"));
         }
-        path(&at.key("file"), &token.file, found);
+        check_path(&at.key("file"), &token.file, errors);
         let Some(sites) = &token.sites else { continue };
         if sites.is_empty() {
-            found.push(at.key("sites").breaks(sites, "must name at least one site"));
+            errors.push(at.key("sites").invalid(sites, "must name at least one site"));
         } else if token.scopes.iter().any(|scope| !matches!(scope, Scope::Purge | Scope::Config)) {
             let rule = "can limit only the scopes \"purge\" and \"config\"";
-            found.push(at.key("sites").breaks(sites, rule).with(&at.key("scopes")));
+            errors.push(at.key("sites").invalid(sites, rule).with(&at.key("scopes")));
         }
     }
 }
 
 /// Checks `[[token]]` of a role that has no operation for a single site.
-pub(crate) fn refuse_site_tokens(root: &KeyPath<'_>, tokens: &[Token], found: &mut Vec<Violation>) {
+pub(crate) fn reject_site_tokens(root: &KeyPath<'_>, tokens: &[Token], errors: &mut Vec<Violation>) {
     for (index, token) in tokens.iter().enumerate() {
         if let Some(sites) = &token.sites {
             let rule = "works only at control replicas and edges: remove this token here";
-            found.push(root.key("token").index(index).key("sites").breaks(sites, rule));
+            errors.push(root.key("token").index(index).key("sites").invalid(sites, rule));
         }
     }
 }
 
 /// Checks that a path is not empty and has no NUL.
-pub(crate) fn path(at: &KeyPath<'_>, path: &std::path::Path, found: &mut Vec<Violation>) {
+pub(crate) fn check_path(at: &KeyPath<'_>, path: &std::path::Path, errors: &mut Vec<Violation>) {
     let bytes = path.as_os_str().as_encoded_bytes();
     if bytes.is_empty() || bytes.contains(&0) {
-        found.push(at.breaks(&path, "must be a non-empty path without NUL characters"));
+        errors.push(at.invalid(&path, "must be a non-empty path without NUL characters"));
     }
 }
 
-/// Whether it is a name such as those of fields and methods.
+/// Whether `text` is an HTTP token, such as a header name or a method.
 pub(crate) fn is_token(text: &str) -> bool {
     let is_tchar = |b: u8| b.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&b);
     !text.is_empty() && text.len() <= 255 && text.bytes().all(is_tchar)
 }
 
-/// Whether it is the value of a field.
-pub(crate) fn is_value(text: &str) -> bool {
+/// Whether `text` is a valid, non-empty header value.
+pub(crate) fn is_header_value(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|b| b == b'\t' || (b' '..=b'~').contains(&b))
 }
