@@ -1,23 +1,26 @@
-//! The control API: routes requests to handlers, chooses the replica that answers, and reports the
-//! consistency.
+//! The control API: routes requests to handlers, selects the replica that serves them, and reports
+//! the consistency level.
 //!
 //! - [`routes`] the table of all endpoints · [`route`] the type of its rows
-//! - `edges`, `regions`, `steer`, `purges`, `registers`, `conflicts`, `seeds`, `status`, `price`,
-//!   `tls`, `admin` the handlers, one file per resource · `config`, `siblings` registers in `cp` and `ap`
-//!   mode · `exchange` calls between replicas in `ap` mode
-//! - `site_secrets` what is sealed in requests and answers · `checks` what values have to be
-//! - `caller::site_tokens` tokens that are limited to sites · `registers::sites` history and rollback
+//! - `edges`, `regions`, `steer`, `purges`, `registers`, `conflicts`, `seeds`, `status`,
+//!   `consistency_cost`, `tls`, `admin` the handlers, one file per resource · `config`, `siblings`
+//!   registers in `cp` and `ap` mode · `exchange` calls between replicas in `ap` mode
+//! - `site_secrets` encrypts and redacts the secrets of sites · `validation` validates register
+//!   values
+//! - `auth::site_tokens` tokens that are limited to sites · `registers::sites` history and rollback
 //! - `config::site_recorder` adds changes to the history · `registers::rollouts` staged rollouts
-//! - `caller` certificates and read tokens · `levels` the consistency of answers · `conditions` `Idempotency-Key`, `If-Match` · `forward`
-//!   requests that the leader must answer · `input` bodies and parameters with their limits · `span` traces
+//! - `auth` client certificates and read tokens · `consistency` consistency headers · `conditions`
+//!   `Idempotency-Key`, `If-Match` · `forward` forwarding to the leader · `input` size-limited
+//!   bodies and query parameters · `span` tracing
 //!
 //! # Invariants
-//! - Every call is answered within `limits.call_timeout`, even if a client or another node is slow.
-//!   A change that exceeds it may have taken effect: `outcome_unknown`. Waits for edges and histories extend it.
+//! - Every request gets a response within `limits.call_timeout`, even if a client or another node
+//!   is slow. A write that times out may have taken effect: `outcome_unknown`. Waits for edges and
+//!   histories extend the timeout.
 
 mod admin;
-mod caller;
-mod checks;
+mod auth;
+mod validation;
 mod conditions;
 mod config;
 mod conflicts;
@@ -25,8 +28,8 @@ mod edges;
 mod exchange;
 mod forward;
 mod input;
-mod levels;
-mod price;
+mod consistency;
+mod consistency_cost;
 mod purges;
 mod regions;
 pub(crate) mod registers;
@@ -56,15 +59,15 @@ use meridian_control_node::sys;
 use meridian_control_wire::endpoint::Found;
 use meridian_control_wire::problem::ErrorCode;
 
-use crate::api::forward::Passed;
-use crate::api::levels::{Level, baseless, changed, denied, unconfirmed};
-use crate::api::price::Measurement;
-use crate::api::route::{Call, Levels, Route, other_methods};
+use crate::api::forward::ForwardResult;
+use crate::api::consistency::{Level, empty_barrier, write_barrier, store_error, local_barrier};
+use crate::api::consistency_cost::Measurement;
+use crate::api::route::{Call, Levels, Route, method_not_allowed};
 use crate::api::routes::{ROUTES, UNKNOWN};
 use crate::context::Context;
 use crate::replication::store::{Barrier, ReadLevel};
 
-/// The API of one context.
+/// The request handler of the control API.
 #[derive(Debug, Clone)]
 pub(crate) struct Api(pub(crate) Arc<Context>);
 
@@ -78,124 +81,125 @@ impl ApiHandler for Api {
         Box::pin(async move {
             let is_head = *request.method() == Method::HEAD;
             let path = request.uri().path().to_owned();
-            let found = Found::of(ROUTES, request.method().as_str(), &path);
-            let span = span::begin(context, &found, &mut request, &connection);
+            let matched = Found::of(ROUTES, request.method().as_str(), &path);
+            let span = span::start_span(context, &matched, &mut request, &connection);
             let config = &context.config;
-            let (resource, limit) = match &found {
-                Found::Route(route, _) => (route.resource, route.limit(config)),
-                Found::OtherMethods(route, _) => (route.resource, route.limit(config)),
+            let (resource, timeout) = match &matched {
+                Found::Route(route, _) => (route.resource, route.timeout(config)),
+                Found::OtherMethods(route, _) => (route.resource, route.timeout(config)),
                 Found::Nothing => (UNKNOWN, config.limits.call_timeout.get()),
             };
             // A change of a site also reads and writes its history, in further round trips to a majority.
-            let history = config.quorum_timeout().saturating_mul(2);
+            let history_wait = config.quorum_timeout().saturating_mul(2);
             let wait = match resource {
-                "purges" => purges::wait_of(context, &request),
-                "site_rollback" => purges::wait_of(context, &request).saturating_add(history),
-                "config" if path.starts_with("/v1/config/site/") => history,
-                "site_rollout" | "rollout_promote" | "rollout_abort" => history.saturating_mul(2),
+                "purges" => purges::ack_timeout(context, &request),
+                "site_rollback" => purges::ack_timeout(context, &request).saturating_add(history_wait),
+                "config" if path.starts_with("/v1/config/site/") => history_wait,
+                "site_rollout" | "rollout_promote" | "rollout_abort" => history_wait.saturating_mul(2),
                 _ => Duration::ZERO,
             };
-            let limit = limit.saturating_add(wait);
-            let begun = sys::now();
-            let is_of_console = price::is_of_console(&request);
-            let measurement = Measurement::of(context, resource, &request, wait > Duration::ZERO);
-            let answering = answered(context, found, request, &connection, wait);
-            let outcome = tokio::time::timeout(limit, answering).await;
-            let outcome = outcome.unwrap_or_else(|_elapsed| Err(overdue(limit)));
-            let refused = outcome.as_ref().err().map(Refusal::code);
-            if refused.is_some() || !is_of_console {
-                context.metrics.count(resource, refused); // no field keeps a refusal out
+            let timeout = timeout.saturating_add(wait);
+            let started_at = sys::now();
+            let is_console = consistency_cost::is_from_console(&request);
+            let measurement = Measurement::for_request(context, resource, &request, wait > Duration::ZERO);
+            let handling = dispatch(context, matched, request, &connection, wait);
+            let outcome = tokio::time::timeout(timeout, handling).await;
+            let outcome = outcome.unwrap_or_else(|_elapsed| Err(timeout_error(timeout)));
+            let error_code = outcome.as_ref().err().map(Refusal::code);
+            if error_code.is_some() || !is_console {
+                context.metrics.count_request(resource, error_code); // a header cannot hide an error from the metrics
             }
-            let answer = outcome.unwrap_or_else(Refusal::into_answer);
+            let response = outcome.unwrap_or_else(Refusal::into_answer);
             if let Some(mut span) = span {
-                span.answered(answer.status());
+                span.answered(response.status());
             }
             if let Some(measurement) = measurement {
-                measurement.answered(context, &answer, begun);
+                measurement.record_response(context, &response, started_at);
             }
-            if is_head { without_body(answer) } else { answer }
+            if is_head { without_body(response) } else { response }
         })
     }
 }
 
-fn overdue(limit: Duration) -> Refusal {
+fn timeout_error(timeout: Duration) -> Refusal {
     let detail =
-        format!("not finished within limits.call_timeout = {limit:?}; it may still take effect");
+        format!("not finished within limits.call_timeout = {timeout:?}; it may still take effect");
     Refusal::new(ErrorCode::OutcomeUnknown, detail)
 }
 
-/// Passes a request to the replica that its route requires.
-async fn answered(
+/// Authorizes a request, and then handles it here or forwards it to the leader, as its route
+/// requires.
+async fn dispatch(
     context: &Context,
-    found: Found<'_, '_, Route>,
+    matched: Found<'_, '_, Route>,
     request: Request<ClientBody>,
     connection: &Connection,
     wait: Duration,
 ) -> Result<Answer, Refusal> {
-    let (route, name) = match found {
+    let (route, name) = match matched {
         Found::Route(route, name) => (route, name),
         Found::OtherMethods(_, allowed) => {
-            return Err(other_methods(request.method(), &allowed));
+            return Err(method_not_allowed(request.method(), &allowed));
         }
         Found::Nothing => {
             let detail = format!("no endpoint at {}", request.uri().path());
             return Err(Refusal::new(ErrorCode::NotFound, detail));
         }
     };
-    caller::check(&context.identity, &route.endpoint, connection)?;
-    caller::site_tokens::check_route(context, route, name, request.headers())?;
-    caller::authorize_read(context, route, request.headers(), connection)?;
-    let begun = sys::now();
-    let is_local = route.levels == Levels::Edges && levels::is_local(request.headers());
-    let request = if route.answered_by.is_any(request.uri().query()) || is_local {
+    auth::check_certificate(&context.identity, &route.endpoint, connection)?;
+    auth::site_tokens::check_route(context, route, name, request.headers())?;
+    auth::authorize_read(context, route, request.headers(), connection)?;
+    let started_at = sys::now();
+    let is_local = route.levels == Levels::Edges && consistency::is_local(request.headers());
+    let request = if route.served_by.is_any(request.uri().query()) || is_local {
         request
     } else {
         let store = context.store(route.data.class(context.config.consistency));
-        match forward::pass(context, store, request, wait).await {
-            Ok(Passed::There(answer)) => return Ok(answer),
-            Ok(Passed::Here(request)) => request,
-            Err(refusal) => {
-                let waited = sys::now().saturating_duration_since(begun);
-                let field = Level::Committed.field(&baseless(store), waited);
-                return Err(refusal.with(levels::FIELD, field));
+        match forward::forward_to_leader(context, store, request, wait).await {
+            Ok(ForwardResult::Forwarded(response)) => return Ok(response),
+            Ok(ForwardResult::Local(request)) => request,
+            Err(rejection) => {
+                let waited = sys::now().saturating_duration_since(started_at);
+                let header = Level::Committed.header_value(&empty_barrier(store), waited);
+                return Err(rejection.with(consistency::LEVEL_HEADER, header));
             }
         }
     };
-    let from = connection.from();
-    let call = Call { context, name, request, from, begun, level: Level::Committed };
+    let client_ip = connection.from();
+    let call = Call { context, name, request, client_ip, started_at, level: Level::Committed };
     match route.levels {
         Levels::None => (route.handler)(call).await,
-        Levels::Edges => with_level_of_edges(route, call).await,
-        Levels::Log => with_level_of_log(route, call).await,
+        Levels::Edges => handle_edge_read(route, call).await,
+        Levels::Log => handle_log_request(route, call).await,
     }
 }
 
 /// Returns edge states with the requested consistency, and reports the actual one. `Consistency:
 /// local` returns the observations of this replica, which are enough for front doors.
-async fn with_level_of_edges(route: &Route, call: Call<'_>) -> Result<Answer, Refusal> {
-    let (store, begun) = (call.context.store(DataClass::Health), call.begun);
-    let level = Level::read(call.request.headers(), store.mode())?;
+async fn handle_edge_read(route: &Route, call: Call<'_>) -> Result<Answer, Refusal> {
+    let (store, started_at) = (call.context.store(DataClass::Health), call.started_at);
+    let level = Level::for_read(call.request.headers(), store.mode())?;
     let barrier = match level {
-        Level::Read(ReadLevel::Local) => Ok(unconfirmed(store)),
+        Level::Read(ReadLevel::Local) => Ok(local_barrier(store)),
         Level::Read(level) => store.barrier(level).await,
-        Level::Committed | Level::Durable(_) => Ok(changed(store)), // not valid for reads
+        Level::Committed | Level::Durable(_) => Ok(write_barrier(store)), // not valid for reads
     };
-    let field =
-        |barrier: &Barrier| level.field(barrier, sys::now().saturating_duration_since(begun));
+    let header =
+        |barrier: &Barrier| level.header_value(barrier, sys::now().saturating_duration_since(started_at));
     let barrier =
-        barrier.map_err(|error| denied(error).with(levels::FIELD, field(&baseless(store))))?;
-    let mut answer = (route.handler)(call).await?;
-    answer.headers_mut().insert(levels::FIELD, field(&barrier));
-    Ok(answer)
+        barrier.map_err(|error| store_error(error).with(consistency::LEVEL_HEADER, header(&empty_barrier(store))))?;
+    let mut response = (route.handler)(call).await?;
+    response.headers_mut().insert(consistency::LEVEL_HEADER, header(&barrier));
+    Ok(response)
 }
 
 /// Reads or changes the log with the requested consistency, and reports the actual one.
-async fn with_level_of_log(route: &Route, mut call: Call<'_>) -> Result<Answer, Refusal> {
-    let (context, begun) = (call.context, call.begun);
+async fn handle_log_request(route: &Route, mut call: Call<'_>) -> Result<Answer, Refusal> {
+    let (context, started_at) = (call.context, call.started_at);
     let store = context.store(route.data.class(context.config.consistency));
-    let (fields, mode) = (call.request.headers(), store.mode());
-    let reads = route.endpoint.method == "GET";
-    let level = if reads { Level::read(fields, mode)? } else { Level::write(fields, mode)? };
+    let (headers, mode) = (call.request.headers(), store.mode());
+    let is_read = route.endpoint.method == "GET";
+    let level = if is_read { Level::for_read(headers, mode)? } else { Level::for_write(headers, mode)? };
     call.level = level;
     let barrier = match level {
         Level::Read(level) => store.barrier(level).await.map(Some),
@@ -203,18 +207,18 @@ async fn with_level_of_log(route: &Route, mut call: Call<'_>) -> Result<Answer, 
     };
     let (outcome, barrier) = match barrier {
         Ok(barrier) => ((route.handler)(call).await, barrier),
-        Err(error) => (Err(denied(error)), Some(baseless(store))),
+        Err(error) => (Err(store_error(error)), Some(empty_barrier(store))),
     };
     let barrier = barrier.unwrap_or_else(|| match &outcome {
-        Err(refusal) if refusal.code().status() >= 500 => baseless(store),
-        Ok(_) | Err(_) => changed(store),
+        Err(rejection) if rejection.code().status() >= 500 => empty_barrier(store),
+        Ok(_) | Err(_) => write_barrier(store),
     });
-    let field = level.field(&barrier, sys::now().saturating_duration_since(begun));
+    let header = level.header_value(&barrier, sys::now().saturating_duration_since(started_at));
     match outcome {
-        Ok(mut answer) => {
-            answer.headers_mut().insert(levels::FIELD, field);
-            Ok(answer)
+        Ok(mut response) => {
+            response.headers_mut().insert(consistency::LEVEL_HEADER, header);
+            Ok(response)
         }
-        Err(refusal) => Err(refusal.with(levels::FIELD, field)),
+        Err(rejection) => Err(rejection.with(consistency::LEVEL_HEADER, header)),
     }
 }

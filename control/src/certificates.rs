@@ -1,21 +1,22 @@
 //! Certificates for sites, ordered from a CA (`[acme]`), and the secrets of session tickets.
 //!
-//! - [`plan`] the next step for a site · [`records`] the registers that it is decided from
-//! - [`renewal`] takes the steps, at the leader · [`ticket_secrets`] the same for tickets
-//! - [`ca`] questions and answers of the CA · [`transport`] connections to it
+//! - [`plan`] decides the next step for a site · [`records`] the registers that it decides from
+//! - [`renewal`] runs the steps, on the leader · [`ticket_secrets`] rotates the ticket secrets
+//! - [`ca`] the ACME client · [`transport`] connections to the CA
 //! - [`validation`] the challenge type of a host, and its DNS records
-//! - [`failure`] what follows a failed step · [`throttle`] `Retry-After` · [`binding`] external account binding
-//! - [`board`] what all of this needs of a replica · [`views`] what operators see
-//! - [`single_edge`] the same for an edge without a control plane · [`file_board`] its registers
+//! - [`failure`] handles a failed step · [`throttle`] `Retry-After` · [`binding`] external account
+//!   binding
+//! - [`store`] the interface to the replica · [`status`] the certificate status for operators
+//! - [`single_edge`] ACME for an edge without a control plane · [`file_store`] its registers
 //!
-//! Absent on purpose: orders because of requests. Only names of sites are ordered, so strangers cannot use
-//! up the limits of the CA.
+//! On-demand certificates are deliberately not supported. Only the hosts of configured sites are
+//! ordered, so third parties cannot exhaust the CA's rate limits.
 
 pub(crate) mod binding;
-pub(crate) mod board;
+pub(crate) mod store;
 mod ca;
 mod failure;
-mod file_board;
+mod file_store;
 #[cfg(test)]
 mod mock_ca;
 mod plan;
@@ -28,7 +29,7 @@ mod throttle;
 mod ticket_secrets;
 mod transport;
 mod validation;
-pub(crate) mod views;
+pub(crate) mod status;
 
 use std::sync::Arc;
 
@@ -41,20 +42,20 @@ use crate::certificates::renewal::Renewer;
 use crate::context::Context;
 use crate::error::RunError;
 
-/// Orders and renews certificates while this replica leads, until the stop.
+/// Orders and renews certificates while this replica is the leader, until `stop`.
 ///
 /// # Errors
-/// If there are no authorities for the connection to the CA, or the HMAC key cannot be read.
-pub(crate) fn tend(
+/// If there are no root certificates for the connection to the CA, or the HMAC key cannot be read.
+pub(crate) fn start_renewer(
     context: &Arc<Context>,
     acme: &Acme,
-    seals: &Arc<Seals>,
+    keyring: &Arc<Seals>,
     stop: CancellationToken,
 ) -> Result<impl Future<Output = ()> + Send + use<>, RunError> {
     let name = context.config.name.to_string();
-    let renewer = Renewer::new(Arc::clone(context), Arc::clone(seals), Ca::read(acme)?, name);
+    let renewer = Renewer::new(Arc::clone(context), Arc::clone(keyring), Ca::load(acme)?, name);
     Ok(async move {
-        // Cancel safe: registers say how far each order is.
+        // Cancel safe: the progress of each order is stored in registers.
         tokio::select! {
             () = renewer.run() => {}
             () = stop.cancelled() => {}

@@ -19,27 +19,27 @@ use meridian_control_tls::seal::Seals;
 use meridian_control_wire::secret::Secret;
 use parking_lot::{Mutex, MutexGuard};
 
-use crate::edges::feed::Hub;
-use crate::edges::ledger::Ledger;
-use crate::edges::limit_board::LimitBoard;
-use crate::edges::seed_schedule::Desk;
+use crate::edges::feed::Broadcaster;
+use crate::edges::edge_registry::EdgeRegistry;
+use crate::edges::limit_relay::LimitRelay;
+use crate::edges::seed_schedule::SeedScheduler;
 use crate::joins::Joins;
 use crate::metrics::ControlMetrics;
 use crate::metrics::pacelc::Pacelc;
-use crate::net::replica_client::Peers;
+use crate::net::replica_client::ReplicaClient;
 use crate::replication::ap::store::ApStore;
 use crate::replication::command::Revision;
 use crate::replication::data_classes::Stores;
-use crate::replication::quorum_status::AgreementView;
+use crate::replication::quorum_status::ReplicationView;
 use crate::replication::raft::engine::Replication;
 use crate::replication::store::ControlStore;
-use crate::rollout_plan::StageWatch;
+use crate::rollout_plan::StageMonitor;
 
 /// The state of a running replica.
 #[derive(Debug)]
 pub(crate) struct Context {
     pub(crate) config: Control,
-    pub(crate) ledger: Arc<Ledger>,
+    pub(crate) registry: Arc<EdgeRegistry>,
     pub(crate) identity: Identity,
     /// `None`: there is no `[join]`.
     pub(crate) joins: Option<Arc<Joins>>,
@@ -50,35 +50,37 @@ pub(crate) struct Context {
     pub(crate) stores: Stores,
     /// The store of all classes in `ap` mode.
     pub(crate) ap: Option<Arc<ApStore>>,
-    pub(crate) hub: Arc<Hub>,
+    pub(crate) broadcaster: Arc<Broadcaster>,
     pub(crate) metrics: Arc<ControlMetrics>,
     pub(crate) pacelc: Pacelc,
-    pub(crate) peers: Arc<Peers>,
+    pub(crate) peers: Arc<ReplicaClient>,
     /// `raft.secret`, if this replica uses it.
     pub(crate) replica_secret: Option<Secret>,
     /// `None`: this replica is alone, or uses another engine.
     pub(crate) raft: Option<Arc<Replication>>,
-    /// Seals the secrets of sites, and the registers below `tls/`; `None`: there is no seal file.
-    pub(crate) seals: Option<Arc<Seals>>,
+    /// Encrypts the secrets of sites, and the registers below `tls/`. `None`: there is no
+    /// encryption key.
+    pub(crate) keyring: Option<Arc<Seals>>,
     /// The seed tasks of the edges, while this replica is the leader.
-    pub(crate) seeds: Mutex<Desk>,
-    /// What edges have told each other of clients that ask often.
-    pub(crate) limits: Mutex<LimitBoard>,
-    /// Orders the changes of a site and its history. Sites share these by the hash of their name.
+    pub(crate) seeds: Mutex<SeedScheduler>,
+    /// The rate limit counters that edges share with each other.
+    pub(crate) limits: Mutex<LimitRelay>,
+    /// Serializes the changes of a site and its history. The locks are sharded by the hash of the
+    /// site name.
     pub(crate) site_locks: [tokio::sync::Mutex<()>; 32],
     /// The current stage of each running rollout by site, while this replica is the leader.
-    pub(crate) stages: Mutex<BTreeMap<String, StageWatch>>,
+    pub(crate) stages: Mutex<BTreeMap<String, StageMonitor>>,
     pub(crate) started: Instant,
 }
 
 impl Context {
     /// The seed tasks of the edges. Held only for short operations in memory.
-    pub(crate) fn desk(&self) -> MutexGuard<'_, Desk> {
+    pub(crate) fn scheduler(&self) -> MutexGuard<'_, SeedScheduler> {
         self.seeds.lock()
     }
 
-    /// What edges have told each other of clients. Held only for short operations in memory.
-    pub(crate) fn limit_board(&self) -> MutexGuard<'_, LimitBoard> {
+    /// The shared rate limit counters. Held only for short operations in memory.
+    pub(crate) fn limit_relay(&self) -> MutexGuard<'_, LimitRelay> {
         self.limits.lock()
     }
 
@@ -93,23 +95,24 @@ impl Context {
 
     /// The store of a class of data.
     pub(crate) fn store(&self, class: DataClass) -> &dyn ControlStore {
-        &**self.stores.of(class)
+        &**self.stores.get(class)
     }
 
     /// The store of a class of data if that is in `ap` mode.
-    pub(crate) fn exchanged(&self, class: DataClass) -> Option<&Arc<ApStore>> {
+    pub(crate) fn ap_store(&self, class: DataClass) -> Option<&Arc<ApStore>> {
         self.ap.as_ref().filter(|_| self.config.consistency.engine(class) == Engine::Ap)
     }
 
-    /// The configuration registers with this key prefix. One in conflict has its effective value.
+    /// The configuration registers with this key prefix. A register in conflict yields its
+    /// effective value.
     pub(crate) fn list_config(&self, prefix: &str) -> Vec<(String, Arc<Revision>)> {
-        let Some(store) = self.exchanged(DataClass::Config) else {
+        let Some(store) = self.ap_store(DataClass::Config) else {
             return self.store(DataClass::Config).registers(prefix);
         };
         let all = store.log.all_registers();
-        let found = all.iter().filter(|(key, one)| key.starts_with(prefix) && one.is_there());
-        let found = found.map(|(key, one)| {
-            let (value, seq) = (store.log.counting(key, one), store.log.revision(one));
+        let found = all.iter().filter(|(key, register)| key.starts_with(prefix) && register.exists());
+        let found = found.map(|(key, register)| {
+            let (value, seq) = (store.log.effective_value(key, register), store.log.revision(register));
             (key.clone(), Arc::new(Revision { value, seq }))
         });
         found.collect()
@@ -117,14 +120,14 @@ impl Context {
 
     /// The state of the replication with other replicas, including the staleness of `ap` data;
     /// `None`: this replica is alone.
-    pub(crate) fn agreement(&self) -> Option<AgreementView> {
-        let exchange = match &self.ap {
-            Some(ap) => ap.agreement(),
-            None => self.store(DataClass::Purges).agreement(),
+    pub(crate) fn replication_view(&self) -> Option<ReplicationView> {
+        let ap_view = match &self.ap {
+            Some(ap) => ap.replication_view(),
+            None => self.store(DataClass::Purges).replication_view(),
         };
-        let Some(raft) = &self.raft else { return exchange };
+        let Some(raft) = &self.raft else { return ap_view };
         let mut view = raft.view();
-        for other in exchange.into_iter().flat_map(|exchange| exchange.peers) {
+        for other in ap_view.into_iter().flat_map(|ap_view| ap_view.peers) {
             if let Some(peer) = view.peers.iter_mut().find(|peer| peer.name == other.name) {
                 peer.reachable = peer.reachable.or(other.reachable);
                 peer.staleness = other.staleness;
@@ -134,7 +137,7 @@ impl Context {
     }
 
     /// Whether there is no other replica.
-    pub(crate) fn is_alone(&self) -> bool {
+    pub(crate) fn is_standalone(&self) -> bool {
         self.raft.is_none() && self.config.cp.engine == CpEngine::Raft
     }
 }

@@ -1,14 +1,15 @@
-//! Remembers what the disks of edges have gone through, in one register for each.
+//! Stores the history of each edge's disk cache, in one register per edge.
 //!
-//! A disk that was put back from an older copy lacks purges that only its edge had made. The edge notices that by
-//! the answer to its registration, and drops what it has stored.
+//! A disk that was restored from an older copy is missing the edge's local purges. The edge detects
+//! that from the response to its registration, and drops its cached responses.
 //!
-//! While an edge runs, its heartbeats tell each replica; the register is written when it registers, leaves or falls
-//! silent. An edge that registers without a disk has purges of its own that the disk lacks, if it comes back: the
-//! folder was not free, the configuration had none, or an earlier release ran.
+//! While an edge runs, its heartbeats report the history to each replica; the register is written
+//! when it registers, leaves or becomes unhealthy. If an edge registers without a disk, the disk
+//! will be missing local purges when it comes back: the directory was in use, none was configured,
+//! or an earlier release ran.
 //!
 //! # Invariants
-//! - A history only grows, so that a repeated registration gets the same answer.
+//! - A history only grows, so that a repeated registration gets the same response.
 //! - An edge registers whether or not its history can be stored.
 
 use std::collections::BTreeMap;
@@ -22,28 +23,28 @@ use serde_json::Value;
 use tokio::task::JoinSet;
 
 use crate::context::Context;
-use crate::replication::command::{Change, Condition};
-use crate::replication::store::Denied;
+use crate::replication::command::{RegisterChange, Condition};
+use crate::replication::store::OperationError;
 
-/// Prefix of the registers' keys. Then comes the name of the edge.
+/// Prefix of the register keys, followed by the name of the edge.
 pub(crate) const PREFIX: &str = "edge-disk-history/";
-/// Of the registers that others leave free, histories take one in so many.
-const SHARE: usize = 4;
+/// Histories may use the free register capacity divided by this.
+const CAPACITY_DIVISOR: usize = 4;
 
-/// What was known of the disk of `edge` before; `None`: nothing.
-pub(crate) async fn known(context: &Context, edge: &str) -> Option<DiskHistory> {
-    let heard = context.ledger.register().member(edge).and_then(|member| member.disk());
-    let stored = stored(context, edge).await;
-    match (stored, heard) {
-        (Some(stored), Some(heard)) => Some(stored.joined(heard)),
-        (stored, heard) => stored.or(heard),
+/// The stored history of the disk of `edge`, merged with the one from its last heartbeat.
+pub(crate) async fn load_merged(context: &Context, edge: &str) -> Option<DiskHistory> {
+    let reported = context.registry.table().member(edge).and_then(|member| member.disk());
+    let stored = load_stored(context, edge).await;
+    match (stored, reported) {
+        (Some(stored), Some(reported)) => Some(stored.joined(reported)),
+        (stored, reported) => stored.or(reported),
     }
 }
 
-async fn stored(context: &Context, edge: &str) -> Option<DiskHistory> {
+async fn load_stored(context: &Context, edge: &str) -> Option<DiskHistory> {
     let key = format!("{PREFIX}{edge}");
-    if let Some(store) = context.exchanged(DataClass::Health) {
-        // Replicas that write at the same time may have heard different things.
+    if let Some(store) = context.ap_store(DataClass::Health) {
+        // Replicas that write concurrently may have received different reports.
         let register = store.log.register(&key)?;
         let values = register.siblings().iter().filter_map(|write| write.value.clone());
         let histories =
@@ -55,74 +56,75 @@ async fn stored(context: &Context, edge: &str) -> Option<DiskHistory> {
     serde_json::from_value(value).ok()
 }
 
-/// Stores what is known of the disk of `edge`, and `news` of it.
-pub(crate) async fn remember(context: &Context, edge: &str, news: Option<DiskHistory>) {
-    let Some(news) = news else { return };
-    let before = stored(context, edge).await;
-    let history = before.map_or(news, |before| before.joined(news));
+/// Merges `update` into the stored history of the disk of `edge`.
+pub(crate) async fn save(context: &Context, edge: &str, update: Option<DiskHistory>) {
+    let Some(update) = update else { return };
+    let before = load_stored(context, edge).await;
+    let history = before.map_or(update, |before| before.joined(update));
     if before == Some(history) {
         return;
     }
     let value = serde_json::to_value(history).unwrap_or(Value::Null);
-    if let Err(denied) = change(context, format!("{PREFIX}{edge}"), Some(value)).await {
+    if let Err(denied) = write_register(context, format!("{PREFIX}{edge}"), Some(value)).await {
         tracing::warn!(edge, %denied, "cannot record the disk history of the edge: a restored \
             older copy of its disk would go unnoticed");
     }
     if before.is_none() {
-        forget_oldest(context).await;
+        prune_oldest(context).await;
     }
 }
 
-/// Remembers the disks of edges that fell silent, one after the other: the leader goes on meanwhile.
+/// Stores the disk histories of unhealthy edges one by one in the background, so that the leader is
+/// not blocked.
 #[derive(Debug, Default)]
-pub(crate) struct Silent {
-    /// By the name of the edge, so there are no more than edges.
-    waiting: BTreeMap<String, DiskHistory>,
+pub(crate) struct HistoryWriter {
+    /// Keyed by edge name, so it is bounded by the number of edges.
+    pending: BTreeMap<String, DiskHistory>,
     /// One task at most.
-    writing: JoinSet<()>,
+    task: JoinSet<()>,
 }
 
-impl Silent {
-    /// Leaves the disk of `edge` to the next [`Silent::write`].
-    pub(crate) fn add(&mut self, edge: &str, disk: Option<DiskHistory>) {
+impl HistoryWriter {
+    /// Queues the history of `edge` for the next [`HistoryWriter::flush`].
+    pub(crate) fn enqueue(&mut self, edge: &str, disk: Option<DiskHistory>) {
         if let Some(disk) = disk {
-            self.waiting.insert(edge.to_owned(), disk);
+            self.pending.insert(edge.to_owned(), disk);
         }
     }
 
-    /// Writes what waits, unless it is still writing. Call it regularly.
-    pub(crate) fn write(&mut self, context: &Arc<Context>) {
-        while let Some(ended) = self.writing.try_join_next() {
-            if let Err(error) = ended {
+    /// Starts writing the queued histories, unless a write is still running. Call it regularly.
+    pub(crate) fn flush(&mut self, context: &Arc<Context>) {
+        while let Some(result) = self.task.try_join_next() {
+            if let Err(error) = result {
                 tracing::error!(%error, "cannot record the disk histories of edges");
             }
         }
-        if self.waiting.is_empty() || !self.writing.is_empty() {
+        if self.pending.is_empty() || !self.task.is_empty() {
             return;
         }
-        let (context, waiting) = (Arc::clone(context), mem::take(&mut self.waiting));
-        self.writing.spawn(async move {
-            for (edge, disk) in waiting {
-                remember(&context, &edge, Some(disk)).await;
+        let (context, pending) = (Arc::clone(context), mem::take(&mut self.pending));
+        self.task.spawn(async move {
+            for (edge, disk) in pending {
+                save(&context, &edge, Some(disk)).await;
             }
         });
     }
 
-    /// Ends at the next step. The edges tell the next leader what is missing then.
-    pub(crate) async fn end(mut self) {
-        self.writing.shutdown().await;
+    /// Aborts the write task. The edges report the unwritten histories to the next leader.
+    pub(crate) async fn shutdown(mut self) {
+        self.task.shutdown().await;
     }
 }
 
-async fn change(context: &Context, key: String, value: Option<Value>) -> Result<(), Denied> {
+async fn write_register(context: &Context, key: String, value: Option<Value>) -> Result<(), OperationError> {
     let by = context.config.name.to_string();
-    let change = Change { key, value, condition: Condition::Any, by };
-    context.store(DataClass::Health).change(change).await.map(drop)
+    let change = RegisterChange { key, value, condition: Condition::Any, by };
+    context.store(DataClass::Health).change_register(change).await.map(drop)
 }
 
 /// All registers, each with the entry of its last change.
-fn registers(context: &Context) -> Vec<(String, u64)> {
-    let Some(store) = context.exchanged(DataClass::Health) else {
+fn list_registers(context: &Context) -> Vec<(String, u64)> {
+    let Some(store) = context.ap_store(DataClass::Health) else {
         let all = context.store(DataClass::Health).registers("").into_iter();
         return all.map(|(key, revision)| (key, revision.seq)).collect();
     };
@@ -130,19 +132,19 @@ fn registers(context: &Context) -> Vec<(String, u64)> {
     all.map(|(key, register)| (key, store.log.revision(&register))).collect()
 }
 
-/// Keeps as many histories as edges may be registered, but leaves most of the room to other registers: names of edges
-/// may change with each deployment.
-async fn forget_oldest(context: &Context) {
+/// Retains at most as many histories as edges may be registered, and leaves most of the capacity to
+/// other registers: edge names may change with each deployment.
+async fn prune_oldest(context: &Context) {
     let (limits, journal) = (&context.config.limits, &context.config.journal);
     let size = |limit: NonZeroU32| usize::try_from(limit.get()).unwrap_or(usize::MAX);
-    let (mut own, others): (Vec<_>, Vec<_>) =
-        registers(context).into_iter().partition(|(key, _)| key.starts_with(PREFIX));
+    let (mut histories, others): (Vec<_>, Vec<_>) =
+        list_registers(context).into_iter().partition(|(key, _)| key.starts_with(PREFIX));
     let free = size(journal.max_registers).saturating_sub(others.len());
-    let most = size(limits.max_edges).min(free / SHARE);
-    own.sort_by_key(|(_, seq)| *seq);
-    let surplus = own.len().saturating_sub(most);
-    for (key, _) in own.into_iter().take(surplus) {
-        if let Err(denied) = change(context, key, None).await {
+    let max = size(limits.max_edges).min(free / CAPACITY_DIVISOR);
+    histories.sort_by_key(|(_, seq)| *seq);
+    let excess = histories.len().saturating_sub(max);
+    for (key, _) in histories.into_iter().take(excess) {
+        if let Err(denied) = write_register(context, key, None).await {
             tracing::debug!(%denied, "cannot remove the disk history of an edge");
         }
     }

@@ -1,19 +1,20 @@
-//! What a replica knows of edges, and what it sends them.
+//! A replica's state of the edges, and the change streams to them.
 //!
-//! - [`ledger`] holds the [`registry`] of edges in memory, and recent [`refusals`]
-//! - [`health`] this replica's judgement of an edge · [`verdict`] the majority's
+//! - [`edge_registry`] applies changes to the in-memory [`edge_table`], and holds recent
+//!   [`rejections`]
+//! - [`health`] this replica's view of an edge's health · [`verdict`] the majority's
 //! - [`feed`] the streams to edges · [`delivery`] which purges each edge has applied, exchanged by
-//!   [`ack_gossip`] · [`leases`] which silent edges have stopped serving
-//! - [`seed_schedule`] which edge fetches which URLs · [`limit_board`] which clients ask often
+//!   [`ack_gossip`] · [`leases`] which unreachable edges have stopped serving
+//! - [`seed_schedule`] which edge fetches which URLs · [`limit_relay`] shared rate limit counters
 
 pub(crate) mod ack_gossip;
 pub(crate) mod delivery;
 pub(crate) mod feed;
 mod health;
 mod leases;
-pub(crate) mod ledger;
-pub(crate) mod limit_board;
-pub(crate) mod refusals;
-pub(crate) mod registry;
+pub(crate) mod edge_registry;
+pub(crate) mod limit_relay;
+pub(crate) mod rejections;
+pub(crate) mod edge_table;
 pub(crate) mod seed_schedule;
 mod verdict;

@@ -8,7 +8,7 @@ use meridian_control_front::error::NodeError;
 
 /// The future of a running node. Boxed, so that it is compiled once, here, and not again in each
 /// program that runs it.
-pub type Running = Pin<Box<dyn Future<Output = Result<(), RunError>> + Send>>;
+pub type RunFuture = Pin<Box<dyn Future<Output = Result<(), RunError>> + Send>>;
 
 impl<E: Into<NodeError>> From<E> for RunError {
     fn from(error: E) -> Self {
@@ -19,30 +19,30 @@ impl<E: Into<NodeError>> From<E> for RunError {
 /// Why a node could not start, or stopped.
 #[derive(Debug, thiserror::Error)]
 pub enum RunError {
-    /// What may also stop a front door.
+    /// An error that can also stop a front door.
     #[error(transparent)]
     Node(NodeError),
-    /// The CA's own certificate cannot be checked.
-    #[error("acme.roots: {why}")]
-    Authorities {
+    /// The root certificates for the connection to the CA cannot be loaded.
+    #[error("acme.roots: {reason}")]
+    AcmeRoots {
         /// The cause.
-        why: String,
+        reason: String,
     },
     /// The state of an edge's own certificate orders cannot be used.
-    #[error("acme.state = {folder}: {why}")]
+    #[error("acme.state = {dir}: {reason}")]
     AcmeState {
         /// The directory.
-        folder: PathBuf,
+        dir: PathBuf,
         /// The cause.
-        why: String,
+        reason: String,
     },
     /// The password for etcd cannot be used.
-    #[error("etcd.password: {file}: {why}")]
+    #[error("etcd.password: {file}: {reason}")]
     Password {
         /// The file.
         file: PathBuf,
         /// The cause.
-        why: String,
+        reason: String,
     },
     /// This program was built without the configured engine.
     #[error(
@@ -55,7 +55,7 @@ pub enum RunError {
     },
     /// The replication with other replicas cannot start.
     #[error("the replication cannot start: {0}")]
-    Agreement(String),
+    Replication(String),
     /// A file of `[join]` cannot be used.
     #[error("join.directory: {0}")]
     Join(String),
@@ -67,17 +67,17 @@ pub enum RunError {
 /// Why durable state cannot be read or written.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
-    /// The folder cannot be created.
-    #[error("cannot create the folder data = {folder}: {source}")]
-    Folder {
-        /// The folder.
-        folder: PathBuf,
+    /// The data directory cannot be created.
+    #[error("cannot create the folder data = {dir}: {source}")]
+    CreateDir {
+        /// The directory.
+        dir: PathBuf,
         /// The cause.
         source: io::Error,
     },
     /// Another process has locked the file.
     #[error("{file} is open in another process: a replica needs a folder `data` of its own")]
-    Taken {
+    Locked {
         /// The file.
         file: PathBuf,
     },
@@ -97,19 +97,19 @@ pub enum StoreError {
         /// The cause.
         source: Box<redb::Error>,
     },
-    /// Its content, or a file that belongs to it, is not what was written.
+    /// The file, or one that belongs to it, is corrupt.
     #[error(
-        "{file} is damaged ({why}). If there are other replicas, remove the folder `data` of this one: \
+        "{file} is damaged ({reason}). If there are other replicas, remove the folder `data` of this one: \
          it then copies everything from them. A single replica needs a copy of that folder, or an \
          empty one and `meridian restore`"
     )]
-    Damaged {
+    Corrupt {
         /// The file.
         file: PathBuf,
         /// What is wrong with it.
-        why: String,
+        reason: String,
     },
-    /// Another version wrote it.
+    /// Another version wrote the file.
     #[error(
         "{file} has format {found}, but this version reads format {known}: {}; the file is \
          unchanged", if found > known {
@@ -126,15 +126,15 @@ pub enum StoreError {
         /// The only format that this version reads.
         known: u64,
     },
-    /// Its rows hold kinds of changes that this version does not know.
+    /// The file contains kinds of changes that this version does not support.
     #[error(
         "{file} was written by a newer Meridian: its changes need version {found}, and this one \
          reads up to {known}; use the newer one again, the file is unchanged"
     )]
-    Newer {
+    NewerVersion {
         /// The file.
         file: PathBuf,
-        /// The version that reads it.
+        /// The version that is needed to read it.
         found: u64,
         /// The newest version that this program reads.
         known: u64,
@@ -144,17 +144,17 @@ pub enum StoreError {
         "{file} belongs to a single replica and now there are others in `replicas`, or the reverse, \
          or cp.engine or [consistency] changed: use a new folder `data`, or restore the settings"
     )]
-    Engine {
+    EngineMismatch {
         /// The file.
         file: PathBuf,
     },
     /// A row is invalid.
     #[error(
-        "{file}: table {table}, row {row}: {why}. If there are other replicas, remove the folder `data` \
+        "{file}: table {table}, row {row}: {reason}. If there are other replicas, remove the folder `data` \
          of this one: it then copies everything from them. A single replica needs a copy of that folder, \
          or an empty one and `meridian restore`"
     )]
-    Row {
+    InvalidRow {
         /// The file.
         file: PathBuf,
         /// The table.
@@ -162,6 +162,6 @@ pub enum StoreError {
         /// The key of the row.
         row: String,
         /// The cause.
-        why: String,
+        reason: String,
     },
 }

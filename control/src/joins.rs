@@ -3,9 +3,10 @@
 //! - [`directory`] the files of a node · `roster` the content of the register
 //!
 //! # Invariants
-//! - One compare-and-set uses up an invitation and records the node. A certificate leaves only after that.
-//! - The register is encrypted with a key that only replicas have, so the configuration API can neither read nor forge
-//!   it. To earlier versions it is one more secret below `tls/`.
+//! - One compare-and-set consumes an invitation and records the node. A certificate is only sent
+//!   after that.
+//! - The register is encrypted with a key that only replicas have, so the configuration API can
+//!   neither read nor forge it. To earlier versions it is one more secret below `tls/`.
 
 pub mod directory;
 pub(crate) mod roster;
@@ -30,8 +31,8 @@ use serde_json::{Value, json};
 use crate::error::RunError;
 use crate::joins::directory::{CERTIFICATE_LIFETIME, NODE_SECRETS, NodeDirectory};
 use crate::joins::roster::{JoinError, Roster};
-use crate::replication::command::{Change, Condition, Refused, Revision};
-use crate::replication::store::{ControlStore, Denied, ReadLevel};
+use crate::replication::command::{RegisterChange, Condition, CommandRejection, Revision};
+use crate::replication::store::{ControlStore, OperationError, ReadLevel};
 
 /// The key of the register.
 pub(crate) const ROSTER: &str = "tls/joins";
@@ -41,14 +42,14 @@ pub(crate) const ROSTER: &str = "tls/joins";
 pub(crate) struct Joins {
     pub(crate) directory: NodeDirectory,
     pub(crate) authority: Authority,
-    seals: Seals,
+    keyring: Seals,
     /// Queues the updates of this replica, which would otherwise conflict with each other again and again.
-    updating: tokio::sync::Mutex<()>,
+    update_lock: tokio::sync::Mutex<()>,
     /// The members and the replicas that are joining. Empty until this replica has caught up.
     pub(crate) replicas: Mutex<Peers>,
 }
 
-pub(crate) fn internal(error: impl Display) -> JoinError {
+pub(crate) fn internal_error(error: impl Display) -> JoinError {
     JoinError::Internal(error.to_string())
 }
 
@@ -65,8 +66,8 @@ impl Joins {
     pub(crate) fn open(config: &mut Control) -> Result<Option<Self>, RunError> {
         let Some(join) = &config.join else { return Ok(None) };
         let directory = NodeDirectory::new(&join.directory);
-        let opened = Self::read_files(directory, config);
-        opened.map(Some).map_err(|error| RunError::Join(error.to_string()))
+        let result = Self::read_files(directory, config);
+        result.map(Some).map_err(|error| RunError::Join(error.to_string()))
     }
 
     fn read_files(
@@ -75,28 +76,29 @@ impl Joins {
     ) -> Result<Self, Box<dyn std::error::Error>> {
         let (certificate, key) = (directory.secret("ca.pem"), directory.secret("ca.key"));
         let authority = Authority::from_pem(&read(&certificate)?, &read_secret(&key)?)?;
-        let seals = Seals::read(&directory.secret("join-key"))?;
+        let keyring = Seals::read(&directory.secret("join-key"))?;
         let mut others = directory.read_replicas()?;
         others.remove(&config.name);
         if !others.is_empty() {
-            // Not the first, which would create a second cluster after losing its data.
+            // This replica must not be listed first: the first one would create a second cluster
+            // after losing its data.
             config.replicas = others.keys().chain([&config.name]).cloned().collect();
             config.peers.extend(others);
         }
-        let updating = tokio::sync::Mutex::default();
-        Ok(Self { directory, authority, seals, updating, replicas: Mutex::default() })
+        let update_lock = tokio::sync::Mutex::default();
+        Ok(Self { directory, authority, keyring, update_lock, replicas: Mutex::default() })
     }
 
-    /// The roster in `held`, without what has expired.
-    pub(crate) fn decode(&self, held: Option<&Revision>) -> Result<Roster, JoinError> {
-        let Some(value) = held.and_then(|held| held.value.as_ref()) else {
+    /// Decrypts the roster in `stored`, and drops its expired entries.
+    pub(crate) fn decode(&self, stored: Option<&Revision>) -> Result<Roster, JoinError> {
+        let Some(value) = stored.and_then(|stored| stored.value.as_ref()) else {
             return Ok(Roster::default());
         };
         let unreadable =
-            |_| internal(format!("{ROSTER} cannot be decrypted with secrets/join-key"));
-        let plain =
-            self.seals.open(ROSTER, value.as_str().unwrap_or_default()).map_err(unreadable)?;
-        let mut roster: Roster = serde_json::from_slice(&plain).map_err(internal)?;
+            |_| internal_error(format!("{ROSTER} cannot be decrypted with secrets/join-key"));
+        let plaintext =
+            self.keyring.open(ROSTER, value.as_str().unwrap_or_default()).map_err(unreadable)?;
+        let mut roster: Roster = serde_json::from_slice(&plaintext).map_err(internal_error)?;
         roster.remove_expired(sys::wall().as_secs());
         Ok(roster)
     }
@@ -110,23 +112,23 @@ impl Joins {
     ) -> Result<T, JoinError> {
         loop {
             store.barrier(ReadLevel::Linearizable).await?;
-            let _turn = self.updating.lock().await;
-            let held = store.register(ROSTER).await?;
-            let before = self.decode(held.as_deref())?;
+            let _guard = self.update_lock.lock().await;
+            let stored = store.register(ROSTER).await?;
+            let before = self.decode(stored.as_deref())?;
             let mut roster = before.clone();
             let outcome = edit(&mut roster)?;
             if roster == before {
                 return Ok(outcome);
             }
-            let sealed = self.seals.seal(ROSTER, json!(roster).to_string().as_bytes());
-            let value = Some(Value::String(sealed.map_err(internal)?));
+            let encrypted = self.keyring.seal(ROSTER, json!(roster).to_string().as_bytes());
+            let value = Some(Value::String(encrypted.map_err(internal_error)?));
             let condition =
-                held.map_or(Condition::Absent, |held| Condition::Revisions(vec![held.seq]));
+                stored.map_or(Condition::Absent, |stored| Condition::Revisions(vec![stored.seq]));
             match store
-                .change(Change { key: ROSTER.to_owned(), value, condition, by: by.to_owned() })
+                .change_register(RegisterChange { key: ROSTER.to_owned(), value, condition, by: by.to_owned() })
                 .await
             {
-                Err(Denied::Refused(Refused::Conflict { .. })) => {}
+                Err(OperationError::Rejected(CommandRejection::Conflict { .. })) => {}
                 Err(denied) => return Err(denied.into()),
                 Ok(_) => return Ok(outcome),
             }
@@ -141,7 +143,7 @@ impl Joins {
         public_key: &str,
         issued: u64,
     ) -> Result<String, JoinError> {
-        let role: NodeRole = role.as_str().parse().map_err(internal)?;
+        let role: NodeRole = role.as_str().parse().map_err(internal_error)?;
         let (names, issued) = ([name.as_str(), role.name()], Duration::from_secs(issued));
         let certificate =
             self.authority.issue_for_public_key(public_key, &names, CERTIFICATE_LIFETIME, issued);
@@ -158,13 +160,13 @@ impl Joins {
             JoinRole::Edge => {}
             JoinRole::Front => names.retain(|name| name != "edge-token"),
             JoinRole::Control => {
-                for entry in fs::read_dir(self.directory.secret("")).map_err(internal)? {
-                    names.push(entry.map_err(internal)?.file_name().to_string_lossy().into_owned());
+                for entry in fs::read_dir(self.directory.secret("")).map_err(internal_error)? {
+                    names.push(entry.map_err(internal_error)?.file_name().to_string_lossy().into_owned());
                 }
             }
         }
         let read = |name: String| {
-            let text = directory::read_text(&self.directory.secret(&name)).map_err(internal)?;
+            let text = directory::read_text(&self.directory.secret(&name)).map_err(internal_error)?;
             Ok((name, text))
         };
         names.into_iter().map(read).collect()

@@ -1,4 +1,4 @@
-//! The control plane: replicas that order purges and configuration.
+//! The control plane: replicas that order purges and configuration changes.
 //!
 //! Each module only imports from those below it in this list, which `tests/tidy` checks:
 //! - [`replica`] runs a control replica
@@ -6,9 +6,9 @@
 //! - [`observers`] collects the edge states of other replicas
 //! - [`api`] the API, with one file per resource
 //! - [`seeding`] seeds: URLs that edges fetch before clients request them
-//! - [`disk_histories`] notices disks of edges that were put back from older copies
+//! - [`disk_histories`] detects edge disks that were restored from older copies
 //! - [`certificates`] certificates for sites, ordered from a CA
-//! - [`sealing`] seals the secrets of sites that were stored in clear text
+//! - [`reencryption`] encrypts the secrets of sites that were stored in clear text
 //! - [`site_history`] the revisions of sites
 //! - [`context`] the shared state of API resources
 //! - [`rollout_plan`] decides whether a staged rollout continues
@@ -26,7 +26,7 @@
 //! - Nodes are found by their names in `[peers]`. An address from the network is only used for the
 //!   admin listener of an edge, if `[peers]` has none, and for a replica that has joined.
 //!
-//! Absent on purpose: everything about HTTP caching.
+//! This crate deliberately contains nothing about HTTP caching.
 
 mod api;
 mod certificates;
@@ -45,7 +45,7 @@ mod replication;
 #[cfg(feature = "simulation")]
 pub mod replication;
 mod rollout_plan;
-mod sealing;
+mod reencryption;
 mod seeding;
 mod site_history;
 
@@ -55,12 +55,12 @@ use meridian_config::control::Control;
 use meridian_control_node::reload::Reloads;
 use tokio_util::sync::CancellationToken;
 
-pub use crate::certificates::single_edge::EdgeOrders;
+pub use crate::certificates::single_edge::EdgeAcmeClient;
 use crate::error::RunError;
 
 /// The control API as an OpenAPI document.
 pub fn openapi() -> serde_json::Value {
-    api::routes::document()
+    api::routes::openapi_document()
 }
 
 /// Checks the file of `acme.external_account.hmac_key_file`. Blocks.
@@ -71,7 +71,7 @@ pub fn check_hmac_key(file: &std::path::Path) -> Result<(), String> {
     certificates::binding::read_hmac_key(file).map(drop)
 }
 
-/// Like [`run`], with the configuration of `reloads` and all that it takes over later.
+/// Like [`run`], but takes the configuration from `reloads`, including later changes.
 ///
 /// # Errors
 /// As for [`run`].
@@ -79,10 +79,10 @@ pub async fn run_reloading(
     reloads: Arc<Reloads<Control>>,
     stop: CancellationToken,
 ) -> Result<(), RunError> {
-    replica::bind(reloads.running()).await?.reloaded_by(reloads).serve(stop).await
+    replica::bind(reloads.running()).await?.with_reloads(reloads).serve(stop).await
 }
 
-/// Runs a replica until `stop`, then drains running requests and cuts those left after
+/// Runs a replica until `stop`, then drains running requests and aborts those left after
 /// `limits.drain_timeout`.
 ///
 /// # Errors

@@ -17,9 +17,9 @@ use tokio_util::sync::CancellationToken;
 use crate::context::Context;
 use crate::joins::directory::write_text;
 use crate::joins::roster::JoinError;
-use crate::joins::{Joins, ROSTER, internal};
+use crate::joins::{Joins, ROSTER, internal_error};
 use crate::replication::raft::engine::Replication;
-use crate::replication::raft::members::{self, Unchanged};
+use crate::replication::raft::members::{self, MembershipError};
 
 const FOLLOW_INTERVAL: Duration = Duration::from_millis(100);
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
@@ -34,9 +34,9 @@ pub(crate) async fn run(context: Arc<Context>, stop: CancellationToken) {
         return stop.cancelled().await;
     };
     let follow = async {
-        let mut known = Known::default();
+        let mut list = ReplicaList::default();
         loop {
-            if let Err(error) = known.update(&context, joins, raft).await {
+            if let Err(error) = list.update(&context, joins, raft).await {
                 tracing::error!(%error, "cannot update the list of replicas");
                 sleep(RETRY_INTERVAL).await;
             }
@@ -61,14 +61,14 @@ pub(crate) async fn run(context: Arc<Context>, stop: CancellationToken) {
 }
 
 #[derive(Default)]
-struct Known {
+struct ReplicaList {
     /// The revision of the roster that `joined` is from.
     revision: Option<u64>,
     joined: Peers,
     saved: Peers,
 }
 
-impl Known {
+impl ReplicaList {
     async fn update(
         &mut self,
         context: &Context,
@@ -76,15 +76,15 @@ impl Known {
         raft: &Replication,
     ) -> Result<(), JoinError> {
         let store = context.store(DataClass::Config);
-        let held = store.register(ROSTER).await?;
-        let revision = held.as_ref().map(|held| held.seq);
+        let stored = store.register(ROSTER).await?;
+        let revision = stored.as_ref().map(|stored| stored.seq);
         if revision != self.revision {
             (self.joined, self.revision) =
-                (joins.decode(held.as_deref())?.list_replicas(), revision);
-            context.peers.learn(self.joined.clone());
+                (joins.decode(stored.as_deref())?.list_replicas(), revision);
+            context.peers.add_addresses(self.joined.clone());
             let mut for_raft = self.joined.clone();
             for_raft.extend(context.config.raft.peers.clone());
-            raft.speaker.peers.learn(for_raft);
+            raft.client.peers.add_addresses(for_raft);
         }
         let members = raft.members();
         if !store.has_recovered() || members.iter().all(|member| member.name != context.config.name)
@@ -92,27 +92,27 @@ impl Known {
             return Ok(());
         }
         let voters = members.iter().filter(|member| member.voter);
-        context.ledger.set_replicas(voters.map(|member| member.name.clone()).collect());
+        context.registry.set_replicas(voters.map(|member| member.name.clone()).collect());
         let mut replicas = self.joined.clone();
         replicas.extend(
             members
                 .iter()
-                .filter_map(|one| Some((one.name.clone(), context.peers.address(&one.name)?))),
+                .filter_map(|replica| Some((replica.name.clone(), context.peers.address(&replica.name)?))),
         );
         if replicas != self.saved {
             joins.replicas.lock().clone_from(&replicas);
             let (directory, list) = (joins.directory.clone(), replicas.clone());
             sys::blocking(move || directory.save_replicas(&list))
                 .await
-                .map_err(internal)?
-                .map_err(internal)?;
+                .map_err(internal_error)?
+                .map_err(internal_error)?;
             self.saved = replicas;
         }
         Ok(())
     }
 }
 
-/// While this replica leads, adds the replicas that have joined and run.
+/// While this replica is the leader, adds the joined replicas that are running as voters.
 async fn add_voters(context: &Context, joins: &Joins, raft: &Replication) {
     let list_waiting = || {
         let mut waiting: BTreeSet<NodeName> = joins.replicas.lock().keys().cloned().collect();
@@ -125,14 +125,14 @@ async fn add_voters(context: &Context, joins: &Joins, raft: &Replication) {
         let waiting = list_waiting();
         sleep(if waiting.is_empty() { FOLLOW_INTERVAL } else { VOTE_DELAY }).await;
         for name in waiting {
-            if context.store(DataClass::Config).leads().is_none() || !list_waiting().contains(&name) {
+            if context.store(DataClass::Config).leader_term().is_none() || !list_waiting().contains(&name) {
                 continue;
             }
             let (add, limit) =
                 (MemberChange::Add(name.clone()), context.config.raft.snapshot_timeout.get());
-            match timeout(limit, members::change(&raft.raft, &raft.speaker, &add)).await {
+            match timeout(limit, members::apply_change(&raft.raft, &raft.client, &add)).await {
                 Ok(Ok(())) => tracing::info!(target: "event", replica = %name, "replica added"),
-                Ok(Err(Unchanged::Silent(_))) | Err(_) => {
+                Ok(Err(MembershipError::Unreachable(_))) | Err(_) => {
                     tracing::debug!(replica = %name, "waiting for a joined replica")
                 }
                 Ok(Err(error)) => tracing::warn!(replica = %name, %error, "cannot add a replica"),
@@ -145,7 +145,7 @@ fn renew_certificate(joins: &Joins, name: &NodeName) -> Result<(), JoinError> {
     if !joins.directory.needs_renewal() {
         return Ok(());
     }
-    let key = joins.directory.read_public_key().map_err(internal)?;
+    let key = joins.directory.read_public_key().map_err(internal_error)?;
     let certificate = joins.issue(name, JoinRole::Control, &key, sys::wall().as_secs())?;
-    write_text(&joins.directory.certificate(), &certificate).map_err(internal)
+    write_text(&joins.directory.certificate(), &certificate).map_err(internal_error)
 }

@@ -1,13 +1,13 @@
 //! All metrics of control replicas (`control_`) and front doors (`front_`).
 //!
 //! # Invariants
-//! - Labels come from enums and from the register of edges, which needs a token; never from client
+//! - Labels come from enums and from the edge registry, which needs a token; never from client
 //!   input.
 //! - Everything is exported from the start, as zero, except the cost of consistency, which has a
 //!   row per observed case.
 
 pub(crate) mod pacelc;
-mod price;
+mod consistency_cost;
 pub(crate) mod raft;
 
 use std::collections::BTreeSet;
@@ -29,7 +29,7 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
-use crate::metrics::price::PriceMetrics;
+use crate::metrics::consistency_cost::CostMetrics;
 use crate::metrics::raft::RaftMetrics;
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
@@ -52,45 +52,45 @@ struct SiteLabel {
     site: String,
 }
 
-type Counted<L> = Family<L, Counter>;
-type Gauged<L> = Family<L, Gauge>;
+type CounterFamily<L> = Family<L, Counter>;
+type GaugeFamily<L> = Family<L, Gauge>;
 
 /// Metrics of a replica.
 #[derive(Debug)]
 pub(crate) struct ControlMetrics {
     registry: Registry,
-    requests: Counted<ResourceLabel>,
-    errors: Counted<CodeLabel>,
-    edges: Gauged<StateLabel>,
-    regions: Gauged<StateLabel>,
+    requests: CounterFamily<ResourceLabel>,
+    errors: CounterFamily<CodeLabel>,
+    edges: GaugeFamily<StateLabel>,
+    regions: GaugeFamily<StateLabel>,
     position: Gauge,
     /// Accepted registrations.
     pub(crate) registrations: Counter,
     /// Accepted heartbeats.
-    pub(crate) beats: Counter,
+    pub(crate) heartbeats: Counter,
     /// Late or duplicate heartbeats.
-    pub(crate) late_beats: Counter,
+    pub(crate) late_heartbeats: Counter,
     /// State changes of edges.
-    turns: Counted<StateLabel>,
+    transitions: CounterFamily<StateLabel>,
     /// Accepted purges.
     pub(crate) purges: Counter,
-    /// Purges answered from the record of an earlier one.
+    /// Purge requests that repeated an idempotency key.
     pub(crate) replays: Counter,
     /// Open streams.
     pub(crate) streams: Gauge,
     /// Sent snapshots.
     pub(crate) snapshots: Counter,
-    byes: Counted<ReasonLabel>,
-    journal: Gauged<MarkLabel>,
-    certificates: Gauged<SiteLabel>,
-    certificate_failures: Gauged<SiteLabel>,
-    /// The sites in both.
-    certified: Mutex<BTreeSet<String>>,
+    byes: CounterFamily<ReasonLabel>,
+    journal: GaugeFamily<MarkLabel>,
+    certificates: GaugeFamily<SiteLabel>,
+    certificate_failures: GaugeFamily<SiteLabel>,
+    /// The sites that have a label in the two certificate gauges.
+    certificate_sites: Mutex<BTreeSet<String>>,
     pub(crate) own_certificate: CertificateGauge,
     /// Replication with other replicas.
     pub(crate) raft: Arc<RaftMetrics>,
     /// Cost of consistency.
-    pub(crate) prices: PriceMetrics,
+    pub(crate) costs: CostMetrics,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
@@ -104,7 +104,7 @@ struct MarkLabel {
 }
 
 const EDGE_STATES: [EdgeState; 2] = [EdgeState::Healthy, EdgeState::Unhealthy];
-const BYES: [ByeReason; 6] = [
+const BYE_REASONS: [ByeReason; 6] = [
     ByeReason::Slow,
     ByeReason::Stopping,
     ByeReason::Replaced,
@@ -118,7 +118,7 @@ const REGION_STATES: [RegionState; 4] =
 impl ControlMetrics {
     /// All metrics, at zero. `resources` are the labels for requests.
     pub(crate) fn new(resources: &[&'static str]) -> Self {
-        let mut all = Self {
+        let mut metrics = Self {
             registry: Registry::with_prefix("control"),
             requests: Family::default(),
             errors: Family::default(),
@@ -126,9 +126,9 @@ impl ControlMetrics {
             regions: Family::default(),
             position: Gauge::default(),
             registrations: Counter::default(),
-            beats: Counter::default(),
-            late_beats: Counter::default(),
-            turns: Family::default(),
+            heartbeats: Counter::default(),
+            late_heartbeats: Counter::default(),
+            transitions: Family::default(),
             purges: Counter::default(),
             replays: Counter::default(),
             streams: Gauge::default(),
@@ -137,30 +137,30 @@ impl ControlMetrics {
             journal: Family::default(),
             certificates: Family::default(),
             certificate_failures: Family::default(),
-            certified: Mutex::default(),
+            certificate_sites: Mutex::default(),
             own_certificate: CertificateGauge::default(),
             raft: Arc::default(),
-            prices: PriceMetrics::default(),
+            costs: CostMetrics::default(),
         };
-        all.register();
-        all.raft.register(&mut all.registry);
-        all.prices.register(&mut all.registry);
-        all.register_streams();
+        metrics.register();
+        metrics.raft.register(&mut metrics.registry);
+        metrics.costs.register(&mut metrics.registry);
+        metrics.register_streams();
         for resource in resources {
-            drop(all.requests.get_or_create(&ResourceLabel { resource }));
+            drop(metrics.requests.get_or_create(&ResourceLabel { resource }));
         }
         for code in ErrorCode::ALL {
-            drop(all.errors.get_or_create(&CodeLabel { code: code.token() }));
+            drop(metrics.errors.get_or_create(&CodeLabel { code: code.token() }));
         }
         for state in EDGE_STATES.map(EdgeState::token) {
-            drop(all.turns.get_or_create(&StateLabel { state }));
+            drop(metrics.transitions.get_or_create(&StateLabel { state }));
         }
-        for reason in BYES {
-            drop(all.byes.get_or_create(&ReasonLabel { reason: reason.token() }));
+        for reason in BYE_REASONS {
+            drop(metrics.byes.get_or_create(&ReasonLabel { reason: reason.token() }));
         }
-        all.observe(&[], &[], 0);
-        all.observe_journal(0, 0);
-        all
+        metrics.observe(&[], &[], 0);
+        metrics.observe_journal(0, 0);
+        metrics
     }
 
     fn register(&mut self) {
@@ -179,11 +179,11 @@ impl ControlMetrics {
         let help = "Accepted registrations. A rise without new edges: edges are in a restart loop";
         registry.register("registrations", help, self.registrations.clone());
         let help = "Accepted heartbeats. A fall: edges or the network are down";
-        registry.register("beats", help, self.beats.clone());
+        registry.register("beats", help, self.heartbeats.clone());
         let help = "Late or duplicate heartbeats. A rise: the network delays or duplicates them";
-        registry.register("late_beats", help, self.late_beats.clone());
+        registry.register("late_beats", help, self.late_heartbeats.clone());
         let help = "State transitions of edges. A rise: edges flap, check the network";
-        registry.register("edge_turns", help, self.turns.clone());
+        registry.register("edge_turns", help, self.transitions.clone());
     }
 
     fn register_streams(&mut self) {
@@ -213,33 +213,33 @@ impl ControlMetrics {
         traces::register(registry);
     }
 
-    /// Updates what is known of certificates at `now`, the time since 1970.
-    pub(crate) fn observe_certificates(&self, known: &[CertificateStatus], now: Duration) {
-        let mut certified = self.certified.lock();
-        let sites: BTreeSet<String> = known.iter().map(|one| one.site.clone()).collect();
-        // Only what is gone: another answer may be read from the same metrics now.
-        for site in certified.difference(&sites) {
+    /// Updates the certificate gauges at `now`, the time since 1970.
+    pub(crate) fn observe_certificates(&self, statuses: &[CertificateStatus], now: Duration) {
+        let mut certificate_sites = self.certificate_sites.lock();
+        let sites: BTreeSet<String> = statuses.iter().map(|status| status.site.clone()).collect();
+        // Remove only the sites that are gone: a concurrent scrape may be reading these metrics.
+        for site in certificate_sites.difference(&sites) {
             let label = SiteLabel { site: site.clone() };
             self.certificates.remove(&label);
             self.certificate_failures.remove(&label);
         }
-        *certified = sites;
-        for one in known {
-            let label = SiteLabel { site: one.site.clone() };
-            let remaining = one.expires.map_or(0, |expires| expires.after(now).as_secs());
+        *certificate_sites = sites;
+        for status in statuses {
+            let label = SiteLabel { site: status.site.clone() };
+            let remaining = status.expires.map_or(0, |expires| expires.after(now).as_secs());
             let remaining = i64::try_from(remaining).unwrap_or(i64::MAX);
             self.certificates.get_or_create(&label).set(remaining);
-            let failed = i64::from(one.failure.is_some());
+            let failed = i64::from(status.failure.is_some());
             self.certificate_failures.get_or_create(&label).set(failed);
         }
     }
 
     /// Counts a stream that ended with a `bye`.
-    pub(crate) fn byes(&self, reason: ByeReason) {
+    pub(crate) fn count_bye(&self, reason: ByeReason) {
         self.byes.get_or_create(&ReasonLabel { reason: reason.token() }).inc();
     }
 
-    /// Updates the limits of the journal.
+    /// Updates the first and last position of the journal.
     pub(crate) fn observe_journal(&self, last: u64, low_water: u64) {
         for (mark, seq) in [("last", last), ("low_water", low_water)] {
             let gauge = self.journal.get_or_create(&MarkLabel { mark });
@@ -247,39 +247,39 @@ impl ControlMetrics {
         }
     }
 
-    /// Counts a request to `resource`, and its refusal.
-    pub(crate) fn count(&self, resource: &'static str, refused: Option<ErrorCode>) {
+    /// Counts a request to `resource`, and its error if it failed.
+    pub(crate) fn count_request(&self, resource: &'static str, error: Option<ErrorCode>) {
         self.requests.get_or_create(&ResourceLabel { resource }).inc();
-        if let Some(code) = refused {
+        if let Some(code) = error {
             self.errors.get_or_create(&CodeLabel { code: code.token() }).inc();
         }
     }
 
     /// Counts an edge that changed to `state`.
-    pub(crate) fn turned(&self, state: EdgeState) {
-        self.turns.get_or_create(&StateLabel { state: state.token() }).inc();
+    pub(crate) fn count_transition(&self, state: EdgeState) {
+        self.transitions.get_or_create(&StateLabel { state: state.token() }).inc();
     }
 
     /// Updates the gauges for edges and regions.
     pub(crate) fn observe(&self, edges: &[EdgeView], regions: &[RegionView], position: u64) {
         for state in EDGE_STATES {
             let count = edges.iter().filter(|edge| edge.state == state).count();
-            set(&self.edges, state.token(), count);
+            set_gauge(&self.edges, state.token(), count);
         }
         for state in REGION_STATES {
             let count = regions.iter().filter(|region| region.state == state).count();
-            set(&self.regions, state.token(), count);
+            set_gauge(&self.regions, state.token(), count);
         }
         self.position.set(i64::try_from(position).unwrap_or(i64::MAX));
     }
 
-    /// All metrics, in the format that `request` asks for.
-    pub(crate) fn text(&self, request: &HeaderMap) -> Answer {
-        render_metrics(&self.registry, request)
+    /// Renders all metrics in the format that the client accepts.
+    pub(crate) fn render(&self, headers: &HeaderMap) -> Answer {
+        render_metrics(&self.registry, headers)
     }
 }
 
-fn set(family: &Gauged<StateLabel>, state: &'static str, count: usize) {
+fn set_gauge(family: &GaugeFamily<StateLabel>, state: &'static str, count: usize) {
     family.get_or_create(&StateLabel { state }).set(i64::try_from(count).unwrap_or(i64::MAX));
 }
 
@@ -300,7 +300,7 @@ mod tests {
 
     #[tokio::test]
     async fn exports_everything_from_zero() {
-        let control = lines(ControlMetrics::new(&["edges"]).text(&HeaderMap::new())).await;
+        let control = lines(ControlMetrics::new(&["edges"]).render(&HeaderMap::new())).await;
         for line in [
             r#"control_requests_total{resource="edges"} 0"#,
             r#"control_errors_total{code="overloaded"} 0"#,
@@ -323,7 +323,7 @@ mod tests {
         };
         metrics.observe_certificates(&[of("a"), of("b")], Duration::ZERO);
         metrics.observe_certificates(&[of("b"), of("c")], Duration::ZERO);
-        let lines = lines(metrics.text(&HeaderMap::new())).await;
+        let lines = lines(metrics.render(&HeaderMap::new())).await;
         for (site, rows) in [("a", 0), ("b", 2), ("c", 2)] {
             let label = format!("{{site=\"{site}\"}}");
             let found = lines.iter().filter(|line| line.contains(&label)).count();

@@ -4,9 +4,9 @@
 //! `[peers]`.
 //!
 //! # Invariants
-//! - A replica only reports its own observations: the report counts only under the name that was
-//!   asked.
-//! - A replica that does not answer does not delay the others.
+//! - A replica only reports its own observations: a report is accepted only under the name of the
+//!   replica that was polled.
+//! - A replica that does not respond does not delay the others.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,77 +21,77 @@ use tokio_util::sync::CancellationToken;
 use crate::context::Context;
 use crate::net::replica_client::CallError;
 
-/// The largest report: 100,000 edges.
-const ANSWER_SIZE: usize = 16 << 20;
+/// Max size of a report: enough for 100,000 edges.
+const MAX_REPORT_SIZE: usize = 16 << 20;
 
 /// Requests to each replica per `heartbeat_timeout`, while the state of an edge is disputed.
-const TIMES: u32 = 8;
+const POLLS_IN_DISPUTE: u32 = 8;
 
 /// The same while all observers agree: enough that a report never expires.
-const TIMES_IN_AGREEMENT: u32 = 3;
+const POLLS_IN_AGREEMENT: u32 = 3;
 
 /// Why a report is unusable.
 #[derive(Debug, thiserror::Error)]
-enum Unobserved {
+enum PollError {
     #[error(transparent)]
     Call(#[from] CallError),
     #[error("status {0}")]
     Status(StatusCode),
     #[error("invalid answer: {0}")]
-    Nonsense(#[from] serde_json::Error),
+    InvalidJson(#[from] serde_json::Error),
     #[error("the answer is from {0}")]
-    Other(NodeName),
+    WrongReplica(NodeName),
 }
 
-/// Asks all others until `stop`.
-pub(crate) async fn observe(context: Arc<Context>, stop: CancellationToken) {
-    let mut replicas = context.ledger.replicas.subscribe();
+/// Polls all other replicas until `stop`.
+pub(crate) async fn poll_replicas(context: Arc<Context>, stop: CancellationToken) {
+    let mut replicas = context.registry.replicas.subscribe();
     while !stop.is_cancelled() {
-        let mut asking = JoinSet::new();
+        let mut pollers = JoinSet::new();
         for name in replicas.borrow_and_update().iter().filter(|name| **name != context.config.name)
         {
-            asking.spawn(listen_to(Arc::clone(&context), name.clone()));
+            pollers.spawn(poll_replica(Arc::clone(&context), name.clone()));
         }
         // Cancel-safe: the next request gets the same data.
         stop.run_until_cancelled(replicas.changed()).await;
     }
 }
 
-async fn listen_to(context: Arc<Context>, name: NodeName) {
-    let lapse = context.config.health.heartbeat_timeout.get();
-    let pause = (lapse / TIMES).max(Duration::from_millis(5));
+async fn poll_replica(context: Arc<Context>, name: NodeName) {
+    let timeout = context.config.health.heartbeat_timeout.get();
+    let interval = (timeout / POLLS_IN_DISPUTE).max(Duration::from_millis(5));
     let mut next_report = sys::now();
     loop {
         let now = sys::now();
-        if now >= next_report || context.ledger.register().has_disputed_edge(now) {
-            match ask(&context, &name, lapse / 2).await {
+        if now >= next_report || context.registry.table().has_disputed_edge(now) {
+            match fetch_observations(&context, &name, timeout / 2).await {
                 Ok(reported) => {
-                    context.ledger.register().report(reported, now);
-                    next_report = now + lapse / TIMES_IN_AGREEMENT;
+                    context.registry.table().record_report(reported, now);
+                    next_report = now + timeout / POLLS_IN_AGREEMENT;
                 }
                 Err(error) => {
                     tracing::debug!(observer = %name, %error, "cannot get the edge states of a replica");
                 }
             }
         }
-        tokio::time::sleep(sys::jittered(pause)).await;
+        tokio::time::sleep(sys::jittered(interval)).await;
     }
 }
 
-async fn ask(
+async fn fetch_observations(
     context: &Context,
     name: &NodeName,
-    limit: Duration,
-) -> Result<Observations, Unobserved> {
+    timeout: Duration,
+) -> Result<Observations, PollError> {
     let request = context.replica_request("/v1/observations");
-    let answer = context.peers.call(name, request, ANSWER_SIZE, limit).await?;
-    if answer.status() != StatusCode::OK {
-        return Err(Unobserved::Status(answer.status()));
+    let response = context.peers.call(name, request, MAX_REPORT_SIZE, timeout).await?;
+    if response.status() != StatusCode::OK {
+        return Err(PollError::Status(response.status()));
     }
-    let reported: Observations = serde_json::from_slice(answer.body())?;
+    let reported: Observations = serde_json::from_slice(response.body())?;
     if reported.observer == *name {
         Ok(reported)
     } else {
-        Err(Unobserved::Other(reported.observer))
+        Err(PollError::WrongReplica(reported.observer))
     }
 }

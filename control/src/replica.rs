@@ -1,7 +1,7 @@
 //! A control replica: checks the configuration, binds the listeners, and serves.
 //!
 //! A single replica orders changes itself. Several replicas use Raft or another engine (`cp`), or
-//! answer independently and exchange changes (`ap`). The mode can differ by class of data.
+//! respond independently and exchange changes (`ap`). The mode can differ by class of data.
 
 mod reload;
 
@@ -37,107 +37,107 @@ use tokio_util::sync::CancellationToken;
 
 use crate::api::Api;
 use crate::api::registers::rollouts::driver;
-use crate::api::replica_listener::ForReplicas;
-use crate::api::routes::resources;
+use crate::api::replica_listener::ReplicaApi;
+use crate::api::routes::resource_labels;
 use crate::certificates;
 use crate::context::Context;
-use crate::disk_histories::Silent;
-use crate::edges::ack_gossip::Gossip;
-use crate::edges::feed::Hub;
-use crate::edges::ledger::Ledger;
-use crate::edges::limit_board::LimitBoard;
-use crate::edges::registry::{Member, Turn};
-use crate::error::{RunError, Running};
+use crate::disk_histories::HistoryWriter;
+use crate::edges::ack_gossip::AckGossip;
+use crate::edges::feed::Broadcaster;
+use crate::edges::edge_registry::EdgeRegistry;
+use crate::edges::limit_relay::LimitRelay;
+use crate::edges::edge_table::{Member, StateChange};
+use crate::error::{RunError, RunFuture};
 use crate::joins::Joins;
 use crate::membership;
 use crate::metrics::ControlMetrics;
 use crate::metrics::pacelc::Pacelc;
-use crate::net::replica_client::Peers;
-use crate::observers::observe;
+use crate::net::replica_client::ReplicaClient;
+use crate::observers::poll_replicas;
 use crate::replication::ap;
 use crate::replication::ap::store::ApStore;
 use crate::replication::ap::writer::Writer as ApWriter;
 use crate::replication::data_classes::Stores;
-use crate::replication::edge_observer::Part;
+use crate::replication::edge_observer::FilteredWatcher;
 use crate::replication::raft;
 use crate::replication::raft::engine::Replication;
-use crate::replication::raft::open::{Parts, Runners};
+use crate::replication::raft::open::{RaftDependencies, RaftTasks};
 use crate::replication::single;
-use crate::replication::single::{Single, Writer};
+use crate::replication::single::{SingleStore, Writer};
 use crate::replication::store::ControlStore;
-use crate::sealing;
+use crate::reencryption;
 use crate::seeding;
 
-/// Folder within `data` for the `cp` data, if there is also `ap` data.
-const AGREED: &str = "agreed";
+/// Subdirectory of `data` for the `cp` data, if there is also `ap` data.
+const CP_DIR: &str = "agreed";
 
 /// Minimum length of the `cp` log if there is also `ap` data. Edges receive the entries a moment
 /// after they were applied, and entries that have left the log by then would be lost.
-const MIN_KEPT: NonZeroU32 = NonZeroU32::new(10_000).expect("it is not zero");
+const MIN_CP_ENTRIES: NonZeroU32 = NonZeroU32::new(10_000).expect("it is not zero");
 
 /// A replica with open listeners that does not serve yet.
 #[derive(Debug)]
-pub struct Bound {
+pub struct BoundReplica {
     context: Arc<Context>,
     listener: TcpListener,
     address: SocketAddr,
     /// The listener for other replicas only; `None`: they use the common one.
-    among: Option<TcpListener>,
+    raft_listener: Option<TcpListener>,
     engines: Vec<Engine>,
 }
 
-/// Who orders changes.
+/// The replication engine that orders changes.
 #[derive(Debug)]
 enum Engine {
-    Single(Arc<Single>, Writer),
-    Exchange(Arc<ApStore>, ApWriter),
-    Agreement(Arc<Replication>, Box<Runners>),
+    Single(Arc<SingleStore>, Writer),
+    Ap(Arc<ApStore>, ApWriter),
+    Raft(Arc<Replication>, Box<RaftTasks>),
     #[cfg(feature = "etcd")]
-    Etcd(Box<crate::replication::etcd::open::Runners>),
+    Etcd(Box<crate::replication::etcd::open::EtcdTasks>),
 }
 
 /// The stores of a replica, and the engines to run for them.
-struct Opened {
+struct OpenedStores {
     stores: Stores,
     engines: Vec<Engine>,
     raft: Option<Arc<Replication>>,
     ap: Option<Arc<ApStore>>,
 }
 
-impl Opened {
-    fn of(store: Arc<dyn ControlStore>, engine: Engine) -> Self {
-        Self { stores: Stores::alike(store), engines: vec![engine], raft: None, ap: None }
+impl OpenedStores {
+    fn new(store: Arc<dyn ControlStore>, engine: Engine) -> Self {
+        Self { stores: Stores::uniform(store), engines: vec![engine], raft: None, ap: None }
     }
 }
 
-/// The configuration, and what is in the files that it names.
-struct Files {
+/// The configuration, and the contents of the files that it names.
+struct LoadedConfig {
     config: Control,
     identity: Identity,
     joins: Option<Arc<Joins>>,
     tokens: Tokens,
     steering: SteeringSettings,
-    ledger: Arc<Ledger>,
+    registry: Arc<EdgeRegistry>,
     secret: Option<Secret>,
-    seals: Option<Arc<Seals>>,
+    keyring: Option<Arc<Seals>>,
 }
 
-impl Files {
+impl LoadedConfig {
     fn read(mut config: Control) -> Result<Self, RunError> {
         let joins = Joins::open(&mut config)?.map(Arc::new);
         let identity = Identity::read(config.identity.as_ref(), NodeRole::Control)?;
         let tokens = Tokens::read_distinct(&config.token)?;
         let steering = SteeringSettings::of_replica(&config)?;
-        let ledger = Arc::new(Ledger::new(&config));
-        let speaks = config.consistency.uses(Choice::Ap) || !is_alone(&config);
-        let speaks = speaks && config.cp.engine == CpEngine::Raft;
-        let secret = config.raft.secret.as_ref().filter(|_| speaks).map(|file| {
-            let broken = |why| NodeError::Secret { key: "raft.secret", file: file.clone(), why };
-            secret_in(file).and_then(Secret::new).map_err(broken)
+        let registry = Arc::new(EdgeRegistry::new(&config));
+        let needs_secret = config.consistency.uses(Choice::Ap) || !is_standalone(&config);
+        let needs_secret = needs_secret && config.cp.engine == CpEngine::Raft;
+        let secret = config.raft.secret.as_ref().filter(|_| needs_secret).map(|file| {
+            let to_error = |why| NodeError::Secret { key: "raft.secret", file: file.clone(), why };
+            secret_in(file).and_then(Secret::new).map_err(to_error)
         });
-        let seals = config.encryption_key_file().map(|file| Seals::read(file).map(Arc::new));
-        let (secret, seals) = (secret.transpose()?, seals.transpose()?);
-        Ok(Self { config, identity, joins, tokens, steering, ledger, secret, seals })
+        let keyring = config.encryption_key_file().map(|file| Seals::read(file).map(Arc::new));
+        let (secret, keyring) = (secret.transpose()?, keyring.transpose()?);
+        Ok(Self { config, identity, joins, tokens, steering, registry, secret, keyring })
     }
 }
 
@@ -145,12 +145,12 @@ impl Files {
 ///
 /// # Errors
 /// Names the setting to change.
-pub async fn bind(config: Control) -> Result<Bound, RunError> {
+pub async fn bind(config: Control) -> Result<BoundReplica, RunError> {
     guarded("listen", config.listen, config.token.is_empty())?;
-    let Files { config, identity, joins, tokens, steering, ledger, secret, seals } =
-        sys::blocking(move || Files::read(config)).await??;
+    let LoadedConfig { config, identity, joins, tokens, steering, registry, secret, keyring } =
+        sys::blocking(move || LoadedConfig::read(config)).await??;
     let (listener, address) = listen("listen", config.listen).await?;
-    let among = listen_among(&config).await?;
+    let raft_listener = bind_raft_listener(&config).await?;
     if config.replicas.len() > 1 && config.replicas.len().is_multiple_of(2) {
         tracing::warn!(
             "an even number of replicas tolerates no more failures than one replica less"
@@ -159,36 +159,36 @@ pub async fn bind(config: Control) -> Result<Bound, RunError> {
     if config.token.is_empty() {
         tracing::warn!("no [[token]]: edges cannot register, and regions cannot be drained");
     }
-    let metrics = Arc::new(ControlMetrics::new(&resources()));
-    let fresh = config.limits.header_timeout.get() / 2;
-    let peers = Arc::new(Peers::new(config.peers.clone(), identity.clone(), fresh));
-    let parts = |engine| Parts {
-        watcher: Arc::new(Part {
-            keeper: Arc::clone(&ledger) as _,
-            edges: config.consistency.health == engine,
-            purges: config.consistency.purges == engine,
+    let metrics = Arc::new(ControlMetrics::new(&resource_labels()));
+    let idle_timeout = config.limits.header_timeout.get() / 2;
+    let peers = Arc::new(ReplicaClient::new(config.peers.clone(), identity.clone(), idle_timeout));
+    let parts = |engine| RaftDependencies {
+        watcher: Arc::new(FilteredWatcher {
+            inner: Arc::clone(&registry) as _,
+            has_edges: config.consistency.health == engine,
+            has_purges: config.consistency.purges == engine,
         }),
         peers: match engine {
             Choice::Ap => Arc::clone(&peers),
-            Choice::Cp => Arc::new(peers_among(&config, identity.clone(), fresh)),
+            Choice::Cp => Arc::new(raft_client(&config, identity.clone(), idle_timeout)),
         },
         metrics: Arc::clone(&metrics.raft),
         secret: secret.clone(),
-        bounds: single::bounds(&config),
+        bounds: single::state_limits(&config),
     };
-    let Opened { stores, engines, raft, ap } = reported(open(&config, parts)).await?;
+    let OpenedStores { stores, engines, raft, ap } = reported(open_stores(&config, parts)).await?;
     let (name, limits) = (config.name.clone(), config.stream.clone());
-    let (lease, purges) = (config.health.lease.get(), Arc::clone(stores.of(DataClass::Purges)));
-    let beside = config.consistency.is_ap_with_cp_purges(DataClass::Config);
-    let beside = ap.clone().filter(|_| beside);
-    let hub = Hub::new(purges, beside, name, limits, lease, Arc::clone(&metrics));
-    ledger.govern(&hub);
+    let (lease, purges) = (config.health.lease.get(), Arc::clone(stores.get(DataClass::Purges)));
+    let site_store = config.consistency.is_ap_with_cp_purges(DataClass::Config);
+    let site_store = ap.clone().filter(|_| site_store);
+    let broadcaster = Broadcaster::new(purges, site_store, name, limits, lease, Arc::clone(&metrics));
+    registry.set_broadcaster(&broadcaster);
     if let (Some(store), Choice::Ap) = (&ap, config.consistency.purges) {
-        store.exchange.govern(Arc::new(Gossip::new(&ledger, &hub, &store.log)));
+        store.exchange.set_ack_exchange(Arc::new(AckGossip::new(&registry, &broadcaster, &store.log)));
     }
     let context = Arc::new(Context {
         config,
-        ledger,
+        registry,
         identity,
         joins,
         tokens: CurrentTokens::new(tokens),
@@ -196,95 +196,95 @@ pub async fn bind(config: Control) -> Result<Bound, RunError> {
         reloads: OnceLock::new(),
         stores,
         ap,
-        hub,
+        broadcaster,
         metrics,
         pacelc: Pacelc::default(),
         peers,
         replica_secret: secret,
         raft,
-        seals,
+        keyring,
         seeds: Mutex::default(),
-        limits: Mutex::new(LimitBoard::new(sys::random_u64())),
+        limits: Mutex::new(LimitRelay::new(sys::random_u64())),
         site_locks: Default::default(),
         stages: Mutex::default(),
         started: sys::now(),
     });
-    Ok(Bound { context, listener, address, among, engines })
+    Ok(BoundReplica { context, listener, address, raft_listener, engines })
 }
 
 /// Whether this replica is the only one.
-fn is_alone(config: &Control) -> bool {
+fn is_standalone(config: &Control) -> bool {
     config.cp.engine == CpEngine::Raft && config.replicas.len() <= 1 && config.join.is_none()
 }
 
 /// Whether this replica uses Raft.
-fn agrees(config: &Control) -> bool {
+fn uses_raft(config: &Control) -> bool {
     config.cp.engine == CpEngine::Raft && config.consistency.uses(Choice::Cp)
 }
 
 /// The listener for other replicas, if configured.
-async fn listen_among(config: &Control) -> Result<Option<TcpListener>, RunError> {
-    let Some(address) = config.raft.listen.filter(|_| agrees(config)) else { return Ok(None) };
+async fn bind_raft_listener(config: &Control) -> Result<Option<TcpListener>, RunError> {
+    let Some(address) = config.raft.listen.filter(|_| uses_raft(config)) else { return Ok(None) };
     Ok(Some(listen("raft.listen", address).await?.0))
 }
 
 /// A client for the Raft listeners of the other replicas.
-fn peers_among(config: &Control, identity: Identity, fresh: Duration) -> Peers {
+fn raft_client(config: &Control, identity: Identity, idle_timeout: Duration) -> ReplicaClient {
     let mut addresses = config.peers.clone();
     addresses.extend(config.raft.peers.clone());
-    Peers::new(addresses, identity, fresh)
+    ReplicaClient::new(addresses, identity, idle_timeout)
 }
 
 /// Opens the stores for the classes of data.
-async fn open(config: &Control, parts: impl Fn(Choice) -> Parts) -> Result<Opened, RunError> {
+async fn open_stores(config: &Control, parts: impl Fn(Choice) -> RaftDependencies) -> Result<OpenedStores, RunError> {
     let classes = config.consistency;
     if !classes.uses(Choice::Ap) {
-        return agreed(config, parts(Choice::Cp)).await;
+        return open_cp_store(config, parts(Choice::Cp)).await;
     }
-    let Parts { watcher, peers, secret, bounds, .. } = parts(Choice::Ap);
+    let RaftDependencies { watcher, peers, secret, bounds, .. } = parts(Choice::Ap);
     let (ap, writer) = ap::open::open(config, watcher, peers, secret, bounds).await?;
-    let exchange = Engine::Exchange(Arc::clone(&ap), writer);
-    let exchanged: Arc<dyn ControlStore> = Arc::clone(&ap) as _;
+    let ap_engine = Engine::Ap(Arc::clone(&ap), writer);
+    let ap_store: Arc<dyn ControlStore> = Arc::clone(&ap) as _;
     if !classes.uses(Choice::Cp) {
-        return Ok(Opened { ap: Some(ap), ..Opened::of(exchanged, exchange) });
+        return Ok(OpenedStores { ap: Some(ap), ..OpenedStores::new(ap_store, ap_engine) });
     }
-    let mut beside = Control { data: config.data.join(AGREED), ..config.clone() };
-    beside.journal.keep = beside.journal.keep.max(MIN_KEPT);
-    let parts = Parts { bounds: single::bounds(&beside), ..parts(Choice::Cp) };
-    let mut opened = agreed(&beside, parts).await?;
-    let stores = Stores::mixed(classes, &exchanged, opened.stores.of(DataClass::Config));
-    opened.engines.push(exchange);
-    Ok(Opened { stores, ap: Some(ap), ..opened })
+    let mut cp_config = Control { data: config.data.join(CP_DIR), ..config.clone() };
+    cp_config.journal.keep = cp_config.journal.keep.max(MIN_CP_ENTRIES);
+    let parts = RaftDependencies { bounds: single::state_limits(&cp_config), ..parts(Choice::Cp) };
+    let mut opened = open_cp_store(&cp_config, parts).await?;
+    let stores = Stores::mixed(classes, &ap_store, opened.stores.get(DataClass::Config));
+    opened.engines.push(ap_engine);
+    Ok(OpenedStores { stores, ap: Some(ap), ..opened })
 }
 
 /// Opens the store for `cp` data, or that of a single replica.
-async fn agreed(config: &Control, parts: Parts) -> Result<Opened, RunError> {
-    if is_alone(config) {
+async fn open_cp_store(config: &Control, parts: RaftDependencies) -> Result<OpenedStores, RunError> {
+    if is_standalone(config) {
         let (config, watcher) = (config.clone(), parts.watcher);
         let opened = sys::blocking(move || single::open(&config, watcher));
         let (single, writer) = opened.await??;
         let single = Arc::new(single);
-        return Ok(Opened::of(Arc::clone(&single) as _, Engine::Single(single, writer)));
+        return Ok(OpenedStores::new(Arc::clone(&single) as _, Engine::Single(single, writer)));
     }
     match config.cp.engine {
         CpEngine::Raft => {
             let (replication, runners) = raft::open::open(config, parts).await?;
             let store = Arc::clone(&replication.store);
-            let engine = Engine::Agreement(Arc::clone(&replication), Box::new(runners));
-            Ok(Opened { raft: Some(replication), ..Opened::of(store as _, engine) })
+            let engine = Engine::Raft(Arc::clone(&replication), Box::new(runners));
+            Ok(OpenedStores { raft: Some(replication), ..OpenedStores::new(store as _, engine) })
         }
         #[cfg(feature = "etcd")]
         CpEngine::Etcd => {
             let (store, runners) =
                 crate::replication::etcd::open::open(config, parts.watcher).await?;
-            Ok(Opened::of(store as _, Engine::Etcd(Box::new(runners))))
+            Ok(OpenedStores::new(store as _, Engine::Etcd(Box::new(runners))))
         }
         #[cfg(not(feature = "etcd"))]
         CpEngine::Etcd => Err(RunError::NotBuilt { engine: "etcd" }),
     }
 }
 
-impl Bound {
+impl BoundReplica {
     /// The address of the listener.
     pub fn address(&self) -> SocketAddr {
         self.address
@@ -294,12 +294,12 @@ impl Bound {
     ///
     /// # Errors
     /// If one of its tasks fails.
-    pub fn serve(self, stop: CancellationToken) -> Running {
-        Box::pin(self.served(stop))
+    pub fn serve(self, stop: CancellationToken) -> RunFuture {
+        Box::pin(self.run(stop))
     }
 
-    async fn served(self, stop: CancellationToken) -> Result<(), RunError> {
-        let Self { context, listener, address, among, engines } = self;
+    async fn run(self, stop: CancellationToken) -> Result<(), RunError> {
+        let Self { context, listener, address, raft_listener, engines } = self;
         tracing::info!(name = %context.config.name, %address, "control replica ready");
         let mut tasks = Tasks::new();
         let api = Api(Arc::clone(&context));
@@ -307,44 +307,44 @@ impl Bound {
         // Change streams have their own time limit for edges that do not read.
         let send_timeout = limits.send_timeout.max(context.config.stream.send_timeout.get());
         let limits = Limits { send_timeout, tls: context.identity.tls(), ..limits };
-        let hub = Arc::clone(&context.hub);
+        let broadcaster = Arc::clone(&context.broadcaster);
         let drained = CancellationToken::new();
-        let last: Vec<Last> =
+        let running: Vec<EngineHandle> =
             engines.into_iter().map(|engine| engine.start(&mut tasks, &drained)).collect();
         if let (Some(ap), Choice::Cp) =
-            (context.exchanged(DataClass::Purges), context.config.consistency.config)
+            (context.ap_store(DataClass::Purges), context.config.consistency.config)
         {
-            let agreed = Arc::clone(context.stores.of(DataClass::Config));
-            tasks.spawn(ap::agreed::forward(agreed, Arc::clone(ap), drained.clone()));
+            let cp_store = Arc::clone(context.stores.get(DataClass::Config));
+            tasks.spawn(ap::config_forwarder::forward(cp_store, Arc::clone(ap), drained.clone()));
         }
         // Replicas stay connected until this one has transferred the leadership.
-        let silent = CancellationToken::new();
-        if let (Some(listener), Some(address)) = (among, context.config.raft.listen) {
+        let raft_stop = CancellationToken::new();
+        if let (Some(listener), Some(address)) = (raft_listener, context.config.raft.listen) {
             let limits = limits.clone();
-            let api = behind_guard(&context.config, address, ForReplicas(api.clone()));
-            tasks.spawn(serve_api(listener, limits, api, silent.clone()));
+            let api = with_guard(&context.config, address, ReplicaApi(api.clone()));
+            tasks.spawn(serve_api(listener, limits, api, raft_stop.clone()));
         }
-        let api = behind_guard(&context.config, address, api);
-        let silenced = silent.drop_guard();
+        let api = with_guard(&context.config, address, api);
+        let raft_guard = raft_stop.drop_guard();
         tasks.spawn(async move {
-            let _silenced = silenced;
+            let _raft_guard = raft_guard;
             serve_api(listener, limits, api, stopped).await;
-            hub.ended().await;
+            broadcaster.close_and_wait().await;
             // The engines have stopped: no more changes are possible.
-            for last in last {
-                last.end(&drained).await;
+            for running in running {
+                running.shutdown(&drained).await;
             }
         });
-        tasks.spawn(bid_farewell(Arc::clone(&context.hub), stop.clone()));
+        tasks.spawn(close_streams_on_stop(Arc::clone(&context.broadcaster), stop.clone()));
         tasks.spawn(membership::run(Arc::clone(&context), stop.clone()));
         tasks.spawn(driver::run(Arc::clone(&context), stop.clone()));
-        tasks.spawn(watch(Arc::clone(&context), stop.clone()));
-        tasks.spawn(observe(Arc::clone(&context), stop.clone()));
-        if let Some(seals) = &context.seals {
-            tasks.spawn(sealing::tend(Arc::clone(&context), Arc::clone(seals), stop.clone()));
+        tasks.spawn(run_maintenance(Arc::clone(&context), stop.clone()));
+        tasks.spawn(poll_replicas(Arc::clone(&context), stop.clone()));
+        if let Some(keyring) = &context.keyring {
+            tasks.spawn(reencryption::run(Arc::clone(&context), Arc::clone(keyring), stop.clone()));
         }
-        if let (Some(acme), Some(seals)) = (&context.config.acme, &context.seals) {
-            tasks.spawn(certificates::tend(&context, acme, seals, stop.clone())?);
+        if let (Some(acme), Some(keyring)) = (&context.config.acme, &context.keyring) {
+            tasks.spawn(certificates::start_renewer(&context, acme, keyring, stop.clone())?);
         }
         Ok(joined(tasks, &stop).await?)
     }
@@ -352,69 +352,69 @@ impl Bound {
 
 /// Protects a listener of this replica. It also accepts the host names of this replica in
 /// `[peers]`, which other replicas use.
-fn behind_guard(
+fn with_guard(
     config: &Control,
     address: SocketAddr,
     handler: impl ApiHandler,
 ) -> Arc<dyn ApiHandler> {
     let peers = [&config.peers, &config.raft.peers].into_iter();
-    let own = peers.filter_map(|peers| peers.get(&config.name)).map(Address::as_str);
-    let own = own.chain([config.name.as_str()]);
-    Arc::new(Guarded::new(LoopbackGuard::new(address).with_hosts(&config.admin_hosts, own), handler))
+    let own_hosts = peers.filter_map(|peers| peers.get(&config.name)).map(Address::as_str);
+    let own_hosts = own_hosts.chain([config.name.as_str()]);
+    Arc::new(Guarded::new(LoopbackGuard::new(address).with_hosts(&config.admin_hosts, own_hosts), handler))
 }
 
 impl Engine {
-    /// Runs the engine until `ended`.
-    fn start(self, tasks: &mut Tasks, ended: &CancellationToken) -> Last {
+    /// Runs the engine until `stop`.
+    fn start(self, tasks: &mut Tasks, stop: &CancellationToken) -> EngineHandle {
         match self {
             Self::Single(single, writer) => {
                 tasks.spawn_blocking(move || writer.run());
-                Last::Single(single)
+                EngineHandle::Single(single)
             }
-            Self::Exchange(store, writer) => {
+            Self::Ap(store, writer) => {
                 tasks.spawn(writer.run());
-                tasks.spawn(Arc::clone(&store.exchange).run(ended.clone()));
-                Last::Exchange(store)
+                tasks.spawn(Arc::clone(&store.exchange).run(stop.clone()));
+                EngineHandle::Ap(store)
             }
-            Self::Agreement(replication, runners) => {
-                let Runners { log, proposer, writer } = *runners;
+            Self::Raft(replication, runners) => {
+                let RaftTasks { log, proposer, writer } = *runners;
                 #[cfg(not(feature = "simulation"))]
                 tasks.spawn_blocking(move || writer.run());
                 #[cfg(feature = "simulation")]
                 tasks.spawn(writer.run());
-                tasks.spawn(Arc::clone(&replication).run(proposer, log, ended.clone()));
-                Last::Agreement(replication)
+                tasks.spawn(Arc::clone(&replication).run(proposer, log, stop.clone()));
+                EngineHandle::Raft(replication)
             }
             #[cfg(feature = "etcd")]
             Self::Etcd(runners) => {
-                tasks.spawn(runners.run(ended.clone()));
-                Last::Etcd
+                tasks.spawn(runners.run(stop.clone()));
+                EngineHandle::Etcd
             }
         }
     }
 }
 
-/// An engine, as far as its shutdown needs it.
-enum Last {
-    Single(Arc<Single>),
-    Exchange(Arc<ApStore>),
-    Agreement(Arc<Replication>),
+/// The handle with which an engine is shut down.
+enum EngineHandle {
+    Single(Arc<SingleStore>),
+    Ap(Arc<ApStore>),
+    Raft(Arc<Replication>),
     #[cfg(feature = "etcd")]
     Etcd,
 }
 
-impl Last {
+impl EngineHandle {
     /// Stops accepting changes, and writes those that are pending.
-    async fn end(self, drained: &CancellationToken) {
+    async fn shutdown(self, drained: &CancellationToken) {
         match self {
-            Self::Single(single) => single.end().await,
-            Self::Exchange(store) => {
-                store.exchange.inbox.end().await;
+            Self::Single(single) => single.shutdown().await,
+            Self::Ap(store) => {
+                store.exchange.inbox.shutdown().await;
                 drained.cancel();
             }
-            Self::Agreement(replication) => {
+            Self::Raft(replication) => {
                 drained.cancel();
-                replication.end().await;
+                replication.shutdown().await;
             }
             #[cfg(feature = "etcd")]
             Self::Etcd => drained.cancel(), // its own task finishes pending changes
@@ -423,65 +423,65 @@ impl Last {
 }
 
 /// Ends the change streams at shutdown: otherwise the listener would wait for them.
-async fn bid_farewell(hub: Arc<Hub>, stop: CancellationToken) {
+async fn close_streams_on_stop(broadcaster: Arc<Broadcaster>, stop: CancellationToken) {
     stop.cancelled().await;
-    hub.close();
+    broadcaster.close();
 }
 
 /// Records and logs changes of edge states, and removes expired edges. Only the leader does this,
 /// so that it happens once.
-async fn watch(context: Arc<Context>, stop: CancellationToken) {
+async fn run_maintenance(context: Arc<Context>, stop: CancellationToken) {
     const MIN_INTERVAL: Duration = Duration::from_millis(10);
     const MAX_INTERVAL: Duration = Duration::from_secs(1);
     // A change is recorded at most a quarter of `heartbeat_timeout` late. Requests for edge states do not
     // depend on this.
     let period =
         (context.config.health.heartbeat_timeout.get() / 4).clamp(MIN_INTERVAL, MAX_INTERVAL);
-    let (mut leads, mut silent) = (None, Silent::default());
+    let (mut term, mut histories) = (None, HistoryWriter::default());
     let forever = async {
         loop {
             tokio::time::sleep(period).await;
-            context.stores.look_at_disks(sys::now());
+            context.stores.check_disk_space(sys::now());
             context.identity.look();
-            let now = context.store(DataClass::Config).leads();
-            if now != std::mem::replace(&mut leads, now) {
-                context.desk().clear(); // the tasks were known only to the previous leader
+            let current_term = context.store(DataClass::Config).leader_term();
+            if current_term != std::mem::replace(&mut term, current_term) {
+                context.scheduler().clear(); // the tasks were known only to the previous leader
             }
-            if now.is_some() {
-                seeding::tend(&context).await;
+            if current_term.is_some() {
+                seeding::maintain_seeds(&context).await;
             }
             if context.store(DataClass::Health).observer_term().is_some() {
-                keep_record(&context, &mut silent).await;
+                persist_edge_states(&context, &mut histories).await;
             }
-            silent.write(&context);
+            histories.flush(&context);
         }
     };
-    // The ledger finishes a started write even if this future is dropped.
+    // The registry finishes a started write even if this future is dropped.
     stop.run_until_cancelled(forever).await;
-    silent.end().await;
+    histories.shutdown().await;
 }
 
-async fn keep_record(context: &Context, silent: &mut Silent) {
-    let (turns, expired) = match context.ledger.keep(context.store(DataClass::Health)).await {
-        Ok(kept) => kept,
+async fn persist_edge_states(context: &Context, histories: &mut HistoryWriter) {
+    let (changes, expired) = match context.registry.persist_states(context.store(DataClass::Health)).await {
+        Ok(persisted) => persisted,
         Err(denied) => {
             tracing::warn!(%denied, "cannot record the edge states");
             return;
         }
     };
-    for Turn { edge, region, state, unheard } in turns {
-        context.metrics.turned(state);
+    for StateChange { edge, region, state, silent_for } in changes {
+        context.metrics.count_transition(state);
         match state {
             EdgeState::Healthy => tracing::info!(%edge, %region, "edge is healthy"),
             EdgeState::Unhealthy => {
-                tracing::warn!(%edge, %region, ?unheard, "edge is unhealthy");
-                let disk = context.ledger.register().member(edge.as_str()).and_then(Member::disk);
-                silent.add(edge.as_str(), disk);
+                tracing::warn!(%edge, %region, unheard = ?silent_for, "edge is unhealthy");
+                let disk = context.registry.table().member(edge.as_str()).and_then(Member::disk);
+                histories.enqueue(edge.as_str(), disk);
             }
         }
     }
     for edge in expired {
-        context.hub.forget(edge.as_str(), ByeReason::Unregistered);
+        context.broadcaster.remove_edge(edge.as_str(), ByeReason::Unregistered);
         tracing::info!(%edge, "edge removed: no heartbeat for edge_expiry");
     }
 }

@@ -2,13 +2,14 @@
 //!
 //! - [`store`] the trait that the API uses · [`command`] a change and its result
 //! - [`data_classes`] which engine holds which class of data
-//! - the engines: [`single`] for one replica, [`raft`], `etcd` (a feature), [`ap`] for replicas that
-//!   accept changes without a majority · [`quorum_status`] how they report themselves
-//! - [`machine`] applies commands to its tables on [`disk`], the same in every engine; its pure parts
-//!   are [`folded_purges`], [`config_registers`] and [`incarnations`] · [`steady_clock`] the time of
-//!   commands
-//! - [`log_extent`] how much a log may have · [`shared_map`] the map of registers, which is cheap to copy
-//! - [`version`] which changes each replica can read, while they are upgraded one by one
+//! - the engines: [`single`] for one replica, [`raft`], `etcd` (a feature), [`ap`] for replicas
+//!   that accept changes without a majority · [`quorum_status`] their status
+//! - [`machine`] applies commands to its tables on [`disk`], the same in every engine; its pure
+//!   parts are [`folded_purges`], [`config_registers`] and [`incarnations`] · [`steady_clock`]
+//!   timestamps of commands
+//! - [`log_retention`] log size limits · [`shared_map`] the map of registers, which is cheap to
+//!   copy
+//! - [`version`] which changes each replica can read during a rolling upgrade
 //! - [`edge_observer`] reports changes of registered edges · `fault_injection` only in simulations
 
 pub(crate) mod ap;
@@ -26,7 +27,7 @@ pub(crate) mod etcd;
 pub mod fault_injection;
 mod folded_purges;
 mod incarnations;
-mod log_extent;
+mod log_retention;
 pub(crate) mod machine;
 pub(crate) mod quorum_status;
 pub(crate) mod raft;

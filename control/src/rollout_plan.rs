@@ -17,18 +17,18 @@ use std::time::{Duration, Instant};
 use meridian_config::units::NodeName;
 use meridian_control_wire::rollout::{Rollout, RolloutCounts as Counts, RolloutReport};
 
-use crate::edges::registry::RolloutEdge;
+use crate::edges::edge_table::RolloutEdge;
 
 /// How long a rise must last. Other regions may report the same outage a few heartbeats later.
-const CONFIRMATION: Duration = Duration::from_secs(2);
+const CONFIRMATION_DELAY: Duration = Duration::from_secs(2);
 /// How long an outage explains a rise. Circuit breakers close at different times.
 const OUTAGE_GRACE: Duration = Duration::from_secs(60);
-/// Fewer requests are no basis for a comparison.
+/// Min requests for a meaningful comparison.
 const MIN_SAMPLE: u64 = 20;
 /// A rise within this many standard errors may be chance.
-const NOISE: f64 = 3.0;
+const NOISE_SIGMAS: f64 = 3.0;
 /// The part of a rise that the control group must share. A warmer cache hides more of an outage.
-const SHARED_PART: f64 = 0.1;
+const SHARED_FRACTION: f64 = 0.1;
 
 /// What to do with a rollout, and why.
 #[derive(Debug, PartialEq, Eq)]
@@ -68,7 +68,7 @@ impl Signal {
         let pooled = self.compute_share(before.plus(now));
         let sizes = [before.requests, now.requests].into_iter().filter(|size| *size > 0);
         let variance = pooled * (1.0 - pooled) * sizes.map(|size| 1.0 / size as f64).sum::<f64>();
-        (self.compute_share(now) - self.compute_share(before), NOISE * variance.sqrt())
+        (self.compute_share(now) - self.compute_share(before), NOISE_SIGMAS * variance.sqrt())
     }
 }
 
@@ -100,7 +100,7 @@ pub(crate) fn find_report<'e>(
     rollout: &Rollout,
     edge: &'e RolloutEdge,
 ) -> Option<&'e RolloutReport> {
-    edge.report.as_ref().filter(|one| (one.id, one.stage) == (rollout.id, rollout.stage))
+    edge.report.as_ref().filter(|report| (report.id, report.stage) == (rollout.id, rollout.stage))
 }
 
 impl Reports<'_> {
@@ -109,9 +109,9 @@ impl Reports<'_> {
     }
 
     fn sum_stages(&self, offsets: &Offsets, includes: impl Fn(usize) -> bool) -> Sample {
-        let some =
+        let included =
             self.all.iter().filter(|(edge, _)| includes(self.rollout.find_stage(&edge.region)));
-        some.fold(Sample::default(), |sum, (edge, report)| Sample {
+        included.fold(Sample::default(), |sum, (edge, report)| Sample {
             before: sum.before.plus(report.before),
             now: sum
                 .now
@@ -125,8 +125,8 @@ impl Reports<'_> {
 
     fn find_rise(&self, offsets: &Offsets, stage: usize, signal: Signal) -> Option<Rise> {
         #[cfg(feature = "simulation")]
-        if crate::replication::fault_injection::is(
-            crate::replication::fault_injection::Broken::BlindRollouts,
+        if crate::replication::fault_injection::is_active(
+            crate::replication::fault_injection::InjectedFault::BlindRollouts,
         ) {
             return None;
         }
@@ -135,36 +135,36 @@ impl Reports<'_> {
         let control =
             self.sum_stages(offsets, |other| other > rollout.stage || is_last && other != stage);
         let Sample { before, now } = self.sum_stages(offsets, |other| other == stage);
-        // Current 5xx responses elsewhere may be an outage, and so are no norm.
+        // Current 5xx responses elsewhere may be an outage, so they are no baseline.
         let current = if signal == Signal::ServerErrors { Counts::default() } else { control.now };
         let before = [before, control.before, current]
             .into_iter()
             .find(|counts| counts.requests >= MIN_SAMPLE);
-        // Without a comparison, errors are unexpected, but misses are not.
+        // Without a baseline, errors are unexpected, but misses are not.
         let before = before.or((signal != Signal::Forwarded).then(Counts::default))?;
         let (rise, noise) = signal.compute_rise(Sample { before, now });
         if rise <= rollout.tolerate + noise {
             return None;
         }
-        let known = if control.before.requests >= MIN_SAMPLE { control.before } else { before };
-        let (elsewhere, noise) = signal.compute_rise(Sample { before: known, ..control });
+        let baseline = if control.before.requests >= MIN_SAMPLE { control.before } else { before };
+        let (control_rise, noise) = signal.compute_rise(Sample { before: baseline, ..control });
         let [from, to] = [before, now].map(|counts| signal.compute_share(counts) * 100.0);
         let text = format!(
             "{} in {} rose from {from:.1}% to {to:.1}%",
             signal.name(),
             rollout.stages.get(stage)?
         );
-        Some(Rise { signal, is_shared: elsewhere > noise.max(rise * SHARED_PART), text })
+        Some(Rise { signal, is_shared: control_rise > noise.max(rise * SHARED_FRACTION), text })
     }
 }
 
 /// What the leader remembers about the current stage of a rollout.
 #[derive(Debug, Default)]
-pub(crate) struct StageWatch {
+pub(crate) struct StageMonitor {
     /// The id of the rollout, and the stage.
-    of: Option<(u64, usize)>,
+    stage_id: Option<(u64, usize)>,
     /// When the hold began: once all edges of the stage had the site, or after an outage.
-    began: Option<Instant>,
+    hold_started_at: Option<Instant>,
     start: Offsets,
     halfway: Option<Offsets>,
     failing_since: Option<Instant>,
@@ -172,33 +172,33 @@ pub(crate) struct StageWatch {
     outages: BTreeMap<Signal, Instant>,
 }
 
-impl StageWatch {
+impl StageMonitor {
     pub(crate) fn decide(
         &mut self,
         rollout: &Rollout,
         edges: &[RolloutEdge],
         now: Instant,
     ) -> Decision {
-        if self.of != Some((rollout.id, rollout.stage)) {
-            *self = Self { of: Some((rollout.id, rollout.stage)), ..Self::default() };
+        if self.stage_id != Some((rollout.id, rollout.stage)) {
+            *self = Self { stage_id: Some((rollout.id, rollout.stage)), ..Self::default() };
         }
         let all = edges.iter().filter_map(|edge| Some((edge, find_report(rollout, edge)?)));
         let reports = Reports { rollout, all: all.collect() };
         for (edge, report) in &reports.all {
-            if let Some(why) = &report.rejection {
-                return Decision::RollBack(format!("{} rejects the site: {why}", edge.name));
+            if let Some(reason) = &report.rejection {
+                return Decision::RollBack(format!("{} rejects the site: {reason}", edge.name));
             }
         }
         let staged =
             || edges.iter().filter(|edge| rollout.has_reached(&edge.region) && !edge.is_old);
         let silent = staged().find(|edge| edge.is_silent || find_report(rollout, edge).is_none());
-        self.began = self.began.or(silent.is_none().then_some(now));
-        let held = now.saturating_duration_since(self.began.unwrap_or(now));
-        if self.halfway.is_none() && held >= rollout.hold.get() / 2 {
+        self.hold_started_at = self.hold_started_at.or(silent.is_none().then_some(now));
+        let elapsed = now.saturating_duration_since(self.hold_started_at.unwrap_or(now));
+        if self.halfway.is_none() && elapsed >= rollout.hold.get() / 2 {
             self.halfway = Some(reports.take_offsets());
         }
-        let left = rollout.hold.get().saturating_sub(held);
-        if let Some(decision) = self.judge_traffic(&reports, left.is_zero(), now) {
+        let remaining = rollout.hold.get().saturating_sub(elapsed);
+        if let Some(decision) = self.judge_traffic(&reports, remaining.is_zero(), now) {
             return decision;
         }
         let (requests, min) =
@@ -211,8 +211,8 @@ impl StageWatch {
             None if !has_edges && rollout.stage > 0 => return Decision::Advance,
             None if !has_edges => "no edge of this stage supports rollouts".to_owned(),
             None if requests < min => format!("waiting for requests: {requests} of {min}{note}"),
-            None if left.is_zero() => return Decision::Advance,
-            None => format!("holding for another {}s{note}", left.as_secs().saturating_add(1)),
+            None if remaining.is_zero() => return Decision::Advance,
+            None => format!("holding for another {}s{note}", remaining.as_secs().saturating_add(1)),
         })
     }
 
@@ -222,7 +222,7 @@ impl StageWatch {
             .is_some_and(|at| now.saturating_duration_since(*at) < OUTAGE_GRACE)
     }
 
-    fn list_rises(&self, reports: &Reports<'_>, is_held: bool) -> Vec<Rise> {
+    fn list_rises(&self, reports: &Reports<'_>, is_hold_over: bool) -> Vec<Rise> {
         let (Rollout { stage: current, min_requests: min, .. }, mut rises) =
             (reports.rollout, Vec::new());
         for stage in
@@ -232,7 +232,7 @@ impl StageWatch {
                 rises.extend(reports.find_rise(&self.start, stage, signal));
             }
             // New cache keys empty the cache, which has half of the hold to fill again.
-            if is_held && stage == *current {
+            if is_hold_over && stage == *current {
                 let late = self
                     .halfway
                     .as_ref()
@@ -251,10 +251,10 @@ impl StageWatch {
     fn judge_traffic(
         &mut self,
         reports: &Reports<'_>,
-        is_held: bool,
+        is_hold_over: bool,
         now: Instant,
     ) -> Option<Decision> {
-        let rises = self.list_rises(reports, is_held);
+        let rises = self.list_rises(reports, is_hold_over);
         for rise in rises.iter().filter(|rise| rise.is_shared) {
             // Errors of an origin are misses, too.
             self.outages.extend([(rise.signal, now), (Signal::Forwarded, now)]);
@@ -263,14 +263,14 @@ impl StageWatch {
             rises.iter().find(|rise| !self.is_in_outage(rise.signal, now))
         {
             let since = *self.failing_since.get_or_insert(now);
-            let is_confirmed = now.saturating_duration_since(since) >= CONFIRMATION;
+            let is_confirmed = now.saturating_duration_since(since) >= CONFIRMATION_DELAY;
             return Some(if is_confirmed { Decision::RollBack } else { Decision::Wait }(
                 text.clone(),
             ));
         }
         self.failing_since = None;
         let text = &rises.first()?.text;
-        (self.began, self.start, self.halfway) = (None, reports.take_offsets(), None);
+        (self.hold_started_at, self.start, self.halfway) = (None, reports.take_offsets(), None);
         Some(Decision::Wait(format!("{text}, with a rise in other regions too")))
     }
 }

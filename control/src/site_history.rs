@@ -21,10 +21,10 @@ use serde_json::json;
 use tokio::sync::MutexGuard;
 
 use crate::context::Context;
-use crate::replication::ap::draft::Demand;
+use crate::replication::ap::draft::WriteCondition;
 use crate::replication::ap::vector::Vector;
-use crate::replication::command::{Change, Condition};
-use crate::replication::store::Denied;
+use crate::replication::command::{RegisterChange, Condition};
+use crate::replication::store::OperationError;
 use crate::site_history::revisions::Revisions;
 
 /// Max size of a history in bytes, well below what etcd accepts.
@@ -37,58 +37,58 @@ pub(crate) struct History<'c> {
     context: &'c Context,
     site: &'c str,
     pub(crate) revisions: Revisions,
-    /// What a write replaces in `cp` mode.
+    /// The precondition of the next write in `cp` mode.
     condition: Condition,
-    /// The same in `ap` mode.
-    seen: Option<Vector>,
+    /// The writes that the next write replaces in `ap` mode.
+    observed: Option<Vector>,
     _lock: Option<MutexGuard<'c, ()>>,
 }
 
 impl<'c> History<'c> {
-    /// Reads the history of `site`. Concurrent ones of `ap` mode are merged.
-    pub(crate) async fn open(context: &'c Context, site: &'c str) -> Result<Self, Denied> {
+    /// Reads the history of `site`. In `ap` mode, concurrent versions are merged.
+    pub(crate) async fn open(context: &'c Context, site: &'c str) -> Result<Self, OperationError> {
         let hash =
             site.bytes().fold(0_usize, |sum, byte| sum.wrapping_mul(11).wrapping_add(byte.into()));
         let lock = match context.site_locks.get(hash % context.site_locks.len()) {
             Some(lock) => Some(lock.lock().await),
             None => None,
         };
-        let (key, mut condition, mut seen) =
+        let (key, mut condition, mut observed) =
             (format!("{HISTORY_PREFIX}{site}"), Condition::Absent, None);
-        let revisions = if let Some(store) = context.exchanged(DataClass::Config) {
+        let revisions = if let Some(store) = context.ap_store(DataClass::Config) {
             let register = store.log.register(&key).unwrap_or_default();
-            seen = register.is_there().then(|| register.seen().clone());
-            Revisions::merge(register.siblings().iter().filter_map(|one| one.value.as_ref()))
+            observed = register.exists().then(|| register.seen().clone());
+            Revisions::merge(register.siblings().iter().filter_map(|write| write.value.as_ref()))
         } else if let Some(stored) = context.store(DataClass::Config).register(&key).await? {
             condition = Condition::Revisions(vec![stored.seq]);
             Revisions::merge(&stored.value)
         } else {
             Revisions::default()
         };
-        Ok(Self { context, site, revisions, condition, seen, _lock: lock })
+        Ok(Self { context, site, revisions, condition, observed, _lock: lock })
     }
 
     /// Writes the history within its limits.
-    pub(crate) async fn save(&mut self) -> Result<(), Denied> {
+    pub(crate) async fn save(&mut self) -> Result<(), OperationError> {
         let (context, config) = (self.context, &self.context.config);
-        if let Some(seals) = &context.seals {
-            self.revisions.reseal(seals, self.site);
+        if let Some(keyring) = &context.keyring {
+            self.revisions.reencrypt(keyring, self.site);
         }
         // Raft messages and `meridian restore` are limited by `limits.body_size`.
         let max_size = MAX_SIZE.min(config.limits.body_size.to_usize() / 2);
         self.revisions.trim(config.journal.site_revisions.get(), max_size);
         let (key, by) = (format!("{HISTORY_PREFIX}{}", self.site), config.name.to_string());
         let value = Some(json!(self.revisions));
-        if let Some(store) = context.exchanged(DataClass::Config) {
+        if let Some(store) = context.ap_store(DataClass::Config) {
             let (register, _) =
-                store.write(&key, value, self.seen.clone(), Demand::Nothing, by).await?;
+                store.write(&key, value, self.observed.clone(), WriteCondition::Any, by).await?;
             // A sibling that arrived meanwhile is not merged yet, and must survive the next write.
             if register.siblings().len() == 1 {
-                self.seen = Some(register.seen().clone());
+                self.observed = Some(register.seen().clone());
             }
         } else {
-            let change = Change { key, value, condition: self.condition.clone(), by };
-            let written = context.store(DataClass::Config).change(change).await?;
+            let change = RegisterChange { key, value, condition: self.condition.clone(), by };
+            let written = context.store(DataClass::Config).change_register(change).await?;
             self.condition = Condition::Revisions(vec![written.seq]);
         }
         Ok(())
@@ -96,7 +96,7 @@ impl<'c> History<'c> {
 }
 
 /// Deletes the oldest histories of removed sites beyond [`MAX_REMOVED`], with their last rollouts.
-pub(crate) async fn prune_removed(context: &Context) -> Result<(), Denied> {
+pub(crate) async fn prune_removed(context: &Context) -> Result<(), OperationError> {
     let (store, mut removed) = (context.store(DataClass::Config), Vec::new());
     for (key, history) in context.list_config(HISTORY_PREFIX) {
         if store.register(&key.replacen(HISTORY_PREFIX, "site/", 1)).await?.is_none() {
@@ -111,29 +111,29 @@ pub(crate) async fn prune_removed(context: &Context) -> Result<(), Denied> {
         let rollout = key.replacen(HISTORY_PREFIX, ROLLOUT_PREFIX, 1);
         if store.register(&rollout).await?.is_some() {
             let (condition, by) = (Condition::Any, by.clone());
-            store.change(Change { key: rollout, value: None, condition, by }).await?;
+            store.change_register(RegisterChange { key: rollout, value: None, condition, by }).await?;
         }
-        store.change(Change { key, value: None, condition, by }).await?;
+        store.change_register(RegisterChange { key, value: None, condition, by }).await?;
     }
     Ok(())
 }
 
 /// Keeps histories encrypted with the newest key, so that a rollback works after the old key is gone.
 #[derive(Default)]
-pub(crate) struct Resealer {
+pub(crate) struct HistoryReencryptor {
     /// The revision of each register when it was checked, and the id of the key then.
     checked: BTreeMap<String, (u64, Option<[u8; 8]>)>,
 }
 
-impl Resealer {
+impl HistoryReencryptor {
     /// Returns whether all histories are done.
-    pub(crate) async fn reseal_all(&mut self, context: &Context, seals: &Seals) -> bool {
+    pub(crate) async fn reencrypt_all(&mut self, context: &Context, keyring: &Seals) -> bool {
         let before = std::mem::take(&mut self.checked);
         for (key, stored) in context.list_config(HISTORY_PREFIX) {
-            let state = (stored.seq, seals.present());
+            let state = (stored.seq, keyring.present());
             let site = key.strip_prefix(HISTORY_PREFIX).unwrap_or_default();
             if before.get(&key) != Some(&state)
-                && let Err(denied) = reseal_history(context, seals, site).await
+                && let Err(denied) = reencrypt_history(context, keyring, site).await
             {
                 tracing::warn!(site, %denied, "cannot encrypt the history of a site; retrying");
                 return false;
@@ -144,7 +144,7 @@ impl Resealer {
     }
 }
 
-async fn reseal_history(context: &Context, seals: &Seals, site: &str) -> Result<(), Denied> {
+async fn reencrypt_history(context: &Context, keyring: &Seals, site: &str) -> Result<(), OperationError> {
     let mut history = History::open(context, site).await?;
-    if history.revisions.reseal(seals, site) { history.save().await } else { Ok(()) }
+    if history.revisions.reencrypt(keyring, site) { history.save().await } else { Ok(()) }
 }

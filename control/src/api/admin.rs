@@ -13,16 +13,16 @@ use meridian_control_node::response::{Answer, json};
 use meridian_control_wire::members::{MemberChange, Members, TransferLeader};
 use meridian_control_wire::problem::ErrorCode;
 
-use crate::api::input::body_of;
+use crate::api::input::read_json;
 use crate::api::route::Call;
 use crate::context::Context;
 use crate::replication::raft::engine::Replication;
-use crate::replication::raft::members::Unchanged;
+use crate::replication::raft::members::MembershipError;
 use crate::replication::raft::rpc::Rpc;
 
-fn replication(context: &Context) -> Result<&Replication, Refusal> {
+fn require_raft(context: &Context) -> Result<&Replication, Refusal> {
     context.raft.as_deref().ok_or_else(|| {
-        let detail = if context.is_alone() {
+        let detail = if context.is_standalone() {
             "this replica is the only one, so there is no cluster"
         } else {
             "these replicas do not use the raft engine: use the tools of their engine instead"
@@ -32,21 +32,21 @@ fn replication(context: &Context) -> Result<&Replication, Refusal> {
 }
 
 /// `POST /raft/{rpc}`.
-pub(super) async fn agree(call: Call<'_>) -> Result<Answer, Refusal> {
-    let Call { context, name, request, from, .. } = call;
+pub(super) async fn handle_raft_rpc(call: Call<'_>) -> Result<Answer, Refusal> {
+    let Call { context, name, request, client_ip, .. } = call;
     let unknown = || Refusal::new(ErrorCode::NotFound, format!("no endpoint at /raft/{name}"));
-    let rpc = Rpc::named(name).ok_or_else(unknown)?;
-    replication(context)?.listener().answer(rpc, request, from).await
+    let rpc = Rpc::from_path_segment(name).ok_or_else(unknown)?;
+    require_raft(context)?.listener().handle_rpc(rpc, request, client_ip).await
 }
 
 /// `GET /v1/admin/members`.
-pub(super) fn list(context: &Context, fields: &HeaderMap) -> Result<Answer, Refusal> {
-    context.tokens.authorize(fields, Scope::Operate)?;
-    Ok(json(StatusCode::OK, &Members { members: replication(context)?.members() }))
+pub(super) fn list_members(context: &Context, headers: &HeaderMap) -> Result<Answer, Refusal> {
+    context.tokens.authorize(headers, Scope::Operate)?;
+    Ok(json(StatusCode::OK, &Members { members: require_raft(context)?.members() }))
 }
 
 /// `POST /v1/reload`.
-pub(super) async fn reload(call: Call<'_>) -> Result<Answer, Refusal> {
+pub(super) async fn reload_config(call: Call<'_>) -> Result<Answer, Refusal> {
     let by = call.context.tokens.authorize(call.request.headers(), Scope::Operate)?;
     let reloaded = match call.context.reloads.get() {
         Some(reloads) => Arc::clone(reloads).reload_apart(by).await,
@@ -56,52 +56,52 @@ pub(super) async fn reload(call: Call<'_>) -> Result<Answer, Refusal> {
 }
 
 /// `POST /v1/admin/members`: 200 when the change is complete, 202 while it continues.
-pub(super) async fn change(call: Call<'_>) -> Result<Answer, Refusal> {
+pub(super) async fn change_members(call: Call<'_>) -> Result<Answer, Refusal> {
     let Call { context, request, .. } = call;
     let token = context.tokens.authorize(request.headers(), Scope::Operate)?;
-    let replication = replication(context)?;
-    let change: MemberChange = body_of(context, request).await?;
+    let replication = require_raft(context)?;
+    let change: MemberChange = read_json(context, request).await?;
     tracing::info!(token, ?change, "changing the members");
-    // Less than the limit of the call, so that the client gets this reason.
-    let patience = context.config.limits.call_timeout.get().mul_f64(0.8);
-    let status = match replication.change(change, patience).await {
+    // Shorter than the call timeout, so that the client gets this more specific response.
+    let timeout = context.config.limits.call_timeout.get().mul_f64(0.8);
+    let status = match replication.change_members(change, timeout).await {
         Some(Ok(())) => StatusCode::OK,
-        Some(Err(error)) => return Err(unchanged(&error)),
+        Some(Err(error)) => return Err(membership_error(&error)),
         None => StatusCode::ACCEPTED,
     };
     Ok(json(status, &Members { members: replication.members() }))
 }
 
-fn unchanged(error: &Unchanged) -> Refusal {
+fn membership_error(error: &MembershipError) -> Refusal {
     let code = match error {
-        Unchanged::Stranger(_) => ErrorCode::NotFound,
-        Unchanged::Unnamed(_) | Unchanged::Member(_) | Unchanged::Whole(_) => ErrorCode::BadRequest,
-        Unchanged::Taken(_) | Unchanged::Older(_) => ErrorCode::BadRequest,
-        Unchanged::Silent(_) => ErrorCode::UpstreamUnreachable,
-        Unchanged::InProgress => ErrorCode::Overloaded,
-        Unchanged::NotLeader => ErrorCode::NoQuorum,
-        Unchanged::Failed(_) => ErrorCode::OutcomeUnknown,
+        MembershipError::NotMember(_) => ErrorCode::NotFound,
+        MembershipError::NoAddress(_) | MembershipError::AlreadyMember(_) | MembershipError::DiskIntact(_) => ErrorCode::BadRequest,
+        MembershipError::InOtherCluster(_) | MembershipError::OlderVersion(_) => ErrorCode::BadRequest,
+        MembershipError::Unreachable(_) => ErrorCode::UpstreamUnreachable,
+        MembershipError::InProgress => ErrorCode::Overloaded,
+        MembershipError::NotLeader => ErrorCode::NoQuorum,
+        MembershipError::Failed(_) => ErrorCode::OutcomeUnknown,
     };
     Refusal::new(code, error.to_string())
 }
 
 /// `POST /v1/admin/transfer-leader`: 202, since the other replica must win an election first.
-pub(super) async fn transfer(call: Call<'_>) -> Result<Answer, Refusal> {
+pub(super) async fn transfer_leader(call: Call<'_>) -> Result<Answer, Refusal> {
     let Call { context, request, .. } = call;
     let token = context.tokens.authorize(request.headers(), Scope::Operate)?;
-    let replication = replication(context)?;
-    let TransferLeader { to } = body_of(context, request).await?;
+    let replication = require_raft(context)?;
+    let TransferLeader { to } = read_json(context, request).await?;
     tracing::info!(token, %to, "transferring the leadership");
-    replication.transfer(&to).await.map_err(|error| unchanged(&error))?;
+    replication.transfer_leadership(&to).await.map_err(|error| membership_error(&error))?;
     Ok(json(StatusCode::ACCEPTED, &Members { members: replication.members() }))
 }
 
 /// `POST /v1/admin/snapshot`: 202, since it is written in the background.
-pub(super) async fn snapshot(call: Call<'_>) -> Result<Answer, Refusal> {
+pub(super) async fn trigger_snapshot(call: Call<'_>) -> Result<Answer, Refusal> {
     let Call { context, request, .. } = call;
     let token = context.tokens.authorize(request.headers(), Scope::Operate)?;
-    let replication = replication(context)?;
+    let replication = require_raft(context)?;
     tracing::info!(token, "snapshot requested");
-    replication.snapshot().await.map_err(|error| unchanged(&error))?;
+    replication.trigger_snapshot().await.map_err(|error| membership_error(&error))?;
     Ok(json(StatusCode::ACCEPTED, &Members { members: replication.members() }))
 }

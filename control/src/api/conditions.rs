@@ -8,15 +8,15 @@ use sha2::{Digest, Sha256};
 
 use crate::replication::command::Condition;
 
-/// The longest `Idempotency-Key`, in characters.
-const MAX_KEY: usize = 255;
+/// Max length of an `Idempotency-Key`, in characters.
+const MAX_KEY_LEN: usize = 255;
 
 /// The hash of the `Idempotency-Key`, if any. The key may be a quoted string (RFC 9110 §5.6.4).
-pub(super) fn repeat_key(headers: &HeaderMap) -> Result<Option<[u8; 32]>, Refusal> {
+pub(super) fn idempotency_key(headers: &HeaderMap) -> Result<Option<[u8; 32]>, Refusal> {
     let mut values = headers.get_all("idempotency-key").iter();
     let Some(value) = values.next() else { return Ok(None) };
     let key = match values.next() {
-        None => key_in(value.as_bytes()),
+        None => parse_key(value.as_bytes()),
         Some(_) => None,
     };
     let rule = "Idempotency-Key must be one key of 1 to 255 visible characters, bare or quoted";
@@ -24,17 +24,17 @@ pub(super) fn repeat_key(headers: &HeaderMap) -> Result<Option<[u8; 32]>, Refusa
     Ok(Some(Sha256::digest(key).into()))
 }
 
-fn key_in(value: &[u8]) -> Option<Vec<u8>> {
+fn parse_key(value: &[u8]) -> Option<Vec<u8>> {
     let key = match value.strip_prefix(b"\"") {
         None => value.to_vec(),
-        Some(rest) => unquoted(rest)?,
+        Some(rest) => unquote(rest)?,
     };
-    let fits = (1..=MAX_KEY).contains(&key.len()) && key.iter().all(u8::is_ascii_graphic);
-    fits.then_some(key)
+    let is_valid = (1..=MAX_KEY_LEN).contains(&key.len()) && key.iter().all(u8::is_ascii_graphic);
+    is_valid.then_some(key)
 }
 
-/// The text before the closing quote, which must be the last byte. Escapes are not allowed.
-fn unquoted(rest: &[u8]) -> Option<Vec<u8>> {
+/// The unescaped text before the closing quote, which must be the last byte.
+fn unquote(rest: &[u8]) -> Option<Vec<u8>> {
     let mut key = Vec::new();
     let mut bytes = rest.iter();
     loop {
@@ -49,17 +49,17 @@ fn unquoted(rest: &[u8]) -> Option<Vec<u8>> {
 /// The precondition of a change (RFC 9110 §13.1.1, §13.1.2).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum RequestCondition {
-    Nothing,
+    Unconditional,
     Exists,
     Absent,
     /// The register has one of these entity tags, here without their quotes.
     Tags(Vec<String>),
 }
 
-/// The condition for a register with revisions.
-pub(super) fn condition(headers: &HeaderMap) -> Result<Condition, Refusal> {
-    Ok(match request_condition(headers)? {
-        RequestCondition::Nothing => Condition::Any,
+/// Parses the precondition for a register with revisions (`cp` mode).
+pub(super) fn parse_cp_condition(headers: &HeaderMap) -> Result<Condition, Refusal> {
+    Ok(match parse_condition(headers)? {
+        RequestCondition::Unconditional => Condition::Any,
         RequestCondition::Exists => Condition::Exists,
         RequestCondition::Absent => Condition::Absent,
         // An invalid tag matches no register.
@@ -70,15 +70,15 @@ pub(super) fn condition(headers: &HeaderMap) -> Result<Condition, Refusal> {
 }
 
 /// Reads the precondition of a request.
-pub(super) fn request_condition(headers: &HeaderMap) -> Result<RequestCondition, Refusal> {
-    let lines = |name| -> Option<String> {
+pub(super) fn parse_condition(headers: &HeaderMap) -> Result<RequestCondition, Refusal> {
+    let joined_values = |name| -> Option<String> {
         let values: Vec<_> = headers.get_all(name).iter().map(|v| v.to_str().ok()).collect();
         let values: Option<Vec<&str>> = values.into_iter().collect();
         Some(values.unwrap_or_else(|| vec!["?"]).join(",")).filter(|line| !line.is_empty())
     };
     let bad = |rule: &str| Err(Refusal::new(ErrorCode::BadRequest, rule));
-    match (lines(IF_MATCH), lines(IF_NONE_MATCH).as_deref().map(str::trim)) {
-        (None, None) => Ok(RequestCondition::Nothing),
+    match (joined_values(IF_MATCH), joined_values(IF_NONE_MATCH).as_deref().map(str::trim)) {
+        (None, None) => Ok(RequestCondition::Unconditional),
         (None, Some("*")) => Ok(RequestCondition::Absent),
         (_, Some(_)) => bad("If-None-Match must be *, and is not allowed with If-Match"),
         (Some(line), None) if line.trim() == "*" => Ok(RequestCondition::Exists),
@@ -99,7 +99,7 @@ pub(super) fn request_condition(headers: &HeaderMap) -> Result<RequestCondition,
 mod tests {
     use http::{HeaderMap, HeaderName, HeaderValue};
 
-    use super::{condition, key_in, repeat_key};
+    use super::{parse_cp_condition, parse_key, idempotency_key};
     use crate::replication::command::Condition;
 
     #[test]
@@ -122,18 +122,18 @@ mod tests {
             ("\"", None),
         ];
         for (value, want) in rows {
-            let got = key_in(value.as_bytes()).map(|key| String::from_utf8(key).unwrap());
+            let got = parse_key(value.as_bytes()).map(|key| String::from_utf8(key).unwrap());
             assert_eq!(got.as_deref(), want, "{value:?}");
         }
-        assert!(key_in(format!("{long}x").as_bytes()).is_none());
+        assert!(parse_key(format!("{long}x").as_bytes()).is_none());
         let mut headers = HeaderMap::new();
-        assert!(matches!(repeat_key(&headers), Ok(None)));
+        assert!(matches!(idempotency_key(&headers), Ok(None)));
         headers.insert("idempotency-key", HeaderValue::from_static("a"));
-        let bare = repeat_key(&headers).unwrap();
+        let bare = idempotency_key(&headers).unwrap();
         headers.insert("idempotency-key", HeaderValue::from_static("\"a\""));
-        assert!(bare.is_some() && repeat_key(&headers).unwrap() == bare);
+        assert!(bare.is_some() && idempotency_key(&headers).unwrap() == bare);
         headers.append("idempotency-key", HeaderValue::from_static("b"));
-        assert!(repeat_key(&headers).is_err());
+        assert!(idempotency_key(&headers).is_err());
     }
 
     #[test]
@@ -156,7 +156,7 @@ mod tests {
                 let name = HeaderName::try_from(*name).unwrap();
                 headers.append(name, HeaderValue::from_str(value).unwrap());
             }
-            assert_eq!(condition(&headers).ok(), want, "{fields:?}");
+            assert_eq!(parse_cp_condition(&headers).ok(), want, "{fields:?}");
         }
     }
 }

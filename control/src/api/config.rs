@@ -1,8 +1,8 @@
 //! `/v1/config/{key}` in `cp` mode: registers with revisions. Edges apply `site/<name>`.
 //!
 //! # Invariants
-//! - Secrets of the control plane, which are sealed, can be removed, but are neither shown nor overwritten, also not
-//!   if they come while the register is set.
+//! - The control plane's encrypted secrets can be removed, but never read or overwritten, even if
+//!   one is stored concurrently with the write.
 
 pub(super) mod site_recorder;
 
@@ -23,109 +23,112 @@ use meridian_control_wire::problem::ErrorCode;
 use meridian_control_wire::register::{NewValue, SingleValue};
 use serde_json::Value;
 
-use crate::api::caller::site_tokens::check_write;
-use crate::api::conditions::condition;
-use crate::api::config::site_recorder::Recorder;
-use crate::api::input::body_of;
-use crate::api::levels::denied;
+use crate::api::auth::site_tokens::check_write;
+use crate::api::conditions::parse_cp_condition;
+use crate::api::config::site_recorder::SiteRecorder;
+use crate::api::input::read_json;
+use crate::api::consistency::store_error;
 use crate::api::route::Call;
-use crate::api::site_secrets::{self, Secrets, Storable};
-use crate::certificates::records::is_own;
+use crate::api::site_secrets::{self, SecretsMode, ValidatedValue};
+use crate::certificates::records::is_reserved_key;
 use crate::context::Context;
 use crate::joins::ROSTER;
-use crate::replication::command::{Change, Condition, Refused, Revision};
-use crate::replication::store::{Denied, is_site};
+use crate::replication::command::{RegisterChange, Condition, CommandRejection, Revision};
+use crate::replication::store::{OperationError, is_sent_to_edges};
 use crate::seeding::PREFIX;
 
-/// The longest key, in bytes.
-const MAX_KEY: usize = 255;
-/// How often a register below `tls/` is tried to be set while others change it.
-const MAX_TRIES: u32 = 8;
+/// Max length of a key, in bytes.
+const MAX_KEY_LEN: usize = 255;
+/// Max attempts to set a register below `tls/` under concurrent writes.
+const MAX_ATTEMPTS: u32 = 8;
 
 /// `GET /v1/config/{key}`.
-pub(super) async fn read(call: Call<'_>) -> Result<Answer, Refusal> {
+pub(super) async fn get_value(call: Call<'_>) -> Result<Answer, Refusal> {
     let Call { context, name: key, .. } = call;
     check_key(key)?;
-    let found = context.store(DataClass::Config).register(key).await.map_err(denied)?;
-    let none = || Refusal::new(ErrorCode::NotFound, format!("no configuration key {key}"));
-    let found = found.ok_or_else(none)?;
-    refuse_secret(key, &found)?;
-    Ok(view(context, key, &found))
+    let revision = context.store(DataClass::Config).register(key).await.map_err(store_error)?;
+    let not_found = || Refusal::new(ErrorCode::NotFound, format!("no configuration key {key}"));
+    let revision = revision.ok_or_else(not_found)?;
+    reject_secret(key, &revision)?;
+    Ok(build_response(context, key, &revision))
 }
 
 /// `PUT /v1/config/{key}`.
-pub(super) async fn put(call: Call<'_>) -> Result<Answer, Refusal> {
-    let Call { context, name: key, request, begun, .. } = call;
+pub(super) async fn put_value(call: Call<'_>) -> Result<Answer, Refusal> {
+    let Call { context, name: key, request, started_at, .. } = call;
     let grant = context.tokens.grant(request.headers(), Scope::Config)?;
-    check_change(key)?;
-    let condition = condition(request.headers())?;
+    check_writable(key)?;
+    let condition = parse_cp_condition(request.headers())?;
     let trace = TraceContext::of(request.headers());
-    let NewValue { value } = body_of(context, request).await?;
-    let Storable { value, clear } = Storable::new(context, key, value).await?;
-    let recorder = Recorder::begin(context, key).await?;
+    let NewValue { value } = read_json(context, request).await?;
+    let ValidatedValue { value, plaintext } = ValidatedValue::new(context, key, value).await?;
+    let recorder = SiteRecorder::begin(context, key).await?;
     check_write(context, &grant, key, &value).await?;
     let by = grant.name;
-    let change = Change { key: key.to_owned(), value: Some(value), condition, by: by.clone() };
+    let change = RegisterChange { key: key.to_owned(), value: Some(value), condition, by: by.clone() };
     let revision = if key.starts_with(SECRETS) {
         set_unless_secret(context, &change).await?
     } else {
-        change_register(context, change, clear).await?
+        change_register(context, change, plaintext).await?
     };
     tracing::info!(token = by, key, revision = revision.seq, "configuration key set");
-    trace_site(context, trace, &revision, key, begun);
+    trace_site(context, trace, &revision, key, started_at);
     if let Some(recorder) = recorder {
         recorder.finish(revision.value.as_ref(), &by, None).await;
     }
-    Ok(view(context, key, &revision))
+    Ok(build_response(context, key, &revision))
 }
 
-/// Applies `change`, with the value `clear` while a replica cannot read encrypted secrets.
+/// Applies `change`. Falls back to the value `plaintext` while a replica cannot read encrypted
+/// secrets.
 pub(super) async fn change_register(
     context: &Context,
-    change: Change,
-    clear: Option<Value>,
+    change: RegisterChange,
+    plaintext: Option<Value>,
 ) -> Result<Arc<Revision>, Refusal> {
     let store = context.store(DataClass::Config);
-    let changed = match store.change(change.clone()).await {
-        Err(Denied::Older(_)) if clear.is_some() => {
-            store.change(Change { value: clear, ..change }).await
+    let changed = match store.change_register(change.clone()).await {
+        Err(OperationError::OlderVersion(_)) if plaintext.is_some() => {
+            store.change_register(RegisterChange { value: plaintext, ..change }).await
         }
         changed => changed,
     };
-    changed.map_err(denied)
+    changed.map_err(store_error)
 }
 
-/// Sets a register below `tls/`, unless the control plane has or needs it.
-async fn set_unless_secret(context: &Context, change: &Change) -> Result<Arc<Revision>, Refusal> {
+/// Sets a register below `tls/`, unless it contains a secret of the control plane or is reserved
+/// for one.
+async fn set_unless_secret(context: &Context, change: &RegisterChange) -> Result<Arc<Revision>, Refusal> {
     let (key, store) = (&change.key, context.store(DataClass::Config));
-    if context.config.acme.is_some() && is_own(key) {
+    if context.config.acme.is_some() && is_reserved_key(key) {
         let detail = format!("{key} is reserved for ACME certificates ([acme]): use another name");
         return Err(Refusal::new(ErrorCode::Forbidden, detail));
     }
-    let mut tries = 1;
+    let mut attempts = 1;
     loop {
-        let held = store.register(key).await.map_err(denied)?;
-        held.as_ref().map_or(Ok(()), |held| refuse_secret(key, held))?;
-        let (condition, is_final) = still(&change.condition, held.map(|held| held.seq));
-        match store.change(Change { condition, ..change.clone() }).await {
-            Err(Denied::Refused(Refused::Conflict { .. })) if !is_final && tries < MAX_TRIES => {
-                tries += 1;
+        let current = store.register(key).await.map_err(store_error)?;
+        current.as_ref().map_or(Ok(()), |current| reject_secret(key, current))?;
+        let (condition, is_final) = narrow_condition(&change.condition, current.map(|current| current.seq));
+        match store.change_register(RegisterChange { condition, ..change.clone() }).await {
+            Err(OperationError::Rejected(CommandRejection::Conflict { .. })) if !is_final && attempts < MAX_ATTEMPTS => {
+                attempts += 1;
             }
-            changed => return changed.map_err(denied),
+            changed => return changed.map_err(store_error),
         }
     }
 }
 
-/// A condition that holds only as long as the register has the revision `seen`, or none, and only if `wanted` holds.
-/// `true`: what conflicts with it conflicts with `wanted`, too.
-fn still(wanted: &Condition, seen: Option<u64>) -> (Condition, bool) {
-    match (wanted, seen) {
+/// A condition that is met only if `requested` is met and the register is still at revision
+/// `observed` (or still absent). The flag is `true` if a conflict with it is also a conflict with
+/// `requested`, so a retry is useless.
+fn narrow_condition(requested: &Condition, observed: Option<u64>) -> (Condition, bool) {
+    match (requested, observed) {
         (Condition::Any, None) => (Condition::Absent, false),
-        (Condition::Any | Condition::Exists, Some(seen)) => {
-            (Condition::Revisions(vec![seen]), false)
+        (Condition::Any | Condition::Exists, Some(observed)) => {
+            (Condition::Revisions(vec![observed]), false)
         }
-        (Condition::Revisions(wanted), Some(seen)) if wanted.contains(&seen) => {
-            (Condition::Revisions(vec![seen]), true)
+        (Condition::Revisions(requested), Some(observed)) if requested.contains(&observed) => {
+            (Condition::Revisions(vec![observed]), true)
         }
         (Condition::Exists | Condition::Revisions(_), _) => {
             (Condition::Revisions(Vec::new()), true)
@@ -135,63 +138,64 @@ fn still(wanted: &Condition, seen: Option<u64>) -> (Condition, bool) {
 }
 
 /// `DELETE /v1/config/{key}`.
-pub(super) async fn delete(call: Call<'_>) -> Result<Answer, Refusal> {
-    let Call { context, name: key, request, begun, .. } = call;
+pub(super) async fn delete_value(call: Call<'_>) -> Result<Answer, Refusal> {
+    let Call { context, name: key, request, started_at, .. } = call;
     let headers = request.headers();
     let by = context.tokens.authorize(headers, Scope::Config)?;
-    check_change(key)?;
-    let condition = condition(headers)?;
-    let change = Change { key: key.to_owned(), value: None, condition, by: by.clone() };
-    let recorder = Recorder::begin(context, key).await?;
-    let revision = context.store(DataClass::Config).change(change).await.map_err(denied)?;
+    check_writable(key)?;
+    let condition = parse_cp_condition(headers)?;
+    let change = RegisterChange { key: key.to_owned(), value: None, condition, by: by.clone() };
+    let recorder = SiteRecorder::begin(context, key).await?;
+    let revision = context.store(DataClass::Config).change_register(change).await.map_err(store_error)?;
     tracing::info!(token = by, key, revision = revision.seq, "configuration key removed");
-    trace_site(context, TraceContext::of(headers), &revision, key, begun);
+    trace_site(context, TraceContext::of(headers), &revision, key, started_at);
     if let Some(recorder) = recorder {
         recorder.finish(None, &by, None).await;
     }
     Ok(empty(StatusCode::NO_CONTENT))
 }
 
-/// Records when each edge has a changed site.
+/// Traces the delivery of a changed site to each edge.
 fn trace_site(
     context: &Context,
-    order: Option<TraceContext>,
+    trace: Option<TraceContext>,
     revision: &Revision,
     key: &str,
-    begun: Instant,
+    started_at: Instant,
 ) {
-    if is_site(key) && context.hub.has_sites() {
-        context.hub.trace(order, revision.seq, begun);
+    if is_sent_to_edges(key) && context.broadcaster.has_sites_in_log() {
+        context.broadcaster.trace_delivery(trace, revision.seq, started_at);
     }
 }
 
 /// The register as clients see it.
-pub(super) fn shown(
+pub(super) fn to_view(
     context: &Context,
     key: &str,
     revision: &Revision,
-    secrets: Secrets,
+    secrets: SecretsMode,
 ) -> SingleValue {
     let value =
-        site_secrets::shown(context, key, revision.value.clone().unwrap_or_default(), secrets);
+        site_secrets::client_value(context, key, revision.value.clone().unwrap_or_default(), secrets);
     SingleValue { key: key.to_owned(), value, position: Position::of(revision.seq) }
 }
 
-fn view(context: &Context, key: &str, revision: &Revision) -> Answer {
-    let mut answer = json(StatusCode::OK, &shown(context, key, revision, Secrets::Redacted));
-    if let Ok(tag) = HeaderValue::try_from(format!("\"{}\"", revision.seq)) {
-        answer.headers_mut().insert(ETAG, tag);
+fn build_response(context: &Context, key: &str, revision: &Revision) -> Answer {
+    let mut response = json(StatusCode::OK, &to_view(context, key, revision, SecretsMode::Redacted));
+    if let Ok(etag) = HeaderValue::try_from(format!("\"{}\"", revision.seq)) {
+        response.headers_mut().insert(ETAG, etag);
     }
-    answer
+    response
 }
 
-/// Names separated by slashes, without `.` and `..`, which would change the path.
+/// A key consists of names separated by slashes. `.` and `..` are not allowed, since they would
+/// change the path.
 pub(super) fn check_key(key: &str) -> Result<(), Refusal> {
     let is_name = |name: &str| {
         !matches!(name, "" | "." | "..")
             && name.bytes().all(|b| b.is_ascii_alphanumeric() || b"-._".contains(&b))
     };
-    if key.len() <= MAX_KEY && key.split('/').all(is_name) {
+    if key.len() <= MAX_KEY_LEN && key.split('/').all(is_name) {
         return Ok(());
     }
     let rule = "a key consists of names separated by '/', each with letters, digits, '-', '.' and \
@@ -199,8 +203,8 @@ pub(super) fn check_key(key: &str) -> Result<(), Refusal> {
     Err(Refusal::new(ErrorCode::BadRequest, rule))
 }
 
-/// Whether clients may change a register.
-pub(super) fn check_change(key: &str) -> Result<(), Refusal> {
+/// Rejects keys that are invalid, or that clients may not write.
+pub(super) fn check_writable(key: &str) -> Result<(), Refusal> {
     check_key(key)?;
     if key.starts_with(PREFIX) {
         let detail = format!("{key}: keys below {PREFIX} can only be changed through /v1/seeds");
@@ -219,7 +223,7 @@ pub(super) fn is_secret(key: &str, revision: &Revision) -> bool {
     key.starts_with(SECRETS) && text.is_some_and(is_encrypted)
 }
 
-fn refuse_secret(key: &str, revision: &Revision) -> Result<(), Refusal> {
+fn reject_secret(key: &str, revision: &Revision) -> Result<(), Refusal> {
     if !is_secret(key, revision) {
         return Ok(());
     }
@@ -234,7 +238,7 @@ fn refuse_secret(key: &str, revision: &Revision) -> Result<(), Refusal> {
 mod tests {
     use serde_json::json;
 
-    use super::{Condition, Revision, still};
+    use super::{Condition, Revision, narrow_condition};
     use crate::replication::config_registers::Registers;
 
     #[test]
@@ -254,13 +258,13 @@ mod tests {
             (revisions(&[7]), None, false), // a guess of what comes
         ];
         for (wanted, seen, is_set) in rows {
-            let (condition, _) = still(&wanted, seen.as_ref().map(|seen| seen.seq));
+            let (condition, _) = narrow_condition(&wanted, seen.as_ref().map(|seen| seen.seq));
             let mut registers = Registers::default();
             if let Some(seen) = seen {
                 registers.put("tls/a".to_owned(), seen.into());
             }
             let judged =
-                |registers: &Registers, condition| registers.judge("tls/a", condition, 9).is_ok();
+                |registers: &Registers, condition| registers.check_change("tls/a", condition, 9).is_ok();
             assert_eq!(judged(&registers, &condition), is_set, "{wanted:?}");
             registers.put("tls/a".to_owned(), at(7).unwrap().into());
             assert!(!judged(&registers, &condition), "{wanted:?}");

@@ -14,42 +14,42 @@ use meridian_control_wire::problem::ErrorCode;
 use meridian_control_wire::register::{Conflict, Conflicts, NewValue, RepeatedPurge};
 use meridian_control_wire::site_history::HISTORY_PREFIX;
 
-use crate::api::conditions::{RequestCondition, request_condition};
+use crate::api::conditions::{RequestCondition, parse_condition};
 use crate::api::config::check_key;
-use crate::api::input::body_of;
-use crate::api::levels::denied;
+use crate::api::input::read_json;
+use crate::api::consistency::store_error;
 use crate::api::route::Call;
 use crate::api::siblings::{
-    Precondition, RegisterWrite, conflict, precondition, tag, view, write_register,
+    Precondition, RegisterWrite, conflict_view, to_precondition, format_etag, build_response, write_register,
 };
-use crate::api::site_secrets::{Secrets, Storable};
+use crate::api::site_secrets::{SecretsMode, ValidatedValue};
 use crate::context::Context;
 use crate::disk_histories::PREFIX as DISKS;
-use crate::replication::ap::draft::Demand;
-use crate::replication::ap::operation::key_in;
-use crate::replication::store::What;
+use crate::replication::ap::draft::WriteCondition;
+use crate::replication::ap::operation::parse_key_part;
+use crate::replication::store::EntryChange;
 
 /// `GET /v1/conflicts`.
-pub(super) async fn list(context: &Context) -> Result<Answer, Refusal> {
+pub(super) async fn list_conflicts(context: &Context) -> Result<Answer, Refusal> {
     let Some(store) = &context.ap else {
         return Ok(json(StatusCode::OK, &Conflicts { conflicts: Vec::new() }));
     };
     let (mut registers, mismatches) = (store.log.conflicts(), store.log.mismatches());
-    // No operator has to choose there.
+    // Conflicts in these registers are merged automatically.
     registers.retain(|(key, _)| !key.starts_with(DISKS) && !key.starts_with(HISTORY_PREFIX));
     let mut conflicts: Vec<Conflict> = registers
         .iter()
         .map(|(key, register)| Conflict::Siblings {
-            register: conflict(context, store, key, register, Secrets::Redacted),
-            etag: tag(register),
+            register: conflict_view(context, store, key, register, SecretsMode::Redacted),
+            etag: format_etag(register),
         })
         .collect();
     for mismatch in mismatches.iter() {
         let mut purges = Vec::new();
         for id in &mismatch.purges {
-            purges.push(purge(context, id).await?);
+            purges.push(find_purge(context, id).await?);
         }
-        let key = mismatch.purges.first().and_then(|id| key_in(id)).unwrap_or_default().to_owned();
+        let key = mismatch.purges.first().and_then(|id| parse_key_part(id)).unwrap_or_default().to_owned();
         let at = timestamp::format_millis(Duration::from_millis(mismatch.at_ms));
         conflicts.push(Conflict::IdempotencyMismatch { key, purges, at });
     }
@@ -57,13 +57,13 @@ pub(super) async fn list(context: &Context) -> Result<Answer, Refusal> {
 }
 
 /// A purge, if it is still in the history.
-async fn purge(context: &Context, id: &str) -> Result<RepeatedPurge, Refusal> {
-    let seq = context.store(DataClass::Purges).place_of(id).await.map_err(denied)?;
+async fn find_purge(context: &Context, id: &str) -> Result<RepeatedPurge, Refusal> {
+    let seq = context.store(DataClass::Purges).purge_position(id).await.map_err(store_error)?;
     let mut purge = RepeatedPurge { id: id.to_owned(), ..RepeatedPurge::default() };
     if let Some(before) = seq.and_then(|seq| seq.checked_sub(1))
         && let Ok(entries) = context.store(DataClass::Purges).entries(before, 1).await
         && let Some(entry) = entries.into_iter().next()
-        && let What::Purge(operation) = entry.row.what
+        && let EntryChange::Purge(operation) = entry.row.what
     {
         purge.selectors = Some(operation.selectors);
         purge.soft = Some(operation.soft);
@@ -74,25 +74,25 @@ async fn purge(context: &Context, id: &str) -> Result<RepeatedPurge, Refusal> {
 
 /// `POST /v1/conflicts/{key}/resolve` with `{"value":...}`: replaces all values, or those in
 /// `If-Match`.
-pub(super) async fn resolve(call: Call<'_>) -> Result<Answer, Refusal> {
+pub(super) async fn resolve_conflict(call: Call<'_>) -> Result<Answer, Refusal> {
     let Call { context, name: key, request, level, .. } = call;
     let grant = context.tokens.grant(request.headers(), Scope::Config)?;
     check_key(key)?;
-    let none = || Refusal::new(ErrorCode::NotFound, format!("{key} has no conflict"));
+    let not_found = || Refusal::new(ErrorCode::NotFound, format!("{key} has no conflict"));
     let store = context
-        .exchanged(DataClass::Config)
+        .ap_store(DataClass::Config)
         .filter(|_| !key.starts_with(HISTORY_PREFIX))
-        .ok_or_else(none)?;
-    let register = store.log.register(key).filter(|one| one.is_in_conflict()).ok_or_else(none)?;
-    let precondition = match request_condition(request.headers())? {
-        RequestCondition::Nothing | RequestCondition::Exists => {
-            Precondition { demand: Demand::Nothing, seen: Some(register.seen().clone()) }
+        .ok_or_else(not_found)?;
+    let register = store.log.register(key).filter(|stored| stored.is_in_conflict()).ok_or_else(not_found)?;
+    let precondition = match parse_condition(request.headers())? {
+        RequestCondition::Unconditional | RequestCondition::Exists => {
+            Precondition { demand: WriteCondition::Any, observed: Some(register.seen().clone()) }
         }
-        request_condition => precondition(request_condition)?,
+        request_condition => to_precondition(request_condition)?,
     };
-    let NewValue { value } = body_of(context, request).await?;
-    let value = Some(Storable::new(context, key, value).await?);
+    let NewValue { value } = read_json(context, request).await?;
+    let value = Some(ValidatedValue::new(context, key, value).await?);
     let write = RegisterWrite { key, value, precondition, grant };
     let register = write_register(context, store, write, level).await?;
-    Ok(view(context, store, key, &register))
+    Ok(build_response(context, store, key, &register))
 }

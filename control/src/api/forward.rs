@@ -1,9 +1,9 @@
-//! Forwards requests to the leader, and returns its answers unchanged.
+//! Forwards requests to the leader, and returns its responses unchanged.
 //!
 //! # Invariants
-//! - A request is forwarded only once: a replica answers forwarded requests itself.
-//! - A change is only sent to a leader that has just answered, and only once, unless it was
-//!   certainly not accepted. Without an answer, the outcome is unknown.
+//! - A request is forwarded only once: a replica handles forwarded requests itself.
+//! - A write is only sent to a leader that has just responded, and only once, unless it was
+//!   certainly not accepted. Without a response, the outcome is unknown.
 
 use std::time::{Duration, Instant};
 
@@ -17,85 +17,85 @@ use meridian_control_node::client_body::ClientBody;
 use meridian_control_node::response::{Answer, Body};
 use meridian_control_node::{sys, traces};
 
-use crate::api::input::whole_body;
-use crate::api::levels::{NOT_LEADER, denied};
+use crate::api::input::read_body;
+use crate::api::consistency::{NOT_LEADER, store_error};
 use crate::context::Context;
 use crate::net::replica_client::CallError;
-use crate::replication::store::{ControlStore, Denied, Lead};
+use crate::replication::store::{ControlStore, OperationError, LeaderLocation};
 
 /// The replica that forwarded a request.
 pub(super) const FORWARDED: HeaderName = HeaderName::from_static("meridian-forwarded");
 
-/// The largest answer: a register of 100,000 edges.
-const ANSWER_SIZE: usize = 64 << 20;
+/// Max size of a response: enough for a list of 100,000 edges.
+const MAX_RESPONSE_SIZE: usize = 64 << 20;
 
-/// Pause before the next attempt if the replica was not the leader.
-const PAUSE: Duration = Duration::from_millis(15);
+/// Delay before the next attempt if the replica was not the leader.
+const RETRY_DELAY: Duration = Duration::from_millis(15);
 
 /// The result of an attempt to forward.
-pub(super) enum Passed {
-    /// This replica must answer.
-    Here(Request<ClientBody>),
-    /// The leader has answered.
-    There(Answer),
+pub(super) enum ForwardResult {
+    /// This replica must handle the request.
+    Local(Request<ClientBody>),
+    /// The leader's response.
+    Forwarded(Answer),
 }
 
-/// Forwards `request` to the leader of `store`, unless that is this replica. The time limit
-/// includes the leader's wait for a majority, and `wait`, its wait for edges.
-pub(super) async fn pass(
+/// Forwards `request` to the leader of `store`, unless that is this replica. The timeout includes
+/// the leader's wait for a majority, and `wait`, its wait for edges.
+pub(super) async fn forward_to_leader(
     context: &Context,
     store: &dyn ControlStore,
     request: Request<ClientBody>,
     wait: Duration,
-) -> Result<Passed, Refusal> {
-    let lead = store.lead().await;
+) -> Result<ForwardResult, Refusal> {
+    let leadership = store.locate_leader().await;
     let deadline = sys::now() + context.config.quorum_timeout() + wait;
-    match lead.map_err(denied)? {
-        Lead::Here => Ok(Passed::Here(request)),
-        Lead::There(_) if request.headers().contains_key(FORWARDED) => {
-            Err(denied(Denied::NotLeader))
+    match leadership.map_err(store_error)? {
+        LeaderLocation::Local => Ok(ForwardResult::Local(request)),
+        LeaderLocation::Remote(_) if request.headers().contains_key(FORWARDED) => {
+            Err(store_error(OperationError::NotLeader))
         }
-        Lead::There(name) => pass_on(context, store, name, request, deadline).await,
+        LeaderLocation::Remote(name) => send_with_retries(context, store, name, request, deadline).await,
     }
 }
 
 /// Forwards a request. Retries as long as no replica accepted it.
-async fn pass_on(
+async fn send_with_retries(
     context: &Context,
     store: &dyn ControlStore,
     leader: NodeName,
     request: Request<ClientBody>,
     deadline: Instant,
-) -> Result<Passed, Refusal> {
+) -> Result<ForwardResult, Refusal> {
     let (head, body) = request.into_parts();
-    let body = whole_body(context, body).await?;
-    let patience = sys::now() + context.config.quorum_timeout();
+    let body = read_body(context, body).await?;
+    let retry_until = sys::now() + context.config.quorum_timeout();
     let mut leader = leader;
     loop {
-        let again = Request::from_parts(head.clone(), body.clone());
-        let harmless = matches!(head.method, Method::GET | Method::HEAD);
-        match send(context, &leader, again, deadline).await {
-            Ok(answer) if !is_not_leader(&answer) => return Ok(Passed::There(answered(answer))),
+        let attempt = Request::from_parts(head.clone(), body.clone());
+        let is_safe = matches!(head.method, Method::GET | Method::HEAD);
+        match send_once(context, &leader, attempt, deadline).await {
+            Ok(response) if !is_not_leader(&response) => return Ok(ForwardResult::Forwarded(to_api_response(response))),
             Ok(_) => {}
-            Err(error) if harmless || !error.was_sent() => {}
+            Err(error) if is_safe || !error.was_sent() => {}
             Err(error) => {
                 tracing::warn!(%error, %leader, "the leader did not answer a forwarded request");
-                return Err(denied(Denied::Unknown));
+                return Err(store_error(OperationError::Unknown));
             }
         }
-        if sys::now() >= patience {
-            return Err(denied(Denied::NoQuorum));
+        if sys::now() >= retry_until {
+            return Err(store_error(OperationError::NoQuorum));
         }
-        tokio::time::sleep(PAUSE).await;
-        match store.lead().await.map_err(denied)? {
-            Lead::There(other) => leader = other,
+        tokio::time::sleep(RETRY_DELAY).await;
+        match store.locate_leader().await.map_err(store_error)? {
+            LeaderLocation::Remote(other) => leader = other,
             // The body is already consumed, so the client must retry.
-            Lead::Here => return Err(denied(Denied::NotLeader)),
+            LeaderLocation::Local => return Err(store_error(OperationError::NotLeader)),
         }
     }
 }
 
-async fn send(
+async fn send_once(
     context: &Context,
     name: &NodeName,
     mut request: Request<Bytes>,
@@ -107,39 +107,39 @@ async fn send(
         *request.uri_mut() = target;
     }
     if *request.method() == Method::HEAD {
-        *request.method_mut() = Method::GET; // the replica that answers the client removes the body
+        *request.method_mut() = Method::GET; // the replica that responds to the client removes the body
     }
     *request.version_mut() = http::Version::HTTP_11;
     let method = request.method().clone();
-    let fields = request.headers_mut();
+    let headers = request.headers_mut();
     for name in [HOST, CONNECTION, TRANSFER_ENCODING, CONTENT_LENGTH, EXPECT] {
-        fields.remove(name);
+        headers.remove(name);
     }
     if let Ok(value) = HeaderValue::from_str(context.config.name.as_str()) {
-        fields.insert(FORWARDED, value);
+        headers.insert(FORWARDED, value);
     }
     let mut span = traces::call(&method, request.headers_mut());
     if let Some(span) = &mut span {
         span.set("server.address", name.to_string());
     }
-    let limit = deadline.saturating_duration_since(sys::now());
-    let answer = context.peers.call(name, request, ANSWER_SIZE, limit).await;
-    if let (Some(span), Ok(answer)) = (&mut span, &answer) {
-        span.answered(answer.status());
+    let timeout = deadline.saturating_duration_since(sys::now());
+    let response = context.peers.call(name, request, MAX_RESPONSE_SIZE, timeout).await;
+    if let (Some(span), Ok(response)) = (&mut span, &response) {
+        span.answered(response.status());
     }
-    answer
+    response
 }
 
-fn is_not_leader(answer: &Response<Bytes>) -> bool {
-    answer.status() == StatusCode::SERVICE_UNAVAILABLE && answer.headers().contains_key(NOT_LEADER)
+fn is_not_leader(response: &Response<Bytes>) -> bool {
+    response.status() == StatusCode::SERVICE_UNAVAILABLE && response.headers().contains_key(NOT_LEADER)
 }
 
-/// The leader's answer in the form of this replica's own answers.
-fn answered(answer: Response<Bytes>) -> Answer {
-    let mut answer = answer.map(|bytes| Body::Whole(Full::new(bytes)));
-    let fields = answer.headers_mut();
+/// Converts the leader's response, and removes the headers that this replica sets itself.
+fn to_api_response(response: Response<Bytes>) -> Answer {
+    let mut response = response.map(|bytes| Body::Whole(Full::new(bytes)));
+    let headers = response.headers_mut();
     for name in [CONNECTION, TRANSFER_ENCODING, CONTENT_LENGTH, DATE] {
-        fields.remove(name);
+        headers.remove(name);
     }
-    answer
+    response
 }

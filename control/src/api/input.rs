@@ -11,31 +11,31 @@ use serde::de::DeserializeOwned;
 
 use crate::context::Context;
 
-/// The JSON body of `request`, with limits for size and time.
-pub(super) async fn body_of<T: DeserializeOwned>(
+/// Reads the JSON body of `request`, with a size limit and a timeout.
+pub(super) async fn read_json<T: DeserializeOwned>(
     context: &Context,
     request: Request<ClientBody>,
 ) -> Result<T, Refusal> {
-    let bytes = whole_body(context, request.into_body()).await?;
+    let bytes = read_body(context, request.into_body()).await?;
     serde_json::from_slice(&bytes)
         .map_err(|error| Refusal::new(ErrorCode::BadRequest, format!("invalid body: {error}")))
 }
 
-/// The raw body of a request that is forwarded, with the same limits.
-pub(super) async fn whole_body(context: &Context, body: ClientBody) -> Result<Bytes, Refusal> {
+/// Reads a raw body, with the same limits.
+pub(super) async fn read_body(context: &Context, body: ClientBody) -> Result<Bytes, Refusal> {
     let limits = &context.config.limits;
-    // Less than the limit of the call, so that the client gets this reason.
-    let patience = limits.call_timeout.get().mul_f64(0.9);
-    let body = whole(body, limits.body_size.to_usize());
-    tokio::time::timeout(patience, body).await.map_err(|_elapsed| {
+    // Shorter than the call timeout, so that the client gets this more specific error.
+    let timeout = limits.call_timeout.get().mul_f64(0.9);
+    let body = collect_limited(body, limits.body_size.to_usize());
+    tokio::time::timeout(timeout, body).await.map_err(|_elapsed| {
         Refusal::new(
             ErrorCode::RequestTimeout,
-            format!("the body did not arrive within {patience:?}"),
+            format!("the body did not arrive within {timeout:?}"),
         )
     })?
 }
 
-async fn whole(body: ClientBody, limit: usize) -> Result<Bytes, Refusal> {
+async fn collect_limited(body: ClientBody, limit: usize) -> Result<Bytes, Refusal> {
     match Limited::new(body, limit).collect().await {
         Ok(collected) => Ok(collected.to_bytes()),
         Err(error) if error.is::<http_body_util::LengthLimitError>() => {
@@ -49,7 +49,7 @@ async fn whole(body: ClientBody, limit: usize) -> Result<Bytes, Refusal> {
 }
 
 /// The decoded value of the parameter `name` in `query`; the first one if it is repeated.
-pub(super) fn parameter(query: Option<&str>, name: &str) -> Option<Result<String, Refusal>> {
+pub(super) fn query_param(query: Option<&str>, name: &str) -> Option<Result<String, Refusal>> {
     let param = find_params(query?, name).next()?;
     Some(param.decode_value(Plus::Literal).map_err(|error| {
         Refusal::new(
@@ -60,7 +60,7 @@ pub(super) fn parameter(query: Option<&str>, name: &str) -> Option<Result<String
 }
 
 /// Rejects parameters that are not in `names`, so that typing errors are not ignored.
-pub(super) fn only(query: Option<&str>, names: &[&str]) -> Result<(), Refusal> {
+pub(super) fn check_params(query: Option<&str>, names: &[&str]) -> Result<(), Refusal> {
     let mut given = parse_params(query.unwrap_or_default()).map(|param| param.name);
     match given.find(|name| !name.is_empty() && !names.contains(name)) {
         Some(name) => {
@@ -73,15 +73,15 @@ pub(super) fn only(query: Option<&str>, names: &[&str]) -> Result<(), Refusal> {
 
 #[cfg(test)]
 mod tests {
-    use super::{only, parameter};
+    use super::{check_params, query_param};
 
     #[test]
     fn rejects_unknown_parameters() {
         for query in [None, Some(""), Some("ack=none&timeout=1s"), Some("ack")] {
-            assert!(only(query, &["ack", "timeout"]).is_ok(), "{query:?}");
+            assert!(check_params(query, &["ack", "timeout"]).is_ok(), "{query:?}");
         }
         for query in ["acks=quorum", "ack=none&Timeout=1s", "x"] {
-            assert!(only(Some(query), &["ack", "timeout"]).is_err(), "{query}");
+            assert!(check_params(Some(query), &["ack", "timeout"]).is_err(), "{query}");
         }
     }
 
@@ -97,9 +97,9 @@ mod tests {
             (None, None),
         ];
         for (query, want) in rows {
-            let got = parameter(query, "from").map(|value| value.unwrap());
+            let got = query_param(query, "from").map(|value| value.unwrap());
             assert_eq!(got.as_deref(), want, "{query:?}");
         }
-        assert!(parameter(Some("from=%ff"), "from").unwrap().is_err());
+        assert!(query_param(Some("from=%ff"), "from").unwrap().is_err());
     }
 }

@@ -10,31 +10,31 @@ use meridian_control_node::sys;
 use meridian_control_wire::problem::ErrorCode;
 use meridian_control_wire::{IntentOrder, Regions};
 
-use crate::api::input::body_of;
-use crate::api::levels::denied;
+use crate::api::input::read_json;
+use crate::api::consistency::store_error;
 use crate::api::route::Call;
 use crate::context::Context;
-use crate::replication::command::Refused;
-use crate::replication::store::Denied;
+use crate::replication::command::CommandRejection;
+use crate::replication::store::OperationError;
 
 /// `GET /v1/regions`.
-pub(super) fn list(context: &Context) -> Answer {
-    let regions = context.ledger.register().regions(sys::now());
+pub(super) fn list_regions(context: &Context) -> Answer {
+    let regions = context.registry.table().regions(sys::now());
     json(StatusCode::OK, &Regions { regions })
 }
 
 /// `PUT /v1/regions/{r}/intent`: returns the region when the change is durable.
-pub(super) async fn intend(call: Call<'_>) -> Result<Answer, Refusal> {
+pub(super) async fn set_intent(call: Call<'_>) -> Result<Answer, Refusal> {
     let Call { context, name: label, request, .. } = call;
     let token = context.tokens.authorize(request.headers(), Scope::Operate)?;
     let unknown = || Refusal::new(ErrorCode::NotFound, format!("unknown region {label}"));
     let region: Region = label.parse().map_err(|_rule: String| unknown())?;
-    let order: IntentOrder = body_of(context, request).await?;
-    let intended = context.ledger.intend(context.store(DataClass::Health), region, order.state).await;
-    let view = intended.map_err(|why| match why {
-        Denied::Refused(Refused::UnknownRegion) => unknown(),
-        other => denied(other),
+    let params: IntentOrder = read_json(context, request).await?;
+    let result = context.registry.set_intent(context.store(DataClass::Health), region, params.state).await;
+    let view = result.map_err(|error| match error {
+        OperationError::Rejected(CommandRejection::UnknownRegion) => unknown(),
+        other => store_error(other),
     })?;
-    tracing::info!(token, region = label, intent = order.state.token(), "region intent set");
+    tracing::info!(token, region = label, intent = params.state.token(), "region intent set");
     Ok(json(StatusCode::OK, &view))
 }

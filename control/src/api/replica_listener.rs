@@ -15,11 +15,11 @@ use meridian_control_wire::problem::ErrorCode;
 
 use crate::api::Api;
 
-/// Answers only what [`Api`] answers under `/raft/`.
+/// Serves only the `/raft/` endpoints of [`Api`].
 #[derive(Debug)]
-pub(crate) struct ForReplicas(pub(crate) Api);
+pub(crate) struct ReplicaApi(pub(crate) Api);
 
-impl ApiHandler for ForReplicas {
+impl ApiHandler for ReplicaApi {
     fn handle_request(
         &self,
         request: Request<ClientBody>,

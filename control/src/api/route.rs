@@ -15,7 +15,7 @@ use meridian_control_wire::endpoint::Endpoint;
 use meridian_control_wire::problem::ErrorCode;
 
 use crate::api::input;
-use crate::api::levels::Level;
+use crate::api::consistency::Level;
 use crate::context::Context;
 
 /// An endpoint and its handler.
@@ -25,16 +25,15 @@ pub(super) struct Route {
     pub(super) endpoint: Endpoint,
     /// Its label in metrics, shared by the endpoints of one path.
     pub(super) resource: &'static str,
-    pub(super) data: Data,
-    pub(super) answered_by: AnsweredBy,
+    pub(super) data: RouteData,
+    pub(super) served_by: ServedBy,
     pub(super) levels: Levels,
     pub(super) handler: Handler,
 }
 
-pub(super) type Handler = for<'c> fn(Call<'c>) -> Answering<'c>;
+pub(super) type Handler = for<'c> fn(Call<'c>) -> HandlerFuture<'c>;
 
-/// The future of an answer.
-pub(super) type Answering<'c> = Pin<Box<dyn Future<Output = Result<Answer, Refusal>> + Send + 'c>>;
+pub(super) type HandlerFuture<'c> = Pin<Box<dyn Future<Output = Result<Answer, Refusal>> + Send + 'c>>;
 
 /// A request with its context.
 pub(super) struct Call<'c> {
@@ -43,32 +42,32 @@ pub(super) struct Call<'c> {
     pub(super) name: &'c str,
     pub(super) request: Request<ClientBody>,
     /// The address of the client.
-    pub(super) from: IpAddr,
-    /// Time of its arrival.
-    pub(super) begun: Instant,
+    pub(super) client_ip: IpAddr,
+    /// When the request arrived.
+    pub(super) started_at: Instant,
     /// The requested consistency, if that can be chosen.
     pub(super) level: Level,
 }
 
-/// The data of an endpoint. The engine of that data determines who answers, and the available
-/// levels.
+/// The data that an endpoint uses. Its engine determines which replica serves a request, and the
+/// available consistency levels.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Data {
+pub(super) enum RouteData {
     Purges,
     Config,
     Health,
     /// The classes in `cp` mode, if any.
-    Agreed,
+    Cp,
     /// Purges and registers: in `ap` mode, two purges with one `Idempotency-Key` are in conflict.
     Conflicts,
     /// Both are changed, which needs the leader if either is in `cp` mode.
     ConfigAndPurges,
 }
 
-/// The replica that answers.
+/// Which replica serves a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum AnsweredBy {
-    /// The one that receives the request.
+pub(super) enum ServedBy {
+    /// The replica that receives the request.
     Any,
     /// The leader. Other replicas forward to it, because it alone changes data and has all
     /// heartbeats.
@@ -81,34 +80,34 @@ pub(super) enum AnsweredBy {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Levels {
     None,
-    /// Levels for reading edge states; with `local` any replica answers.
+    /// Levels for reading edge states; with `local` any replica serves the request.
     Edges,
     /// Levels for reading and changing the log.
     Log,
 }
 
-impl AnsweredBy {
-    /// Whether any replica may answer a request with this query.
+impl ServedBy {
+    /// Whether any replica may serve a request with this query.
     pub(super) fn is_any(self, query: Option<&str>) -> bool {
         match self {
             Self::Any => true,
             Self::Leader => false,
             Self::LeaderWith(names) => {
-                names.iter().all(|name| input::parameter(query, name).is_none())
+                names.iter().all(|name| input::query_param(query, name).is_none())
             }
         }
     }
 }
 
-impl Data {
+impl RouteData {
     pub(super) fn class(self, classes: Consistency) -> DataClass {
         match self {
             Self::Purges => DataClass::Purges,
             Self::Config => DataClass::Config,
             Self::Health => DataClass::Health,
-            Self::Agreed => {
-                let agreed = |class: &DataClass| classes.engine(*class) == Engine::Cp;
-                [DataClass::Config, DataClass::Health].into_iter().find(agreed).unwrap_or(DataClass::Purges)
+            Self::Cp => {
+                let is_cp = |class: &DataClass| classes.engine(*class) == Engine::Cp;
+                [DataClass::Config, DataClass::Health].into_iter().find(is_cp).unwrap_or(DataClass::Purges)
             }
             Self::Conflicts if classes.is_ap_with_cp_purges(DataClass::Config) => DataClass::Config,
             Self::ConfigAndPurges if classes.config == Engine::Cp => DataClass::Config,
@@ -118,9 +117,9 @@ impl Data {
 }
 
 impl Route {
-    /// The time limit of an answer, without waits for edges. Calls with a whole log have a longer
-    /// one.
-    pub(super) fn limit(&self, config: &Control) -> Duration {
+    /// The request timeout, excluding waits for edges. Calls that transfer a complete log get a
+    /// longer one.
+    pub(super) fn timeout(&self, config: &Control) -> Duration {
         match self.endpoint.path {
             "/raft/{rpc}" | "/ap/copy" => config.raft.snapshot_timeout.get(),
             _ => config.limits.call_timeout.get(),
@@ -134,12 +133,12 @@ impl AsRef<Endpoint> for Route {
     }
 }
 
-/// The path does not have this method (RFC 9110 §15.5.6).
-pub(super) fn other_methods(method: &Method, allowed: &str) -> Refusal {
+/// The error for a method that the path does not support (RFC 9110 §15.5.6).
+pub(super) fn method_not_allowed(method: &Method, allowed: &str) -> Refusal {
     let detail = format!("{method} is not allowed here, only {allowed}");
-    let refusal = Refusal::new(ErrorCode::MethodNotAllowed, detail);
+    let error = Refusal::new(ErrorCode::MethodNotAllowed, detail);
     match HeaderValue::from_str(allowed) {
-        Ok(allowed) => refusal.with(ALLOW, allowed),
-        Err(_never_for_methods) => refusal,
+        Ok(allowed) => error.with(ALLOW, allowed),
+        Err(_never_for_methods) => error,
     }
 }

@@ -26,11 +26,11 @@ use meridian_control_wire::{
 use serde_json::Value;
 
 use crate::api::admin::{joins, nodes};
-use crate::api::exchange::Exchange;
+use crate::api::exchange::ExchangeKind;
 use crate::api::registers::{rollouts, sites};
-use crate::api::route::{AnsweredBy, Data, Levels, Route};
+use crate::api::route::{ServedBy, RouteData, Levels, Route};
 use crate::api::{
-    admin, conflicts, edges, exchange, price, purges, regions, registers, seeds, status, steer, tls,
+    admin, conflicts, edges, exchange, consistency_cost, purges, regions, registers, seeds, status, steer, tls,
 };
 
 /// The metric label of requests for unknown paths.
@@ -40,11 +40,11 @@ const PURGE: &[Access] = &[Access::Token(Scope::Purge)];
 const PUBLISH: &[Access] = &[Access::Token(Scope::Publish)];
 const CONFIG: &[Access] = &[Access::Token(Scope::Config)];
 const OPERATE: &[Access] = &[Access::Token(Scope::Operate)];
-const ENROL: &[Access] = &[Access::Token(Scope::Edge)];
+const REGISTER_EDGE: &[Access] = &[Access::Token(Scope::Edge)];
 const EDGE: &[Access] = &[Access::Edge];
 const OPERATE_OR_EDGE: &[Access] = &[Access::Token(Scope::Operate), Access::Edge];
 const REPLICA: &[Access] = &[Access::Replica];
-const SEAL: &[Access] = &[Access::Seal];
+const KEY_PROOF: &[Access] = &[Access::Seal];
 const FRONT: &[Access] = &[Access::Front];
 
 const CONSISTENCY: Parameter = Parameter::header(
@@ -52,22 +52,22 @@ const CONSISTENCY: Parameter = Parameter::header(
     "linearizable, lease, bounded=250ms, local, one or quorum for reads; committed, one, quorum or \
      all for changes",
 );
-const ONCE: Parameter =
+const IDEMPOTENCY_KEY: Parameter =
     Parameter::header("Idempotency-Key", "Requests with the same key take effect once");
 const IF_MATCH: Parameter = Parameter::header("If-Match", "The ETag of the value to replace, or *");
 const IF_NONE_MATCH: Parameter =
     Parameter::header("If-None-Match", "*: only if there is no value yet");
 const URL: Parameter = Parameter::query("url", "A URL, or a path of the default site");
 
-const BYTES: &str = "application/octet-stream";
+const OCTET_STREAM: &str = "application/octet-stream";
 
 /// The OpenAPI document of the control API.
-pub(crate) fn document() -> Value {
+pub(crate) fn openapi_document() -> Value {
     openapi::document("Meridian control API", ROUTES.iter().map(|route| &route.endpoint))
 }
 
 /// The metric labels of all resources.
-pub(crate) fn resources() -> Vec<&'static str> {
+pub(crate) fn resource_labels() -> Vec<&'static str> {
     let mut resources: Vec<_> = ROUTES.iter().map(|route| route.resource).collect();
     resources.push(UNKNOWN);
     resources.dedup(); // endpoints of one path are adjacent
@@ -81,30 +81,30 @@ pub(super) static ROUTES: &[Route] = &[
             .parameters(&[CONSISTENCY])
             .returns::<Edges>(),
         resource: "edges",
-        data: Data::Health,
-        answered_by: AnsweredBy::Leader,
+        data: RouteData::Health,
+        served_by: ServedBy::Leader,
         levels: Levels::Edges,
-        handler: |call| Box::pin(ready(Ok(edges::list(call.context)))),
+        handler: |call| Box::pin(ready(Ok(edges::get_edges(call.context)))),
     },
     Route {
-        endpoint: Endpoint::change("POST", "/v1/edges", ENROL, "Registers an edge")
+        endpoint: Endpoint::change("POST", "/v1/edges", REGISTER_EDGE, "Registers an edge")
             .takes::<Registration>()
             .statuses(&[201, 200])
             .returns::<Registered>(),
         resource: "edges",
-        data: Data::Health,
-        answered_by: AnsweredBy::Leader,
+        data: RouteData::Health,
+        served_by: ServedBy::Leader,
         levels: Levels::None,
-        handler: |call| Box::pin(edges::register(call)),
+        handler: |call| Box::pin(edges::register_edge(call)),
     },
     Route {
         endpoint: Endpoint::change("DELETE", "/v1/edges/{id}", OPERATE_OR_EDGE, "Removes an edge")
             .statuses(&[204]),
         resource: "edge",
-        data: Data::Health,
-        answered_by: AnsweredBy::Leader,
+        data: RouteData::Health,
+        served_by: ServedBy::Leader,
         levels: Levels::None,
-        handler: |call| Box::pin(edges::remove(call)),
+        handler: |call| Box::pin(edges::remove_edge(call)),
     },
     Route {
         endpoint: Endpoint::get("/v1/edges/{id}/explain", "Explains what an edge does with a URL")
@@ -114,10 +114,10 @@ pub(super) static ROUTES: &[Route] = &[
             ])
             .returns::<Explanation>(),
         resource: "explain",
-        data: Data::Health,
-        answered_by: AnsweredBy::Any,
+        data: RouteData::Health,
+        served_by: ServedBy::Any,
         levels: Levels::None,
-        handler: |call| Box::pin(edges::explain(call)),
+        handler: |call| Box::pin(edges::explain_url(call)),
     },
     Route {
         endpoint: Endpoint::get(
@@ -126,10 +126,10 @@ pub(super) static ROUTES: &[Route] = &[
         )
         .returns::<Observations>(),
         resource: "observations",
-        data: Data::Health,
-        answered_by: AnsweredBy::Any,
+        data: RouteData::Health,
+        served_by: ServedBy::Any,
         levels: Levels::None,
-        handler: |call| Box::pin(ready(Ok(edges::observations(call.context)))),
+        handler: |call| Box::pin(ready(Ok(edges::get_observations(call.context)))),
     },
     nodes::DRAIN,
     nodes::LIST,
@@ -144,10 +144,10 @@ pub(super) static ROUTES: &[Route] = &[
             .parameters(&[CONSISTENCY])
             .returns::<Regions>(),
         resource: "regions",
-        data: Data::Health,
-        answered_by: AnsweredBy::Leader,
+        data: RouteData::Health,
+        served_by: ServedBy::Leader,
         levels: Levels::Edges,
-        handler: |call| Box::pin(ready(Ok(regions::list(call.context)))),
+        handler: |call| Box::pin(ready(Ok(regions::list_regions(call.context)))),
     },
     Route {
         endpoint: Endpoint::change(
@@ -159,10 +159,10 @@ pub(super) static ROUTES: &[Route] = &[
         .takes::<IntentOrder>()
         .returns::<RegionView>(),
         resource: "intent",
-        data: Data::Health,
-        answered_by: AnsweredBy::Leader,
+        data: RouteData::Health,
+        served_by: ServedBy::Leader,
         levels: Levels::None,
-        handler: |call| Box::pin(regions::intend(call)),
+        handler: |call| Box::pin(regions::set_intent(call)),
     },
     Route {
         endpoint: Endpoint::get("/v1/steer", "Chooses the edge for a client")
@@ -174,10 +174,10 @@ pub(super) static ROUTES: &[Route] = &[
             ])
             .returns::<Steering>(),
         resource: "steer",
-        data: Data::Health,
-        answered_by: AnsweredBy::Any,
-        levels: Levels::None, // its default level is its own
-        handler: |call| Box::pin(steer::steer(call)),
+        data: RouteData::Health,
+        served_by: ServedBy::Any,
+        levels: Levels::None, // the handler has its own default level
+        handler: |call| Box::pin(steer::get_steering(call)),
     },
     Route {
         endpoint: Endpoint::get("/v1/purges", "Lists purges, the oldest or the newest first")
@@ -192,32 +192,32 @@ pub(super) static ROUTES: &[Route] = &[
             ])
             .returns::<PurgeHistory>(),
         resource: "purges",
-        data: Data::Purges,
-        answered_by: AnsweredBy::LeaderWith(&["before", "most"]), // it knows what edges have applied
+        data: RouteData::Purges,
+        served_by: ServedBy::LeaderWith(&["before", "most"]), // only the leader has the acks of edges
         levels: Levels::Log,
-        handler: |call| Box::pin(purges::history(call)),
+        handler: |call| Box::pin(purges::list_purges(call)),
     },
     Route {
         endpoint: Endpoint::change("POST", "/v1/purges", PURGE, "Purges cached responses")
-            .parameters(&[purges::ACK, purges::TIMEOUT, ONCE, CONSISTENCY])
+            .parameters(&[purges::ACK, purges::TIMEOUT, IDEMPOTENCY_KEY, CONSISTENCY])
             .takes::<PurgeOrder>()
             .statuses(&[202])
             .returns::<PurgeReceipt>(),
         resource: "purges",
-        data: Data::Purges,
-        answered_by: AnsweredBy::Leader,
+        data: RouteData::Purges,
+        served_by: ServedBy::Leader,
         levels: Levels::Log,
-        handler: |call| Box::pin(purges::purge(call)),
+        handler: |call| Box::pin(purges::create_purge(call)),
     },
     Route {
         endpoint: Endpoint::get("/v1/purges/{id}", "Shows the progress of a purge on each edge")
             .parameters(&[CONSISTENCY])
             .returns::<PurgeView>(),
         resource: "purge",
-        data: Data::Purges,
-        answered_by: AnsweredBy::Leader,
+        data: RouteData::Purges,
+        served_by: ServedBy::Leader,
         levels: Levels::Log,
-        handler: |call| Box::pin(purges::one(call)),
+        handler: |call| Box::pin(purges::get_purge(call)),
     },
     Route {
         endpoint: Endpoint::get("/v1/config", "Lists the configuration keys")
@@ -230,20 +230,20 @@ pub(super) static ROUTES: &[Route] = &[
             ])
             .returns::<Registers>(),
         resource: "registers",
-        data: Data::Config,
-        answered_by: AnsweredBy::Any,
+        data: RouteData::Config,
+        served_by: ServedBy::Any,
         levels: Levels::Log,
-        handler: |call| Box::pin(registers::list(call)),
+        handler: |call| Box::pin(registers::list_registers(call)),
     },
     Route {
         endpoint: Endpoint::get("/v1/config/{key}", "Reads a configuration value")
             .parameters(&[CONSISTENCY])
             .returns::<Register>(),
         resource: "config",
-        data: Data::Config,
-        answered_by: AnsweredBy::Any,
+        data: RouteData::Config,
+        served_by: ServedBy::Any,
         levels: Levels::Log,
-        handler: |call| Box::pin(registers::read(call)),
+        handler: |call| Box::pin(registers::get_register(call)),
     },
     Route {
         endpoint: Endpoint::change("PUT", "/v1/config/{key}", CONFIG, "Sets a value")
@@ -251,20 +251,20 @@ pub(super) static ROUTES: &[Route] = &[
             .takes::<NewValue>()
             .returns::<Register>(),
         resource: "config",
-        data: Data::Config,
-        answered_by: AnsweredBy::Leader,
+        data: RouteData::Config,
+        served_by: ServedBy::Leader,
         levels: Levels::Log,
-        handler: |call| Box::pin(registers::put(call)),
+        handler: |call| Box::pin(registers::put_register(call)),
     },
     Route {
         endpoint: Endpoint::change("DELETE", "/v1/config/{key}", CONFIG, "Removes a value")
             .parameters(&[IF_MATCH, CONSISTENCY])
             .statuses(&[204]),
         resource: "config",
-        data: Data::Config,
-        answered_by: AnsweredBy::Leader,
+        data: RouteData::Config,
+        served_by: ServedBy::Leader,
         levels: Levels::Log,
-        handler: |call| Box::pin(registers::delete(call)),
+        handler: |call| Box::pin(registers::delete_register(call)),
     },
     sites::HISTORY,
     sites::DIFF,
@@ -278,10 +278,10 @@ pub(super) static ROUTES: &[Route] = &[
             .parameters(&[CONSISTENCY])
             .returns::<Conflicts>(),
         resource: "conflicts",
-        data: Data::Conflicts,
-        answered_by: AnsweredBy::Any,
+        data: RouteData::Conflicts,
+        served_by: ServedBy::Any,
         levels: Levels::Log,
-        handler: |call| Box::pin(conflicts::list(call.context)),
+        handler: |call| Box::pin(conflicts::list_conflicts(call.context)),
     },
     Route {
         endpoint: Endpoint::change(
@@ -294,48 +294,48 @@ pub(super) static ROUTES: &[Route] = &[
         .takes::<NewValue>()
         .returns::<Register>(),
         resource: "resolve",
-        data: Data::Config,
-        answered_by: AnsweredBy::Leader,
+        data: RouteData::Config,
+        served_by: ServedBy::Leader,
         levels: Levels::Log,
-        handler: |call| Box::pin(conflicts::resolve(call)),
+        handler: |call| Box::pin(conflicts::resolve_conflict(call)),
     },
     Route {
         endpoint: Endpoint::get("/v1/seeds", "Lists seeds, the newest first").returns::<Seeds>(),
         resource: "seeds",
-        data: Data::Config,
-        answered_by: AnsweredBy::Leader,
+        data: RouteData::Config,
+        served_by: ServedBy::Leader,
         levels: Levels::None,
-        handler: |call| Box::pin(ready(Ok(seeds::list(call.context)))),
+        handler: |call| Box::pin(ready(Ok(seeds::list_seeds(call.context)))),
     },
     Route {
         endpoint: Endpoint::change("POST", "/v1/seeds", PUBLISH, "Prefetches URLs at edges")
-            .parameters(&[ONCE, seeds::TOTAL])
+            .parameters(&[IDEMPOTENCY_KEY, seeds::TOTAL])
             .takes::<SeedOrder>()
             .statuses(&[202])
             .returns::<SeedView>(),
         resource: "seeds",
-        data: Data::Config,
-        answered_by: AnsweredBy::Leader,
+        data: RouteData::Config,
+        served_by: ServedBy::Leader,
         levels: Levels::None,
-        handler: |call| Box::pin(seeds::seed(call)),
+        handler: |call| Box::pin(seeds::create_seed(call)),
     },
     Route {
         endpoint: Endpoint::get("/v1/seeds/{id}", "Shows the progress of a seed on each edge")
             .returns::<SeedView>(),
         resource: "seed",
-        data: Data::Config,
-        answered_by: AnsweredBy::Leader,
+        data: RouteData::Config,
+        served_by: ServedBy::Leader,
         levels: Levels::None,
-        handler: |call| Box::pin(seeds::one(call.context, call.name)),
+        handler: |call| Box::pin(seeds::get_seed(call.context, call.name)),
     },
     Route {
         endpoint: Endpoint::change("DELETE", "/v1/seeds/{id}", PUBLISH, "Cancels a seed")
             .returns::<SeedView>(),
         resource: "seed",
-        data: Data::Config,
-        answered_by: AnsweredBy::Leader,
+        data: RouteData::Config,
+        served_by: ServedBy::Leader,
         levels: Levels::None,
-        handler: |call| Box::pin(seeds::cancel(call)),
+        handler: |call| Box::pin(seeds::cancel_seed(call)),
     },
     Route {
         endpoint: Endpoint::get(
@@ -346,20 +346,20 @@ pub(super) static ROUTES: &[Route] = &[
         .parameters(&[Parameter::header("Last-Event-ID", "The cursor to continue from")])
         .returns_content("text/event-stream"),
         resource: "stream",
-        data: Data::Purges,
-        answered_by: AnsweredBy::Any,
+        data: RouteData::Purges,
+        served_by: ServedBy::Any,
         levels: Levels::None,
-        handler: |call| Box::pin(edges::stream(call)),
+        handler: |call| Box::pin(edges::open_stream(call)),
     },
     Route {
         endpoint: Endpoint::change("POST", "/v1/edge/{id}/ack", EDGE, "Acknowledges purges")
             .takes::<Ack>()
             .statuses(&[204]),
         resource: "ack",
-        data: Data::Purges,
-        answered_by: AnsweredBy::Leader,
+        data: RouteData::Purges,
+        served_by: ServedBy::Leader,
         levels: Levels::None,
-        handler: |call| Box::pin(edges::ack(call)),
+        handler: |call| Box::pin(edges::handle_ack(call)),
     },
     Route {
         endpoint: Endpoint::change(
@@ -371,10 +371,10 @@ pub(super) static ROUTES: &[Route] = &[
         .takes::<Ping>()
         .returns::<Pong>(),
         resource: "ping",
-        data: Data::Purges,
-        answered_by: AnsweredBy::Leader,
+        data: RouteData::Purges,
+        served_by: ServedBy::Leader,
         levels: Levels::None,
-        handler: |call| Box::pin(edges::ping(call)),
+        handler: |call| Box::pin(edges::handle_ping(call)),
     },
     Route {
         endpoint: Endpoint::change(
@@ -386,10 +386,10 @@ pub(super) static ROUTES: &[Route] = &[
         .takes::<Ping>()
         .statuses(&[204]),
         resource: "beat",
-        data: Data::Health,
-        answered_by: AnsweredBy::Any,
+        data: RouteData::Health,
+        served_by: ServedBy::Any,
         levels: Levels::None,
-        handler: |call| Box::pin(edges::beat(call)),
+        handler: |call| Box::pin(edges::handle_heartbeat(call)),
     },
     Route {
         endpoint: Endpoint::change(
@@ -401,10 +401,10 @@ pub(super) static ROUTES: &[Route] = &[
         .takes::<LimitReport>()
         .returns::<LimitNews>(),
         resource: "limits",
-        data: Data::Health,
-        answered_by: AnsweredBy::Any,
+        data: RouteData::Health,
+        served_by: ServedBy::Any,
         levels: Levels::None,
-        handler: |call| Box::pin(edges::limits(call)),
+        handler: |call| Box::pin(edges::exchange_limits(call)),
     },
     Route {
         endpoint: Endpoint::change(
@@ -416,21 +416,21 @@ pub(super) static ROUTES: &[Route] = &[
         .takes::<SeedReport>()
         .returns::<SeedWork>(),
         resource: "work",
-        data: Data::Config,
-        answered_by: AnsweredBy::Leader,
+        data: RouteData::Config,
+        served_by: ServedBy::Leader,
         levels: Levels::None,
-        handler: |call| Box::pin(seeds::work(call)),
+        handler: |call| Box::pin(seeds::exchange_tasks(call)),
     },
     Route {
         endpoint: Endpoint::get("/v1/tls", "Returns encrypted certificates to front doors")
-            .access(SEAL)
+            .access(KEY_PROOF)
             .parameters(&[Parameter::header("If-None-Match", "The ETag of the last response")])
-            .returns_content(BYTES),
+            .returns_content(OCTET_STREAM),
         resource: "tls",
-        data: Data::Config,
-        answered_by: AnsweredBy::Any,
+        data: RouteData::Config,
+        served_by: ServedBy::Any,
         levels: Levels::None,
-        handler: |call| Box::pin(ready(tls::read(call))),
+        handler: |call| Box::pin(ready(tls::get_certificates(call))),
     },
     Route {
         endpoint: Endpoint::get(
@@ -440,52 +440,52 @@ pub(super) static ROUTES: &[Route] = &[
         .access(FRONT)
         .returns::<LocalHosts>(),
         resource: "tls_hosts",
-        data: Data::Config,
-        answered_by: AnsweredBy::Any,
+        data: RouteData::Config,
+        served_by: ServedBy::Any,
         levels: Levels::None,
-        handler: |call| Box::pin(ready(Ok(tls::local_hosts(call.context)))),
+        handler: |call| Box::pin(ready(Ok(tls::get_local_hosts(call.context)))),
     },
     Route {
         endpoint: Endpoint::get("/v1/status", "Returns the status of this replica")
             .returns::<ReplicaStatus>(),
         resource: "status",
-        data: Data::Purges,
-        answered_by: AnsweredBy::Any,
+        data: RouteData::Purges,
+        served_by: ServedBy::Any,
         levels: Levels::None,
-        handler: |call| Box::pin(ready(Ok(status::status(call.context)))),
+        handler: |call| Box::pin(ready(Ok(status::get_status(call.context)))),
     },
     Route {
         endpoint: Endpoint::get("/v1/pacelc", "Returns the cost of consistency at this replica")
             .returns::<ConsistencyCosts>(),
         resource: "pacelc",
-        data: Data::Purges,
-        answered_by: AnsweredBy::Any,
+        data: RouteData::Purges,
+        served_by: ServedBy::Any,
         levels: Levels::None,
-        handler: |call| Box::pin(ready(Ok(price::costs(call.context)))),
+        handler: |call| Box::pin(ready(Ok(consistency_cost::get_costs(call.context)))),
     },
     Route {
         endpoint: Endpoint::get("/v1/openapi.json", "Describes this API").returns::<Value>(),
         resource: "openapi",
-        data: Data::Purges,
-        answered_by: AnsweredBy::Any,
+        data: RouteData::Purges,
+        served_by: ServedBy::Any,
         levels: Levels::None,
-        handler: |_call| Box::pin(ready(Ok(json(StatusCode::OK, &document())))),
+        handler: |_call| Box::pin(ready(Ok(json(StatusCode::OK, &openapi_document())))),
     },
     Route {
         endpoint: Endpoint::get("/metrics", "Metrics of this replica")
             .returns_content("application/openmetrics-text"),
         resource: "metrics",
-        data: Data::Purges,
-        answered_by: AnsweredBy::Any,
+        data: RouteData::Purges,
+        served_by: ServedBy::Any,
         levels: Levels::None,
-        handler: |call| Box::pin(ready(Ok(status::metrics(call.context, call.request.headers())))),
+        handler: |call| Box::pin(ready(Ok(status::get_metrics(call.context, call.request.headers())))),
     },
     Route {
         endpoint: Endpoint::get("/healthz", "Succeeds while the replica runs")
             .returns_content("text/plain"),
         resource: "healthz",
-        data: Data::Purges,
-        answered_by: AnsweredBy::Any,
+        data: RouteData::Purges,
+        served_by: ServedBy::Any,
         levels: Levels::None,
         handler: |_call| Box::pin(ready(Ok(text(StatusCode::OK, "ok\n")))),
     },
@@ -493,8 +493,8 @@ pub(super) static ROUTES: &[Route] = &[
         endpoint: Endpoint::get("/readyz", "Succeeds while the replica can store changes")
             .returns_content("text/plain"),
         resource: "readyz",
-        data: Data::Purges,
-        answered_by: AnsweredBy::Any,
+        data: RouteData::Purges,
+        served_by: ServedBy::Any,
         levels: Levels::None,
         handler: |call| Box::pin(ready(status::readyz(call.context))),
     },
@@ -507,20 +507,20 @@ pub(super) static ROUTES: &[Route] = &[
         )
         .returns::<ReloadReceipt>(),
         resource: "reload",
-        data: Data::Purges,
-        answered_by: AnsweredBy::Any,
+        data: RouteData::Purges,
+        served_by: ServedBy::Any,
         levels: Levels::None,
-        handler: |call| Box::pin(admin::reload(call)),
+        handler: |call| Box::pin(admin::reload_config(call)),
     },
     Route {
         endpoint: Endpoint::get("/v1/admin/members", "Lists the members of the cluster")
             .access(OPERATE)
             .returns::<Members>(),
         resource: "members",
-        data: Data::Agreed,
-        answered_by: AnsweredBy::Any,
+        data: RouteData::Cp,
+        served_by: ServedBy::Any,
         levels: Levels::None,
-        handler: |call| Box::pin(ready(admin::list(call.context, call.request.headers()))),
+        handler: |call| Box::pin(ready(admin::list_members(call.context, call.request.headers()))),
     },
     Route {
         endpoint: Endpoint::change("POST", "/v1/admin/members", OPERATE, "Changes the members")
@@ -528,10 +528,10 @@ pub(super) static ROUTES: &[Route] = &[
             .statuses(&[200, 202])
             .returns::<Members>(),
         resource: "members",
-        data: Data::Agreed,
-        answered_by: AnsweredBy::Leader,
+        data: RouteData::Cp,
+        served_by: ServedBy::Leader,
         levels: Levels::None,
-        handler: |call| Box::pin(admin::change(call)),
+        handler: |call| Box::pin(admin::change_members(call)),
     },
     Route {
         endpoint: Endpoint::change(
@@ -544,10 +544,10 @@ pub(super) static ROUTES: &[Route] = &[
         .statuses(&[202])
         .returns::<Members>(),
         resource: "transfer",
-        data: Data::Agreed,
-        answered_by: AnsweredBy::Leader,
+        data: RouteData::Cp,
+        served_by: ServedBy::Leader,
         levels: Levels::None,
-        handler: |call| Box::pin(admin::transfer(call)),
+        handler: |call| Box::pin(admin::transfer_leader(call)),
     },
     Route {
         endpoint: Endpoint::change(
@@ -559,39 +559,39 @@ pub(super) static ROUTES: &[Route] = &[
         .statuses(&[202])
         .returns::<Members>(),
         resource: "snapshot",
-        data: Data::Agreed,
-        answered_by: AnsweredBy::Any,
+        data: RouteData::Cp,
+        served_by: ServedBy::Any,
         levels: Levels::None,
-        handler: |call| Box::pin(admin::snapshot(call)),
+        handler: |call| Box::pin(admin::trigger_snapshot(call)),
     },
     Route {
         endpoint: Endpoint::change("POST", "/raft/{rpc}", REPLICA, "Raft calls between replicas")
-            .takes_content(BYTES)
-            .returns_content(BYTES),
+            .takes_content(OCTET_STREAM)
+            .returns_content(OCTET_STREAM),
         resource: "raft",
-        data: Data::Agreed,
-        answered_by: AnsweredBy::Any,
+        data: RouteData::Cp,
+        served_by: ServedBy::Any,
         levels: Levels::None,
-        handler: |call| Box::pin(admin::agree(call)),
+        handler: |call| Box::pin(admin::handle_raft_rpc(call)),
     },
     Route {
         endpoint: Endpoint::change("POST", "/ap/exchange", REPLICA, "Exchanges new entries")
-            .takes_content(BYTES)
-            .returns_content(BYTES),
+            .takes_content(OCTET_STREAM)
+            .returns_content(OCTET_STREAM),
         resource: "exchange",
-        data: Data::Purges,
-        answered_by: AnsweredBy::Any,
+        data: RouteData::Purges,
+        served_by: ServedBy::Any,
         levels: Levels::None,
-        handler: |call| Box::pin(exchange::answer(call, Exchange::News)),
+        handler: |call| Box::pin(exchange::handle_exchange(call, ExchangeKind::Delta)),
     },
     Route {
         endpoint: Endpoint::change("POST", "/ap/copy", REPLICA, "Copies the whole log")
-            .returns_content(BYTES),
+            .returns_content(OCTET_STREAM),
         resource: "exchange",
-        data: Data::Purges,
-        answered_by: AnsweredBy::Any,
+        data: RouteData::Purges,
+        served_by: ServedBy::Any,
         levels: Levels::None,
-        handler: |call| Box::pin(exchange::answer(call, Exchange::Copy)),
+        handler: |call| Box::pin(exchange::handle_exchange(call, ExchangeKind::FullCopy)),
     },
 ];
 

@@ -21,63 +21,63 @@ use meridian_control_wire::register::{
 };
 use serde_json::Value;
 
-use crate::api::caller::site_tokens::check_write;
-use crate::api::conditions::{RequestCondition, request_condition};
+use crate::api::auth::site_tokens::check_write;
+use crate::api::conditions::{RequestCondition, parse_condition};
 use crate::api::config::check_key;
-use crate::api::config::site_recorder::Recorder;
-use crate::api::input::body_of;
-use crate::api::levels::{Level, denied, durable};
+use crate::api::config::site_recorder::SiteRecorder;
+use crate::api::input::read_json;
+use crate::api::consistency::{Level, store_error, wait_durable};
 use crate::api::route::Call;
-use crate::api::site_secrets::{self, Secrets, Storable};
+use crate::api::site_secrets::{self, SecretsMode, ValidatedValue};
 use crate::context::Context;
-use crate::replication::ap::draft::Demand;
+use crate::replication::ap::draft::WriteCondition;
 use crate::replication::ap::siblings::{Register, Write};
 use crate::replication::ap::store::ApStore;
-use crate::replication::ap::vector::{Vector, name_of};
-use crate::replication::store::{ControlStore, Denied, LogPosition};
+use crate::replication::ap::vector::{Vector, replica_name};
+use crate::replication::store::{ControlStore, OperationError, LogPosition};
 
 /// A change of a register.
 pub(super) struct RegisterWrite<'k> {
     pub(super) key: &'k str,
     /// `None`: remove the register.
-    pub(super) value: Option<Storable>,
+    pub(super) value: Option<ValidatedValue>,
     pub(super) precondition: Precondition,
     pub(super) grant: Grant,
 }
 
 /// The precondition of a change, and the writes that the client has read.
 pub(super) struct Precondition {
-    pub(super) demand: Demand,
-    pub(super) seen: Option<Vector>,
+    pub(super) demand: WriteCondition,
+    pub(super) observed: Option<Vector>,
 }
 
 /// `GET /v1/config/{key}`.
-pub(super) fn read(context: &Context, store: &ApStore, key: &str) -> Result<Answer, Refusal> {
+pub(super) fn get_value(context: &Context, store: &ApStore, key: &str) -> Result<Answer, Refusal> {
     check_key(key)?;
-    let found = store.log.register(key).filter(|register| register.is_there());
-    let none = || Refusal::new(ErrorCode::NotFound, format!("no configuration key {key}"));
-    Ok(view(context, store, key, &*found.ok_or_else(none)?))
+    let found = store.log.register(key).filter(|register| register.exists());
+    let to_error = || Refusal::new(ErrorCode::NotFound, format!("no configuration key {key}"));
+    Ok(build_response(context, store, key, &*found.ok_or_else(to_error)?))
 }
 
 /// `PUT /v1/config/{key}`.
-pub(super) async fn put(store: &ApStore, call: Call<'_>) -> Result<Answer, Refusal> {
+pub(super) async fn put_value(store: &ApStore, call: Call<'_>) -> Result<Answer, Refusal> {
     let Call { context, name: key, request, level, .. } = call;
     check_key(key)?;
     let grant = context.tokens.grant(request.headers(), Scope::Config)?;
-    let precondition = precondition(request_condition(request.headers())?)?;
-    let NewValue { value } = body_of(context, request).await?;
-    let value = Some(Storable::new(context, key, value).await?);
+    let precondition = to_precondition(parse_condition(request.headers())?)?;
+    let NewValue { value } = read_json(context, request).await?;
+    let value = Some(ValidatedValue::new(context, key, value).await?);
     let write = RegisterWrite { key, value, precondition, grant };
     let register = write_register(context, store, write, level).await?;
-    Ok(view(context, store, key, &register))
+    Ok(build_response(context, store, key, &register))
 }
 
 /// `DELETE /v1/config/{key}`.
-pub(super) async fn delete(store: &ApStore, call: Call<'_>) -> Result<Answer, Refusal> {
+pub(super) async fn delete_value(store: &ApStore, call: Call<'_>) -> Result<Answer, Refusal> {
     let Call { context, name: key, request, level, .. } = call;
     check_key(key)?;
     let grant = context.tokens.grant(request.headers(), Scope::Config)?;
-    let precondition = precondition(request_condition(request.headers())?)?;
+    let precondition = to_precondition(parse_condition(request.headers())?)?;
     let write = RegisterWrite { key, value: None, precondition, grant };
     write_register(context, store, write, level).await?;
     Ok(empty(StatusCode::NO_CONTENT))
@@ -91,117 +91,117 @@ pub(super) async fn write_register(
     level: Level,
 ) -> Result<Arc<Register>, Refusal> {
     let numbering = store.log.numbering();
-    let RegisterWrite { key, value, precondition: Precondition { demand, seen }, grant } = write;
-    let recorder = Recorder::begin(context, key).await?;
+    let RegisterWrite { key, value, precondition: Precondition { demand, observed }, grant } = write;
+    let recorder = SiteRecorder::begin(context, key).await?;
     match &value {
         Some(new) => check_write(context, &grant, key, &new.value).await?,
         None => grant.check_site(None)?,
     }
     let by = grant.name;
-    let (value, clear) = value.map_or((None, None), |value| (Some(value.value), value.clear));
-    let done = match store.write(key, value.clone(), seen.clone(), demand, by.clone()).await {
-        Err(Denied::Older(_)) if clear.is_some() => {
-            store.write(key, clear, seen, demand, by.clone()).await
+    let (value, plaintext) = value.map_or((None, None), |value| (Some(value.value), value.plaintext));
+    let result = match store.write(key, value.clone(), observed.clone(), demand, by.clone()).await {
+        Err(OperationError::OlderVersion(_)) if plaintext.is_some() => {
+            store.write(key, plaintext, observed, demand, by.clone()).await
         }
-        done => done,
+        result => result,
     };
-    let (register, seq) = done.map_err(denied)?;
+    let (register, seq) = result.map_err(store_error)?;
     let siblings = register.siblings().len();
     tracing::info!(token = by, key, siblings, "configuration key written");
     if let Some(recorder) = recorder {
         recorder.finish(value.as_ref(), &by, None).await;
     }
-    durable(context, level, LogPosition { numbering, seq }).await?;
+    wait_durable(context, level, LogPosition { numbering, seq }).await?;
     Ok(register)
 }
 
 /// Reads the precondition for a register that may have several values.
-pub(super) fn precondition(request_condition: RequestCondition) -> Result<Precondition, Refusal> {
+pub(super) fn to_precondition(request_condition: RequestCondition) -> Result<Precondition, Refusal> {
     match request_condition {
-        RequestCondition::Nothing => Ok(Precondition { demand: Demand::Nothing, seen: None }),
-        RequestCondition::Exists => Ok(Precondition { demand: Demand::Exists, seen: None }),
-        RequestCondition::Absent => Ok(Precondition { demand: Demand::Absent, seen: None }),
+        RequestCondition::Unconditional => Ok(Precondition { demand: WriteCondition::Any, observed: None }),
+        RequestCondition::Exists => Ok(Precondition { demand: WriteCondition::Exists, observed: None }),
+        RequestCondition::Absent => Ok(Precondition { demand: WriteCondition::Absent, observed: None }),
         RequestCondition::Tags(tags) => {
-            let mut seen: Option<Vector> = None;
+            let mut observed: Option<Vector> = None;
             for tag in tags {
-                let Some(At::Vv(one)) =
+                let Some(At::Vv(versions)) =
                     tag.parse().ok().and_then(|tag: Cursor| tag.point()).map(|point| point.at)
                 else {
                     continue;
                 };
-                seen.get_or_insert_default().join(&Vector(one));
+                observed.get_or_insert_default().join(&Vector(versions));
             }
             let detail = "If-Match contains no valid ETag of a configuration value: use the one \
                           from a GET";
-            let none = || Refusal::new(ErrorCode::RevConflict, detail);
-            let seen = Some(seen.ok_or_else(none)?);
-            Ok(Precondition { demand: Demand::Nothing, seen })
+            let to_error = || Refusal::new(ErrorCode::RevConflict, detail);
+            let observed = Some(observed.ok_or_else(to_error)?);
+            Ok(Precondition { demand: WriteCondition::Any, observed })
         }
     }
 }
 
 /// The entity tag of a register, which identifies its current writes.
-pub(super) fn tag(register: &Register) -> String {
+pub(super) fn format_etag(register: &Register) -> String {
     let at = At::Vv(register.seen().0.clone());
     format!("\"{}\"", Point { cluster: [0; 16], incarnation: 0, at }.cursor())
 }
 
 /// The value, or all conflicting ones.
-pub(super) fn shown(
+pub(super) fn to_view(
     context: &Context,
     store: &ApStore,
     key: &str,
     register: &Register,
-    secrets: Secrets,
+    secrets: SecretsMode,
 ) -> RegisterView {
     let position = Position::of(store.state().last);
     let first = register.siblings().first().and_then(|first| first.value.clone());
     match first.filter(|_| !register.is_in_conflict()) {
         Some(value) => {
-            let value = site_secrets::shown(context, key, value, secrets);
+            let value = site_secrets::client_value(context, key, value, secrets);
             RegisterView::Single(SingleValue { key: key.to_owned(), value, position })
         }
-        None => RegisterView::Conflict(conflict(context, store, key, register, secrets)),
+        None => RegisterView::Conflict(conflict_view(context, store, key, register, secrets)),
     }
 }
 
-/// The answer with [`shown`] and its entity tag.
-pub(super) fn view(context: &Context, store: &ApStore, key: &str, register: &Register) -> Answer {
-    let mut answer = json(StatusCode::OK, &shown(context, store, key, register, Secrets::Redacted));
-    if let Ok(tag) = HeaderValue::try_from(tag(register)) {
-        answer.headers_mut().insert(ETAG, tag);
+/// The response with [`to_view`] as its body, and the entity tag.
+pub(super) fn build_response(context: &Context, store: &ApStore, key: &str, register: &Register) -> Answer {
+    let mut response = json(StatusCode::OK, &to_view(context, store, key, register, SecretsMode::Redacted));
+    if let Ok(tag) = HeaderValue::try_from(format_etag(register)) {
+        response.headers_mut().insert(ETAG, tag);
     }
-    answer
+    response
 }
 
 /// All values of a register with a conflict.
-pub(super) fn conflict(
+pub(super) fn conflict_view(
     context: &Context,
     store: &ApStore,
     key: &str,
     register: &Register,
-    secrets: Secrets,
+    secrets: SecretsMode,
 ) -> SiblingValues {
-    let shown =
-        |value: Option<Value>| value.map(|value| site_secrets::shown(context, key, value, secrets));
+    let for_client =
+        |value: Option<Value>| value.map(|value| site_secrets::client_value(context, key, value, secrets));
     let sibling = |write: &Arc<Write>| {
-        let sibling = sibling(write);
-        Sibling { value: shown(sibling.value), ..sibling }
+        let sibling = sibling_view(write);
+        Sibling { value: for_client(sibling.value), ..sibling }
     };
     SiblingValues {
         key: key.to_owned(),
         siblings: register.siblings().iter().map(sibling).collect(),
-        effective: shown(store.log.counting(key, register)),
+        effective: for_client(store.log.effective_value(key, register)),
         position: Position::of(store.state().last),
     }
 }
 
-fn sibling(write: &Write) -> Sibling {
+fn sibling_view(write: &Write) -> Sibling {
     Sibling {
         value: write.value.clone(),
         removed: write.value.is_none(),
         by: write.by.clone(),
         at: timestamp::format_millis(Duration::from_millis(write.at_ms)),
-        replica: name_of(&write.dot.at).to_owned(),
+        replica: replica_name(&write.dot.at).to_owned(),
     }
 }

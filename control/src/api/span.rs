@@ -1,5 +1,5 @@
-//! What traces record of the API: changes by operators and their programs. Reads, and what nodes tell each other all
-//! the time, would hide them.
+//! Tracing of API requests. Only writes by operators and their tools are traced: reads and the
+//! constant traffic between nodes would drown them out.
 
 use http::{HeaderMap, Method, Request};
 use meridian_config::shared::Scope;
@@ -13,30 +13,30 @@ use meridian_control_wire::endpoint::{Access, Found};
 use crate::api::route::Route;
 use crate::context::Context;
 
-/// Begins the span of a request, if it is a change whose trace is recorded.
-pub(super) fn begin(
+/// Starts the span of a request, if it is a write whose trace is sampled.
+pub(super) fn start_span(
     context: &Context,
-    found: &Found<'_, '_, Route>,
+    matched: &Found<'_, '_, Route>,
     request: &mut Request<ClientBody>,
     connection: &Connection,
 ) -> Option<Span> {
     let tracer = tracer()?;
-    let scope = match found {
-        Found::Route(route, _) if *request.method() != Method::GET => scope_of(route),
+    let scope = match matched {
+        Found::Route(route, _) if *request.method() != Method::GET => operator_scope(route),
         Found::Route(..) | Found::OtherMethods(..) | Found::Nothing => None,
     };
     let Some(scope) = scope else {
         request.headers_mut().remove(TRACEPARENT); // other replicas record nothing either
         return None;
     };
-    let has_token = |fields: &HeaderMap| context.tokens.grant(fields, scope).is_ok();
+    let has_token = |headers: &HeaderMap| context.tokens.grant(headers, scope).is_ok();
     let Some(mut span) = tracer.serve(request.headers_mut(), has_token) else {
         decline(request.headers_mut()); // the leader may be another replica
         return None;
     };
     let scheme = if connection.handshake().is_some() { "https" } else { "http" };
     span.request(request.method(), request.uri(), request.version(), scheme);
-    if let Found::Route(route, _) = found {
+    if let Found::Route(route, _) = matched {
         span.name(format!("{} {}", route.endpoint.method, route.endpoint.path));
         span.set("http.route", route.endpoint.path);
     }
@@ -44,10 +44,10 @@ pub(super) fn begin(
 }
 
 /// The scope that operators need for a route. Edges have another one.
-fn scope_of(route: &Route) -> Option<Scope> {
+fn operator_scope(route: &Route) -> Option<Scope> {
     let mut scopes = route.endpoint.access.iter().filter_map(|access| match access {
         Access::Token(scope) => Some(*scope),
-        _ => None, // nodes among each other
+        _ => None, // traffic between nodes
     });
     scopes.find(|scope| *scope != Scope::Edge)
 }

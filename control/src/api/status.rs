@@ -17,44 +17,44 @@ use meridian_control_wire::replica_status::{
 use meridian_control_wire::seed::Moment;
 use meridian_control_wire::{EdgeState, EdgeView, RegionState, RegionView};
 
-use crate::certificates::views::certificates;
+use crate::certificates::status::list_certificates;
 use crate::context::Context;
-use crate::replication::quorum_status::{AgreementView, PeerView};
+use crate::replication::quorum_status::{ReplicationView, PeerView};
 
 /// `GET /v1/status`.
-pub(super) fn status(context: &Context) -> Answer {
+pub(super) fn get_status(context: &Context) -> Answer {
     let now = sys::now();
     let (edges, regions) = {
-        let mut register = context.ledger.register();
-        (register.edges(now), register.regions(now))
+        let mut table = context.registry.table();
+        (table.edges(now), table.regions(now))
     };
     let journal = context.store(DataClass::Purges).state();
     let config = &context.config;
-    let agreement = context.agreement().unwrap_or_else(|| alone(config, journal.last));
-    let certificates = certificates(context);
+    let replication = context.replication_view().unwrap_or_else(|| standalone_view(config, journal.last));
+    let certificates = list_certificates(context);
     let (problems, reported_problems) = problems::list_all(context, &certificates);
     let status = ReplicaStatus {
         name: config.name.clone(),
         region: config.region.clone(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
-        role: agreement.role.to_owned(),
-        term: agreement.term,
-        leader: agreement.leader,
+        role: replication.role.to_owned(),
+        term: replication.term,
+        leader: replication.leader,
         consistency: config.consistency,
         uptime_ms: millis(now.saturating_duration_since(context.started)),
-        peers: agreement.peers.into_iter().map(peer).collect(),
-        positions: LogPositions { agreed: agreement.committed, applied: agreement.applied },
+        peers: replication.peers.into_iter().map(peer_status).collect(),
+        positions: LogPositions { agreed: replication.committed, applied: replication.applied },
         edges: edge_count(&edges),
         regions: region_count(&regions),
         journal: JournalStatus {
-            sound: journal.sound,
+            sound: journal.is_healthy,
             incarnation: journal.incarnation,
             last: Position::of(journal.last),
             low_water: Position::of(journal.low_water),
         },
         store: DiskStatus {
-            sound: context.stores.are_sound(),
-            position: context.ledger.position(),
+            sound: context.stores.is_healthy(),
+            position: context.registry.position(),
         },
         certificate_expires: context.identity.expires().map(Moment::at),
         certificates,
@@ -66,8 +66,8 @@ pub(super) fn status(context: &Context) -> Answer {
 }
 
 /// The replication state of a single replica: everything in its log is committed.
-fn alone(config: &Control, last: u64) -> AgreementView {
-    let itself = PeerView {
+fn standalone_view(config: &Control, last: u64) -> ReplicationView {
+    let this_replica = PeerView {
         name: config.name.clone(),
         node: None,
         role: "single",
@@ -75,19 +75,19 @@ fn alone(config: &Control, last: u64) -> AgreementView {
         lag: Some(0),
         staleness: None,
     };
-    AgreementView {
+    ReplicationView {
         role: "single",
         term: 0,
         leader: Some(config.name.clone()),
-        peers: vec![itself],
+        peers: vec![this_replica],
         committed: last,
         applied: last,
         snapshot: 0,
-        sound: true,
+        is_healthy: true,
     }
 }
 
-fn peer(view: PeerView) -> PeerStatus {
+fn peer_status(view: PeerView) -> PeerStatus {
     PeerStatus {
         name: view.name,
         node: view.node,
@@ -100,45 +100,45 @@ fn peer(view: PeerView) -> PeerStatus {
 
 fn edge_count(edges: &[EdgeView]) -> EdgeCount {
     let healthy = edges.iter().filter(|edge| edge.state == EdgeState::Healthy).count();
-    EdgeCount { total: count(edges.len()), healthy: count(healthy) }
+    EdgeCount { total: saturate_u32(edges.len()), healthy: saturate_u32(healthy) }
 }
 
 fn region_count(regions: &[RegionView]) -> RegionCount {
-    let of = |state| count(regions.iter().filter(|region| region.state == state).count());
+    let count_in = |state| saturate_u32(regions.iter().filter(|region| region.state == state).count());
     RegionCount {
-        total: count(regions.len()),
-        active: of(RegionState::Active),
-        degraded: of(RegionState::Degraded),
-        down: of(RegionState::Down),
-        drained: of(RegionState::Drained),
+        total: saturate_u32(regions.len()),
+        active: count_in(RegionState::Active),
+        degraded: count_in(RegionState::Degraded),
+        down: count_in(RegionState::Down),
+        drained: count_in(RegionState::Drained),
     }
 }
 
-fn count(number: usize) -> u32 {
+fn saturate_u32(number: usize) -> u32 {
     u32::try_from(number).unwrap_or(u32::MAX)
 }
 
 /// `GET /metrics`.
-pub(super) fn metrics(context: &Context, request: &HeaderMap) -> Answer {
+pub(super) fn get_metrics(context: &Context, headers: &HeaderMap) -> Answer {
     let now = sys::now();
     let (edges, regions) = {
-        let mut register = context.ledger.register();
-        (register.edges(now), register.regions(now))
+        let mut table = context.registry.table();
+        (table.edges(now), table.regions(now))
     };
     let journal = context.store(DataClass::Purges).state();
     context.metrics.observe_journal(journal.last, journal.low_water);
-    if let Some(view) = context.agreement() {
+    if let Some(view) = context.replication_view() {
         context.metrics.raft.observe(view.role, view.term, view.applied);
     }
-    context.metrics.observe(&edges, &regions, context.ledger.position());
-    context.metrics.observe_certificates(&certificates(context), sys::wall());
+    context.metrics.observe(&edges, &regions, context.registry.position());
+    context.metrics.observe_certificates(&list_certificates(context), sys::wall());
     context.metrics.own_certificate.observe(context.identity.expires(), sys::wall());
-    context.metrics.text(request)
+    context.metrics.render(headers)
 }
 
 /// `GET /readyz`: whether the last change could be stored.
 pub(super) fn readyz(context: &Context) -> Result<Answer, Refusal> {
-    if context.stores.are_sound() {
+    if context.stores.is_healthy() {
         return Ok(text(StatusCode::OK, "ready\n"));
     }
     let detail = "the last change could not be stored: check the disk of `data`";

@@ -19,50 +19,51 @@ use meridian_control_wire::problem::ErrorCode;
 use meridian_control_wire::steering::{ChosenEdge, Steering};
 
 use crate::api::admin::nodes::list_edges;
-use crate::api::input::parameter;
-use crate::api::levels::{FIELD, Level, baseless, denied, unconfirmed};
+use crate::api::input::query_param;
+use crate::api::consistency::{LEVEL_HEADER, Level, empty_barrier, store_error, local_barrier};
 use crate::api::route::Call;
 use crate::context::Context;
 use crate::replication::store::{Barrier, ReadLevel};
 
-/// Answers with the requested consistency, and reports the actual one.
-pub(super) async fn steer(call: Call<'_>) -> Result<Answer, Refusal> {
-    let Call { context, request, begun, .. } = call;
+/// Responds with the requested consistency, and reports the actual one.
+pub(super) async fn get_steering(call: Call<'_>) -> Result<Answer, Refusal> {
+    let Call { context, request, started_at, .. } = call;
     let (store, headers) = (context.store(DataClass::Health), request.headers());
     let level = match store.mode() {
         Mode::Cp if !headers.contains_key("consistency") => Level::Read(ReadLevel::Local),
-        mode => Level::read(headers, mode)?,
+        mode => Level::for_read(headers, mode)?,
     };
     let barrier = match level {
         Level::Read(level) if level != ReadLevel::Local => store.barrier(level).await,
         _ => {
             if !store.has_recovered() {
-                // Right after a restart it may know too few edges; without a quorum they must do.
+                // Right after a restart this replica may be missing edges. Without a quorum, it
+                // uses the ones that it has.
                 drop(store.catch_up().await);
             }
-            Ok(unconfirmed(store))
+            Ok(local_barrier(store))
         }
     };
     let header =
-        |barrier: &Barrier| level.field(barrier, sys::now().saturating_duration_since(begun));
-    let barrier = barrier.map_err(|error| denied(error).with(FIELD, header(&baseless(store))))?;
-    let mut answer = rank_edges(context, request.uri().query())?;
-    answer.headers_mut().insert(FIELD, header(&barrier));
-    Ok(answer)
+        |barrier: &Barrier| level.header_value(barrier, sys::now().saturating_duration_since(started_at));
+    let barrier = barrier.map_err(|error| store_error(error).with(LEVEL_HEADER, header(&empty_barrier(store))))?;
+    let mut response = rank_edges(context, request.uri().query())?;
+    response.headers_mut().insert(LEVEL_HEADER, header(&barrier));
+    Ok(response)
 }
 
 /// Returns the ranking; `edge` is `null` if no edge is usable.
 fn rank_edges(context: &Context, query: Option<&str>) -> Result<Answer, Refusal> {
     let rule = "must be a label such as fra, lat,lon such as 50.03,8.57, or an IP address";
-    let from = parameter(query, "from").ok_or_else(|| {
+    let from = query_param(query, "from").ok_or_else(|| {
         Refusal::new(ErrorCode::BadRequest, format!("the parameter from is missing: it {rule}"))
     })??;
-    let url = parameter(query, "url").transpose()?;
+    let url = query_param(query, "url").transpose()?;
     let steering = context.steering.load();
-    let doubts = Doubts { full_at: steering.full_at, ..Doubts::default() };
-    let map = Map::doubting(&list_edges(context), &doubts);
-    let asker = match parse_place(&from, &steering.prefixes, |region| map.locate(region)) {
-        PlaceResult::Place(asker) => asker,
+    let options = Doubts { full_at: steering.full_at, ..Doubts::default() };
+    let map = Map::doubting(&list_edges(context), &options);
+    let client = match parse_place(&from, &steering.prefixes, |region| map.locate(region)) {
+        PlaceResult::Place(client) => client,
         PlaceResult::Uncharted(address) => {
             let detail = format!("no [[prefix]] of this replica covers {address}");
             return Err(Refusal::new(ErrorCode::NotFound, detail));
@@ -72,18 +73,18 @@ fn rank_edges(context: &Context, query: Option<&str>) -> Result<Answer, Refusal>
             return Err(Refusal::new(ErrorCode::BadRequest, detail));
         }
     };
-    let ranking = map.ranking(&asker, target(url.as_deref().unwrap_or("/")));
+    let ranking = map.ranking(&client, path_and_query(url.as_deref().unwrap_or("/")));
     let edge = ranking.iter().find(|ranked| ranked.usable).map(|ranked| ChosenEdge {
         name: ranked.edge.clone(),
         url: ranked.url.clone(),
         region: ranked.region.clone(),
     });
-    let location = asker.location;
+    let location = client.location;
     Ok(json(StatusCode::OK, &Steering { from, location, edge, ranking }))
 }
 
 /// Path and query of a URL or of a path: front doors hash these.
-fn target(url: &str) -> &str {
+fn path_and_query(url: &str) -> &str {
     if url.starts_with('/') {
         return url;
     }
@@ -93,7 +94,7 @@ fn target(url: &str) -> &str {
 
 #[cfg(test)]
 mod tests {
-    use super::target;
+    use super::path_and_query;
 
     #[test]
     fn uses_the_path_and_query_of_a_url() {
@@ -104,7 +105,7 @@ mod tests {
             ("/a", "/a"),
         ];
         for (url, want) in rows {
-            assert_eq!(target(url), want);
+            assert_eq!(path_and_query(url), want);
         }
     }
 }

@@ -1,8 +1,8 @@
-//! `GET /v1/tls`: certificates of sites for front doors, under seal. `GET /v1/tls/hosts`: for which hosts they make some
-//! themselves.
+//! `GET /v1/tls`: the encrypted certificates of sites, for front doors. `GET /v1/tls/hosts`: the
+//! hosts for which they issue certificates locally.
 //!
 //! # Invariants
-//! - Sealed values go only to nodes that have the seal.
+//! - Encrypted values are only sent to nodes that have the encryption key.
 
 use std::collections::BTreeSet;
 
@@ -24,60 +24,60 @@ use crate::api::route::Call;
 use crate::certificates::records::Registers;
 use crate::context::Context;
 
-const BYTES: HeaderValue = HeaderValue::from_static("application/octet-stream");
+const OCTET_STREAM: HeaderValue = HeaderValue::from_static("application/octet-stream");
 
-/// Answers a front door; 304 if it has shown the tag of what it knows.
-pub(super) fn read(call: Call<'_>) -> Result<Answer, Refusal> {
+/// `GET /v1/tls`: 304 if the front door has sent the current ETag.
+pub(super) fn get_certificates(call: Call<'_>) -> Result<Answer, Refusal> {
     let Call { context, request, .. } = call;
-    let seals = context.seals.as_ref().filter(|_| context.config.acme.is_some());
-    let seals = seals.ok_or_else(|| {
+    let keyring = context.keyring.as_ref().filter(|_| context.config.acme.is_some());
+    let keyring = keyring.ok_or_else(|| {
         let detail = "this replica orders no certificates: it has no [acme]";
         Refusal::new(ErrorCode::NotOffered, detail)
     })?;
-    if !seals.is_proof(bearer(request.headers())?) {
+    if !keyring.is_proof(bearer(request.headers())?) {
         let detail = "the encryption_key_file of this front door differs from \
             acme.encryption_key_file of the replicas";
         return Err(Refusal::new(ErrorCode::Forbidden, detail));
     }
     let store = context.store(DataClass::Config);
     let (sites, tls) = (store.registers("site/"), store.registers(PREFIX));
-    let tag = tag(&sites, &tls);
-    let mut answer = if request.headers().get(IF_NONE_MATCH) == Some(&tag) {
+    let etag = compute_etag(&sites, &tls);
+    let mut response = if request.headers().get(IF_NONE_MATCH) == Some(&etag) {
         empty(StatusCode::NOT_MODIFIED)
     } else {
-        let state = store.state(); // after the registers: older ones never count as newer
+        let state = store.state(); // read after the registers, so that older ones never look newer
         let position = (state.incarnation, state.last);
-        let told = FrontTls { position, ..told(&sites, &tls) };
-        let told = serde_json::to_vec(&told).map_err(|error| {
+        let body = FrontTls { position, ..build_front_tls(&sites, &tls) };
+        let body = serde_json::to_vec(&body).map_err(|error| {
             Refusal::new(ErrorCode::Internal, format!("cannot write the certificates: {error}"))
         })?;
-        bytes_of(StatusCode::OK, BYTES, told.into())
+        bytes_of(StatusCode::OK, OCTET_STREAM, body.into())
     };
-    answer.headers_mut().insert(ETAG, tag);
-    Ok(answer)
+    response.headers_mut().insert(ETAG, etag);
+    Ok(response)
 }
 
-/// For front doors, also without a seal and without `[acme]`.
-pub(super) fn local_hosts(context: &Context) -> Answer {
+/// `GET /v1/tls/hosts`: works without an encryption key and without `[acme]`.
+pub(super) fn get_local_hosts(context: &Context) -> Answer {
     let sites = context.store(DataClass::Config).sites(u64::MAX);
-    json(StatusCode::OK, &LocalHosts { hosts: hosts(&sites) })
+    json(StatusCode::OK, &LocalHosts { hosts: list_local_hosts(&sites) })
 }
 
 /// The hosts of sites with `certificate = "local"`.
-fn hosts(sites: &[(String, Option<Value>)]) -> Vec<String> {
+fn list_local_hosts(sites: &[(String, Option<Value>)]) -> Vec<String> {
     let sites = sites.iter().filter(|(key, _)| key.starts_with("site/"));
-    let local = sites.filter_map(|(_, site)| site.as_ref().filter(|site| is_from(site, "local")));
+    let local = sites.filter_map(|(_, site)| site.as_ref().filter(|site| has_certificate_source(site, "local")));
     let hosts = local.filter_map(|site| site.get("hosts")?.as_array()).flatten();
     hosts.filter_map(Value::as_str).map(str::to_ascii_lowercase).collect()
 }
 
 /// Whether a site has its certificate from this source.
-fn is_from(site: &Value, source: &str) -> bool {
-    site.get("certificate").is_some_and(|is| is == source)
+fn has_certificate_source(site: &Value, source: &str) -> bool {
+    site.get("certificate").is_some_and(|value| value == source)
 }
 
-/// Tells states of these registers apart. The same at all replicas.
-fn tag(sites: &Registers, tls: &Registers) -> HeaderValue {
+/// An ETag for the state of these registers. It is the same at all replicas.
+fn compute_etag(sites: &Registers, tls: &Registers) -> HeaderValue {
     let mut digest = Sha256::new();
     for (key, revision) in sites.iter().chain(tls) {
         digest.update(format!("{key} {}\n", revision.seq));
@@ -87,27 +87,27 @@ fn tag(sites: &Registers, tls: &Registers) -> HeaderValue {
     HeaderValue::try_from(format!("\"{digits}\"")).expect("digits are valid in a field")
 }
 
-fn told(sites: &Registers, tls: &Registers) -> FrontTls {
-    let ordered = sites
+fn build_front_tls(sites: &Registers, tls: &Registers) -> FrontTls {
+    let acme_sites = sites
         .iter()
-        .filter(|(_, site)| site.value.as_ref().is_some_and(|site| is_from(site, "acme")));
-    let ordered: BTreeSet<&str> =
-        ordered.filter_map(|(key, _)| key.strip_prefix("site/")).collect();
-    let sealed = tls.iter().filter(|(key, revision)| {
-        let is_wanted = key.strip_prefix(CERTIFICATE).is_none_or(|site| ordered.contains(site));
+        .filter(|(_, site)| site.value.as_ref().is_some_and(|site| has_certificate_source(site, "acme")));
+    let acme_sites: BTreeSet<&str> =
+        acme_sites.filter_map(|(key, _)| key.strip_prefix("site/")).collect();
+    let encrypted = tls.iter().filter(|(key, revision)| {
+        let is_wanted = key.strip_prefix(CERTIFICATE).is_none_or(|site| acme_sites.contains(site));
         is_for_edges(key) && is_wanted && is_secret(key, revision)
     });
-    let sealed = sealed.filter_map(|(key, revision)| {
+    let encrypted = encrypted.filter_map(|(key, revision)| {
         Some((key.clone(), revision.value.as_ref()?.as_str()?.to_owned()))
     });
-    FrontTls { sealed: sealed.collect(), ..FrontTls::default() }
+    FrontTls { sealed: encrypted.collect(), ..FrontTls::default() }
 }
 
 #[cfg(test)]
 mod tests {
     use serde_json::json;
 
-    use super::{Registers, Value, hosts, tag, told};
+    use super::{Registers, Value, list_local_hosts, compute_etag, build_front_tls};
     use crate::replication::command::Revision;
 
     fn registers(of: &[(&str, Value)]) -> Registers {
@@ -128,7 +128,7 @@ mod tests {
             ("tls/cert/mine", json!("a value of an operator")),
             ("tls/proof/x", json!("sealed:1:d")),
         ]);
-        let told = told(&sites, &tls);
+        let told = build_front_tls(&sites, &tls);
         let sealed: Vec<_> = told.sealed.iter().collect();
         let want = [("tls/cert/shop", "sealed:1:c"), ("tls/proof/x", "sealed:1:d")];
         assert_eq!(
@@ -138,7 +138,7 @@ mod tests {
                 .map(|(key, value)| (key, value))
                 .collect::<Vec<_>>()
         );
-        assert_ne!(tag(&sites, &tls), tag(&sites, &tls[..4].to_vec()), "a proof is gone");
+        assert_ne!(compute_etag(&sites, &tls), compute_etag(&sites, &tls[..4].to_vec()), "a proof is gone");
     }
 
     #[test]
@@ -150,6 +150,6 @@ mod tests {
             ("site/gone".to_owned(), None),
             ("tls/dev".to_owned(), site("local", "other.localhost")),
         ];
-        assert_eq!(hosts(&sites), ["dev.localhost"]);
+        assert_eq!(list_local_hosts(&sites), ["dev.localhost"]);
     }
 }

@@ -18,10 +18,10 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 /// Attempts while the CA rejects the nonce (RFC 8555 §6.5).
-const ATTEMPTS: u32 = 3;
+const MAX_ATTEMPTS: u32 = 3;
 
 /// The credentials of a customer of the CA.
-pub(crate) struct Binding {
+pub(crate) struct AccountBinding {
     pub(crate) key_id: String,
     pub(crate) key: hmac::Key,
 }
@@ -30,11 +30,11 @@ pub(crate) struct Binding {
 pub(crate) fn read_hmac_key(file: &Path) -> Result<hmac::Key, String> {
     let text = secret_in(file)?.trim_end_matches('=').replace('+', "-").replace('/', "_");
     let key = URL_SAFE_NO_PAD.decode(text);
-    let key = key.map_err(|_may_show_it| "must contain the HMAC key from the CA, in base64url")?;
+    let key = key.map_err(|_may_leak_key| "must contain the HMAC key from the CA, in base64url")?;
     Ok(hmac::Key::new(hmac::HMAC_SHA256, &key))
 }
 
-impl Binding {
+impl AccountBinding {
     /// Creates the account of the key `pkcs8`. Repeating it is harmless.
     pub(crate) async fn register(
         &self,
@@ -67,7 +67,7 @@ impl Binding {
             }
             let problem: Problem = read_json(response).await?;
             let is_nonce = problem.r#type.as_ref().is_some_and(|kind| kind.ends_with(":badNonce"));
-            if !is_nonce || attempt == ATTEMPTS {
+            if !is_nonce || attempt == MAX_ATTEMPTS {
                 return Err(Error::Api(problem));
             }
             attempt += 1;

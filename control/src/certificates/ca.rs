@@ -1,7 +1,7 @@
-//! What the CA is asked, and what it answers, in words for operators (RFC 8555, RFC 9773).
+//! The ACME client: requests to the CA, and error messages for operators (RFC 8555, RFC 9773).
 //!
-//! Each function can be repeated by another replica: an order is known by its URL, and its private key was
-//! stored before.
+//! Another replica can repeat each function: an order is identified by its URL, and its private key
+//! was stored beforehand.
 
 use std::borrow::Cow;
 use std::net::IpAddr;
@@ -19,117 +19,120 @@ use meridian_control_tls::authority::signing_request;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer};
 
-use crate::certificates::binding::{Binding, read_hmac_key};
+use crate::certificates::binding::{AccountBinding, read_hmac_key};
 use crate::certificates::records::Seconds;
 use crate::certificates::throttle::{ThrottleAware, Throttled};
 use crate::certificates::transport::Transport;
 use crate::certificates::validation::Validation;
 use crate::error::RunError;
 
-/// Makes connections to the CA.
-pub(crate) type Connect = Arc<dyn Fn() -> Box<dyn HttpClient> + Send + Sync>;
+/// Creates HTTP clients for the CA.
+pub(crate) type ClientFactory = Arc<dyn Fn() -> Box<dyn HttpClient> + Send + Sync>;
 
-/// Questions for the state of an order, after growing pauses: two minutes in total.
-const QUESTIONS: u32 = 30;
-const LONGEST_PAUSE: Duration = Duration::from_secs(5);
+/// Max polls of an order's status, with growing delays: two minutes in total.
+const MAX_POLLS: u32 = 30;
+const MAX_POLL_DELAY: Duration = Duration::from_secs(5);
 
-/// A CA and what it needs to know.
+/// The settings and credentials for a CA.
 pub(crate) struct Ca {
     /// `acme.directory` of this replica.
     pub(crate) directory: String,
     pub(crate) contact: Option<String>,
     pub(crate) profile: String,
-    /// How it checks names, unless their site has a challenge.
+    /// The challenge type for sites that do not set their own.
     pub(crate) challenge: acme::Challenge,
     pub(crate) dns: Option<AcmeDns>,
-    pub(crate) binding: Option<Binding>,
-    pub(crate) connect: Connect,
+    pub(crate) binding: Option<AccountBinding>,
+    pub(crate) connect: ClientFactory,
 }
 
-/// What a CA gets at `/.well-known/acme-challenge/` and the token, within the handshake for `host`, or at `txt_name`.
+/// A challenge response. It is served at `/.well-known/acme-challenge/TOKEN`, in the TLS handshake
+/// for `host`, or as the TXT record `txt_name`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Challenge {
+pub(crate) struct PendingChallenge {
     pub(crate) token: String,
-    pub(crate) answer: String,
+    pub(crate) key_authorization: String,
     pub(crate) host: Option<String>,
     pub(crate) txt_name: Option<String>,
 }
 
 /// Why there is no certificate yet.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{why}")]
-pub(crate) struct Trouble {
-    /// For operators: the host, what to do, and what the CA said.
-    pub(crate) why: String,
-    /// The order is void: another one has to begin.
-    pub(crate) is_void: bool,
+#[error("{message}")]
+pub(crate) struct AcmeError {
+    /// For operators: the host, what to do, and the CA's error.
+    pub(crate) message: String,
+    /// The order cannot continue: a new one is needed.
+    pub(crate) is_fatal: bool,
     /// The CA's `Retry-After`.
     pub(crate) retry_after: Option<Seconds>,
-    /// The names because of which the CA refused a new order.
+    /// The names for which the CA rejected a new order.
     pub(crate) rejected: Vec<String>,
 }
 
-impl Trouble {
-    /// The order can go on later.
-    pub(crate) fn passing(why: impl Into<String>) -> Self {
-        Self { why: why.into(), is_void: false, retry_after: None, rejected: Vec::new() }
+impl AcmeError {
+    /// An error after which the order can be retried.
+    pub(crate) fn transient(message: impl Into<String>) -> Self {
+        Self { message: message.into(), is_fatal: false, retry_after: None, rejected: Vec::new() }
     }
 
-    pub(crate) fn void(why: impl Into<String>) -> Self {
-        Self { is_void: true, ..Self::passing(why) }
+    pub(crate) fn fatal(message: impl Into<String>) -> Self {
+        Self { is_fatal: true, ..Self::transient(message) }
     }
 
-    /// From an error while `doing` something.
-    fn of(doing: &str, error: &Error) -> Self {
+    /// Converts an error of the ACME client. `action` names the failed operation.
+    fn from_client(action: &str, error: &Error) -> Self {
         if let Error::Other(other) = error
             && let Some(throttled) = other.downcast_ref::<Throttled>()
         {
-            let cause = throttled.problem.as_ref().map_or_else(|| throttled.to_string(), said);
-            let why = format!("the CA postpones {doing}: {cause}");
+            let cause = throttled.problem.as_ref().map_or_else(|| throttled.to_string(), describe_problem);
+            let message = format!("the CA postpones {action}: {cause}");
             return Self {
                 retry_after: Some(throttled.retry_after.as_secs()),
-                ..Self::passing(why)
+                ..Self::transient(message)
             };
         }
         match error {
             Error::Api(problem) => {
-                let why = format!("the CA refuses {doing}: {}", said(problem));
-                // Not ready: another leader has finished the order, and its certificate is waiting.
-                let passes = ["rateLimited", "serverInternal", "badNonce", "orderNotReady"];
-                Self { is_void: !passes.contains(&kind(problem)), ..Self::passing(why) }
+                let message = format!("the CA refuses {action}: {}", describe_problem(problem));
+                // `orderNotReady`: another leader has finalized the order, and its certificate can
+                // be downloaded.
+                let transient_types = ["rateLimited", "serverInternal", "badNonce", "orderNotReady"];
+                Self { is_fatal: !transient_types.contains(&problem_type(problem)), ..Self::transient(message) }
             }
-            other => Self::passing(format!("{doing} failed and will be retried: {other}")),
+            other => Self::transient(format!("{action} failed and will be retried: {other}")),
         }
     }
 }
 
-/// The kind of a problem, without its namespace.
-fn kind(problem: &Problem) -> &str {
+/// The type of a problem, without its namespace.
+fn problem_type(problem: &Problem) -> &str {
     let kind = problem.r#type.as_deref().unwrap_or("unknown");
     kind.strip_prefix("urn:ietf:params:acme:error:").unwrap_or(kind)
 }
 
-/// Those of `names` that `problem` rejects. For a single one, CAs send no subproblem but quote it.
+/// The `names` that `problem` rejects. If it is a single name, CAs quote it in the detail instead
+/// of sending a subproblem.
 fn find_rejected(problem: &Problem, names: &[String]) -> Vec<String> {
     let is_rejection = |kind: Option<&String>| {
         let kinds = [":rejectedIdentifier", ":unsupportedIdentifier"];
-        kind.is_some_and(|kind| kinds.iter().any(|known| kind.ends_with(known)))
+        kind.is_some_and(|kind| kinds.iter().any(|suffix| kind.ends_with(suffix)))
     };
-    let is_whole_rejection = is_rejection(problem.r#type.as_ref());
-    let detail = problem.detail.as_deref().filter(|_| is_whole_rejection).unwrap_or_default();
+    let is_order_rejected = is_rejection(problem.r#type.as_ref());
+    let detail = problem.detail.as_deref().filter(|_| is_order_rejected).unwrap_or_default();
     let is_rejected = |name: &&String| {
-        let in_subproblem = problem.subproblems.iter().any(|one| {
-            one.identifier == Some(identifier(name))
-                && (is_whole_rejection || is_rejection(one.r#type.as_ref()))
+        let in_subproblem = problem.subproblems.iter().any(|item| {
+            item.identifier == Some(to_identifier(name))
+                && (is_order_rejected || is_rejection(item.r#type.as_ref()))
         });
         in_subproblem || detail.contains(&format!("\"{name}\""))
     };
     names.iter().filter(is_rejected).cloned().collect()
 }
 
-/// What to do about a problem, and what the CA said.
-fn said(problem: &Problem) -> String {
-    let advice = match kind(problem) {
+/// Formats advice for the operator, followed by the CA's error.
+fn describe_problem(problem: &Problem) -> String {
+    let advice = match problem_type(problem) {
         "connection" => {
             "the CA cannot reach port 80 of this name, or 443 with tls-alpn-01: check its address and the firewall"
         }
@@ -150,28 +153,29 @@ fn said(problem: &Problem) -> String {
 
 fn format_problem(advice: &str, problem: &Problem) -> String {
     let detail = problem.detail.as_deref().unwrap_or("no details");
-    let parts = problem.subproblems.iter().filter_map(|one| {
-        let host = one.identifier.as_ref().map(|host| host.authorized(false).to_string());
-        Some(format!("; {}: {}", host?, one.detail.as_deref()?))
+    let parts = problem.subproblems.iter().filter_map(|item| {
+        let host = item.identifier.as_ref().map(|host| host.authorized(false).to_string());
+        Some(format!("; {}: {}", host?, item.detail.as_deref()?))
     });
-    let more: String = parts.collect();
+    let details: String = parts.collect();
     let colon = if advice.is_empty() { "" } else { "; " };
-    format!("{advice}{colon}it says: {detail}{more} ({})", kind(problem))
+    format!("{advice}{colon}it says: {detail}{details} ({})", problem_type(problem))
 }
 
 impl Ca {
     /// Reads the files that `acme` names. Blocks.
     ///
     /// # Errors
-    /// If there are no authorities for the connection to the CA, or the HMAC key cannot be read.
-    pub(crate) fn read(acme: &Acme) -> Result<Self, RunError> {
+    /// If there are no root certificates for the connection to the CA, or the HMAC key cannot be
+    /// read.
+    pub(crate) fn load(acme: &Acme) -> Result<Self, RunError> {
         let transport = Transport::new(acme.roots.as_deref())
-            .map_err(|error| RunError::Authorities { why: error.to_string() })?;
+            .map_err(|error| RunError::AcmeRoots { reason: error.to_string() })?;
         let binding = acme.external_account.as_ref().map(|account| {
             let (key, file) =
                 ("acme.external_account.hmac_key_file", account.hmac_key_file.clone());
-            let read = read_hmac_key(&file).map_err(|why| NodeError::Secret { key, file, why });
-            read.map(|key| Binding { key_id: account.key_id.clone(), key })
+            let read = read_hmac_key(&file).map_err(|message| NodeError::Secret { key, file, why: message });
+            read.map(|key| AccountBinding { key_id: account.key_id.clone(), key })
         });
         Ok(Self {
             binding: binding.transpose()?,
@@ -189,21 +193,21 @@ impl Ca {
         Validation { challenge: self.challenge, dns: self.dns.as_ref() }
     }
 
-    /// The account with this key at the CA with this directory, which is made if the CA does not know it.
-    pub(crate) async fn account(&self, directory: &str, key: &str) -> Result<Account, Trouble> {
-        let doing = format!("the account at {directory}");
-        let trouble = |error| Trouble { is_void: false, ..Trouble::of(&doing, &error) };
+    /// Returns the account of `key` at the CA `directory`, and creates it if it does not exist.
+    pub(crate) async fn get_account(&self, directory: &str, key: &str) -> Result<Account, AcmeError> {
+        let action = format!("the account at {directory}");
+        let to_error = |error| AcmeError { is_fatal: false, ..AcmeError::from_client(&action, &error) };
         let der = PrivatePkcs8KeyDer::from_pem_slice(key.as_bytes())
-            .map_err(|_may_show_it| Trouble::passing("the key in tls/account is damaged"))?;
+            .map_err(|_may_leak_key| AcmeError::transient("the key in tls/account is damaged"))?;
         let account = match self.open_account(directory, &der).await {
             // The advice for validations would mislead here.
             Err(Error::Api(problem))
-                if self.binding.is_some() && kind(&problem) == "unauthorized" =>
+                if self.binding.is_some() && problem_type(&problem) == "unauthorized" =>
             {
-                let why = format!("the CA refuses {doing}: check acme.external_account; {problem}");
-                return Err(Trouble::passing(why));
+                let message = format!("the CA refuses {action}: check acme.external_account; {problem}");
+                return Err(AcmeError::transient(message));
             }
-            account => account.map_err(trouble)?,
+            account => account.map_err(to_error)?,
         };
         if let Some(contact) = &self.contact
             && let Err(error) = account.update_contacts(&[contact.as_str()]).await
@@ -230,7 +234,7 @@ impl Ca {
         };
         match builder().from_key(key()?, directory.to_owned()).await {
             Err(Error::Api(problem))
-                if ["accountDoesNotExist", "externalAccountRequired"].contains(&kind(&problem)) => {
+                if ["accountDoesNotExist", "externalAccountRequired"].contains(&problem_type(&problem)) => {
             }
             found => return Ok(found?.0),
         }
@@ -239,103 +243,104 @@ impl Ca {
         Ok(builder().from_key(key()?, directory.to_owned()).await?.0)
     }
 
-    /// Opens an order for `names`, and returns its URL. `replaces` is the certificate that it renews.
-    pub(crate) async fn open(
+    /// Creates an order for `names`, and returns its URL. `replaces` is the certificate that it
+    /// renews.
+    pub(crate) async fn create_order(
         &self,
         account: &Account,
         names: &[String],
         replaces: Option<&str>,
-    ) -> Result<String, Trouble> {
-        let identifiers: Vec<Identifier> = names.iter().map(|name| identifier(name)).collect();
+    ) -> Result<String, AcmeError> {
+        let identifiers: Vec<Identifier> = names.iter().map(|name| to_identifier(name)).collect();
         let order = || {
             let order = NewOrder::new(&identifiers);
             if self.profile.is_empty() { order } else { order.profile(&self.profile) }
         };
-        let opened = match replaces.and_then(certificate_id) {
+        let created = match replaces.and_then(certificate_id) {
             Some(replaces) => match account.new_order(&order().replaces(replaces)).await {
-                // By an order whose URL a leader could not store before it died: that one is lost.
-                Err(Error::Api(problem)) if kind(&problem) == "alreadyReplaced" => {
+                // Replaced by a lost order: a leader died before it could store the URL.
+                Err(Error::Api(problem)) if problem_type(&problem) == "alreadyReplaced" => {
                     account.new_order(&order()).await
                 }
-                opened => opened,
+                created => created,
             },
             None => account.new_order(&order()).await,
         };
-        let opened = opened.map_err(|error| {
+        let created = created.map_err(|error| {
             let rejected = match &error {
                 Error::Api(problem) => find_rejected(problem, names),
                 _ => Vec::new(),
             };
-            Trouble { rejected, ..Trouble::of("an order", &error) }
+            AcmeError { rejected, ..AcmeError::from_client("an order", &error) }
         })?;
-        Ok(opened.url().to_owned())
+        Ok(created.url().to_owned())
     }
 
-    /// When the CA wants this certificate to be renewed, and in how many seconds to ask again. `None`: it
-    /// does not say.
-    pub(crate) async fn window(
+    /// The start and end of the renewal window that the CA suggests, and the seconds until the next
+    /// poll. `None`: the CA does not provide one.
+    pub(crate) async fn renewal_window(
         &self,
         account: &Account,
         certificate: &str,
-    ) -> Result<Option<(Seconds, Seconds, Seconds)>, Trouble> {
+    ) -> Result<Option<(Seconds, Seconds, Seconds)>, AcmeError> {
         let Some(id) = certificate_id(certificate) else { return Ok(None) };
         match account.renewal_info(&id).await {
-            Ok((info, again)) => {
+            Ok((info, retry_after)) => {
                 let window = info.suggested_window;
-                let since = |time: i64| Seconds::try_from(time).unwrap_or(0);
+                let to_seconds = |time: i64| Seconds::try_from(time).unwrap_or(0);
                 let (start, end) = (window.start.unix_timestamp(), window.end.unix_timestamp());
-                Ok(Some((since(start), since(end), again.as_secs())))
+                Ok(Some((to_seconds(start), to_seconds(end), retry_after.as_secs())))
             }
             Err(Error::Unsupported(_)) => Ok(None),
-            Err(error) => Err(Trouble::of("the request for renewal information", &error)),
+            Err(error) => Err(AcmeError::from_client("the request for renewal information", &error)),
         }
     }
 }
 
-/// The challenges of an order that are not met yet.
-pub(crate) async fn challenges(
+/// The pending challenges of an order.
+pub(crate) async fn pending_challenges(
     order: &mut Order,
     validation: Validation<'_>,
-) -> Result<Vec<Challenge>, Trouble> {
-    let mut found = Vec::new();
+) -> Result<Vec<PendingChallenge>, AcmeError> {
+    let mut pending = Vec::new();
     let mut authorizations = order.authorizations();
     while let Some(authorization) = authorizations.next().await {
         let mut authorization =
-            authorization.map_err(|error| Trouble::of("the request for challenges", &error))?;
+            authorization.map_err(|error| AcmeError::from_client("the request for challenges", &error))?;
         if authorization.status != AuthorizationStatus::Pending {
-            continue; // the CA remembers for a while what was proven
+            continue; // the CA caches valid authorizations for a while
         }
         let host = authorization.identifier().to_string();
         let kind = validation.select_type(&host);
-        let in_handshake = (kind == ChallengeType::TlsAlpn01).then(|| host.clone());
+        let alpn_host = (kind == ChallengeType::TlsAlpn01).then(|| host.clone());
         let Some(challenge) = authorization.challenge(kind) else {
-            let why = format!(
+            let message = format!(
                 "{host}: the CA does not offer the challenge type of the site or of acme.challenge for it"
             );
-            return Err(Trouble::void(why));
+            return Err(AcmeError::fatal(message));
         };
         let token = challenge.token.clone();
-        let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
-        if token.is_empty() || token.len() > 128 || !token.bytes().all(is_plain) {
-            return Err(Trouble::void(format!("{host}: the CA sent an invalid token")));
+        let is_token_char = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
+        if token.is_empty() || token.len() > 128 || !token.bytes().all(is_token_char) {
+            return Err(AcmeError::fatal(format!("{host}: the CA sent an invalid token")));
         }
-        let answer = challenge.key_authorization().as_str().to_owned();
-        found.push(Challenge {
+        let key_authorization = challenge.key_authorization().as_str().to_owned();
+        pending.push(PendingChallenge {
             token,
-            answer,
-            host: in_handshake,
+            key_authorization,
+            host: alpn_host,
             txt_name: validation.find_txt_name(&host),
         });
     }
-    Ok(found)
+    Ok(pending)
 }
 
-/// Tells the CA to look at the answers to all challenges.
-async fn look(order: &mut Order, validation: Validation<'_>) -> Result<(), Trouble> {
+/// Requests the validation of all pending challenges.
+async fn request_validation(order: &mut Order, validation: Validation<'_>) -> Result<(), AcmeError> {
     let mut authorizations = order.authorizations();
     while let Some(authorization) = authorizations.next().await {
         let mut authorization = authorization
-            .map_err(|error| Trouble::of("the request to validate a challenge", &error))?;
+            .map_err(|error| AcmeError::from_client("the request to validate a challenge", &error))?;
         if authorization.status != AuthorizationStatus::Pending {
             continue;
         }
@@ -343,86 +348,87 @@ async fn look(order: &mut Order, validation: Validation<'_>) -> Result<(), Troub
         if let Some(mut challenge) = authorization.challenge(validation.select_type(&host))
             && challenge.status == ChallengeStatus::Pending
         {
-            let doing = format!("the request to validate {host}");
-            challenge.set_ready().await.map_err(|error| Trouble::of(&doing, &error))?;
+            let action = format!("the request to validate {host}");
+            challenge.set_ready().await.map_err(|error| AcmeError::from_client(&action, &error))?;
         }
     }
     Ok(())
 }
 
-/// Takes the order at `url` to its end, and returns the chain in PEM. `prove` lets edges answer challenges,
-/// `rest` waits.
-pub(crate) async fn finish<P, R>(
+/// Completes the order at `url`, and returns the chain in PEM. `publish` publishes the challenge
+/// responses to edges; `sleep` sleeps.
+pub(crate) async fn complete_order<P, R>(
     account: &Account,
     url: &str,
     names: &[String],
     key: &str,
     validation: Validation<'_>,
-    prove: impl Fn(Vec<Challenge>) -> P,
-    rest: impl Fn(Duration) -> R,
-) -> Result<String, Trouble>
+    publish: impl Fn(Vec<PendingChallenge>) -> P,
+    sleep: impl Fn(Duration) -> R,
+) -> Result<String, AcmeError>
 where
-    P: Future<Output = Result<(), Trouble>>,
+    P: Future<Output = Result<(), AcmeError>>,
     R: Future<Output = ()>,
 {
-    let trouble = |error| Trouble::of("the order", &error);
-    let mut order = account.order(url.to_owned()).await.map_err(trouble)?;
-    let mut has_looked = false;
-    let mut backoff = Backoff::new(Duration::from_millis(500), LONGEST_PAUSE);
-    for _ in 0..QUESTIONS {
+    let to_error = |error| AcmeError::from_client("the order", &error);
+    let mut order = account.order(url.to_owned()).await.map_err(to_error)?;
+    let mut is_submitted = false;
+    let mut backoff = Backoff::new(Duration::from_millis(500), MAX_POLL_DELAY);
+    for _ in 0..MAX_POLLS {
         match order.state().status {
-            OrderStatus::Pending if !has_looked => {
-                prove(challenges(&mut order, validation).await?).await?;
-                // The CA may have looked by now, if a leader that died had told it to.
-                order.refresh().await.map_err(trouble)?;
-                look(&mut order, validation).await?;
-                has_looked = true;
+            OrderStatus::Pending if !is_submitted => {
+                publish(pending_challenges(&mut order, validation).await?).await?;
+                // The CA may have validated by now, if a previous leader requested that before it
+                // died.
+                order.refresh().await.map_err(to_error)?;
+                request_validation(&mut order, validation).await?;
+                is_submitted = true;
             }
             OrderStatus::Ready => {
                 let request = signing_request(names, key);
-                let request = request.map_err(|error| Trouble::void(error.to_string()))?;
-                order.finalize_csr(&request).await.map_err(trouble)?;
+                let request = request.map_err(|error| AcmeError::fatal(error.to_string()))?;
+                order.finalize_csr(&request).await.map_err(to_error)?;
                 continue;
             }
             OrderStatus::Valid => {
-                let chain = order.certificate().await.map_err(trouble)?;
-                return chain.ok_or_else(|| Trouble::passing("the CA has no certificate yet"));
+                let chain = order.certificate().await.map_err(to_error)?;
+                return chain.ok_or_else(|| AcmeError::transient("the CA has no certificate yet"));
             }
             OrderStatus::Invalid => {
-                return Err(Trouble::void(refusal(&mut order, validation).await));
+                return Err(AcmeError::fatal(describe_invalid_order(&mut order, validation).await));
             }
             OrderStatus::Pending | OrderStatus::Processing => {}
         }
-        rest(backoff.next_delay()).await;
-        order.refresh().await.map_err(trouble)?;
+        sleep(backoff.next_delay()).await;
+        order.refresh().await.map_err(to_error)?;
     }
-    Err(Trouble::passing("the CA has not finished within two minutes; retrying"))
+    Err(AcmeError::transient("the CA has not finished within two minutes; retrying"))
 }
 
-/// Why an order became invalid: the names that were not proven.
-async fn refusal(order: &mut Order, validation: Validation<'_>) -> String {
-    let whole = order.state().error.as_ref().map(said);
+/// Describes why an order became invalid: the names that failed validation.
+async fn describe_invalid_order(order: &mut Order, validation: Validation<'_>) -> String {
+    let order_error = order.state().error.as_ref().map(describe_problem);
     let mut reasons = Vec::new();
     let mut authorizations = order.authorizations();
     while let Some(Ok(authorization)) = authorizations.next().await {
-        let failed = authorization.challenges.iter().find_map(|one| one.error.as_ref());
+        let failed = authorization.challenges.iter().find_map(|item| item.error.as_ref());
         if let Some(problem) = failed {
             let host = authorization.identifier().to_string();
-            let is_lookup = ["dns", "unauthorized", "incorrectResponse"].contains(&kind(problem));
+            let is_lookup = ["dns", "unauthorized", "incorrectResponse"].contains(&problem_type(problem));
             let advice = validation.format_advice(&host).filter(|_| is_lookup);
-            let why =
-                advice.map_or_else(|| said(problem), |advice| format_problem(&advice, problem));
-            reasons.push(format!("{host}: {why}"));
+            let message =
+                advice.map_or_else(|| describe_problem(problem), |advice| format_problem(&advice, problem));
+            reasons.push(format!("{host}: {message}"));
         }
     }
     if reasons.is_empty() {
-        return whole
+        return order_error
             .unwrap_or_else(|| "the CA marked the order invalid without a reason".to_owned());
     }
     reasons.join("; ")
 }
 
-fn identifier(name: &str) -> Identifier {
+fn to_identifier(name: &str) -> Identifier {
     name.parse::<IpAddr>().map_or_else(|_name| Identifier::Dns(name.to_owned()), Identifier::Ip)
 }
 
@@ -439,23 +445,23 @@ mod tests {
     use instant_acme::Problem;
     use serde_json::json;
 
-    use super::{Error, Trouble};
+    use super::{Error, AcmeError};
 
-    fn trouble(kind: &str) -> Trouble {
+    fn trouble(kind: &str) -> AcmeError {
         let problem = json!({"type": format!("urn:ietf:params:acme:error:{kind}"), "detail": "D",
             "subproblems": [{"identifier": {"type": "dns", "value": "a.example"}, "detail": "E"}]});
         let problem: Problem = serde_json::from_value(problem).unwrap();
-        Trouble::of("the order", &Error::Api(problem))
+        AcmeError::from_client("the order", &Error::Api(problem))
     }
 
     #[test]
     fn troubles_say_what_to_do_and_what_the_ca_said() {
         let dns = trouble("dns");
-        assert!(dns.is_void && dns.why.contains("check its DNS records"), "{dns:?}");
-        assert!(dns.why.ends_with("it says: D; a.example: E (dns)"), "{dns:?}");
+        assert!(dns.is_fatal && dns.message.contains("check its DNS records"), "{dns:?}");
+        assert!(dns.message.ends_with("it says: D; a.example: E (dns)"), "{dns:?}");
         for kind in ["rateLimited", "orderNotReady"] {
-            assert!(!trouble(kind).is_void, "{kind}: the order can go on later");
+            assert!(!trouble(kind).is_fatal, "{kind}: the order can go on later");
         }
-        assert!(trouble("new").why.contains(": it says: D"));
+        assert!(trouble("new").message.contains(": it says: D"));
     }
 }

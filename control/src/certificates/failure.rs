@@ -1,39 +1,40 @@
-//! What a failed step changes in the order of a site: a pause, or fewer names.
+//! Updates the order of a site after a failed step: backs off, or drops the rejected names.
 
-use crate::certificates::ca::Trouble;
-use crate::certificates::plan::{pause, pause_as_requested};
-use crate::certificates::records::{Failure, Order, Rejected, Seconds, Site};
+use crate::certificates::ca::AcmeError;
+use crate::certificates::plan::{backoff, clamp_retry_after};
+use crate::certificates::records::{OrderFailure, Order, RejectedHosts, Seconds, SiteState};
 
-/// Failures in a row after which an open order is given up: some CAs do not report clearly that they have
-/// forgotten it.
+/// Consecutive failures after which an open order is abandoned: some CAs do not report clearly that
+/// they have deleted it.
 const MAX_FAILURES: u32 = 5;
 /// Max characters of a stored reason.
-const MAX_WHY: usize = 2_000;
+const MAX_REASON_LEN: usize = 2_000;
 
-/// The order of the site `name` after `trouble`.
-pub(crate) fn record_failure(name: &str, site: Site, trouble: &Trouble, now: Seconds) -> Order {
-    let why = make_readable(&trouble.why);
-    if may_drop(&site, &trouble.rejected, now) {
+/// The order of the site `name` after `error`.
+pub(crate) fn record_failure(name: &str, site: SiteState, error: &AcmeError, now: Seconds) -> Order {
+    let why = sanitize_reason(&error.message);
+    if can_drop_rejected(&site, &error.rejected, now) {
         tracing::warn!(site = name, why, "the CA rejects some hosts; ordering without them");
-        let names = [site.rejected.as_slice(), &trouble.rejected].concat();
-        let rejected = Some(Rejected { names, directory: site.directory, at: now, why });
+        let names = [site.rejected.as_slice(), &error.rejected].concat();
+        let rejected = Some(RejectedHosts { names, directory: site.directory, at: now, why });
         let (open, failure) = (None, None);
         return Order { open, failure, failures: 0, not_before: 0, rejected, ..site.order };
     }
-    // A busy CA is no fault of the order, so it does not lengthen later pauses.
-    let failures = site.order.failures.saturating_add(trouble.retry_after.is_none().into());
+    // A busy CA is not the order's fault, so it does not increase the backoff.
+    let failures = site.order.failures.saturating_add(error.retry_after.is_none().into());
     let expires = site.certificate.map(|certificate| certificate.expires);
-    let pause =
-        trouble.retry_after.map_or_else(|| pause(failures, expires, now), pause_as_requested);
-    tracing::warn!(site = name, why, next_in_seconds = pause, "certificate order failed");
-    let open = site.order.open.filter(|_| !trouble.is_void && failures < MAX_FAILURES);
-    let failure = Some(Failure { at: now, why });
-    Order { open, failures, failure, not_before: now + pause, ..site.order }
+    let delay =
+        error.retry_after.map_or_else(|| backoff(failures, expires, now), clamp_retry_after);
+    tracing::warn!(site = name, why, next_in_seconds = delay, "certificate order failed");
+    let open = site.order.open.filter(|_| !error.is_fatal && failures < MAX_FAILURES);
+    let failure = Some(OrderFailure { at: now, why });
+    Order { open, failures, failure, not_before: now + delay, ..site.order }
 }
 
-/// Whether to order again without `rejected`. A host that has a certificate would lose HTTPS at once, so
-/// that waits for the last tenth of the lifetime. Until then the failure alerts the operator.
-fn may_drop(site: &Site, rejected: &[String], now: Seconds) -> bool {
+/// Whether to order again without `rejected`. A host that has a certificate would lose HTTPS
+/// immediately, so it is only dropped in the last tenth of the lifetime. Until then the failure
+/// alerts the operator.
+fn can_drop_rejected(site: &SiteState, rejected: &[String], now: Seconds) -> bool {
     let is_serving = site.certificate.as_ref().is_some_and(|certificate| {
         let lifetime = certificate.expires.saturating_sub(certificate.valid_from);
         now + lifetime / 10 < certificate.expires
@@ -42,8 +43,9 @@ fn may_drop(site: &Site, rejected: &[String], now: Seconds) -> bool {
     !rejected.is_empty() && !is_serving && site.names.iter().any(|name| !rejected.contains(name))
 }
 
-/// A reason for logs and terminals. CAs quote what the servers that they validated have sent.
-fn make_readable(why: &str) -> String {
-    let visible = why.chars().map(|one| if one.is_control() { ' ' } else { one });
-    visible.take(MAX_WHY).collect()
+/// Makes a reason safe for logs and terminals. CAs quote the responses of the servers that they
+/// validated.
+fn sanitize_reason(why: &str) -> String {
+    let visible = why.chars().map(|c| if c.is_control() { ' ' } else { c });
+    visible.take(MAX_REASON_LEN).collect()
 }

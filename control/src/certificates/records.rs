@@ -1,4 +1,4 @@
-//! The registers below `tls/`, and the sites that want a certificate.
+//! The registers below `tls/`, and the sites that need a certificate.
 //!
 //! | register | value |
 //! | --- | --- |
@@ -7,8 +7,9 @@
 //! | `tls/cert/SITE`, `tls/proof/TOKEN`, `tls/tickets` | for edges and front doors: see `site_tls` of `control/tls` |
 //!
 //! # Invariants
-//! - Every value is sealed under its key. A value that does not open is an error, never an absent one:
-//!   otherwise a wrong seal would order every certificate again.
+//! - Every value is encrypted, and bound to the key of its register. A value that cannot be
+//!   decrypted is an error, never treated as absent: otherwise a wrong encryption key would order
+//!   every certificate again.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -37,18 +38,18 @@ pub(crate) const ACCOUNT: &str = "tls/account";
 /// Prefix of the registers with orders.
 pub(crate) const ORDER: &str = "tls/order/";
 
-/// Whether the control plane keeps secrets in the register `key`, now or later.
-pub(crate) fn is_own(key: &str) -> bool {
+/// Whether the register `key` is reserved for secrets of the control plane.
+pub(crate) fn is_reserved_key(key: &str) -> bool {
     key == ACCOUNT || key.starts_with(ORDER) || is_for_edges(key)
 }
 
 /// The directory of the CA that replicas use, if they have an account there.
-pub(crate) fn directory_in_use(seals: &Seals, tls: &Registers) -> Option<String> {
+pub(crate) fn directory_in_use(keyring: &Seals, tls: &Registers) -> Option<String> {
     let (key, revision) = tls.iter().find(|(key, _)| key == ACCOUNT)?;
-    Some(opened::<Account>(seals, key, revision).ok()?.directory)
+    Some(decrypt_record::<Account>(keyring, key, revision).ok()?.directory)
 }
 
-/// Names in one certificate. CAs allow no more.
+/// Max names per certificate that CAs allow.
 const MAX_NAMES: usize = 100;
 /// Profiles of Let's Encrypt that allow only [`MAX_NAMES_IF_SMALL`].
 const SMALL_PROFILES: [&str; 2] = [SHORT_LIVED, "tlsserver"];
@@ -62,7 +63,7 @@ pub(crate) struct Account {
     pub(crate) key: Private,
 }
 
-/// What replicas have done for the certificate of a site.
+/// The ACME state of a site.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Order {
@@ -71,27 +72,27 @@ pub(crate) struct Order {
     /// Whether the site selected DNS-01 for the open or failed order.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_dns: bool,
-    pub(crate) open: Option<Open>,
-    /// Failures in a row.
+    pub(crate) open: Option<OpenOrder>,
+    /// Consecutive failures.
     pub(crate) failures: u32,
     /// No step before this time.
     pub(crate) not_before: Seconds,
     /// The last failure, until a certificate was issued.
-    pub(crate) failure: Option<Failure>,
+    pub(crate) failure: Option<OrderFailure>,
     /// Certificates of the last week.
-    pub(crate) issued: Vec<Issued>,
-    pub(crate) window: Option<Window>,
-    /// When to ask the CA for the window of the present certificate.
+    pub(crate) issued: Vec<Issuance>,
+    pub(crate) window: Option<RenewalWindow>,
+    /// When to fetch the renewal window of the current certificate.
     pub(crate) ask_window: Seconds,
     /// Since when the site needs no certificate.
     pub(crate) unwanted_since: Option<Seconds>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) rejected: Option<Rejected>,
+    pub(crate) rejected: Option<RejectedHosts>,
 }
 
 /// Hosts that a CA refuses to issue certificates for. Orders omit them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Rejected {
+pub(crate) struct RejectedHosts {
     pub(crate) names: Vec<String>,
     /// The directory of that CA.
     pub(crate) directory: String,
@@ -102,10 +103,10 @@ pub(crate) struct Rejected {
 
 /// An order that is not finished.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Open {
-    /// The private key of the certificate, known to a majority before the CA hears of it.
+pub(crate) struct OpenOrder {
+    /// The private key of the certificate. A majority stores it before the order is sent to the CA.
     pub(crate) key: Private,
-    /// The order at the CA, if it has it.
+    /// The URL of the order, once the CA has created it.
     pub(crate) url: Option<String>,
     /// The directory of that CA, if it is known.
     #[serde(default)]
@@ -114,15 +115,15 @@ pub(crate) struct Open {
 
 /// Why there is no certificate.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Failure {
+pub(crate) struct OrderFailure {
     pub(crate) at: Seconds,
     /// For operators.
     pub(crate) why: String,
 }
 
-/// A certificate that counts for the limits.
+/// An issued certificate, which counts towards the rate limits.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Issued {
+pub(crate) struct Issuance {
     /// The fingerprint of its names.
     pub(crate) names: String,
     pub(crate) at: Seconds,
@@ -130,65 +131,65 @@ pub(crate) struct Issued {
 
 /// When the CA wants a certificate to be renewed (RFC 9773 §4.2).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Window {
-    /// The certificate that it is for. For another one it means nothing.
+pub(crate) struct RenewalWindow {
+    /// The ID of the certificate that the window applies to.
     pub(crate) of: String,
     pub(crate) start: Seconds,
     pub(crate) end: Seconds,
-    /// The moment within it that was chosen.
+    /// The renewal time that was chosen within the window.
     pub(crate) at: Seconds,
 }
 
 /// Everything about the certificate of one site.
 #[derive(Debug, Clone, PartialEq, Default)]
-pub(crate) struct Site {
-    /// The names that a certificate is wanted for, in order. Empty: none is wanted.
+pub(crate) struct SiteState {
+    /// The sorted names to order a certificate for. Empty: the site needs none.
     pub(crate) names: Vec<String>,
     /// `None`: `acme.challenge`.
     pub(crate) challenge: Option<Challenge>,
-    /// Its hosts that no certificate can be ordered for.
-    pub(crate) left_out: Vec<String>,
-    /// Those of them that the CA has rejected.
+    /// The hosts for which no certificate can be ordered.
+    pub(crate) excluded: Vec<String>,
+    /// The excluded hosts that the CA has rejected.
     pub(crate) rejected: Vec<String>,
-    /// The directory of the CA that is asked for it now.
+    /// The directory of the current CA.
     pub(crate) directory: String,
     pub(crate) order: Order,
     /// The revision of the order.
-    pub(crate) ordered_at: Option<u64>,
+    pub(crate) order_revision: Option<u64>,
     pub(crate) certificate: Option<SiteCertificate>,
     /// The revision of the certificate.
-    pub(crate) certified_at: Option<u64>,
+    pub(crate) cert_revision: Option<u64>,
 }
 
-impl Site {
+impl SiteState {
     pub(crate) fn selects_dns(&self) -> bool {
         self.challenge == Some(Challenge::Dns01)
     }
 
     /// Whether the last order was for the same settings, so that its backoff still applies.
-    pub(crate) fn is_as_ordered(&self) -> bool {
+    pub(crate) fn matches_last_order(&self) -> bool {
         self.order.names == self.names && self.order.is_dns == self.selects_dns()
     }
 
     /// The certificate, unless another CA issued it: it is replaced then.
-    pub(crate) fn certificate_of_ca(&self) -> Option<&SiteCertificate> {
-        self.certificate.as_ref().filter(|one| self.is_of_ca(one.directory.as_ref()))
+    pub(crate) fn current_certificate(&self) -> Option<&SiteCertificate> {
+        self.certificate.as_ref().filter(|record| self.is_current_ca(record.directory.as_ref()))
     }
 
-    /// The open order, unless it is at another CA: a new one takes its place then.
-    pub(crate) fn order_at_ca(&self) -> Option<&Open> {
-        self.order.open.as_ref().filter(|open| self.is_of_ca(open.directory.as_ref()))
+    /// The open order, unless it is at another CA: it is replaced then.
+    pub(crate) fn current_order(&self) -> Option<&OpenOrder> {
+        self.order.open.as_ref().filter(|open| self.is_current_ca(open.directory.as_ref()))
     }
 
     /// Leaves out the names that the CA has rejected, and those above the limit of `profile`.
     fn select_names(&mut self, profile: &str) {
-        let rejected = self.order.rejected.as_ref().filter(|one| one.directory == self.directory);
+        let rejected = self.order.rejected.as_ref().filter(|record| record.directory == self.directory);
         if let Some(rejected) = rejected {
             self.rejected =
                 self.names.extract_if(.., |name| rejected.names.contains(name)).collect();
-            self.left_out.extend(self.rejected.iter().cloned());
+            self.excluded.extend(self.rejected.iter().cloned());
         }
-        // Let's Encrypt refuses an order with a name that one of its wildcards covers.
+        // Let's Encrypt rejects an order with a name that one of its wildcards covers.
         let wildcards: Vec<_> =
             self.names.iter().filter(|name| name.starts_with('*')).cloned().collect();
         self.names.retain(|name| !wildcards.iter().any(|wildcard| is_covered_by(name, wildcard)));
@@ -200,12 +201,12 @@ impl Site {
                     !certificate.names.iter().any(|old| old == name || is_covered_by(old, name))
                 });
             }
-            self.left_out.extend(self.names.split_off(max));
+            self.excluded.extend(self.names.split_off(max));
             self.names.sort();
         }
     }
 
-    fn is_of_ca(&self, directory: Option<&String>) -> bool {
+    fn is_current_ca(&self, directory: Option<&String>) -> bool {
         directory.is_none_or(|directory| *directory == self.directory)
     }
 }
@@ -213,46 +214,46 @@ impl Site {
 /// Registers by key.
 pub(crate) type Registers = Vec<(String, Arc<Revision>)>;
 
-/// Distinguishes sets of names.
-pub(crate) fn fingerprint(names: &[String]) -> String {
+/// A short hash that identifies a set of names.
+pub(crate) fn hash_names(names: &[String]) -> String {
     let digest = Sha256::digest(names.join(",").as_bytes());
     hex::encode(digest.iter().take(8))
 }
 
 /// Why a register cannot be used.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Unreadable {
+pub(crate) enum RecordError {
     #[error(transparent)]
-    Sealed(#[from] SealError),
+    Decrypt(#[from] SealError),
     #[error("{key} has an unknown format: a newer Meridian wrote it")]
-    Unknown { key: String },
-    /// It is from a time without `[acme]`: now the API refuses such values.
+    UnknownFormat { key: String },
+    /// The value was written before `[acme]` was configured; the API now rejects such writes.
     #[error(
         "the configuration key {key} is reserved for ACME, but has a value that no replica wrote: \
          save the value under another name, and remove this key (DELETE /v1/config/{key})"
     )]
-    OfOperator { key: String },
+    OperatorValue { key: String },
 }
 
-/// The value of a register.
-pub(crate) fn opened<T: DeserializeOwned>(
-    seals: &Seals,
+/// Decrypts and parses the value of a register.
+pub(crate) fn decrypt_record<T: DeserializeOwned>(
+    keyring: &Seals,
     key: &str,
     revision: &Revision,
-) -> Result<T, Unreadable> {
+) -> Result<T, RecordError> {
     let text = revision.value.as_ref().and_then(Value::as_str);
-    let Some(sealed) = text.filter(|text| is_encrypted(text)) else {
-        return Err(Unreadable::OfOperator { key: key.to_owned() });
+    let Some(ciphertext) = text.filter(|text| is_encrypted(text)) else {
+        return Err(RecordError::OperatorValue { key: key.to_owned() });
     };
-    let plain = seals.open(key, sealed)?;
-    let unknown = |_may_show_it| Unreadable::Unknown { key: key.to_owned() };
-    serde_json::from_slice(&plain).map_err(unknown)
+    let plaintext = keyring.open(key, ciphertext)?;
+    let unknown = |_may_leak_secret| RecordError::UnknownFormat { key: key.to_owned() };
+    serde_json::from_slice(&plaintext).map_err(unknown)
 }
 
-/// A sealed value for the register `key`.
-pub(crate) fn sealed(seals: &Seals, key: &str, value: &impl Serialize) -> Result<Value, SealError> {
-    let plain = serde_json::to_vec(value).expect("cannot fail: keys are strings");
-    Ok(Value::String(seals.seal(key, &plain)?))
+/// Serializes and encrypts a value for the register `key`.
+pub(crate) fn encrypt_record(keyring: &Seals, key: &str, value: &impl Serialize) -> Result<Value, SealError> {
+    let plaintext = serde_json::to_vec(value).expect("cannot fail: keys are strings");
+    Ok(Value::String(keyring.seal(key, &plaintext)?))
 }
 
 fn parse_hosts(site: &Value) -> Vec<HostPattern> {
@@ -261,24 +262,24 @@ fn parse_hosts(site: &Value) -> Vec<HostPattern> {
 }
 
 fn select_challenge(site: &Value) -> Option<Challenge> {
-    let written = site.get("challenge").and_then(|value| Challenge::deserialize(value).ok());
-    Challenge::select(written, &parse_hosts(site))
+    let configured = site.get("challenge").and_then(|value| Challenge::deserialize(value).ok());
+    Challenge::select(configured, &parse_hosts(site))
 }
 
-/// The names of a site that a CA can validate, and its other hosts. The CA refuses the whole order
-/// because of a single wrong name.
-fn names_of(site: &Value, profile: &str) -> (Vec<String>, Vec<String>) {
+/// Splits the hosts of a site into the names that a CA can validate, and the rest. A single invalid
+/// name makes the CA reject the entire order.
+fn partition_hosts(site: &Value, profile: &str) -> (Vec<String>, Vec<String>) {
     if site.get("certificate").and_then(Value::as_str) != Some("acme") {
         return (Vec::new(), Vec::new());
     }
     let hosts = parse_hosts(site).into_iter();
-    let mut hosts: Vec<String> = hosts.map(|host| as_in_certificates(host.as_str())).collect();
+    let mut hosts: Vec<String> = hosts.map(|host| normalize_host(host.as_str())).collect();
     hosts.sort();
     hosts.dedup();
     let is_dns = select_challenge(site) == Some(Challenge::Dns01);
     hosts.into_iter().partition(|host| match strip_wildcard(host) {
-        name if name == host => is_provable(name, profile),
-        parent => is_dns && address(parent).is_none() && is_provable(parent, profile),
+        name if name == host => can_validate(name, profile),
+        parent => is_dns && parse_ip(parent).is_none() && can_validate(parent, profile),
     })
 }
 
@@ -288,20 +289,20 @@ pub(crate) fn describe_site(hosts: &[String], challenge: Challenge) -> Value {
 }
 
 /// The hosts of a site that are never ordered.
-pub(crate) fn list_unprovable(site: &Value, profile: &str) -> Vec<String> {
-    names_of(site, profile).1
+pub(crate) fn list_ineligible(site: &Value, profile: &str) -> Vec<String> {
+    partition_hosts(site, profile).1
 }
 
-fn address(host: &str) -> Option<IpAddr> {
+fn parse_ip(host: &str) -> Option<IpAddr> {
     host.trim_matches(['[', ']']).parse().ok()
 }
 
-fn as_in_certificates(host: &str) -> String {
-    address(host).map_or_else(|| host.to_owned(), |address| address.to_string())
+fn normalize_host(host: &str) -> String {
+    parse_ip(host).map_or_else(|| host.to_owned(), |address| address.to_string())
 }
 
-fn is_provable(host: &str, profile: &str) -> bool {
-    if address(host).is_some() {
+fn can_validate(host: &str, profile: &str) -> bool {
+    if parse_ip(host).is_some() {
         return profile == SHORT_LIVED;
     }
     let is_label = |label: &str| {
@@ -319,40 +320,40 @@ fn is_provable(host: &str, profile: &str) -> bool {
 
 /// All sites that want a certificate, have one, or had one: the value of their registers, or why they
 /// cannot be used. `sites` are the registers below `site/`, `tls` those below `tls/`.
-pub(crate) fn read(
-    seals: &Seals,
+pub(crate) fn read_sites(
+    keyring: &Seals,
     directory: &str,
     profile: &str,
     sites: &Registers,
     tls: &Registers,
-) -> BTreeMap<String, Result<Site, Unreadable>> {
-    let mut all: BTreeMap<String, Result<Site, Unreadable>> = BTreeMap::new();
+) -> BTreeMap<String, Result<SiteState, RecordError>> {
+    let mut all: BTreeMap<String, Result<SiteState, RecordError>> = BTreeMap::new();
     for (key, revision) in sites {
         let (Some(name), Some(value)) = (key.strip_prefix("site/"), &revision.value) else {
             continue;
         };
-        let (names, left_out) = names_of(value, profile);
-        if !names.is_empty() || !left_out.is_empty() {
+        let (names, excluded) = partition_hosts(value, profile);
+        if !names.is_empty() || !excluded.is_empty() {
             let (directory, challenge) = (directory.to_owned(), select_challenge(value));
-            let site = Site { names, challenge, left_out, directory, ..Site::default() };
+            let site = SiteState { names, challenge, excluded, directory, ..SiteState::default() };
             all.insert(name.to_owned(), Ok(site));
         }
     }
     for (key, revision) in tls {
-        let known = |name: &str, all: &mut BTreeMap<_, _>| {
-            let site = all.entry(name.to_owned()).or_insert_with(|| Ok(Site::default()));
-            std::mem::replace(site, Ok(Site::default()))
+        let take_site = |name: &str, all: &mut BTreeMap<_, _>| {
+            let site = all.entry(name.to_owned()).or_insert_with(|| Ok(SiteState::default()));
+            std::mem::replace(site, Ok(SiteState::default()))
         };
         let (name, site) = if let Some(name) = key.strip_prefix(ORDER) {
-            let site = known(name, &mut all).and_then(|site| {
-                let (order, ordered_at) = (opened(seals, key, revision)?, Some(revision.seq));
-                Ok(Site { order, ordered_at, ..site })
+            let site = take_site(name, &mut all).and_then(|site| {
+                let (order, order_revision) = (decrypt_record(keyring, key, revision)?, Some(revision.seq));
+                Ok(SiteState { order, order_revision, ..site })
             });
             (name, site)
         } else if let Some(name) = key.strip_prefix(CERTIFICATE) {
-            let site = known(name, &mut all).and_then(|site| {
-                let (certificate, at) = (Some(opened(seals, key, revision)?), Some(revision.seq));
-                Ok(Site { certificate, certified_at: at, ..site })
+            let site = take_site(name, &mut all).and_then(|site| {
+                let (certificate, seq) = (Some(decrypt_record(keyring, key, revision)?), Some(revision.seq));
+                Ok(SiteState { certificate, cert_revision: seq, ..site })
             });
             (name, site)
         } else {
@@ -370,27 +371,27 @@ pub(crate) fn read(
 mod tests {
     use serde_json::json;
 
-    use super::{Site, names_of};
+    use super::{SiteState, partition_hosts};
 
     #[test]
     fn orders_only_names_that_can_be_proven() {
         let site = json!({"certificate": "acme", "hosts": ["Shop.example.", "shop.example", "127.0.0.1",
             "[2001:db8::1]", "localhost", "a.localhost", "intranet", "a_b.example", "1.2.3", "-a.example",
             "xn--bcher-kva.example"]});
-        let (names, left_out) = names_of(&site, "");
+        let (names, left_out) = partition_hosts(&site, "");
         assert_eq!(names, ["shop.example", "xn--bcher-kva.example"]);
         assert_eq!(left_out.len(), 8, "{left_out:?}");
-        let (names, _) = names_of(&site, "shortlived");
+        let (names, _) = partition_hosts(&site, "shortlived");
         assert_eq!(names, ["127.0.0.1", "2001:db8::1", "shop.example", "xn--bcher-kva.example"]);
         let many: Vec<_> = (0..120).map(|n| format!("{n:03}.example")).collect();
         for (profile, max) in [("", 100), ("shortlived", 25), ("tlsserver", 25)] {
-            let mut site = Site { names: many.clone(), ..Site::default() };
+            let mut site = SiteState { names: many.clone(), ..SiteState::default() };
             site.select_names(profile);
-            assert_eq!((&site.names[..], &site.left_out[..]), many.split_at(max));
+            assert_eq!((&site.names[..], &site.excluded[..]), many.split_at(max));
         }
         for other in [json!({"hosts": ["a.example"]}), json!({"certificate": "files"}), json!(null)]
         {
-            assert_eq!(names_of(&other, ""), (vec![], vec![]));
+            assert_eq!(partition_hosts(&other, ""), (vec![], vec![]));
         }
     }
 }

@@ -1,14 +1,18 @@
-//! Orders certificates, renews them, and turns the secrets of session tickets. Only the leader does.
+//! Orders and renews certificates, and rotates the secrets of session tickets. Runs only on the
+//! leader.
 //!
-//! [`plan`](super::plan) decides each step from the registers and the time, so a new leader goes on where
-//! the last one stopped.
+//! [`plan`](super::plan) decides each step from the registers and the time, so a new leader
+//! continues where the last one stopped.
 //!
 //! # Invariants
 //! - A register only changes from the revision that was read.
-//! - The private key of a certificate is stored before the CA hears of the order, and by the same leader.
-//! - A proof is at all connected edges before the CA looks, or [`SPREAD`] has passed.
-//! - Another CA is asked only if a majority of the replicas names it. Two majorities have a replica in common, so
-//!   leaders with different files do not take turns in ordering everything again.
+//! - The private key of a certificate is stored before the order is sent to the CA, and by the same
+//!   leader.
+//! - Validation is requested only after all connected edges have the challenge response, or
+//!   [`PROPAGATION_TIMEOUT`] has passed.
+//! - The CA is switched only if a majority of the replicas is configured with the new one. Two
+//!   majorities have a replica in common, so leaders with different files do not keep reordering
+//!   every certificate.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -31,142 +35,145 @@ use serde::Serialize;
 use serde_json::Value;
 use tokio::task::JoinSet;
 
-use crate::certificates::board::Board;
-use crate::certificates::ca::{Ca, Challenge, Trouble, finish};
+use crate::certificates::store::AcmeStore;
+use crate::certificates::ca::{Ca, PendingChallenge, AcmeError, complete_order};
 use crate::certificates::failure::record_failure;
-use crate::certificates::plan::{MAX_OF_SITE, Step, WEEK, moment, next, next_question};
+use crate::certificates::plan::{MAX_PER_SITE, Step, WEEK, random_time, next_step, next_window_poll};
 use crate::certificates::records::{
-    ACCOUNT, Account, Issued, ORDER, Open, Order, Seconds, Site, Unreadable, Window,
-    directory_in_use, fingerprint, opened, read, sealed,
+    ACCOUNT, Account, Issuance, ORDER, OpenOrder, Order, Seconds, SiteState, RecordError, RenewalWindow,
+    directory_in_use, hash_names, decrypt_record, read_sites, encrypt_record,
 };
 use crate::certificates::ticket_secrets;
-use crate::replication::command::{Change, Condition, Refused};
-use crate::replication::store::Denied;
+use crate::replication::command::{RegisterChange, Condition, CommandRejection};
+use crate::replication::store::OperationError;
 
-/// How long the CA is kept from looking for edges that do not know the proof yet.
-const SPREAD: Duration = Duration::from_secs(2);
-/// How long front doors take to learn what edges know. They can let a CA wait for a request, but not for a handshake.
-const FRONT_DOORS: Duration = Duration::from_secs(1);
-/// Orders at the same time.
-const AT_ONCE: usize = 4;
-/// Steps for one site in a row.
+/// Max wait for edges to receive a challenge response before validation is requested.
+const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long front doors lag behind edges. They can delay the CA's HTTP request until they catch up,
+/// but not its handshake.
+const FRONT_DOOR_DELAY: Duration = Duration::from_secs(1);
+/// Max concurrent orders.
+const MAX_CONCURRENT: usize = 4;
+/// Max consecutive steps for one site.
 const MAX_STEPS: usize = 8;
-/// How often a new order is stored again, a second apart, while the replicas take no changes.
-const MAX_STORES: usize = 15;
-/// The longest chain of certificates, in bytes: a register fits into a frame for edges.
-const MAX_CHAIN: usize = 256 << 10;
-/// Pause after an error of this replica, and the longest pause of the leader.
+/// Max retries to store a new order, a second apart, while the replicas accept no writes.
+const MAX_STORE_RETRIES: usize = 15;
+/// Max size of a certificate chain in bytes, so that its register fits into a frame for edges.
+const MAX_CHAIN_SIZE: usize = 256 << 10;
+/// Delay after an error of this replica, and the longest sleep of the leader.
 const MINUTE: Seconds = 60;
-/// Pause while the replicas take no changes.
-const SOON: Seconds = 3;
-/// The leader looks at all certificates at least this often.
-const LOOK: Seconds = 60 * MINUTE;
-/// The pause of a replica that does not lead.
-const FOLLOWER: Duration = Duration::from_secs(1);
-/// Changes within this time are looked at together.
-const GATHER: Duration = Duration::from_millis(200);
+/// Retry delay while the replicas accept no writes.
+const SHORT_RETRY: Seconds = 3;
+/// The leader checks all certificates at least this often.
+const CHECK_INTERVAL: Seconds = 60 * MINUTE;
+/// How long a follower sleeps between leadership checks.
+const FOLLOWER_SLEEP: Duration = Duration::from_secs(1);
+/// Changes within this time are processed together.
+const DEBOUNCE: Duration = Duration::from_millis(200);
 
-/// Tends all certificates.
+/// Orders and renews all certificates.
 pub(crate) struct Renewer<B> {
-    pub(crate) board: B,
-    pub(crate) seals: Arc<Seals>,
+    pub(crate) store: B,
+    pub(crate) keyring: Arc<Seals>,
     pub(crate) ca: Ca,
-    /// The directory of the CA that is asked now.
+    /// The directory of the current CA.
     pub(crate) directory: ArcSwap<String>,
     /// The name of this replica, as the author of changes.
     pub(crate) name: String,
-    /// The account at the CA, until something fails.
+    /// The account at the CA, cached until something fails.
     pub(crate) client: Mutex<Option<Client>>,
 }
 
-/// Why a step was not finished. The next one begins with the registers again.
+/// Why a step failed. The next step starts from the registers again.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Halt {
+pub(crate) enum StepError {
     #[error(transparent)]
-    Unreadable(#[from] Unreadable),
+    Record(#[from] RecordError),
     #[error(transparent)]
-    Seal(#[from] SealError),
+    Encrypt(#[from] SealError),
     #[error("cannot store a value below tls/: {0}")]
-    Denied(#[from] Denied),
+    Store(#[from] OperationError),
     #[error(transparent)]
     Key(#[from] TlsError),
-    /// The CA does not give a certificate.
+    /// The CA did not issue a certificate.
     #[error(transparent)]
-    Trouble(#[from] Trouble),
+    Acme(#[from] AcmeError),
 }
 
-impl Halt {
-    /// Another replica was faster.
+impl StepError {
+    /// Whether another replica wrote first, or became the leader.
     fn is_conflict(&self) -> bool {
-        matches!(self, Self::Denied(Denied::Refused(Refused::Conflict { .. }) | Denied::NotLeader))
+        matches!(self, Self::Store(OperationError::Rejected(CommandRejection::Conflict { .. }) | OperationError::NotLeader))
     }
 
-    /// The replicas take changes again as soon as they have a leader.
-    fn is_short(&self) -> bool {
-        matches!(self, Self::Denied(Denied::NoQuorum | Denied::Unknown | Denied::Busy))
+    /// Whether writes will succeed again as soon as the replicas have a leader.
+    fn is_transient(&self) -> bool {
+        matches!(self, Self::Store(OperationError::NoQuorum | OperationError::Unknown | OperationError::Busy))
     }
 }
 
-impl<B: Board> Renewer<B> {
-    pub(crate) fn new(board: B, seals: Arc<Seals>, ca: Ca, name: String) -> Arc<Self> {
+impl<B: AcmeStore> Renewer<B> {
+    pub(crate) fn new(store: B, keyring: Arc<Seals>, ca: Ca, name: String) -> Arc<Self> {
         let directory = ArcSwap::from_pointee(ca.directory.clone());
-        Arc::new(Self { board, seals, ca, directory, name, client: Mutex::default() })
+        Arc::new(Self { store, keyring, ca, directory, name, client: Mutex::default() })
     }
 
-    /// Tends while this replica leads, forever.
+    /// Runs forever, and processes certificates while this replica is the leader.
     ///
-    /// Cancel safe: registers say how far each order is.
+    /// Cancel safe: the progress of each order is stored in registers.
     pub(crate) async fn run(self: &Arc<Self>) {
-        let mut last = self.board.last();
-        let (mut due, mut known) = (0, None);
+        let mut last = self.store.watch_log();
+        let (mut due, mut processed) = (0, None);
         loop {
             last.mark_unchanged();
-            if !self.board.leads() {
-                known = None;
-                self.board.pause(FOLLOWER).await;
+            if !self.store.is_leader() {
+                processed = None;
+                self.store.sleep(FOLLOWER_SLEEP).await;
                 continue;
             }
-            let (newest, now) = (self.newest(), self.board.now());
+            let (version, now) = (self.state_version(), self.store.now());
             // No pass plans further ahead than that, unless the clock has gone back since.
-            let is_due = due <= now || due > now + LOOK;
-            if known != Some(newest) || is_due {
-                due = self.pass().await;
-                // What the pass itself has written may be gone before the next look.
-                known = Some(newest).filter(|before| *before == self.newest());
+            let is_due = due <= now || due > now + CHECK_INTERVAL;
+            if processed != Some(version) || is_due {
+                due = self.run_pass().await;
+                // If the pass wrote anything, run another one: those writes may be undone before
+                // the next check.
+                processed = Some(version).filter(|before| *before == self.state_version());
             }
-            let wait = due.saturating_sub(self.board.now()).clamp(1, MINUTE);
+            let wait = due.saturating_sub(self.store.now()).clamp(1, MINUTE);
             tokio::select! {
-                () = self.board.pause(Duration::from_secs(wait)) => {}
+                () = self.store.sleep(Duration::from_secs(wait)) => {}
                 changed = last.changed() => if changed.is_err() { return },
             }
-            self.board.pause(GATHER).await;
+            self.store.sleep(DEBOUNCE).await;
         }
     }
 
-    /// Changes with the registers that matter, which purges do not, and with the secret that seals them.
-    fn newest(&self) -> (u64, usize, Option<[u8; 8]>) {
-        let all = [self.board.registers("site/"), self.board.registers(PREFIX)].concat();
+    /// A value that changes with the site and TLS registers and with the encryption key, but not
+    /// with purges.
+    fn state_version(&self) -> (u64, usize, Option<[u8; 8]>) {
+        let all = [self.store.registers("site/"), self.store.registers(PREFIX)].concat();
         let last = all.iter().map(|(_, revision)| revision.seq).max().unwrap_or_default();
-        (last, all.len(), self.seals.present())
+        (last, all.len(), self.keyring.present())
     }
 
-    /// All sites that concern a CA.
-    fn sites(&self) -> BTreeMap<String, Result<Site, Unreadable>> {
-        let (sites, tls) = (self.board.registers("site/"), self.board.registers(PREFIX));
-        read(&self.seals, &self.directory.load(), &self.ca.profile, &sites, &tls)
+    /// All sites that need or have a certificate from a CA.
+    fn load_sites(&self) -> BTreeMap<String, Result<SiteState, RecordError>> {
+        let (sites, tls) = (self.store.registers("site/"), self.store.registers(PREFIX));
+        read_sites(&self.keyring, &self.directory.load(), &self.ca.profile, &sites, &tls)
     }
 
-    /// Decides which CA is asked.
+    /// Decides which CA to use.
     async fn choose_ca(&self) {
         let own = &self.ca.directory;
-        let known = directory_in_use(&self.seals, &self.board.registers(ACCOUNT));
-        let chosen = match known.filter(|known| known != own) {
-            Some(known) if !self.board.agrees_on(own).await => known,
+        let in_use = directory_in_use(&self.keyring, &self.store.registers(ACCOUNT));
+        let chosen = match in_use.filter(|in_use| in_use != own) {
+            Some(in_use) if !self.store.majority_uses(own).await => in_use,
             _ => own.clone(),
         };
         let before = self.directory.swap(Arc::new(chosen.clone()));
         if *before != chosen {
-            self.lock().take();
+            self.cached_client().take();
             if chosen != *own {
                 tracing::warn!(
                     own,
@@ -178,16 +185,17 @@ impl<B: Board> Renewer<B> {
         }
     }
 
-    /// Does what is due, and returns when the next step is.
-    pub(crate) async fn pass(self: &Arc<Self>) -> Seconds {
-        // With another seal than the other replicas it would store what they cannot open.
-        if let Err(error) = self.tickets() {
-            return self.halted("", &error.into());
+    /// Runs all steps that are due, and returns the time of the next one.
+    pub(crate) async fn run_pass(self: &Arc<Self>) -> Seconds {
+        // With a different encryption key, this replica would store values that the others cannot
+        // decrypt.
+        if let Err(error) = self.load_tickets() {
+            return self.handle_error("", &error.into());
         }
         self.choose_ca().await;
-        let now = self.board.now();
-        let mut due = now + LOOK;
-        let (sites, mut ready) = (self.sites(), Vec::new());
+        let now = self.store.now();
+        let mut due = now + CHECK_INTERVAL;
+        let (sites, mut ready) = (self.load_sites(), Vec::new());
         let issued = issued_by_names(&sites);
         for (name, site) in &sites {
             let site = match site {
@@ -197,80 +205,80 @@ impl<B: Board> Renewer<B> {
                     continue;
                 }
             };
-            let same = issued.get(&fingerprint(&site.names)).into_iter().flatten();
-            let elsewhere: Vec<Seconds> =
-                same.filter(|(other, _)| other != name).map(|(_, at)| *at).collect();
-            match next(site, &elsewhere, now) {
+            let matching = issued.get(&hash_names(&site.names)).into_iter().flatten();
+            let other_issuances: Vec<Seconds> =
+                matching.filter(|(other, _)| other != name).map(|(_, at)| *at).collect();
+            match next_step(site, &other_issuances, now) {
                 Step::Wait(at) => due = due.min(at),
-                _ => ready.push((name.clone(), elsewhere)),
+                _ => ready.push((name.clone(), other_issuances)),
             }
         }
-        let mut working = JoinSet::new();
-        for (name, elsewhere) in ready {
-            if working.len() >= AT_ONCE {
-                due = due.min(joined(&mut working).await.unwrap_or(due));
+        let mut tasks = JoinSet::new();
+        for (name, other_issuances) in ready {
+            if tasks.len() >= MAX_CONCURRENT {
+                due = due.min(join_next_site(&mut tasks).await.unwrap_or(due));
             }
-            working.spawn(Arc::clone(self).tend(name, elsewhere));
+            tasks.spawn(Arc::clone(self).process_site(name, other_issuances));
         }
-        while let Some(at) = joined(&mut working).await {
+        while let Some(at) = join_next_site(&mut tasks).await {
             due = due.min(at);
         }
-        match self.clean().await {
+        match self.clean_up().await {
             Ok(at) => due.min(at),
-            Err(halt) => self.halted("", &halt).min(due),
+            Err(halt) => self.handle_error("", &halt).min(due),
         }
     }
 
-    /// Takes steps for one site until it has to wait, and returns for how long.
-    async fn tend(self: Arc<Self>, name: String, elsewhere: Vec<Seconds>) -> Seconds {
+    /// Runs steps for one site until it has to wait, and returns the time of its next step.
+    async fn process_site(self: Arc<Self>, name: String, other_issuances: Vec<Seconds>) -> Seconds {
         for _ in 0..MAX_STEPS {
-            let site = match self.site(&name) {
+            let site = match self.load_site(&name) {
                 Ok(site) => site,
-                Err(error) => return self.halted(&name, &error.into()),
+                Err(error) => return self.handle_error(&name, &error.into()),
             };
-            let step = next(&site, &elsewhere, self.board.now());
+            let step = next_step(&site, &other_issuances, self.store.now());
             if let Step::Wait(at) = step {
                 return at;
             }
-            if let Err(halt) = self.take(&name, site, &step).await {
-                return self.halted(&name, &halt);
+            if let Err(halt) = self.run_step(&name, site, &step).await {
+                return self.handle_error(&name, &halt);
             }
         }
-        self.board.now() + MINUTE
+        self.store.now() + MINUTE
     }
 
-    /// When to go on after an error of this replica.
-    fn halted(&self, site: &str, halt: &Halt) -> Seconds {
+    /// Handles an error of this replica, and returns when to retry.
+    fn handle_error(&self, site: &str, halt: &StepError) -> Seconds {
         if halt.is_conflict() {
-            return self.board.now() + 1;
+            return self.store.now() + 1;
         }
         tracing::warn!(site, %halt, "a step of a certificate order did not finish");
-        self.board.now() + if halt.is_short() { SOON } else { MINUTE }
+        self.store.now() + if halt.is_transient() { SHORT_RETRY } else { MINUTE }
     }
 
-    async fn take(&self, name: &str, site: Site, step: &Step) -> Result<(), Halt> {
+    async fn run_step(&self, name: &str, site: SiteState, step: &Step) -> Result<(), StepError> {
         match step {
             Step::Wait(_) => Ok(()),
-            Step::Begin => self.begin(name, site).await,
-            Step::Proceed => match self.proceed(name, &site).await {
-                Ok(chain) => self.issued(name, site, chain).await,
-                Err(Halt::Trouble(trouble)) => self.failed(name, &trouble).await,
+            Step::StartOrder => self.start_order(name, site).await,
+            Step::ContinueOrder => match self.continue_order(name, &site).await {
+                Ok(chain) => self.store_certificate(name, site, chain).await,
+                Err(StepError::Acme(error)) => self.store_failure(name, &error).await,
                 Err(halt) => Err(halt),
             },
-            Step::AskWindow => self.ask_window(name, site).await,
-            Step::Note => {
-                let unwanted_since = site.names.is_empty().then(|| self.board.now());
+            Step::PollWindow => self.poll_window(name, site).await,
+            Step::UpdateUnwanted => {
+                let unwanted_since = site.names.is_empty().then(|| self.store.now());
                 let order = Order { unwanted_since, ..site.order };
-                self.put_order(name, &order, site.ordered_at).await.map(drop)
+                self.put_order(name, &order, site.order_revision).await.map(drop)
             }
             Step::RetryRejected => {
                 let order = Order { rejected: None, ..site.order };
-                self.put_order(name, &order, site.ordered_at).await.map(drop)
+                self.put_order(name, &order, site.order_revision).await.map(drop)
             }
-            Step::Forget => {
-                for (key, at) in [(CERTIFICATE, site.certified_at), (ORDER, site.ordered_at)] {
-                    if at.is_some() {
-                        self.put::<()>(&format!("{key}{name}"), None, at).await?;
+            Step::Delete => {
+                for (key, revision) in [(CERTIFICATE, site.cert_revision), (ORDER, site.order_revision)] {
+                    if revision.is_some() {
+                        self.put_encrypted::<()>(&format!("{key}{name}"), None, revision).await?;
                     }
                 }
                 Ok(())
@@ -279,312 +287,317 @@ impl<B: Board> Renewer<B> {
     }
 
     /// Stores the key of a new order.
-    async fn begin(&self, name: &str, site: Site) -> Result<(), Halt> {
+    async fn start_order(&self, name: &str, site: SiteState) -> Result<(), StepError> {
         let (key, directory) = (Private(new_key()?.serialize_pem()), self.directory.load());
-        let open = Some(Open { key, url: None, directory: Some(directory.to_string()) });
-        let failures = if site.is_as_ordered() { site.order.failures } else { 0 };
+        let open = Some(OpenOrder { key, url: None, directory: Some(directory.to_string()) });
+        let failures = if site.matches_last_order() { site.order.failures } else { 0 };
         let (is_dns, names) = (site.selects_dns(), site.names);
         let order = Order { names, is_dns, open, failures, not_before: 0, ..site.order };
-        self.put_order(name, &order, site.ordered_at).await.map(drop)
+        self.put_order(name, &order, site.order_revision).await.map(drop)
     }
 
-    /// Goes on with the open order at the CA, up to the chain of certificates.
-    async fn proceed(&self, name: &str, site: &Site) -> Result<String, Halt> {
-        let none = || Trouble::passing("there is no open order");
-        let open = site.order.open.clone().ok_or_else(none)?;
+    /// Continues the open order at the CA, and returns the certificate chain.
+    async fn continue_order(&self, name: &str, site: &SiteState) -> Result<String, StepError> {
+        let no_order = || AcmeError::transient("there is no open order");
+        let open = site.order.open.clone().ok_or_else(no_order)?;
         let validation = self.ca.validation().with_challenge(site.challenge);
-        validation.check_hosts(&site.names).map_err(Trouble::passing)?;
-        let client = self.client().await?;
+        validation.check_hosts(&site.names).map_err(AcmeError::transient)?;
+        let client = self.get_client().await?;
         let url = match open.url.clone() {
             Some(url) => url,
             None => {
-                // Without a majority it could not store the URL, and would open one order after the other.
-                let seen = self.put_order(name, &site.order, site.ordered_at).await?;
-                let url = self.ca.open(&client, &site.names, replaced(site)).await?;
-                let open = Some(Open { url: Some(url.clone()), ..open.clone() });
+                // Check for a quorum first: without one, the URL could not be stored, and each
+                // retry would create another order.
+                let revision = self.put_order(name, &site.order, site.order_revision).await?;
+                let url = self.ca.create_order(&client, &site.names, replaced_certificate_id(site)).await?;
+                let open = Some(OpenOrder { url: Some(url.clone()), ..open.clone() });
                 let order = Order { open, ..site.order.clone() };
-                self.keep_order(name, &order, Some(seen)).await?;
+                self.put_order_retrying(name, &order, Some(revision)).await?;
                 url
             }
         };
-        let prove = |challenges| self.prove(name, challenges);
-        let rest = |span| self.board.pause(span);
-        Ok(finish(&client, &url, &site.names, &open.key.0, validation, prove, rest).await?)
+        let publish = |challenges| self.publish_challenges(name, challenges);
+        let sleep = |duration| self.store.sleep(duration);
+        Ok(complete_order(&client, &url, &site.names, &open.key.0, validation, publish, sleep).await?)
     }
 
-    /// Lets edges and front doors answer the CA.
-    async fn prove(&self, site: &str, challenges: Vec<Challenge>) -> Result<(), Trouble> {
+    /// Publishes the challenge responses to edges and front doors.
+    async fn publish_challenges(&self, site: &str, challenges: Vec<PendingChallenge>) -> Result<(), AcmeError> {
         let mut last = None;
-        let is_in_handshake = challenges.iter().any(|challenge| challenge.host.is_some());
+        let is_alpn = challenges.iter().any(|challenge| challenge.host.is_some());
         let is_dns = challenges.iter().any(|challenge| challenge.txt_name.is_some());
-        for Challenge { token, answer, host, txt_name } in challenges {
+        for PendingChallenge { token, key_authorization, host, txt_name } in challenges {
             let key = format!("{PROOF}{token}");
-            let proof = Proof { site: site.to_owned(), answer, host, txt_name };
+            let proof = Proof { site: site.to_owned(), answer: key_authorization, host, txt_name };
             let stored = async {
-                let value = Some(sealed(&self.seals, &key, &proof)?);
-                self.write(&key, value, Condition::Any).await
+                let value = Some(encrypt_record(&self.keyring, &key, &proof)?);
+                self.write_register(&key, value, Condition::Any).await
             };
-            last = Some(stored.await.map_err(|halt| Trouble::passing(halt.to_string()))?);
+            last = Some(stored.await.map_err(|halt| AcmeError::transient(halt.to_string()))?);
         }
         if let Some(seq) = last {
-            self.board.applied(seq, SPREAD).await;
-            if is_in_handshake {
-                self.board.pause(FRONT_DOORS).await;
+            self.store.wait_applied(seq, PROPAGATION_TIMEOUT).await;
+            if is_alpn {
+                self.store.sleep(FRONT_DOOR_DELAY).await;
             } else if let Some(dns) = self.ca.dns.as_ref().filter(|_| is_dns) {
                 // Front doors poll any replica, so the leader cannot see what they have.
-                self.board.pause(dns.propagation_delay.get()).await;
+                self.store.sleep(dns.propagation_delay.get()).await;
             }
         }
         Ok(())
     }
 
-    /// Gives a new certificate to the edges.
-    async fn issued(&self, name: &str, site: Site, chain: String) -> Result<(), Halt> {
-        let Some(Open { key, .. }) = site.order.open else { return Ok(()) };
-        let certificate = match certificate(chain, key, &self.directory.load()) {
+    /// Stores a new certificate, which distributes it to the edges.
+    async fn store_certificate(&self, name: &str, site: SiteState, chain: String) -> Result<(), StepError> {
+        let Some(OpenOrder { key, .. }) = site.order.open else { return Ok(()) };
+        let certificate = match parse_certificate(chain, key, &self.directory.load()) {
             Ok(certificate) => certificate,
             Err(why) => {
-                // The limits of the CA count it all the same.
-                let Site { order, ordered_at, .. } = self.site(name)?;
-                let order = Order { issued: self.counted(&order), open: None, ..order };
-                self.put_order(name, &order, ordered_at).await?;
+                // It still counts towards the CA's rate limits.
+                let SiteState { order, order_revision, .. } = self.load_site(name)?;
+                let order = Order { issued: self.recent_issuances(&order), open: None, ..order };
+                self.put_order(name, &order, order_revision).await?;
                 let why = format!("the CA sent a certificate that cannot be used: {why}");
-                return self.failed(name, &Trouble::void(why)).await;
+                return self.store_failure(name, &AcmeError::fatal(why)).await;
             }
         };
         if site.certificate.as_ref() != Some(&certificate) {
             let key = format!("{CERTIFICATE}{name}");
-            self.put(&key, Some(&certificate), site.certified_at).await?;
+            self.put_encrypted(&key, Some(&certificate), site.cert_revision).await?;
         }
-        let Site { order, ordered_at, .. } = self.site(name)?;
-        let issued = self.counted(&order);
+        let SiteState { order, order_revision, .. } = self.load_site(name)?;
+        let issued = self.recent_issuances(&order);
         let Order { names, window, rejected, .. } = order;
         let order = Order { names, issued, window, rejected, ..Order::default() };
-        self.put_order(name, &order, ordered_at).await?;
+        self.put_order(name, &order, order_revision).await?;
         let expires = timestamp::format_seconds(Duration::from_secs(certificate.expires));
         tracing::info!(site = name, names = ?certificate.names, %expires, "certificate issued");
         Ok(())
     }
 
-    /// The certificates of the last week, and the one that `order` has just brought.
-    fn counted(&self, order: &Order) -> Vec<Issued> {
-        let now = self.board.now();
-        let issued = Issued { names: fingerprint(&order.names), at: now };
-        let recent = order.issued.iter().filter(|one| one.at + WEEK > now).cloned();
-        let mut all: Vec<Issued> = recent.chain([issued]).collect();
-        all.drain(..all.len().saturating_sub(MAX_OF_SITE));
+    /// The issuances of the last week, plus the one that `order` has just completed.
+    fn recent_issuances(&self, order: &Order) -> Vec<Issuance> {
+        let now = self.store.now();
+        let issued = Issuance { names: hash_names(&order.names), at: now };
+        let recent = order.issued.iter().filter(|record| record.at + WEEK > now).cloned();
+        let mut all: Vec<Issuance> = recent.chain([issued]).collect();
+        all.drain(..all.len().saturating_sub(MAX_PER_SITE));
         all
     }
 
     /// Stores a failure, and when to try again.
-    async fn failed(&self, name: &str, trouble: &Trouble) -> Result<(), Halt> {
-        self.lock().take(); // the CA may have other URLs now
-        let site = self.site(name)?;
-        let ordered_at = site.ordered_at;
-        let order = record_failure(name, site, trouble, self.board.now());
+    async fn store_failure(&self, name: &str, error: &AcmeError) -> Result<(), StepError> {
+        self.cached_client().take(); // the CA may have other URLs now
+        let site = self.load_site(name)?;
+        let ordered_at = site.order_revision;
+        let order = record_failure(name, site, error, self.store.now());
         self.put_order(name, &order, ordered_at).await.map(drop)
     }
 
-    async fn ask_window(&self, name: &str, site: Site) -> Result<(), Halt> {
-        let id = site.certificate.as_ref().and_then(|one| one.renewal_id.clone());
+    async fn poll_window(&self, name: &str, site: SiteState) -> Result<(), StepError> {
+        let id = site.certificate.as_ref().and_then(|record| record.renewal_id.clone());
         let Some(id) = id else { return Ok(()) };
-        let answer = match self.client().await {
-            Ok(client) => self.ca.window(&client, &id).await,
-            Err(Halt::Trouble(trouble)) => Err(trouble),
+        let result = match self.get_client().await {
+            Ok(client) => self.ca.renewal_window(&client, &id).await,
+            Err(StepError::Acme(error)) => Err(error),
             Err(halt) => return Err(halt),
         };
-        let now = self.board.now();
+        let now = self.store.now();
         let mut order = site.order;
-        let mut again = None;
-        match answer {
+        let mut next_poll = None;
+        match result {
             Ok(None) => {}
-            Ok(Some((start, end, wish))) => {
-                again = Some(wish);
-                let same = order.window.take();
-                let same = same.filter(|old| (&old.of, old.start, old.end) == (&id, start, end));
-                let at = moment(start, end, sys::random_u64());
-                order.window = Some(same.unwrap_or(Window { of: id, start, end, at }));
+            Ok(Some((start, end, interval))) => {
+                next_poll = Some(interval);
+                let matching = order.window.take();
+                let matching = matching.filter(|old| (&old.of, old.start, old.end) == (&id, start, end));
+                let at = random_time(start, end, sys::random_u64());
+                order.window = Some(matching.unwrap_or(RenewalWindow { of: id, start, end, at }));
             }
-            Err(Trouble { why, retry_after, .. }) => {
-                again = retry_after;
-                self.lock().take();
-                tracing::warn!(site = name, why, "the CA provides no renewal information");
+            Err(AcmeError { message, retry_after, .. }) => {
+                next_poll = retry_after;
+                self.cached_client().take();
+                tracing::warn!(site = name, why = message, "the CA provides no renewal information");
             }
         }
-        order.ask_window = next_question(now, again);
-        self.put_order(name, &order, site.ordered_at).await.map(drop)
+        order.ask_window = next_window_poll(now, next_poll);
+        self.put_order(name, &order, site.order_revision).await.map(drop)
     }
 
     /// The account at the CA. Its key is stored before it is used.
-    async fn client(&self) -> Result<Client, Halt> {
-        let known = self.lock().clone();
-        if let Some(client) = known {
+    async fn get_client(&self) -> Result<Client, StepError> {
+        let cached = self.cached_client().clone();
+        if let Some(client) = cached {
             return Ok(client);
         }
-        let stored = self.board.registers(ACCOUNT).into_iter().find(|(key, _)| key == ACCOUNT);
-        let at = stored.as_ref().map(|(_, revision)| revision.seq);
-        let stored = stored.map(|(key, revision)| opened::<Account>(&self.seals, &key, &revision));
+        let stored = self.store.registers(ACCOUNT).into_iter().find(|(key, _)| key == ACCOUNT);
+        let seq = stored.as_ref().map(|(_, revision)| revision.seq);
+        let stored = stored.map(|(key, revision)| decrypt_record::<Account>(&self.keyring, &key, &revision));
         let directory = self.directory.load_full();
-        let account = match stored.transpose()?.filter(|one| one.directory == *directory) {
+        let account = match stored.transpose()?.filter(|record| record.directory == *directory) {
             Some(account) => account,
             None => {
                 let key = Private(new_key()?.serialize_pem());
                 let account = Account { directory: directory.to_string(), key };
-                self.put(ACCOUNT, Some(&account), at).await?;
+                self.put_encrypted(ACCOUNT, Some(&account), seq).await?;
                 account
             }
         };
-        let client = self.ca.account(&directory, &account.key.0).await?;
-        *self.lock() = Some(client.clone());
+        let client = self.ca.get_account(&directory, &account.key.0).await?;
+        *self.cached_client() = Some(client.clone());
         Ok(client)
     }
 
-    fn lock(&self) -> MutexGuard<'_, Option<Client>> {
+    fn cached_client(&self) -> MutexGuard<'_, Option<Client>> {
         self.client.lock()
     }
 
-    /// Removes proofs that no order needs, turns ticket secrets, and seals old values anew. Returns when
-    /// the secrets turn again.
-    async fn clean(&self) -> Result<Seconds, Halt> {
-        let sites = self.sites();
+    /// Removes challenge responses that no order needs, rotates ticket secrets, and re-encrypts
+    /// values with the current key. Returns the time of the next rotation.
+    async fn clean_up(&self) -> Result<Seconds, StepError> {
+        let sites = self.load_sites();
         let is_open = |name: &str| match sites.get(name) {
             Some(Ok(site)) => site.order.open.is_some(),
             Some(Err(_)) => true,
             None => false,
         };
-        for (key, revision) in self.board.registers(PREFIX) {
-            let at = Some(revision.seq);
+        for (key, revision) in self.store.registers(PREFIX) {
+            let seq = Some(revision.seq);
             let text = revision.value.as_ref().and_then(Value::as_str).unwrap_or_default();
             if !is_encrypted(text) {
-                continue; // a value of an operator
+                continue; // written by an operator
             }
             if key.starts_with(PROOF) {
                 let is_needed = |proof: Proof| is_open(&proof.site);
-                if !opened(&self.seals, &key, &revision).is_ok_and(is_needed) {
-                    self.put::<()>(&key, None, at).await?;
+                if !decrypt_record(&self.keyring, &key, &revision).is_ok_and(is_needed) {
+                    self.put_encrypted::<()>(&key, None, seq).await?;
                 }
-            } else if !self.seals.is_present(text) {
-                let Ok(value) = opened::<Value>(&self.seals, &key, &revision) else { continue };
-                self.put(&key, Some(&value), at).await?;
+            } else if !self.keyring.is_present(text) {
+                let Ok(value) = decrypt_record::<Value>(&self.keyring, &key, &revision) else { continue };
+                self.put_encrypted(&key, Some(&value), seq).await?;
                 tracing::info!(
                     key,
                     "encrypted again with the first key in acme.encryption_key_file"
                 );
             }
         }
-        self.turn_tickets().await
+        self.rotate_tickets().await
     }
 
     /// The secrets of session tickets, which exist after the first pass, and the revision of their register.
-    fn tickets(&self) -> Result<Option<(TicketSecrets, u64)>, Unreadable> {
-        let stored = self.board.registers(TICKETS).into_iter().find(|(key, _)| key == TICKETS);
-        let known = stored.map(|(key, revision)| {
-            opened(&self.seals, &key, &revision).map(|secrets| (secrets, revision.seq))
+    fn load_tickets(&self) -> Result<Option<(TicketSecrets, u64)>, RecordError> {
+        let stored = self.store.registers(TICKETS).into_iter().find(|(key, _)| key == TICKETS);
+        let decrypted = stored.map(|(key, revision)| {
+            decrypt_record(&self.keyring, &key, &revision).map(|secrets| (secrets, revision.seq))
         });
-        known.transpose()
+        decrypted.transpose()
     }
 
-    /// Turns the secrets of session tickets if that is due, and returns when the next turn is.
-    async fn turn_tickets(&self) -> Result<Seconds, Halt> {
-        let now = self.board.now();
-        let (known, at) = self.tickets()?.unzip();
-        let due = ticket_secrets::due(known.as_ref(), now);
+    /// Rotates the secrets of session tickets if that is due, and returns the time of the next
+    /// rotation.
+    async fn rotate_tickets(&self) -> Result<Seconds, StepError> {
+        let now = self.store.now();
+        let (current, revision) = self.load_tickets()?.unzip();
+        let due = ticket_secrets::next_rotation(current.as_ref(), now);
         if due > now {
             return Ok(due);
         }
-        let secrets = ticket_secrets::turned(known, now)?;
-        self.put(TICKETS, Some(&secrets), at).await?;
-        Ok(ticket_secrets::due(Some(&secrets), now))
+        let secrets = ticket_secrets::rotate(current, now)?;
+        self.put_encrypted(TICKETS, Some(&secrets), revision).await?;
+        Ok(ticket_secrets::next_rotation(Some(&secrets), now))
     }
 
-    /// The present state of one site.
-    fn site(&self, name: &str) -> Result<Site, Unreadable> {
-        let of = |prefix: &str| self.board.registers(&format!("{prefix}{name}"));
-        let tls = [of(ORDER), of(CERTIFICATE)].concat();
+    /// The current state of one site.
+    fn load_site(&self, name: &str) -> Result<SiteState, RecordError> {
+        let with_prefix = |prefix: &str| self.store.registers(&format!("{prefix}{name}"));
+        let tls = [with_prefix(ORDER), with_prefix(CERTIFICATE)].concat();
         let (directory, profile) = (self.directory.load(), &self.ca.profile);
-        let site = read(&self.seals, &directory, profile, &of("site/"), &tls).remove(name);
-        site.unwrap_or_else(|| Ok(Site::default()))
+        let site = read_sites(&self.keyring, &directory, profile, &with_prefix("site/"), &tls).remove(name);
+        site.unwrap_or_else(|| Ok(SiteState::default()))
     }
 
-    async fn put_order(&self, name: &str, order: &Order, seen: Option<u64>) -> Result<u64, Halt> {
-        self.put(&format!("{ORDER}{name}"), Some(order), seen).await
+    async fn put_order(&self, name: &str, order: &Order, revision: Option<u64>) -> Result<u64, StepError> {
+        self.put_encrypted(&format!("{ORDER}{name}"), Some(order), revision).await
     }
 
-    /// Stores what the CA has begun, as soon as there is a majority: an order that no register names is lost.
-    async fn keep_order(&self, name: &str, order: &Order, seen: Option<u64>) -> Result<u64, Halt> {
-        for _ in 0..MAX_STORES {
-            match self.put_order(name, order, seen).await {
-                Err(halt) if halt.is_short() => self.board.pause(FOLLOWER).await,
-                done => return done,
+    /// Stores an order that the CA has created, and retries until there is a quorum: an order whose
+    /// URL is not stored is lost.
+    async fn put_order_retrying(&self, name: &str, order: &Order, revision: Option<u64>) -> Result<u64, StepError> {
+        for _ in 0..MAX_STORE_RETRIES {
+            match self.put_order(name, order, revision).await {
+                Err(halt) if halt.is_transient() => self.store.sleep(FOLLOWER_SLEEP).await,
+                result => return result,
             }
         }
-        self.put_order(name, order, seen).await
+        self.put_order(name, order, revision).await
     }
 
-    /// Seals and stores a value, if the register still has the revision `seen`. Returns the new one.
-    async fn put<T: Serialize>(
+    /// Encrypts and stores a value, if the register still has the revision `revision`. Returns the
+    /// new revision.
+    async fn put_encrypted<T: Serialize>(
         &self,
         key: &str,
         value: Option<&T>,
-        seen: Option<u64>,
-    ) -> Result<u64, Halt> {
-        let value = value.map(|value| sealed(&self.seals, key, value)).transpose()?;
-        let condition = seen.map_or(Condition::Absent, |seen| Condition::Revisions(vec![seen]));
-        self.write(key, value, condition).await
+        revision: Option<u64>,
+    ) -> Result<u64, StepError> {
+        let value = value.map(|value| encrypt_record(&self.keyring, key, value)).transpose()?;
+        let condition = revision.map_or(Condition::Absent, |revision| Condition::Revisions(vec![revision]));
+        self.write_register(key, value, condition).await
     }
 
-    async fn write(
+    async fn write_register(
         &self,
         key: &str,
         value: Option<Value>,
         condition: Condition,
-    ) -> Result<u64, Halt> {
-        let change = Change { key: key.to_owned(), value, condition, by: self.name.clone() };
-        Ok(self.board.change(change).await?.seq)
+    ) -> Result<u64, StepError> {
+        let change = RegisterChange { key: key.to_owned(), value, condition, by: self.name.clone() };
+        Ok(self.store.change(change).await?.seq)
     }
 }
 
 /// The sites that got certificates in the last week, and when, by the fingerprint of the names.
 fn issued_by_names(
-    sites: &BTreeMap<String, Result<Site, Unreadable>>,
+    sites: &BTreeMap<String, Result<SiteState, RecordError>>,
 ) -> BTreeMap<String, Vec<(String, Seconds)>> {
     let mut all: BTreeMap<String, Vec<(String, Seconds)>> = BTreeMap::new();
     for (name, site) in sites {
-        for one in site.iter().flat_map(|site| &site.order.issued) {
-            all.entry(one.names.clone()).or_default().push((name.clone(), one.at));
+        for record in site.iter().flat_map(|site| &site.order.issued) {
+            all.entry(record.names.clone()).or_default().push((name.clone(), record.at));
         }
     }
     all
 }
 
-/// The next finished site, with the time of its next step. After a panic that is with the next change, or in an
-/// hour: to begin again at once could use up the limits of the CA.
-async fn joined(working: &mut JoinSet<Seconds>) -> Option<Seconds> {
-    let done = working.join_next().await?;
-    Some(done.unwrap_or_else(|error| {
+/// Waits for the next site to finish, and returns the time of its next step. After a panic the site
+/// waits for the next change, or an hour: an immediate retry could exhaust the CA's rate limits.
+async fn join_next_site(tasks: &mut JoinSet<Seconds>) -> Option<Seconds> {
+    let result = tasks.join_next().await?;
+    Some(result.unwrap_or_else(|error| {
         tracing::error!(%error, "certificate renewal task failed");
         Seconds::MAX
     }))
 }
 
-/// The certificate that an order renews, if the CA wants to know. Not after a failure: it may have caused it.
-fn replaced(site: &Site) -> Option<&str> {
-    let id = site.certificate_of_ca()?.renewal_id.as_deref()?;
+/// The ID of the certificate that an order replaces, if the CA provides renewal information.
+/// Omitted after a failure, which it may have caused.
+fn replaced_certificate_id(site: &SiteState) -> Option<&str> {
+    let id = site.current_certificate()?.renewal_id.as_deref()?;
     let window = site.order.window.as_ref().filter(|window| window.of == id);
     (site.order.failures == 0).then_some(window)?.map(|_| id)
 }
 
-fn certificate(chain: String, key: Private, directory: &str) -> Result<SiteCertificate, String> {
-    if chain.len() > MAX_CHAIN {
-        return Err(format!("its chain is longer than {MAX_CHAIN} bytes"));
+fn parse_certificate(chain: String, key: Private, directory: &str) -> Result<SiteCertificate, String> {
+    if chain.len() > MAX_CHAIN_SIZE {
+        return Err(format!("its chain is longer than {MAX_CHAIN_SIZE} bytes"));
     }
-    let read = Certificate::from_pem(chain.as_bytes(), key.0.as_bytes());
-    let read = read.map_err(|error| error.to_string())?;
-    let id = read.chain().first().and_then(|first| CertificateIdentifier::try_from(first).ok());
+    let parsed = Certificate::from_pem(chain.as_bytes(), key.0.as_bytes());
+    let parsed = parsed.map_err(|error| error.to_string())?;
+    let id = parsed.chain().first().and_then(|first| CertificateIdentifier::try_from(first).ok());
     Ok(SiteCertificate {
-        names: read.names.clone(),
-        valid_from: read.valid_from.as_secs(),
-        expires: read.expires.as_secs(),
+        names: parsed.names.clone(),
+        valid_from: parsed.valid_from.as_secs(),
+        expires: parsed.expires.as_secs(),
         renewal_id: id.map(|id| id.to_string()),
         directory: Some(directory.to_owned()),
         chain,

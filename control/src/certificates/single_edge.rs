@@ -2,7 +2,7 @@
 //!
 //! | file in `acme.state` | content |
 //! | --- | --- |
-//! | `certificates.json` | the registers: see [`file_board`](super::file_board) |
+//! | `certificates.json` | the registers: see [`file_store`](super::file_board) |
 //! | `encryption-key` | encrypts their values |
 //! | `lock` | locked by the process that orders |
 //!
@@ -28,12 +28,12 @@ use meridian_control_tls::site_tls::{PREFIX, SingleEdge};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-use crate::certificates::board::Board;
+use crate::certificates::store::AcmeStore;
 use crate::certificates::ca::Ca;
-use crate::certificates::file_board::{FILE, FileBoard, POLL, Stored};
-use crate::certificates::records::{describe_site, list_unprovable, read};
+use crate::certificates::file_store::{FILE_NAME, FileStore, POLL_INTERVAL, StateFile};
+use crate::certificates::records::{describe_site, list_ineligible, read_sites};
 use crate::certificates::renewal::Renewer;
-use crate::certificates::views::view;
+use crate::certificates::status::build_status;
 use crate::error::RunError;
 
 /// The codes of problems, as replicas report them.
@@ -43,25 +43,25 @@ const INCOMPLETE: &str = "certificate_incomplete";
 const STATE: &str = "acme.state";
 
 /// The certificate orders of a single edge.
-pub struct EdgeOrders {
+pub struct EdgeAcmeClient {
     state: PathBuf,
-    seals: Arc<Seals>,
+    keyring: Arc<Seals>,
     ca: Ca,
-    /// As of the start.
-    stored: Stored,
+    /// The state at startup.
+    stored: StateFile,
 }
 
-impl EdgeOrders {
+impl EdgeAcmeClient {
     /// Reads `acme.state`, and creates it at the first start. The edge needs its encryption key, so this comes
     /// first. Blocks.
     ///
     /// # Errors
     /// If the state or a file of `acme` cannot be used.
     pub fn open(acme: &EdgeAcme) -> Result<Self, RunError> {
-        let ca = Ca::read(&acme.to_replica_settings())?;
+        let ca = Ca::load(&acme.to_replica_settings())?;
         create_state(acme).map_err(|error| describe_error(acme, error))?;
-        let (seals, stored) = read_state(acme)?;
-        Ok(Self { state: acme.state.clone(), seals: Arc::new(seals), ca, stored })
+        let (keyring, stored) = read_state(acme)?;
+        Ok(Self { state: acme.state.clone(), keyring: Arc::new(keyring), ca, stored })
     }
 
     /// Reads what [`Self::open`] would, and writes nothing. Blocks.
@@ -69,16 +69,17 @@ impl EdgeOrders {
     /// # Errors
     /// As for [`Self::open`].
     pub fn check_files(acme: &EdgeAcme) -> Result<(), RunError> {
-        Ca::read(&acme.to_replica_settings())?;
+        Ca::load(&acme.to_replica_settings())?;
         if is_new(acme) { Ok(()) } else { read_state(acme).map(drop) }
     }
 
-    /// Those of `hosts` that no certificate is ordered for.
-    pub fn list_unprovable(acme: &EdgeAcme, hosts: &[String]) -> Vec<String> {
-        list_unprovable(&describe_site(hosts, acme.challenge), &acme.profile)
+    /// The `hosts` for which no certificate can be ordered.
+    pub fn list_ineligible(acme: &EdgeAcme, hosts: &[String]) -> Vec<String> {
+        list_ineligible(&describe_site(hosts, acme.challenge), &acme.profile)
     }
 
-    /// Gives `edge` the stored certificates at once. The future then orders and renews them, until `stop` or an upgrade.
+    /// Gives `edge` the stored certificates immediately. The future then orders and renews them,
+    /// until `stop` or an upgrade.
     pub fn start(
         self,
         edge: Arc<dyn SingleEdge>,
@@ -86,9 +87,9 @@ impl EdgeOrders {
     ) -> impl Future<Output = ()> + Send {
         self.stored.publish(&*edge);
         async move {
-            // Cancel safe: registers say how far each order is.
+            // Cancel safe: the progress of each order is stored in registers.
             tokio::select! {
-                biased; // a process that ends must not begin an order
+                biased; // a stopping process must not start an order
                 () = stop.cancelled() => {}
                 () = handover::replaced() => {}
                 () = self.order_certificates(edge) => {}
@@ -98,34 +99,34 @@ impl EdgeOrders {
 
     async fn order_certificates(self, edge: Arc<dyn SingleEdge>) {
         handover::reached(Step::Begun).await; // until then the CA would reach the old process
-        let board = loop {
+        let store = loop {
             let (state, reader) = (self.state.clone(), Arc::clone(&edge));
-            let taken = sys::blocking(move || take_board(&state, reader)).await;
-            match taken.map_err(io::Error::other).flatten() {
-                Ok(board) => break Arc::new(board),
+            let acquired = sys::blocking(move || acquire_store(&state, reader)).await;
+            match acquired.map_err(io::Error::other).flatten() {
+                Ok(store) => break Arc::new(store),
                 Err(error) => {
                     let message = format!("this process orders no certificates: {error}");
                     edge.replace_problems(FAILED, [(STATE.to_owned(), message)].into());
                 }
             }
-            sleep(POLL).await;
+            sleep(POLL_INTERVAL).await;
         };
         // Without its sites, the first pass would mark every certificate as unwanted.
         let mut hosts = edge.list_hosts().unwrap_or_default();
         let challenge = self.ca.challenge;
-        board.set_sites(&hosts, challenge);
-        let renewer = Renewer::new(Arc::clone(&board), self.seals, self.ca, "edge".to_owned());
+        store.set_sites(&hosts, challenge);
+        let renewer = Renewer::new(Arc::clone(&store), self.keyring, self.ca, "edge".to_owned());
         let follow_edge = async {
-            let mut last = board.last();
+            let mut last = store.watch_log();
             loop {
                 last.mark_unchanged();
                 report_problems(&renewer, &*edge);
                 while !last.has_changed().unwrap_or(true) {
-                    sleep(POLL).await;
-                    if let Some(changed) = edge.list_hosts().filter(|now| *now != hosts) {
+                    sleep(POLL_INTERVAL).await;
+                    if let Some(changed) = edge.list_hosts().filter(|current| *current != hosts) {
                         hosts.clone_from(&changed);
-                        let board = Arc::clone(&board);
-                        drop(sys::blocking(move || board.set_sites(&changed, challenge)).await);
+                        let store = Arc::clone(&store);
+                        drop(sys::blocking(move || store.set_sites(&changed, challenge)).await);
                     }
                 }
             }
@@ -134,12 +135,13 @@ impl EdgeOrders {
     }
 }
 
-/// Gives `edge` what is stored now, and returns the board unless another process has it. Blocks.
-fn take_board(state: &Path, edge: Arc<dyn SingleEdge>) -> io::Result<FileBoard> {
+/// Gives `edge` the stored state, and returns the store unless another process has locked it.
+/// Blocks.
+fn acquire_store(state: &Path, edge: Arc<dyn SingleEdge>) -> io::Result<FileStore> {
     let lock = lock_state(state); // first, so that no write comes after the read
-    let stored = Stored::read(state)?;
+    let stored = StateFile::read(state)?;
     stored.publish(&*edge);
-    Ok(FileBoard::new(state, lock?, stored, edge))
+    Ok(FileStore::new(state, lock?, stored, edge))
 }
 
 fn lock_state(state: &Path) -> io::Result<File> {
@@ -154,9 +156,10 @@ fn lock_state(state: &Path) -> io::Result<File> {
     }
 }
 
-/// A new key must never replace a lost one: nothing that is stored would open.
+/// Whether there is no state yet. A new key must never replace a lost one: it could not decrypt the
+/// stored values.
 fn is_new(acme: &EdgeAcme) -> bool {
-    !acme.encryption_key_file().exists() && !acme.state.join(FILE).exists()
+    !acme.encryption_key_file().exists() && !acme.state.join(FILE_NAME).exists()
 }
 
 fn create_state(acme: &EdgeAcme) -> io::Result<()> {
@@ -174,24 +177,24 @@ fn create_state(acme: &EdgeAcme) -> io::Result<()> {
     write_secret(&acme.encryption_key_file(), &format!("{key}\n"))
 }
 
-fn read_state(acme: &EdgeAcme) -> Result<(Seals, Stored), RunError> {
-    let seals = Seals::read(&acme.encryption_key_file());
-    let seals = seals.map_err(|error| describe_error(acme, error))?;
-    let stored = Stored::read(&acme.state).map_err(|error| describe_error(acme, error))?;
-    Ok((seals, stored))
+fn read_state(acme: &EdgeAcme) -> Result<(Seals, StateFile), RunError> {
+    let keyring = Seals::read(&acme.encryption_key_file());
+    let keyring = keyring.map_err(|error| describe_error(acme, error))?;
+    let stored = StateFile::read(&acme.state).map_err(|error| describe_error(acme, error))?;
+    Ok((keyring, stored))
 }
 
 fn describe_error(acme: &EdgeAcme, why: impl ToString) -> RunError {
-    RunError::AcmeState { folder: acme.state.clone(), why: why.to_string() }
+    RunError::AcmeState { dir: acme.state.clone(), reason: why.to_string() }
 }
 
-fn report_problems(renewer: &Renewer<Arc<FileBoard>>, edge: &dyn SingleEdge) {
-    let Renewer { board, seals, ca, .. } = renewer;
-    let (sites, tls) = (board.registers("site/"), board.registers(PREFIX));
+fn report_problems(renewer: &Renewer<Arc<FileStore>>, edge: &dyn SingleEdge) {
+    let Renewer { store, keyring, ca, .. } = renewer;
+    let (sites, tls) = (store.registers("site/"), store.registers(PREFIX));
     let (mut failed, mut incomplete) = (BTreeMap::new(), BTreeMap::new());
-    failed.extend(board.write_error.lock().clone().map(|error| (STATE.to_owned(), error)));
-    for (name, site) in read(seals, &ca.directory, &ca.profile, &sites, &tls) {
-        let status = view(name.clone(), site, ca.validation());
+    failed.extend(store.write_error.lock().clone().map(|error| (STATE.to_owned(), error)));
+    for (name, site) in read_sites(keyring, &ca.directory, &ca.profile, &sites, &tls) {
+        let status = build_status(name.clone(), site, ca.validation());
         if !status.left_out.is_empty() {
             let why = status.rejection.map(|why| format!(": {why}")).unwrap_or_default();
             let message = format!("the CA cannot validate {}{why}", status.left_out.join(", "));

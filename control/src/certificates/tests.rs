@@ -22,13 +22,13 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::sync::{Notify, watch};
 
-use crate::certificates::board::{Answer, Board, Pause};
+use crate::certificates::store::{BoolFuture, AcmeStore, WaitFuture};
 use crate::certificates::ca::Ca;
 use crate::certificates::mock_ca::{DIRECTORY, Fuse, Line, MockCa};
-use crate::certificates::records::{Open, Order, Registers, Seconds, opened, sealed};
+use crate::certificates::records::{OpenOrder, Order, Registers, Seconds, decrypt_record, encrypt_record};
 use crate::certificates::renewal::Renewer;
-use crate::replication::command::{Change, Condition, Refused, Revision};
-use crate::replication::store::{Denied, Promise};
+use crate::replication::command::{RegisterChange, Condition, CommandRejection, Revision};
+use crate::replication::store::{OperationError, StoreFuture};
 
 const START: Seconds = 1_800_000_000;
 /// The directory of another CA.
@@ -63,14 +63,14 @@ impl Memory {
         START + self.clock.load(Ordering::Relaxed) / 1_000
     }
 
-    fn judge(&self, key: &str, condition: &Condition) -> Result<(), Refused> {
+    fn judge(&self, key: &str, condition: &Condition) -> Result<(), CommandRejection> {
         let found = self.registers.lock().get(key).map(|revision| revision.seq);
         let holds = match (condition, found) {
             (Condition::Any, _) | (Condition::Absent, None) => true,
             (Condition::Revisions(seen), Some(found)) => seen.contains(&found),
             _ => false,
         };
-        if holds { Ok(()) } else { Err(Refused::Conflict { found }) }
+        if holds { Ok(()) } else { Err(CommandRejection::Conflict { found }) }
     }
 
     fn set(&self, key: &str, value: Option<Value>) -> Arc<Revision> {
@@ -87,8 +87,8 @@ impl Memory {
     }
 }
 
-impl Board for Arc<Memory> {
-    fn leads(&self) -> bool {
+impl AcmeStore for Arc<Memory> {
+    fn is_leader(&self) -> bool {
         true
     }
 
@@ -98,7 +98,7 @@ impl Board for Arc<Memory> {
         found.map(|(key, held)| (key.clone(), Arc::clone(held))).collect()
     }
 
-    fn change(&self, change: Change) -> Promise<'_, Arc<Revision>> {
+    fn change(&self, change: RegisterChange) -> StoreFuture<'_, Arc<Revision>> {
         Box::pin(async move {
             self.fuse.step().await;
             self.judge(&change.key, &change.condition)?;
@@ -107,7 +107,7 @@ impl Board for Arc<Memory> {
                 count.fetch_update(Ordering::Relaxed, Ordering::Relaxed, one_less).is_ok()
             };
             if change.key.starts_with("tls/order/") && !uses(&self.takes) && uses(&self.short) {
-                return Err(Denied::NoQuorum);
+                return Err(OperationError::NoQuorum);
             }
             let revision = self.set(&change.key, change.value);
             self.fuse.step().await;
@@ -115,18 +115,18 @@ impl Board for Arc<Memory> {
         })
     }
 
-    fn last(&self) -> watch::Receiver<u64> {
+    fn watch_log(&self) -> watch::Receiver<u64> {
         self.last.subscribe()
     }
 
-    fn agrees_on<'b>(&'b self, _directory: &'b str) -> Answer<'b> {
+    fn majority_uses<'b>(&'b self, _directory: &'b str) -> BoolFuture<'b> {
         Box::pin(async { self.agrees.load(Ordering::Relaxed) })
     }
 
-    fn applied(&self, seq: u64, patience: Duration) -> Pause<'_> {
+    fn wait_applied(&self, seq: u64, patience: Duration) -> WaitFuture<'_> {
         Box::pin(async move {
             if self.waits {
-                self.pause(patience / 2).await;
+                self.sleep(patience / 2).await;
                 self.applied.fetch_max(seq, Ordering::Relaxed);
             }
         })
@@ -136,7 +136,7 @@ impl Board for Arc<Memory> {
         Memory::now(self)
     }
 
-    fn pause(&self, span: Duration) -> Pause<'_> {
+    fn sleep(&self, span: Duration) -> WaitFuture<'_> {
         Box::pin(async move {
             tokio::task::yield_now().await; // what is ready comes first
             let span = u64::try_from(span.as_millis()).unwrap();
@@ -187,7 +187,7 @@ impl World {
             let key = format!("tls/proof/{token}");
             let (_, revision) = edge.registers(&key).pop()?;
             let is_known = revision.seq <= edge.applied.load(Ordering::Relaxed);
-            is_known.then(|| opened::<Proof>(&known, &key, &revision).unwrap())
+            is_known.then(|| decrypt_record::<Proof>(&known, &key, &revision).unwrap())
         };
         let mut ca = MockCa::new(Arc::clone(&fuse), move || clock.now(), fetch);
         change(&mut ca);
@@ -218,8 +218,8 @@ impl World {
             connect: Arc::new(move || -> Box<dyn HttpClient> { Box::new(Line(Arc::clone(&ca))) }),
         };
         Arc::new(Renewer {
-            board: Arc::clone(&self.board),
-            seals: Arc::clone(seals),
+            store: Arc::clone(&self.board),
+            keyring: Arc::clone(seals),
             ca,
             directory: ArcSwap::from_pointee(directory.to_owned()),
             name: "control-1".to_owned(),
@@ -266,7 +266,7 @@ impl World {
     fn read<T: DeserializeOwned>(&self, key: &str) -> Option<T> {
         let (_, revision) =
             self.board.registers(key).into_iter().find(|(found, _)| found == key)?;
-        Some(opened(&self.seals, key, &revision).unwrap())
+        Some(decrypt_record(&self.seals, key, &revision).unwrap())
     }
 
     fn order(&self) -> Order {
@@ -405,11 +405,11 @@ async fn an_order_that_the_ca_has_forgotten_is_given_up() {
     let world = World::new(true, |_| ());
     let key = Private(new_key().unwrap().serialize_pem());
     let url = Some("https://ca.example/order/9".to_owned());
-    let open = Some(Open { key, url, directory: None });
+    let open = Some(OpenOrder { key, url, directory: None });
     let names = vec!["a.example".to_owned(), "b.example".to_owned()];
     let order = Order { names, open, ..Order::default() };
     let key = "tls/order/shop";
-    world.put(key, sealed(&world.seals, key, &order).unwrap());
+    world.put(key, encrypt_record(&world.seals, key, &order).unwrap());
     world.pass(2 * DAY).await;
     assert_eq!(world.ca.issued(), 1);
 }
@@ -487,7 +487,7 @@ async fn a_value_of_an_operator_is_named_and_stays() {
     assert_eq!(world.ca.issued(), 0);
     let (key, held) = world.board.registers("tls/cert/shop").pop().unwrap();
     assert_eq!(held.value, Some(json!("mine")));
-    let why = opened::<SiteCertificate>(&world.seals, &key, &held).unwrap_err().to_string();
+    let why = decrypt_record::<SiteCertificate>(&world.seals, &key, &held).unwrap_err().to_string();
     assert!(why.contains("no replica wrote") && why.contains("DELETE"), "{why}");
 }
 
@@ -500,7 +500,7 @@ async fn a_new_secret_seals_all_registers_again() {
     assert!(!world.work(world.leader(&both), 60).await);
     let only = seal(&world.folder, "fedcba9876543210fedcba9876543210");
     for (key, revision) in world.board.registers("tls/") {
-        opened::<Value>(&only, &key, &revision).unwrap();
+        decrypt_record::<Value>(&only, &key, &revision).unwrap();
     }
     assert_eq!(world.ca.orders().len(), 1);
     // A site that is removed keeps its certificate for a week.

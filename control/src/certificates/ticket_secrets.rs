@@ -1,4 +1,4 @@
-//! When the secrets of session tickets turn, and the next ones. Edges take them over.
+//! Rotation of the session ticket secrets, which edges then receive.
 
 use meridian_control_tls::error::TlsError;
 use meridian_control_tls::site_tls::TicketSecrets;
@@ -7,23 +7,24 @@ use meridian_control_tls::tickets::{Secrets, TURN};
 use crate::certificates::records::Seconds;
 
 /// How much the clocks of two leaders may differ.
-const DRIFT: Seconds = 60 * 60;
+const MAX_CLOCK_SKEW: Seconds = 60 * 60;
 
-/// When the next turn is due: at once if the last one is in the future, since the clock of its leader was ahead.
-pub(crate) fn due(known: Option<&TicketSecrets>, now: Seconds) -> Seconds {
-    let credible = known.filter(|known| known.since <= now + DRIFT);
-    credible.map_or(0, |known| known.since + TURN.as_secs())
+/// When the next rotation is due: immediately if the last one is in the future, since its leader's
+/// clock was ahead.
+pub(crate) fn next_rotation(stored: Option<&TicketSecrets>, now: Seconds) -> Seconds {
+    let plausible = stored.filter(|stored| stored.since <= now + MAX_CLOCK_SKEW);
+    plausible.map_or(0, |stored| stored.since + TURN.as_secs())
 }
 
-/// The secrets after a turn at `now`, or the first ones.
+/// The secrets after a rotation at `now`, or the initial ones.
 ///
 /// # Errors
-/// If the system has no random numbers.
-pub(crate) fn turned(
-    known: Option<TicketSecrets>,
+/// If the system's random number generator fails.
+pub(crate) fn rotate(
+    stored: Option<TicketSecrets>,
     now: Seconds,
 ) -> Result<TicketSecrets, TlsError> {
-    let Secrets { next, present, last } = match known {
+    let Secrets { next, present, last } = match stored {
         Some(TicketSecrets { next, present, last, .. }) => {
             Secrets { next, present, last }.turned()?
         }
@@ -41,9 +42,9 @@ mod tests {
         let (now, turn) = (1_800_000_000, TURN.as_secs());
         let due_after = |since| {
             let known = TicketSecrets { next: [3; 32], present: [2; 32], last: [1; 32], since };
-            due(Some(&known), now)
+            next_rotation(Some(&known), now)
         };
-        assert_eq!(due(None, now), 0);
+        assert_eq!(next_rotation(None, now), 0);
         assert_eq!([due_after(now), due_after(now + 60)], [now + turn, now + 60 + turn]);
         assert_eq!(due_after(now + turn), 0);
     }

@@ -17,74 +17,74 @@ use meridian_control_node::sys;
 use meridian_control_tls::error::TlsError;
 use tokio_rustls::rustls::pki_types::ServerName;
 
-/// Time for one request. CAs check nothing while a client waits.
-const PATIENCE: Duration = Duration::from_secs(30);
+/// Timeout of one request. CAs validate asynchronously, never while a client waits.
+const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The largest response: a long chain of certificates.
-const MAX_RESPONSE: usize = 1 << 20;
+/// Max size of a response: enough for a long certificate chain.
+const MAX_RESPONSE_SIZE: usize = 1 << 20;
 
 /// Sends requests to a CA.
 #[derive(Clone)]
 pub(crate) struct Transport(Trusted);
 
-/// Why a CA does not answer.
+/// Why a request to a CA failed.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Unanswered {
+pub(crate) enum TransportError {
     #[error("cannot connect to {0}: {1}")]
     Connect(String, std::io::Error),
-    #[error("{0} did not answer within {PATIENCE:?}")]
-    Overdue(String),
+    #[error("{0} did not answer within {TIMEOUT:?}")]
+    TimedOut(String),
     #[error("the connection to {0} broke: {1}")]
-    Broken(String, hyper::Error),
+    ConnectionLost(String, hyper::Error),
     #[error("{0} sent no usable answer: {1}")]
-    Answer(String, Box<dyn std::error::Error + Send + Sync>),
+    BadResponse(String, Box<dyn std::error::Error + Send + Sync>),
     #[error("{0} is not an https URL with a host")]
-    Address(String),
+    InvalidUrl(String),
 }
 
 impl Transport {
-    /// Accepts certificates of the authorities in `file`, or of those that the system knows. Blocks.
+    /// Trusts the root certificates in `file`, or else those of the system. Blocks.
     ///
     /// # Errors
-    /// If there is no authority.
+    /// If there is no root certificate.
     pub(crate) fn new(file: Option<&Path>) -> Result<Self, TlsError> {
         Trusted::read_or_system(file).map(Self)
     }
 
-    async fn exchange(
+    async fn send_request(
         self,
         mut request: Request<BodyWrapper<Bytes>>,
         host: String,
-    ) -> Result<Response<Full<Bytes>>, Unanswered> {
+    ) -> Result<Response<Full<Bytes>>, TransportError> {
         let uri = std::mem::replace(request.uri_mut(), Uri::from_static("/"));
-        let bad = || Unanswered::Address(uri.to_string());
-        let name = uri.host().filter(|_| uri.scheme_str() == Some("https")).ok_or_else(bad)?;
+        let invalid_url = || TransportError::InvalidUrl(uri.to_string());
+        let name = uri.host().filter(|_| uri.scheme_str() == Some("https")).ok_or_else(invalid_url)?;
         let port = uri.port_u16().unwrap_or(443);
         let server = ServerName::try_from(name.trim_matches(['[', ']']).to_owned());
-        let server = server.map_err(|_invalid| bad())?;
+        let server = server.map_err(|_invalid| invalid_url())?;
         let client = ApiClient::with_ca(&format!("{name}:{port}"), self.0, server);
 
         let target = uri.path_and_query().map_or("/", PathAndQuery::as_str);
-        *request.uri_mut() = target.parse().map_err(|_invalid| bad())?;
+        *request.uri_mut() = target.parse().map_err(|_invalid| invalid_url())?;
         let authority = uri.authority().map_or(name, |authority| authority.as_str());
-        let authority = HeaderValue::from_str(authority).map_err(|_invalid| bad())?;
+        let authority = HeaderValue::from_str(authority).map_err(|_invalid| invalid_url())?;
         request.headers_mut().insert(HOST, authority);
 
         let (head, body) = request.into_parts();
         let Ok(body) = body.collect().await;
         let request = Request::from_parts(head, body.to_bytes());
 
-        let failed = |error| match error {
-            CallError::Connect(source) => Unanswered::Connect(host.clone(), source),
-            CallError::Broken { source, .. } => Unanswered::Broken(host.clone(), source),
-            CallError::Overdue { .. } => Unanswered::Overdue(host.clone()),
-            CallError::TooLarge { .. } => Unanswered::Answer(host.clone(), error.into()),
+        let connect_error = |error| match error {
+            CallError::Connect(source) => TransportError::Connect(host.clone(), source),
+            CallError::Broken { source, .. } => TransportError::ConnectionLost(host.clone(), source),
+            CallError::Overdue { .. } => TransportError::TimedOut(host.clone()),
+            CallError::TooLarge { .. } => TransportError::BadResponse(host.clone(), error.into()),
         };
-        let deadline = sys::now() + PATIENCE;
-        let mut connection = client.connect(deadline).await.map_err(failed)?;
-        let (head, body) = connection.send(request, deadline).await.map_err(failed)?.into_parts();
-        let body = Limited::new(body, MAX_RESPONSE).collect().await;
-        let body = body.map_err(|error| Unanswered::Answer(host.clone(), error))?;
+        let deadline = sys::now() + TIMEOUT;
+        let mut connection = client.connect(deadline).await.map_err(connect_error)?;
+        let (head, body) = connection.send(request, deadline).await.map_err(connect_error)?.into_parts();
+        let body = Limited::new(body, MAX_RESPONSE_SIZE).collect().await;
+        let body = body.map_err(|error| TransportError::BadResponse(host.clone(), error))?;
         Ok(Response::from_parts(head, Full::new(body.to_bytes())))
     }
 }
@@ -95,11 +95,11 @@ impl HttpClient for Transport {
         request: Request<BodyWrapper<Bytes>>,
     ) -> Pin<Box<dyn Future<Output = Result<BytesResponse, Error>> + Send>> {
         let host = request.uri().host().unwrap_or("the CA").to_owned();
-        let exchange = self.clone().exchange(request, host.clone());
+        let sending = self.clone().send_request(request, host.clone());
         Box::pin(async move {
-            let answer = tokio::time::timeout(PATIENCE, exchange).await;
-            let answer = answer.unwrap_or_else(|_elapsed| Err(Unanswered::Overdue(host)));
-            answer.map(BytesResponse::from).map_err(|error| Error::Other(Box::new(error)))
+            let response = tokio::time::timeout(TIMEOUT, sending).await;
+            let response = response.unwrap_or_else(|_elapsed| Err(TransportError::TimedOut(host)));
+            response.map(BytesResponse::from).map_err(|error| Error::Other(Box::new(error)))
         })
     }
 }

@@ -11,7 +11,7 @@ use meridian_config::control::acme::{AcmeDns, Challenge, NEEDS_DNS_ZONE};
 use meridian_control_wire::replica_status::Cname;
 
 /// Max characters of a DNS name.
-const MAX_NAME: usize = 253;
+const MAX_NAME_LEN: usize = 253;
 
 /// The validation of one site.
 #[derive(Debug, Clone, Copy)]
@@ -22,8 +22,8 @@ pub(crate) struct Validation<'a> {
 
 impl Validation<'_> {
     /// With the challenge of a site, if it has its own.
-    pub(crate) fn with_challenge(self, own: Option<Challenge>) -> Self {
-        Self { challenge: own.unwrap_or(self.challenge), ..self }
+    pub(crate) fn with_challenge(self, site_challenge: Option<Challenge>) -> Self {
+        Self { challenge: site_challenge.unwrap_or(self.challenge), ..self }
     }
 
     pub(crate) fn select_type(self, host: &str) -> ChallengeType {
@@ -42,8 +42,8 @@ impl Validation<'_> {
             return Err(format!("dns-01 {NEEDS_DNS_ZONE}"));
         }
         let mut names = hosts.iter().filter_map(|host| self.find_txt_name(host));
-        names.find(|name| name.len() > MAX_NAME).map_or(Ok(()), |name| {
-            Err(format!("a host and acme.dns.zone exceed {MAX_NAME} characters together: {name}"))
+        names.find(|name| name.len() > MAX_NAME_LEN).map_or(Ok(()), |name| {
+            Err(format!("a host and acme.dns.zone exceed {MAX_NAME_LEN} characters together: {name}"))
         })
     }
 
@@ -87,7 +87,7 @@ pub(crate) fn strip_wildcard(host: &str) -> &str {
     host.strip_prefix("*.").unwrap_or(host)
 }
 
-/// Whether `wildcard` is one, and covers the different name `host` in a certificate.
+/// Whether `wildcard` is a wildcard name that covers the different name `host` in a certificate.
 pub(crate) fn is_covered_by(host: &str, wildcard: &str) -> bool {
     let parent = host.split_once('.').map(|(_, parent)| parent);
     host != wildcard && wildcard.strip_prefix("*.").is_some_and(|name| Some(name) == parent)

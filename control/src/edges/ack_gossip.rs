@@ -2,9 +2,9 @@
 //! client may wait at another one.
 //!
 //! # Invariants
-//! - A position counts only for the registration under which it was reported, because a restarted
+//! - A position applies only to the registration under which it was reported, because a restarted
 //!   edge has applied nothing.
-//! - Each position is sent once. If it arrives before the registration itself, it is kept for a
+//! - Each position is sent once. If it arrives before the registration itself, it is buffered for a
 //!   while.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -15,79 +15,78 @@ use meridian_config::units::NodeName;
 use meridian_control_node::sys;
 use parking_lot::Mutex;
 
-use crate::edges::feed::Hub;
-use crate::edges::ledger::Ledger;
+use crate::edges::feed::Broadcaster;
+use crate::edges::edge_registry::EdgeRegistry;
 use crate::replication::ap::exchange::AckExchange;
 use crate::replication::ap::log::Log;
 use crate::replication::ap::message::EdgeAck;
 use crate::replication::store::{CursorState, LogPosition};
 
-/// Limits of the kept positions: their age and their number.
-const KEPT: Duration = Duration::from_secs(30);
-const MAX_KEPT: usize = 10_000;
+/// Max age and max number of buffered positions.
+const PENDING_TTL: Duration = Duration::from_secs(30);
+const MAX_PENDING: usize = 10_000;
 
-/// See the module.
 #[derive(Debug)]
-pub(crate) struct Gossip {
-    ledger: Arc<Ledger>,
-    hub: Weak<Hub>,
+pub(crate) struct AckGossip {
+    registry: Arc<EdgeRegistry>,
+    broadcaster: Weak<Broadcaster>,
     log: Arc<Log>,
     /// Positions without a known registration, and when they arrived.
-    early: Mutex<VecDeque<(Instant, EdgeAck)>>,
+    pending: Mutex<VecDeque<(Instant, EdgeAck)>>,
 }
 
-impl Gossip {
-    pub(crate) fn new(ledger: &Arc<Ledger>, hub: &Arc<Hub>, log: &Arc<Log>) -> Self {
-        let (ledger, hub, log) = (Arc::clone(ledger), Arc::downgrade(hub), Arc::clone(log));
-        Self { ledger, hub, log, early: Mutex::default() }
+impl AckGossip {
+    pub(crate) fn new(registry: &Arc<EdgeRegistry>, broadcaster: &Arc<Broadcaster>, log: &Arc<Log>) -> Self {
+        let (registry, broadcaster, log) = (Arc::clone(registry), Arc::downgrade(broadcaster), Arc::clone(log));
+        Self { registry, broadcaster, log, pending: Mutex::default() }
     }
 
     /// Records the position of an edge, if its registration is known.
-    fn counts(&self, hub: &Hub, received: &EdgeAck, now: Instant) -> bool {
+    fn try_apply(&self, broadcaster: &Broadcaster, ack: &EdgeAck, now: Instant) -> bool {
         let numbering = self.log.numbering();
-        let is_its = |member: &crate::edges::registry::Member| member.secret == received.secret;
-        if !self.ledger.register().member(received.edge.as_str()).is_some_and(is_its) {
+        let has_secret = |member: &crate::edges::edge_table::Member| member.secret == ack.secret;
+        if !self.registry.table().member(ack.edge.as_str()).is_some_and(has_secret) {
             return false;
         }
-        match self.log.cursor_state(&received.cursor) {
+        match self.log.cursor_state(&ack.cursor) {
             CursorState::Known(seq) => {
-                hub.applied(&received.edge, LogPosition { numbering, seq }, now)
+                broadcaster.record_position(&ack.edge, LogPosition { numbering, seq }, now)
             }
             CursorState::Foreign => false,
         }
     }
 }
 
-impl AckExchange for Gossip {
-    fn news_for(&self, reported: &mut BTreeMap<NodeName, u64>) -> Vec<EdgeAck> {
-        let Some(hub) = self.hub.upgrade() else { return Vec::new() };
+impl AckExchange for AckGossip {
+    fn collect_updates(&self, reported: &mut BTreeMap<NodeName, u64>) -> Vec<EdgeAck> {
+        let Some(broadcaster) = self.broadcaster.upgrade() else { return Vec::new() };
         let numbering = self.log.numbering();
-        let applied = hub.progress().all();
+        let applied = broadcaster.progress().positions();
         reported.retain(|edge, _| applied.contains_key(edge));
-        let register = self.ledger.register();
-        let mut received = Vec::new();
+        let table = self.registry.table();
+        let mut acks = Vec::new();
         for (edge, seq) in applied {
-            let Some(member) = register.member(edge.as_str()) else { continue };
+            let Some(member) = table.member(edge.as_str()) else { continue };
             if reported.insert(edge.clone(), seq) != Some(seq) {
-                received.push(EdgeAck {
+                acks.push(EdgeAck {
                     edge,
                     secret: member.secret,
                     cursor: self.log.cursor(seq),
                 });
             }
         }
-        if self.log.numbering() == numbering { received } else { Vec::new() }
+        if self.log.numbering() == numbering { acks } else { Vec::new() }
     }
 
     fn receive(&self, received: Vec<EdgeAck>) {
-        let Some(hub) = self.hub.upgrade() else { return };
-        let (mut early, now) = (self.early.lock(), sys::now());
-        early.extend(received.into_iter().map(|received| (now, received)));
-        early.retain(|(since, received)| {
-            !self.counts(&hub, received, now) && now.saturating_duration_since(*since) < KEPT
+        let Some(broadcaster) = self.broadcaster.upgrade() else { return };
+        let (mut pending, now) = (self.pending.lock(), sys::now());
+        pending.extend(received.into_iter().map(|received| (now, received)));
+        pending.retain(|(since, received)| {
+            !self.try_apply(&broadcaster, received, now) && now.saturating_duration_since(*since) < PENDING_TTL
         });
-        let surplus = early.len().saturating_sub(MAX_KEPT);
-        drop(early.drain(..surplus));
+        let excess = pending.len().saturating_sub(MAX_PENDING);
+        drop(pending.drain(..excess));
     }
 }
 
@@ -104,11 +103,11 @@ mod tests {
     use meridian_control_wire::Registration;
     use serde_json::json;
 
-    use super::Gossip;
-    use crate::edges::feed::Hub;
-    use crate::edges::ledger::Ledger;
+    use super::AckGossip;
+    use crate::edges::feed::Broadcaster;
+    use crate::edges::edge_registry::EdgeRegistry;
     use crate::metrics::ControlMetrics;
-    use crate::net::replica_client::Peers;
+    use crate::net::replica_client::ReplicaClient;
     use crate::replication::ap;
     use crate::replication::ap::exchange::AckExchange as _;
     use crate::replication::ap::message::EdgeAck;
@@ -124,16 +123,16 @@ mod tests {
             folder.path().display()
         );
         let config: Control = parse(&text, Path::new("/x.toml")).unwrap();
-        let ledger = Arc::new(Ledger::new(&config));
+        let ledger = Arc::new(EdgeRegistry::new(&config));
         let peers =
-            Arc::new(Peers::new(config.peers.clone(), Identity::default(), Duration::from_secs(1)));
-        let bounds = single::bounds(&config);
+            Arc::new(ReplicaClient::new(config.peers.clone(), Identity::default(), Duration::from_secs(1)));
+        let bounds = single::state_limits(&config);
         let opened = ap::open::open(&config, Arc::clone(&ledger) as _, peers, None, bounds);
         let (store, _writer) = opened.await.unwrap();
         let (metrics, lease) = (Arc::new(ControlMetrics::new(&[])), Duration::from_secs(3));
         let name = config.name.clone();
-        let hub = Hub::new(Arc::clone(&store) as _, None, name, Stream::default(), lease, metrics);
-        let gossip = Gossip::new(&ledger, &hub, &store.log);
+        let hub = Broadcaster::new(Arc::clone(&store) as _, None, name, Stream::default(), lease, metrics);
+        let gossip = AckGossip::new(&ledger, &hub, &store.log);
 
         let registration: Registration = serde_json::from_value(json!({
             "name": "fra-1", "region": "fra", "city": "Frankfurt", "location": [50.0, 8.6],
@@ -143,11 +142,11 @@ mod tests {
         let (edge, secret) = (registration.name.clone(), Fingerprint::of("new"));
         let received = |secret| EdgeAck { edge: edge.clone(), secret, cursor: store.log.cursor(0) };
         gossip.receive(vec![received(secret), received(Fingerprint::of("old"))]);
-        assert!(hub.progress().all().is_empty());
+        assert!(hub.progress().positions().is_empty());
         let enrolled = EdgeEvent::Enrolled { registration: Box::new(registration), secret };
-        ledger.happened(vec![enrolled], 1);
+        ledger.on_events(vec![enrolled], 1);
         gossip.receive(Vec::new());
-        assert_eq!(hub.progress().all(), [(edge.clone(), 0)].into());
-        assert_eq!(gossip.early.lock().len(), 1, "what was said by an older life waits");
+        assert_eq!(hub.progress().positions(), [(edge.clone(), 0)].into());
+        assert_eq!(gossip.pending.lock().len(), 1, "what was said by an older life waits");
     }
 }

@@ -3,7 +3,7 @@
 //! # Invariants
 //! - Reads no clock.
 //! - Only reports since the latest registration of an edge count.
-//! - Tracks at most `most` purges, and only registered edges.
+//! - Tracks at most `capacity` purges, and only registered edges.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -18,74 +18,75 @@ pub(crate) type Member = (NodeName, Region);
 
 /// Positions of the edges.
 #[derive(Debug)]
-pub(crate) struct Progress {
+pub(crate) struct DeliveryTracker {
     applied: BTreeMap<NodeName, u64>,
-    tracked: BTreeMap<u64, Track>,
-    /// Changes whose delivery is recorded by traces.
-    traced: BTreeMap<u64, Traced>,
-    most: usize,
+    tracked: BTreeMap<u64, TrackedPurge>,
+    /// Changes whose delivery is traced.
+    traced: BTreeMap<u64, TracedChange>,
+    capacity: usize,
 }
 
-/// A change, and when it was ordered.
+/// A traced change, and when it was requested.
 #[derive(Debug, Clone, Copy)]
-struct Traced {
+struct TracedChange {
     trace: TraceContext,
-    ordered: Instant,
+    requested_at: Instant,
 }
 
-/// An edge has applied a change whose delivery is recorded.
+/// An edge has applied a traced change.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct Delivered {
+pub(crate) struct DeliveryEvent {
     pub(crate) trace: TraceContext,
     pub(crate) edge: NodeName,
-    pub(crate) took: Duration,
+    pub(crate) latency: Duration,
 }
 
 #[derive(Debug)]
-struct Track {
-    ordered: Instant,
+struct TrackedPurge {
+    requested_at: Instant,
     /// When the purge was known to be in the log.
-    known: Instant,
-    took: BTreeMap<NodeName, Duration>,
+    logged_at: Instant,
+    latency: BTreeMap<NodeName, Duration>,
 }
 
-impl Progress {
-    pub(crate) fn new(most: usize) -> Self {
-        Self { applied: BTreeMap::new(), tracked: BTreeMap::new(), traced: BTreeMap::new(), most }
+impl DeliveryTracker {
+    pub(crate) fn new(capacity: usize) -> Self {
+        Self { applied: BTreeMap::new(), tracked: BTreeMap::new(), traced: BTreeMap::new(), capacity }
     }
 
-    /// Tracks the purge of the entry `seq`, ordered at `ordered`. Edges may have applied it
+    /// Tracks the purge of the entry `seq`, requested at `requested_at`. Edges may have applied it
     /// already.
-    pub(crate) fn track(&mut self, seq: u64, ordered: Instant, now: Instant) {
-        let took = now.saturating_duration_since(ordered);
-        let there = self.applied.iter().filter(|(_, applied)| **applied >= seq);
-        let took = there.map(|(edge, _)| (edge.clone(), took)).collect();
-        self.tracked.insert(seq, Track { ordered, known: now, took });
-        while self.tracked.len() > self.most {
+    pub(crate) fn track(&mut self, seq: u64, requested_at: Instant, now: Instant) {
+        let latency = now.saturating_duration_since(requested_at);
+        let caught_up = self.applied.iter().filter(|(_, applied)| **applied >= seq);
+        let latency = caught_up.map(|(edge, _)| (edge.clone(), latency)).collect();
+        self.tracked.insert(seq, TrackedPurge { requested_at, logged_at: now, latency });
+        while self.tracked.len() > self.capacity {
             self.tracked.pop_first();
         }
     }
 
-    /// Records the delivery of the entry `seq`, ordered at `ordered`. Returns the edges that have applied it already;
-    /// [`Self::acked`] returns the others.
+    /// Traces the delivery of the entry `seq`, requested at `requested_at`. Returns the edges that
+    /// have applied it already; [`Self::record_ack`] returns the others.
     pub(crate) fn trace(
         &mut self,
         seq: u64,
         trace: TraceContext,
-        ordered: Instant,
+        requested_at: Instant,
         now: Instant,
-    ) -> Vec<Delivered> {
-        let traced = Traced { trace, ordered };
+    ) -> Vec<DeliveryEvent> {
+        let traced = TracedChange { trace, requested_at };
         self.traced.insert(seq, traced);
-        while self.traced.len() > self.most {
+        while self.traced.len() > self.capacity {
             self.traced.pop_first();
         }
-        let there = self.applied.iter().filter(|(_, applied)| **applied >= seq);
-        there.map(|(edge, _)| traced.delivered(edge, now)).collect()
+        let caught_up = self.applied.iter().filter(|(_, applied)| **applied >= seq);
+        caught_up.map(|(edge, _)| traced.to_event(edge, now)).collect()
     }
 
-    /// Records that `edge` has applied everything up to `seq`. Returns what of it is recorded by traces.
-    pub(crate) fn acked(&mut self, edge: &NodeName, seq: u64, now: Instant) -> Vec<Delivered> {
+    /// Records that `edge` has applied everything up to `seq`. Returns the traced changes among
+    /// them.
+    pub(crate) fn record_ack(&mut self, edge: &NodeName, seq: u64, now: Instant) -> Vec<DeliveryEvent> {
         let before = self.applied.get(edge).copied();
         if before.is_some_and(|before| before >= seq) {
             return Vec::new(); // a late duplicate
@@ -93,10 +94,10 @@ impl Progress {
         self.applied.insert(edge.clone(), seq);
         let from = before.map_or(0, |before| before.saturating_add(1));
         for (_, track) in self.tracked.range_mut(from..=seq) {
-            let took = now.saturating_duration_since(track.ordered);
-            track.took.entry(edge.clone()).or_insert(took);
+            let latency = now.saturating_duration_since(track.requested_at);
+            track.latency.entry(edge.clone()).or_insert(latency);
         }
-        self.traced.range(from..=seq).map(|(_, traced)| traced.delivered(edge, now)).collect()
+        self.traced.range(from..=seq).map(|(_, traced)| traced.to_event(edge, now)).collect()
     }
 
     /// Forgets the position of `edge`, which registered again or was removed.
@@ -104,7 +105,6 @@ impl Progress {
         self.applied.remove(edge);
     }
 
-    /// Forgets everything.
     pub(crate) fn clear(&mut self) {
         self.applied.clear();
         self.tracked.clear();
@@ -112,16 +112,16 @@ impl Progress {
     }
 
     /// The reported position of each edge.
-    pub(crate) fn all(&self) -> BTreeMap<NodeName, u64> {
+    pub(crate) fn positions(&self) -> BTreeMap<NodeName, u64> {
         self.applied.clone()
     }
 
     /// When the purge of the entry `seq` was known to be in the log, if it is still tracked.
-    pub(crate) fn known_at(&self, seq: u64) -> Option<Instant> {
-        self.tracked.get(&seq).map(|track| track.known)
+    pub(crate) fn logged_at(&self, seq: u64) -> Option<Instant> {
+        self.tracked.get(&seq).map(|track| track.logged_at)
     }
 
-    fn has(&self, edge: &NodeName, seq: u64) -> bool {
+    fn has_applied(&self, edge: &NodeName, seq: u64) -> bool {
         self.applied.get(edge).is_some_and(|applied| *applied >= seq)
     }
 
@@ -129,45 +129,45 @@ impl Progress {
     pub(crate) fn delivery(&self, seq: u64, members: &[Member]) -> Delivery {
         let pending: Vec<NodeName> = members
             .iter()
-            .filter(|(edge, _)| !self.has(edge, seq))
+            .filter(|(edge, _)| !self.has_applied(edge, seq))
             .map(|(edge, _)| edge.clone())
             .collect();
         let (total, acked) = (members.len(), members.len() - pending.len());
         Delivery { total, acked, pending, lapsed: Vec::new() }
     }
 
-    /// The same for each edge.
+    /// The delivery state of the entry `seq` at each edge.
     pub(crate) fn by_edge(&self, seq: u64, members: &[Member]) -> Vec<EdgeDelivery> {
         let track = self.tracked.get(&seq);
-        let one = |(edge, _): &Member| {
-            let acked = self.has(edge, seq);
-            let took = track.and_then(|track| track.took.get(edge)).filter(|_| acked);
+        let to_status = |(edge, _): &Member| {
+            let acked = self.has_applied(edge, seq);
+            let latency = track.and_then(|track| track.latency.get(edge)).filter(|_| acked);
             let state = if acked { DeliveryState::Acked } else { DeliveryState::Pending };
-            let latency_ms = took.map(|took| took.as_secs_f64() * 1_000.0);
+            let latency_ms = latency.map(|latency| latency.as_secs_f64() * 1_000.0);
             EdgeDelivery { edge: edge.clone(), state, latency_ms }
         };
-        members.iter().map(one).collect()
+        members.iter().map(to_status).collect()
     }
 
     /// Whether the purge of the entry `seq` satisfies `wait`.
-    pub(crate) fn reached(&self, wait: &Wait, seq: u64, members: &[Member]) -> bool {
-        let has = |member: &Member| self.has(&member.0, seq);
+    pub(crate) fn is_satisfied(&self, wait: &Wait, seq: u64, members: &[Member]) -> bool {
+        let has_applied = |member: &Member| self.has_applied(&member.0, seq);
         match wait {
             Wait::None => true,
             Wait::Quorum => {
-                let acked = members.iter().filter(|member| has(member)).count();
+                let acked = members.iter().filter(|member| has_applied(member)).count();
                 members.is_empty() || acked * 2 > members.len()
             }
-            Wait::Region(region) => members.iter().filter(|(_, home)| home == region).all(has),
-            Wait::Effective => members.iter().all(has),
+            Wait::Region(region) => members.iter().filter(|(_, edge_region)| edge_region == region).all(has_applied),
+            Wait::Effective => members.iter().all(has_applied),
         }
     }
 }
 
-impl Traced {
-    fn delivered(self, edge: &NodeName, now: Instant) -> Delivered {
-        let took = now.saturating_duration_since(self.ordered);
-        Delivered { trace: self.trace, edge: edge.clone(), took }
+impl TracedChange {
+    fn to_event(self, edge: &NodeName, now: Instant) -> DeliveryEvent {
+        let latency = now.saturating_duration_since(self.requested_at);
+        DeliveryEvent { trace: self.trace, edge: edge.clone(), latency }
     }
 }
 
@@ -179,7 +179,7 @@ mod tests {
     use meridian_control_node::trace_context::TraceContext;
     use meridian_control_wire::wait::Wait;
 
-    use super::{Delivered, Member, Progress};
+    use super::{DeliveryEvent, Member, DeliveryTracker};
 
     fn members() -> Vec<Member> {
         [("a-1", "fra"), ("a-2", "fra"), ("b-1", "nrt")]
@@ -194,21 +194,21 @@ mod tests {
     #[test]
     #[expect(clippy::disallowed_methods, reason = "any instant will do to count from")]
     fn waits_only_for_the_selected_edges() {
-        let (now, mut progress) = (Instant::now(), Progress::new(2));
+        let (now, mut progress) = (Instant::now(), DeliveryTracker::new(2));
         let region = |name: &str| Wait::Region(name.parse().unwrap());
         let waits = [Wait::None, region("nrt"), Wait::Quorum, region("fra"), Wait::Effective];
         let reached =
-            |progress: &Progress| waits.clone().map(|wait| progress.reached(&wait, 5, &members()));
+            |progress: &DeliveryTracker| waits.clone().map(|wait| progress.is_satisfied(&wait, 5, &members()));
         assert_eq!(reached(&progress), [true, false, false, false, false]);
-        progress.acked(&edge("b-1"), 9, now);
+        progress.record_ack(&edge("b-1"), 9, now);
         assert_eq!(reached(&progress), [true, true, false, false, false]);
-        progress.acked(&edge("a-1"), 4, now); // not far enough
+        progress.record_ack(&edge("a-1"), 4, now); // not far enough
         assert_eq!(reached(&progress), [true, true, false, false, false]);
-        progress.acked(&edge("a-1"), 5, now);
+        progress.record_ack(&edge("a-1"), 5, now);
         assert_eq!(reached(&progress), [true, true, true, false, false]);
         assert_eq!(progress.delivery(5, &members()).pending, [edge("a-2")]);
-        progress.acked(&edge("a-2"), 5, now);
-        progress.acked(&edge("a-2"), 3, now); // a late duplicate changes nothing
+        progress.record_ack(&edge("a-2"), 5, now);
+        progress.record_ack(&edge("a-2"), 3, now); // a late duplicate changes nothing
         assert_eq!(reached(&progress), [true; 5]);
         progress.forget("b-1");
         assert_eq!(reached(&progress), [true, false, true, true, false]);
@@ -217,28 +217,28 @@ mod tests {
     #[test]
     #[expect(clippy::disallowed_methods, reason = "any instant will do to count from")]
     fn each_edge_is_traced_once() {
-        let (start, mut progress) = (Instant::now(), Progress::new(2));
+        let (start, mut progress) = (Instant::now(), DeliveryTracker::new(2));
         let at = |ms: u64| start + Duration::from_millis(ms);
         let trace = TraceContext::begin(true);
         let delivered = |name: &str, ms| {
-            vec![Delivered { trace, edge: edge(name), took: Duration::from_millis(ms) }]
+            vec![DeliveryEvent { trace, edge: edge(name), latency: Duration::from_millis(ms) }]
         };
-        assert_eq!(progress.acked(&edge("a-1"), 5, at(10)), []); // faster than the answer to the order
+        assert_eq!(progress.record_ack(&edge("a-1"), 5, at(10)), []); // faster than the answer to the order
         assert_eq!(progress.trace(5, trace, start, at(20)), delivered("a-1", 20));
-        assert_eq!(progress.acked(&edge("a-2"), 4, at(30)), []);
-        assert_eq!(progress.acked(&edge("a-2"), 6, at(40)), delivered("a-2", 40));
-        assert_eq!(progress.acked(&edge("a-2"), 7, at(50)), []);
-        assert_eq!(progress.acked(&edge("a-1"), 7, at(50)), []);
+        assert_eq!(progress.record_ack(&edge("a-2"), 4, at(30)), []);
+        assert_eq!(progress.record_ack(&edge("a-2"), 6, at(40)), delivered("a-2", 40));
+        assert_eq!(progress.record_ack(&edge("a-2"), 7, at(50)), []);
+        assert_eq!(progress.record_ack(&edge("a-1"), 7, at(50)), []);
     }
 
     #[test]
     #[expect(clippy::disallowed_methods, reason = "any instant will do to count from")]
     fn latency_counts_from_the_order() {
-        let (start, mut progress) = (Instant::now(), Progress::new(2));
+        let (start, mut progress) = (Instant::now(), DeliveryTracker::new(2));
         let at = |ms: u64| start + Duration::from_millis(ms);
-        progress.acked(&edge("a-1"), 1, at(10)); // before the purge is tracked
+        progress.record_ack(&edge("a-1"), 1, at(10)); // before the purge is tracked
         progress.track(1, start, at(20));
-        progress.acked(&edge("a-2"), 1, at(30));
+        progress.record_ack(&edge("a-2"), 1, at(30));
         let took: Vec<_> =
             progress.by_edge(1, &members()).into_iter().map(|one| one.latency_ms).collect();
         assert_eq!(took, [Some(20.0), Some(30.0), None]);

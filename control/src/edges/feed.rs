@@ -9,7 +9,7 @@
 //!   continues from its cursor. It never delays other edges.
 //! - An edge has one stream: a new one ends the old one.
 
-mod beside;
+mod ap_sites;
 mod leasing;
 #[cfg(test)]
 mod tests;
@@ -35,48 +35,48 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::edges::delivery::{Delivered, Member, Progress};
-use crate::edges::feed::beside::{Teller, changed};
+use crate::edges::delivery::{DeliveryEvent, Member, DeliveryTracker};
+use crate::edges::feed::ap_sites::{SiteTracker, wait_for_sites};
 use crate::edges::leases::Leases;
 use crate::metrics::ControlMetrics;
 use crate::replication::ap::store::ApStore;
-use crate::replication::machine::frame_of;
+use crate::replication::machine::build_frame;
 use crate::replication::store::{
-    ControlStore, CursorState, Denied, LogPosition, Recent, Snapshot, is_site,
+    ControlStore, CursorState, OperationError, LogPosition, RecentFrames, Snapshot, is_sent_to_edges,
 };
 
-/// Limit of entries in one read from disk.
-const PAGE: usize = 1_000;
+/// Max entries per read from disk.
+const PAGE_SIZE: usize = 1_000;
 
-/// From this many changes at once, edges get fewer but larger batches.
-const FLOOD: u64 = 8;
+/// From this many changes in one batch on, edges get fewer but larger batches.
+const BURST_THRESHOLD: u64 = 8;
 
 /// How soon an edge may reconnect after a `bye`.
-const RETRY: Duration = Duration::from_millis(50);
+const RECONNECT_DELAY: Duration = Duration::from_millis(50);
 
 /// All streams of a replica.
 #[derive(Debug)]
-pub(crate) struct Hub {
+pub(crate) struct Broadcaster {
     store: Arc<dyn ControlStore>,
     /// Set if sites are in another store than `store`.
-    beside: Option<Arc<ApStore>>,
+    site_store: Option<Arc<ApStore>>,
     server: NodeName,
     limits: Limits,
     metrics: Arc<ControlMetrics>,
     streams: Mutex<BTreeMap<NodeName, oneshot::Sender<ByeReason>>>,
-    progress: Mutex<Progress>,
+    progress: Mutex<DeliveryTracker>,
     leases: Mutex<Leases>,
-    /// Changes whenever an edge has applied more.
-    moved: watch::Sender<u64>,
+    /// Notified whenever an edge acknowledges a position.
+    acks: watch::Sender<u64>,
     tasks: TaskTracker,
-    ending: CancellationToken,
+    shutdown: CancellationToken,
 }
 
-impl Hub {
-    /// Streams of `store`, and of another store for the sites if `beside` is set.
+impl Broadcaster {
+    /// Streams of `store`, and of another store for the sites if `site_store` is set.
     pub(crate) fn new(
         store: Arc<dyn ControlStore>,
-        beside: Option<Arc<ApStore>>,
+        site_store: Option<Arc<ApStore>>,
         server: NodeName,
         limits: Limits,
         lease: Duration,
@@ -85,44 +85,44 @@ impl Hub {
         let tracked = usize::try_from(limits.tracked.get()).unwrap_or(usize::MAX);
         Arc::new(Self {
             store,
-            beside,
+            site_store,
             server,
             limits,
             metrics,
             streams: Mutex::default(),
-            progress: Mutex::new(Progress::new(tracked)),
+            progress: Mutex::new(DeliveryTracker::new(tracked)),
             leases: Mutex::new(Leases::new(lease)),
-            moved: watch::Sender::new(0),
+            acks: watch::Sender::new(0),
             tasks: TaskTracker::new(),
-            ending: CancellationToken::new(),
+            shutdown: CancellationToken::new(),
         })
     }
 
     /// Closes all edge streams.
     pub(crate) fn close(&self) {
-        self.ending.cancel();
+        self.shutdown.cancel();
         self.tasks.close();
     }
 
     /// Waits until every stream has sent its `bye`.
-    pub(crate) async fn ended(&self) {
+    pub(crate) async fn close_and_wait(&self) {
         self.close();
         self.tasks.wait().await;
     }
 
     /// Locks the positions of the edges. Never held across an await.
-    pub(crate) fn progress(&self) -> MutexGuard<'_, Progress> {
+    pub(crate) fn progress(&self) -> MutexGuard<'_, DeliveryTracker> {
         self.progress.lock()
     }
 
     /// Forgets the positions of all edges, because entries were renumbered.
-    pub(crate) fn renumbered(&self) {
+    pub(crate) fn reset_positions(&self) {
         self.progress().clear();
-        self.stir();
+        self.notify_waiters();
     }
 
-    fn stir(&self) {
-        self.moved.send_modify(|moves| *moves = moves.wrapping_add(1));
+    fn notify_waiters(&self) {
+        self.acks.send_modify(|count| *count = count.wrapping_add(1));
     }
 
     fn streams(&self) -> MutexGuard<'_, BTreeMap<NodeName, oneshot::Sender<ByeReason>>> {
@@ -130,7 +130,7 @@ impl Hub {
     }
 
     /// Forgets an edge that registered again or was removed, and ends its stream.
-    pub(crate) fn forget(&self, edge: &str, reason: ByeReason) {
+    pub(crate) fn remove_edge(&self, edge: &str, reason: ByeReason) {
         self.progress().forget(edge);
         self.leases().forget(edge);
         let stream = self.streams().remove(edge);
@@ -140,123 +140,123 @@ impl Hub {
     }
 
     /// Records that `edge` has applied everything up to `cursor`, if it belongs to this history.
-    pub(crate) async fn acked(&self, edge: &NodeName, cursor: &Cursor) -> Result<bool, Denied> {
+    pub(crate) async fn record_ack(&self, edge: &NodeName, cursor: &Cursor) -> Result<bool, OperationError> {
         let numbering = self.store.numbering();
         let CursorState::Known(seq) = self.store.cursor_state(cursor).await? else {
             return Ok(false);
         };
-        self.applied(edge, LogPosition { numbering, seq }, sys::now());
+        self.record_position(edge, LogPosition { numbering, seq }, sys::now());
         Ok(true)
     }
 
-    /// Records that `edge` has applied everything up to the entry at `place`. An outdated numbering
+    /// Records that `edge` has applied everything up to the entry at `position`. An outdated numbering
     /// is ignored, as the edge will report again.
-    pub(crate) fn applied(&self, edge: &NodeName, place: LogPosition, now: Instant) -> bool {
+    pub(crate) fn record_position(&self, edge: &NodeName, position: LogPosition, now: Instant) -> bool {
         let delivered = {
             let mut progress = self.progress(); // cleared after the numbering has changed
             let numbering = self.store.numbering();
-            if numbering != place.numbering || !numbering.is_multiple_of(2) {
+            if numbering != position.numbering || !numbering.is_multiple_of(2) {
                 return false;
             }
-            progress.acked(edge, place.seq, now)
+            progress.record_ack(edge, position.seq, now)
         };
-        record(delivered);
-        self.stir();
+        record_spans(delivered);
+        self.notify_waiters();
         true
     }
 
-    /// Records when each edge has applied the entry `seq`, if the trace of its order is recorded.
-    pub(crate) fn trace(&self, order: Option<TraceContext>, seq: u64, ordered: Instant) {
-        if let Some(trace) = order.filter(|trace| trace.is_sampled() && tracer().is_some()) {
-            let delivered = self.progress().trace(seq, trace, ordered, sys::now());
-            record(delivered);
+    /// Traces when each edge applies the entry `seq`, if the trace of its request is sampled.
+    pub(crate) fn trace_delivery(&self, parent: Option<TraceContext>, seq: u64, requested_at: Instant) {
+        if let Some(trace) = parent.filter(|trace| trace.is_sampled() && tracer().is_some()) {
+            let delivered = self.progress().trace(seq, trace, requested_at, sys::now());
+            record_spans(delivered);
         }
     }
 
-    /// Whether edges get sites with the log of purges, and report both together.
-    pub(crate) fn has_sites(&self) -> bool {
-        self.beside.is_none()
+    /// Whether sites are in the same log as purges, so that edges acknowledge both together.
+    pub(crate) fn has_sites_in_log(&self) -> bool {
+        self.site_store.is_none()
     }
 
     /// Where to start the stream of an edge with this `cursor`.
-    pub(crate) async fn start(&self, cursor: Option<Cursor>) -> Result<Start, Denied> {
-        if let Some(beside) = &self.beside {
-            beside.catch_up().await?; // an edge from another replica must not get older sites
+    pub(crate) async fn resolve_start(&self, cursor: Option<Cursor>) -> Result<StreamStart, OperationError> {
+        if let Some(site_store) = &self.site_store {
+            site_store.catch_up().await?; // an edge from another replica must not get older sites
         }
-        let Some(cursor) = cursor else { return Ok(Start::Empty) };
+        let Some(cursor) = cursor else { return Ok(StreamStart::Empty) };
         let numbering = self.store.numbering();
         Ok(match self.store.cursor_state(&cursor).await? {
-            CursorState::Known(seq) => Start::After(LogPosition { numbering, seq }),
-            CursorState::Foreign => Start::Foreign(cursor),
+            CursorState::Known(seq) => StreamStart::After(LogPosition { numbering, seq }),
+            CursorState::Foreign => StreamStart::Foreign(cursor),
         })
     }
 
-    /// Waits until the purge at `place` satisfies `wait`, until `patience` runs out, or until
+    /// Waits until the purge at `position` satisfies `wait`, until `timeout` elapses, or until
     /// entries are renumbered.
-    pub(crate) async fn reached(
+    pub(crate) async fn wait_for_delivery(
         &self,
         wait: &Wait,
-        place: LogPosition,
+        position: LogPosition,
         members: impl Fn() -> Vec<Member>,
-        patience: Duration,
+        timeout: Duration,
     ) {
-        let (mut moved, seq) = (self.moved.subscribe(), place.seq);
+        let (mut acks, seq) = (self.acks.subscribe(), position.seq);
         let wait = async {
             loop {
                 let members = members();
-                let reached = self.has_reached(wait, seq, &members);
-                if reached || self.store.numbering() != place.numbering {
+                let reached = self.is_delivered(wait, seq, &members);
+                if reached || self.store.numbering() != position.numbering {
                     return;
                 }
                 tokio::select! {
-                    moved = moved.changed() => if moved.is_err() { return },
-                    () = self.next_lapse(wait, seq, &members) => {}
+                    acks = acks.changed() => if acks.is_err() { return },
+                    () = self.wait_for_lease_expiry(wait, seq, &members) => {}
                 }
             }
         };
         // Cancel safe: the caller checks the positions itself.
         tokio::select! {
             () = wait => {}
-            () = tokio::time::sleep(patience) => {}
-            () = self.ending.cancelled() => {}
+            () = tokio::time::sleep(timeout) => {}
+            () = self.shutdown.cancelled() => {}
         }
     }
 
     /// Opens the stream of `edge`, starting at `from`.
-    pub(crate) fn open(self: &Arc<Self>, edge: NodeName, from: Start) -> Body {
+    pub(crate) fn open_stream(self: &Arc<Self>, edge: NodeName, from: StreamStart) -> Body {
         let queue = usize::try_from(self.limits.queue.get()).unwrap_or(usize::MAX);
-        let (pieces, taken) = mpsc::channel(queue);
-        let (end, ended) = oneshot::channel();
-        let last = Arc::new(OnceLock::new());
-        drop(self.streams().insert(edge.clone(), end)); // dropping the sender ends the old stream
+        let (sender, receiver) = mpsc::channel(queue);
+        let (close_tx, close_rx) = oneshot::channel();
+        let final_chunk = Arc::new(OnceLock::new());
+        drop(self.streams().insert(edge.clone(), close_tx)); // dropping the sender ends the old stream
         let numbering = match &from {
-            Start::After(place) => place.numbering,
-            Start::Empty | Start::Foreign(_) => self.store.numbering(),
+            StreamStart::After(position) => position.numbering,
+            StreamStart::Empty | StreamStart::Foreign(_) => self.store.numbering(),
         };
-        let at = self.store.state().last;
-        let feeder = Feeder {
+        let sent_seq = self.store.state().last;
+        let writer = StreamWriter {
             numbering,
-            hub: Arc::clone(self),
+            broadcaster: Arc::clone(self),
             edge,
-            pieces,
-            ended,
-            sites: self.beside.as_ref().map(Teller::new),
-            at,
+            sender,
+            close_rx,
+            sites: self.site_store.as_ref().map(SiteTracker::new),
+            sent_seq,
             reported: None,
-            spoke: sys::now(),
-            gather: self.limits.batch_delay.get(),
+            last_sent_at: sys::now(),
+            batch_delay: self.limits.batch_delay.get(),
         };
-        let cell = Arc::clone(&last);
+        let cell = Arc::clone(&final_chunk);
         self.tasks.spawn(async move {
-            let gauge = feeder.hub.metrics.streams.clone();
+            let gauge = writer.broadcaster.metrics.streams.clone();
             gauge.inc();
-            feeder.run(from, cell).await;
+            writer.run(from, cell).await;
             gauge.dec();
         });
-        Body::Stream(taken, last)
+        Body::Stream(receiver, final_chunk)
     }
 
-    fn hello(&self) -> Frame {
+    fn hello_frame(&self) -> Frame {
         let state = self.store.state();
         Frame::Hello(Hello {
             server: self.server.clone(),
@@ -268,253 +268,253 @@ impl Hub {
     }
 }
 
-/// Records changes that edges have applied.
-fn record(delivered: Vec<Delivered>) {
+/// Records a trace span for each delivered change.
+fn record_spans(delivered: Vec<DeliveryEvent>) {
     let Some(tracer) = tracer() else { return };
-    for Delivered { trace, edge, took } in delivered {
-        let mut span = tracer.ended("deliver", trace, took);
+    for DeliveryEvent { trace, edge, latency } in delivered {
+        let mut span = tracer.ended("deliver", trace, latency);
         span.set("meridian.edge", edge.to_string());
     }
 }
 
 /// Where a stream begins.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Start {
-    /// The edge is empty.
+pub(crate) enum StreamStart {
+    /// The edge's cache is empty.
     Empty,
-    /// It has everything up to this entry.
+    /// The edge has applied everything up to this entry.
     After(LogPosition),
-    /// Its stored responses belong to another history.
+    /// The edge's cached responses belong to another history.
     Foreign(Cursor),
 }
 
 /// The task of one stream.
-struct Feeder {
-    hub: Arc<Hub>,
+struct StreamWriter {
+    broadcaster: Arc<Broadcaster>,
     edge: NodeName,
-    pieces: mpsc::Sender<Bytes>,
-    ended: oneshot::Receiver<ByeReason>,
+    sender: mpsc::Sender<Bytes>,
+    close_rx: oneshot::Receiver<ByeReason>,
     /// Sends sites that are not in the log.
-    sites: Option<Teller>,
-    /// The numbering of `at` and `told`.
+    sites: Option<SiteTracker>,
+    /// The numbering of `sent_seq` and `reported`.
     numbering: u64,
     /// Everything up to this entry was sent, or is not needed.
-    at: u64,
+    sent_seq: u64,
     /// The last entry whose cursor was sent.
     reported: Option<u64>,
     /// When data was last sent.
-    spoke: Instant,
-    /// How long to gather changes after that.
-    gather: Duration,
+    last_sent_at: Instant,
+    /// How long after a send further changes are batched.
+    batch_delay: Duration,
 }
 
 /// Why a stream ends; `None` if the edge has left.
-type Ended = Option<ByeReason>;
+type EndReason = Option<ByeReason>;
 
-impl Feeder {
-    async fn run(mut self, from: Start, last: Arc<OnceLock<Bytes>>) {
-        let Err(ended) = self.feed(from).await;
-        if let Some(reason) = ended {
-            self.hub.metrics.byes(reason);
+impl StreamWriter {
+    async fn run(mut self, from: StreamStart, final_chunk: Arc<OnceLock<Bytes>>) {
+        let Err(end_reason) = self.stream_changes(from).await;
+        if let Some(reason) = end_reason {
+            self.broadcaster.metrics.count_bye(reason);
             tracing::info!(edge = %self.edge, reason = reason.token(), "change stream ended");
             let bye = Bye {
                 reason,
-                retry_after_ms: millis(sys::jittered(RETRY)),
+                retry_after_ms: millis(sys::jittered(RECONNECT_DELAY)),
                 alternatives: Vec::new(),
             };
-            drop(last.set(Frame::Bye(bye).to_bytes().into()));
+            drop(final_chunk.set(Frame::Bye(bye).to_bytes().into()));
         }
         // Set before the channel closes, so that the reader of the channel finds it.
-        drop(last);
-        drop(self.pieces);
+        drop(final_chunk);
+        drop(self.sender);
     }
 
-    async fn feed(&mut self, from: Start) -> Result<std::convert::Infallible, Ended> {
-        let mut first = self.hub.hello().to_bytes();
+    async fn stream_changes(&mut self, from: StreamStart) -> Result<std::convert::Infallible, EndReason> {
+        let mut first = self.broadcaster.hello_frame().to_bytes();
         match from {
-            Start::Empty => self.write_present(&mut first),
-            Start::After(place) => {
+            StreamStart::Empty => self.write_initial_state(&mut first),
+            StreamStart::After(position) => {
                 // An edge reports only positions that it has applied.
-                self.hub.applied(&self.edge, place, sys::now());
-                self.at = place.seq;
+                self.broadcaster.record_position(&self.edge, position, sys::now());
+                self.sent_seq = position.seq;
             }
-            Start::Foreign(cursor) => {
+            StreamStart::Foreign(cursor) => {
                 tracing::warn!(edge = %self.edge, "its cursor belongs to another history: it must \
                     invalidate its whole cache");
                 self.write_reset(&cursor, &mut first);
             }
         }
-        self.put(first).await?;
+        self.send(first).await?;
         loop {
-            self.put_changed_sites().await?;
-            match self.hub.store.recent(self.at) {
-                Recent::Frames(frames, at) => {
+            self.send_changed_sites().await?;
+            match self.broadcaster.store.recent(self.sent_seq) {
+                RecentFrames::Frames(frames, seq) => {
                     #[cfg(feature = "simulation")]
-                    self.put_bookmark_first(at).await?;
-                    self.put(frames.concat()).await?;
-                    let is_flood = at.saturating_sub(self.at) >= FLOOD;
-                    self.gather = self.hub.limits.batch_delay.get() * if is_flood { 2 } else { 1 };
-                    (self.at, self.reported) = (at, Some(at));
+                    self.send_early_bookmark(seq).await?;
+                    self.send(frames.concat()).await?;
+                    let is_burst = seq.saturating_sub(self.sent_seq) >= BURST_THRESHOLD;
+                    self.batch_delay = self.broadcaster.limits.batch_delay.get() * if is_burst { 2 } else { 1 };
+                    (self.sent_seq, self.reported) = (seq, Some(seq));
                 }
-                Recent::Older => self.put_page().await?,
-                Recent::UpToDate => self.idle().await?,
+                RecentFrames::Older => self.send_page().await?,
+                RecentFrames::UpToDate => self.wait_for_changes().await?,
             }
         }
     }
 
     /// Writes the sites and the current position, for an empty edge.
-    fn write_present(&mut self, out: &mut Vec<u8>) {
+    fn write_initial_state(&mut self, out: &mut Vec<u8>) {
         // Its cursor stays at the beginning until the snapshot is complete.
-        let beginning = self.hub.store.cursor(0);
+        let beginning = self.broadcaster.store.cursor(0);
         self.write_sites(&beginning, out);
     }
 
-    /// Writes an order to drop all stored responses, and the current state.
-    fn write_reset(&mut self, theirs: &Cursor, out: &mut Vec<u8>) {
-        self.write_sites(theirs, out); // its cursor does not move until the snapshot is complete
-        let cursor = self.hub.store.cursor(self.at);
+    /// Writes a command to drop all cached responses, and the current state.
+    fn write_reset(&mut self, edge_cursor: &Cursor, out: &mut Vec<u8>) {
+        self.write_sites(edge_cursor, out); // its cursor does not move until the snapshot is complete
+        let cursor = self.broadcaster.store.cursor(self.sent_seq);
         Frame::SnapBegin { cursor: cursor.clone(), purge_all: true }.write(out);
         Frame::SnapEnd { cursor }.write(out);
-        self.reported = Some(self.at);
+        self.reported = Some(self.sent_seq);
     }
 
     fn write_sites(&mut self, cursor: &Cursor, out: &mut Vec<u8>) {
         match &mut self.sites {
-            Some(teller) => write_each(teller.all(), cursor, out),
-            None => write_each(self.hub.store.sites(self.at), cursor, out),
+            Some(tracker) => write_site_frames(tracker.take_all(), cursor, out),
+            None => write_site_frames(self.broadcaster.store.sites(self.sent_seq), cursor, out),
         }
     }
 
     /// Sends sites outside the log that have changed since.
-    async fn put_changed_sites(&mut self) -> Result<(), Ended> {
-        let Some(teller) = &mut self.sites else { return Ok(()) };
-        let (mut out, changes) = (Vec::new(), teller.changes());
-        write_each(changes, &self.hub.store.cursor(self.at), &mut out); // its cursor does not move
-        self.put(out).await
+    async fn send_changed_sites(&mut self) -> Result<(), EndReason> {
+        let Some(tracker) = &mut self.sites else { return Ok(()) };
+        let (mut out, changes) = (Vec::new(), tracker.take_changes());
+        write_site_frames(changes, &self.broadcaster.store.cursor(self.sent_seq), &mut out); // its cursor does not move
+        self.send(out).await
     }
 
     /// Sends entries from disk, or a snapshot if they were removed.
-    async fn put_page(&mut self) -> Result<(), Ended> {
+    async fn send_page(&mut self) -> Result<(), EndReason> {
         let mut out = Vec::new();
-        match self.hub.store.entries(self.at, PAGE).await {
+        match self.broadcaster.store.entries(self.sent_seq, PAGE_SIZE).await {
             Ok(entries) => {
-                let mut at = self.at;
+                let mut seq = self.sent_seq;
                 for entry in entries {
-                    at = entry.seq;
-                    let cursor = self.hub.store.cursor(at);
-                    frame_of(entry, cursor).write(&mut out);
+                    seq = entry.seq;
+                    let cursor = self.broadcaster.store.cursor(seq);
+                    build_frame(entry, cursor).write(&mut out);
                 }
-                if at == self.at {
+                if seq == self.sent_seq {
                     return Err(Some(ByeReason::Broken)); // entries are missing
                 }
-                self.put(out).await?;
-                (self.at, self.reported) = (at, Some(at));
+                self.send(out).await?;
+                (self.sent_seq, self.reported) = (seq, Some(seq));
                 Ok(())
             }
-            Err(Denied::Compacted { .. }) => self.put_snapshot(out).await,
+            Err(OperationError::Compacted { .. }) => self.send_snapshot(out).await,
             Err(_) => Err(Some(ByeReason::Broken)),
         }
     }
 
-    async fn put_snapshot(&mut self, mut out: Vec<u8>) -> Result<(), Ended> {
-        let Snapshot { at, items } = self.hub.store.snapshot(self.at);
-        let theirs = self.hub.store.cursor(self.at);
-        self.at = at;
-        self.write_sites(&theirs, &mut out);
-        let cursor = self.hub.store.cursor(at);
+    async fn send_snapshot(&mut self, mut out: Vec<u8>) -> Result<(), EndReason> {
+        let Snapshot { at: seq, items } = self.broadcaster.store.snapshot(self.sent_seq);
+        let edge_cursor = self.broadcaster.store.cursor(self.sent_seq);
+        self.sent_seq = seq;
+        self.write_sites(&edge_cursor, &mut out);
+        let cursor = self.broadcaster.store.cursor(seq);
         let purge_all = items.is_none();
         Frame::SnapBegin { cursor: cursor.clone(), purge_all }.write(&mut out);
-        self.hub.metrics.snapshots.inc();
-        for some in items.unwrap_or_default().chunks(PAGE) {
-            for item in some {
+        self.broadcaster.metrics.snapshots.inc();
+        for batch in items.unwrap_or_default().chunks(PAGE_SIZE) {
+            for item in batch {
                 Frame::SnapItem(item.clone()).write(&mut out);
             }
-            self.put(std::mem::take(&mut out)).await?;
+            self.send(std::mem::take(&mut out)).await?;
         }
         Frame::SnapEnd { cursor }.write(&mut out);
-        self.put(out).await?;
-        self.reported = Some(at);
+        self.send(out).await?;
+        self.reported = Some(seq);
         Ok(())
     }
 
     /// Waits for changes, and sends a heartbeat when there are none.
-    async fn idle(&mut self) -> Result<(), Ended> {
-        let mut last = self.hub.store.last();
-        if self.reported != Some(self.at) {
-            self.put_bookmark().await?;
+    async fn wait_for_changes(&mut self) -> Result<(), EndReason> {
+        let mut last = self.broadcaster.store.watch_last();
+        if self.reported != Some(self.sent_seq) {
+            self.send_bookmark().await?;
         }
-        let at = self.at;
-        let silence = sys::now().duration_since(self.spoke);
-        let heartbeat = self.hub.limits.heartbeat.get().saturating_sub(silence);
-        let more = tokio::select! {
-            more = tokio::time::timeout(heartbeat, last.wait_for(|last| *last > at)) => more.is_ok(),
-            () = changed(&mut self.sites) => true,
-            () = self.pieces.closed() => return Err(None),
-            reason = &mut self.ended => return Err(Some(reason.unwrap_or(ByeReason::Replaced))),
-            () = self.hub.ending.cancelled() => return Err(Some(ByeReason::Stopping)),
+        let seq = self.sent_seq;
+        let idle_for = sys::now().duration_since(self.last_sent_at);
+        let heartbeat = self.broadcaster.limits.heartbeat.get().saturating_sub(idle_for);
+        let has_changes = tokio::select! {
+            has_changes = tokio::time::timeout(heartbeat, last.wait_for(|last| *last > seq)) => has_changes.is_ok(),
+            () = wait_for_sites(&mut self.sites) => true,
+            () = self.sender.closed() => return Err(None),
+            reason = &mut self.close_rx => return Err(Some(reason.unwrap_or(ByeReason::Replaced))),
+            () = self.broadcaster.shutdown.cancelled() => return Err(Some(ByeReason::Stopping)),
         };
-        if !more {
-            return self.put_bookmark().await;
+        if !has_changes {
+            return self.send_bookmark().await;
         }
         // While many changes arrive, one large batch costs the edge less than many small ones.
-        let pause = self.gather.saturating_sub(sys::now().duration_since(self.spoke));
+        let delay = self.batch_delay.saturating_sub(sys::now().duration_since(self.last_sent_at));
         tokio::select! {
-            () = tokio::time::sleep(pause) => Ok(()),
-            reason = &mut self.ended => Err(Some(reason.unwrap_or(ByeReason::Replaced))),
-            () = self.hub.ending.cancelled() => Err(Some(ByeReason::Stopping)),
+            () = tokio::time::sleep(delay) => Ok(()),
+            reason = &mut self.close_rx => Err(Some(reason.unwrap_or(ByeReason::Replaced))),
+            () = self.broadcaster.shutdown.cancelled() => Err(Some(ByeReason::Stopping)),
         }
     }
 
-    async fn put_bookmark(&mut self) -> Result<(), Ended> {
-        let cursor = self.hub.store.cursor(self.at);
-        self.put(Frame::Bookmark { cursor }.to_bytes()).await?;
-        self.reported = Some(self.at);
+    async fn send_bookmark(&mut self) -> Result<(), EndReason> {
+        let cursor = self.broadcaster.store.cursor(self.sent_seq);
+        self.send(Frame::Bookmark { cursor }.to_bytes()).await?;
+        self.reported = Some(self.sent_seq);
         Ok(())
     }
 
-    /// A fault for negative controls: confirms everything up to `at` before sending it.
+    /// A fault for negative controls: confirms everything up to `seq` before sending it.
     #[cfg(feature = "simulation")]
-    async fn put_bookmark_first(&mut self, at: u64) -> Result<(), Ended> {
-        if crate::replication::fault_injection::is(
-            crate::replication::fault_injection::Broken::BookmarkFirst,
+    async fn send_early_bookmark(&mut self, seq: u64) -> Result<(), EndReason> {
+        if crate::replication::fault_injection::is_active(
+            crate::replication::fault_injection::InjectedFault::BookmarkFirst,
         ) {
-            let cursor = self.hub.store.cursor(at);
-            self.put(Frame::Bookmark { cursor }.to_bytes()).await?;
-            tokio::time::sleep(RETRY).await;
+            let cursor = self.broadcaster.store.cursor(seq);
+            self.send(Frame::Bookmark { cursor }.to_bytes()).await?;
+            tokio::time::sleep(RECONNECT_DELAY).await;
         }
         Ok(())
     }
 
-    /// Sends data as soon as the edge has room for it.
-    async fn put(&mut self, bytes: Vec<u8>) -> Result<(), Ended> {
+    /// Sends data as soon as the edge's queue has capacity.
+    async fn send(&mut self, bytes: Vec<u8>) -> Result<(), EndReason> {
         if bytes.is_empty() {
             return Ok(());
         }
-        if self.hub.store.numbering() != self.numbering {
-            return Err(Some(ByeReason::Broken)); // it continues from its cursor
+        if self.broadcaster.store.numbering() != self.numbering {
+            return Err(Some(ByeReason::Broken)); // the edge resumes from its cursor
         }
-        let patience = self.hub.limits.send_timeout.get();
-        self.spoke = sys::now();
+        let timeout = self.broadcaster.limits.send_timeout.get();
+        self.last_sent_at = sys::now();
         // Cancelling loses this data together with the stream; the edge's cursor is before it.
         tokio::select! {
-            sent = tokio::time::timeout(patience, self.pieces.send(bytes.into())) => match sent {
+            sent = tokio::time::timeout(timeout, self.sender.send(bytes.into())) => match sent {
                 Ok(Ok(())) => Ok(()),
                 Ok(Err(_gone)) => Err(None),
                 Err(_elapsed) => Err(Some(ByeReason::Slow)),
             },
-            reason = &mut self.ended => Err(Some(reason.unwrap_or(ByeReason::Replaced))),
-            () = self.hub.ending.cancelled() => Err(Some(ByeReason::Stopping)),
+            reason = &mut self.close_rx => Err(Some(reason.unwrap_or(ByeReason::Replaced))),
+            () = self.broadcaster.shutdown.cancelled() => Err(Some(ByeReason::Stopping)),
         }
     }
 }
 
-fn write_each(
+fn write_site_frames(
     sites: impl IntoIterator<Item = (String, Option<Value>)>,
     cursor: &Cursor,
     out: &mut Vec<u8>,
 ) {
     for (key, value) in sites {
-        debug_assert!(is_site(&key));
+        debug_assert!(is_sent_to_edges(&key));
         Frame::Config { cursor: cursor.clone(), key, value }.write(out);
     }
 }

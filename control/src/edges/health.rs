@@ -1,12 +1,12 @@
-//! How this replica judges an edge by its heartbeats, and a region by its edges. Pure.
+//! Derives the health of an edge from its heartbeats, and that of a region from its edges. Pure.
 //!
-//! This is one observer's opinion; `verdict` combines those of all replicas.
+//! This is one replica's observation; `verdict` combines those of all replicas.
 //!
 //! # Invariants
-//! - Reads no clock; a clock that goes backwards counts as stopped.
-//! - An edge is unhealthy after `lapse` without a heartbeat.
+//! - Reads no clock; a clock that goes backwards is treated as stopped.
+//! - An edge is unhealthy after `timeout` without a heartbeat.
 //! - An unhealthy edge recovers only after heartbeats over a time of `recovery`, with no gap above
-//!   `lapse`. So a process that crashes repeatedly gets no clients.
+//!   `timeout`. So a process that crashes repeatedly gets no clients.
 //! - Right after the start of this replica, a known edge needs only one heartbeat.
 //! - The operator's intent overrides every state.
 
@@ -17,67 +17,67 @@ use meridian_control_wire::{EdgeState, Intent, RegionState};
 
 /// When an edge counts as failed, and when as recovered.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Rules {
-    /// Without a heartbeat for longer, it is unhealthy.
-    pub(crate) lapse: Duration,
-    /// After heartbeats for this long, it is healthy again.
+pub(crate) struct HealthRules {
+    /// An edge without a heartbeat for longer than this is unhealthy.
+    pub(crate) timeout: Duration,
+    /// An edge that has sent heartbeats for this long is healthy again.
     pub(crate) recovery: Duration,
 }
 
-/// What the heartbeats of one edge show.
+/// The state of one edge, according to its heartbeats.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Pulse {
+pub(crate) enum Liveness {
     /// Healthy as long as `last` is recent.
-    Steady { last: Instant },
+    Alive { last: Instant },
     /// Heartbeats have resumed since `first`, but not for long enough.
-    Returning { first: Instant, last: Instant },
+    Recovering { first: Instant, last: Instant },
     /// No heartbeats.
     Lost,
     /// Healthy before the restart of this replica at `since`.
-    Unproven { since: Instant },
+    Unconfirmed { since: Instant },
 }
 
-impl Pulse {
-    /// The pulse after a heartbeat.
-    pub(crate) fn beaten(self, rules: Rules, now: Instant) -> Self {
+impl Liveness {
+    /// The state after a heartbeat.
+    pub(crate) fn after_heartbeat(self, rules: HealthRules, now: Instant) -> Self {
         match self.advanced_to(rules, now) {
-            Self::Steady { last } => Self::Steady { last: last.max(now) },
-            Self::Returning { first, last } => Self::returning(first, last.max(now), rules),
-            Self::Lost => Self::returning(now, now, rules),
-            Self::Unproven { .. } => Self::Steady { last: now },
+            Self::Alive { last } => Self::Alive { last: last.max(now) },
+            Self::Recovering { first, last } => Self::recovering(first, last.max(now), rules),
+            Self::Lost => Self::recovering(now, now, rules),
+            Self::Unconfirmed { .. } => Self::Alive { last: now },
         }
     }
 
-    fn returning(first: Instant, last: Instant, rules: Rules) -> Self {
+    fn recovering(first: Instant, last: Instant, rules: HealthRules) -> Self {
         if last.duration_since(first) >= rules.recovery {
-            Self::Steady { last }
+            Self::Alive { last }
         } else {
-            Self::Returning { first, last }
+            Self::Recovering { first, last }
         }
     }
 
-    /// The pulse at `now`.
-    pub(crate) fn advanced_to(self, rules: Rules, now: Instant) -> Self {
+    /// The state at `now`.
+    pub(crate) fn advanced_to(self, rules: HealthRules, now: Instant) -> Self {
         match self {
-            Self::Steady { last: since }
-            | Self::Returning { last: since, .. }
-            | Self::Unproven { since }
-                if now.saturating_duration_since(since) > rules.lapse =>
+            Self::Alive { last: since }
+            | Self::Recovering { last: since, .. }
+            | Self::Unconfirmed { since }
+                if now.saturating_duration_since(since) > rules.timeout =>
             {
                 Self::Lost
             }
-            Self::Steady { .. } | Self::Returning { .. } | Self::Unproven { .. } | Self::Lost => {
+            Self::Alive { .. } | Self::Recovering { .. } | Self::Unconfirmed { .. } | Self::Lost => {
                 self
             }
         }
     }
 
     /// The state of the edge; `None` if this replica cannot know it yet.
-    pub(crate) fn opinion(self, rules: Rules, now: Instant) -> Option<EdgeState> {
+    pub(crate) fn observed_state(self, rules: HealthRules, now: Instant) -> Option<EdgeState> {
         match self.advanced_to(rules, now) {
-            Self::Steady { .. } => Some(EdgeState::Healthy),
-            Self::Returning { .. } | Self::Lost => Some(EdgeState::Unhealthy),
-            Self::Unproven { .. } => None,
+            Self::Alive { .. } => Some(EdgeState::Healthy),
+            Self::Recovering { .. } | Self::Lost => Some(EdgeState::Unhealthy),
+            Self::Unconfirmed { .. } => None,
         }
     }
 }
@@ -101,10 +101,10 @@ mod tests {
     use meridian_control_wire::{Intent, RegionState};
     use proptest::prelude::{any, prop_assert_eq, proptest};
 
-    use super::{Pulse, Rules, region_state};
+    use super::{Liveness, HealthRules, region_state};
 
-    const RULES: Rules =
-        Rules { lapse: Duration::from_millis(1_000), recovery: Duration::from_millis(500) };
+    const RULES: HealthRules =
+        HealthRules { timeout: Duration::from_millis(1_000), recovery: Duration::from_millis(500) };
 
     fn start() -> Instant {
         meridian_control_node::sys::now()
@@ -117,9 +117,9 @@ mod tests {
     #[test]
     fn edges_lapse_only_past_the_limit() {
         let t = start();
-        let pulse = Pulse::Steady { last: t };
-        assert_eq!(pulse.opinion(RULES, t + ms(1_000)), Some(Healthy));
-        assert_eq!(pulse.opinion(RULES, t + ms(1_001)), Some(Unhealthy));
+        let pulse = Liveness::Alive { last: t };
+        assert_eq!(pulse.observed_state(RULES, t + ms(1_000)), Some(Healthy));
+        assert_eq!(pulse.observed_state(RULES, t + ms(1_001)), Some(Unhealthy));
     }
 
     #[test]
@@ -136,40 +136,40 @@ mod tests {
             (&[0, 1_001, 1_501], Healthy),
         ];
         for (beats, want) in rows {
-            let mut pulse = Pulse::Lost;
+            let mut pulse = Liveness::Lost;
             for at in beats {
-                pulse = pulse.beaten(RULES, t + ms(*at));
+                pulse = pulse.after_heartbeat(RULES, t + ms(*at));
             }
             let now = t + ms(*beats.last().unwrap());
-            assert_eq!(pulse.opinion(RULES, now), Some(want), "{beats:?}");
+            assert_eq!(pulse.observed_state(RULES, now), Some(want), "{beats:?}");
         }
     }
 
     #[test]
     fn time_alone_never_heals() {
         let t = start();
-        let pulse = Pulse::Lost.beaten(RULES, t);
+        let pulse = Liveness::Lost.after_heartbeat(RULES, t);
         for at in 0..5_000 {
-            assert_eq!(pulse.opinion(RULES, t + ms(at)), Some(Unhealthy), "{at}");
+            assert_eq!(pulse.observed_state(RULES, t + ms(at)), Some(Unhealthy), "{at}");
         }
     }
 
     #[test]
     fn without_recovery_time_one_heartbeat_suffices() {
-        let rules = Rules { recovery: Duration::ZERO, ..RULES };
+        let rules = HealthRules { recovery: Duration::ZERO, ..RULES };
         let t = start();
-        assert_eq!(Pulse::Lost.beaten(rules, t).opinion(rules, t), Some(Healthy));
+        assert_eq!(Liveness::Lost.after_heartbeat(rules, t).observed_state(rules, t), Some(Healthy));
     }
 
     #[test]
     fn after_a_restart_one_heartbeat_confirms_an_edge() {
         let t = start();
-        let pulse = Pulse::Unproven { since: t };
-        assert_eq!(pulse.opinion(RULES, t + ms(1_000)), None);
-        assert_eq!(pulse.beaten(RULES, t + ms(1_000)).opinion(RULES, t + ms(1_000)), Some(Healthy));
-        assert_eq!(pulse.opinion(RULES, t + ms(1_001)), Some(Unhealthy));
+        let pulse = Liveness::Unconfirmed { since: t };
+        assert_eq!(pulse.observed_state(RULES, t + ms(1_000)), None);
+        assert_eq!(pulse.after_heartbeat(RULES, t + ms(1_000)).observed_state(RULES, t + ms(1_000)), Some(Healthy));
+        assert_eq!(pulse.observed_state(RULES, t + ms(1_001)), Some(Unhealthy));
         assert_eq!(
-            pulse.beaten(RULES, t + ms(1_001)).opinion(RULES, t + ms(1_001)),
+            pulse.after_heartbeat(RULES, t + ms(1_001)).observed_state(RULES, t + ms(1_001)),
             Some(Unhealthy)
         );
     }
@@ -198,32 +198,32 @@ mod tests {
         ) {
             let t = start();
             let mut now = t;
-            let mut pulse = if healthy_at_first { Pulse::Steady { last: t } } else { Pulse::Lost };
+            let mut pulse = if healthy_at_first { Liveness::Alive { last: t } } else { Liveness::Lost };
             let mut healthy = healthy_at_first;
             let mut run: Vec<Instant> = if healthy_at_first { vec![t] } else { Vec::new() };
             for (wait, beat) in steps {
                 now += ms(wait);
-                if run.last().is_some_and(|last| now - *last > RULES.lapse) {
+                if run.last().is_some_and(|last| now - *last > RULES.timeout) {
                     run.clear();
                     healthy = false;
                 }
                 if beat {
                     run.push(now);
-                    pulse = pulse.beaten(RULES, now);
+                    pulse = pulse.after_heartbeat(RULES, now);
                     healthy = healthy || now - run[0] >= RULES.recovery;
                 } else {
                     pulse = pulse.advanced_to(RULES, now);
                 }
                 let want = if healthy { Healthy } else { Unhealthy };
-                prop_assert_eq!(pulse.opinion(RULES, now), Some(want));
+                prop_assert_eq!(pulse.observed_state(RULES, now), Some(want));
             }
         }
 
         #[test]
         fn old_heartbeats_change_nothing(back in 0_u64..900) {
             let t = start() + ms(10_000);
-            let pulse = Pulse::Steady { last: t }.beaten(RULES, t - ms(back));
-            prop_assert_eq!(pulse, Pulse::Steady { last: t });
+            let pulse = Liveness::Alive { last: t }.after_heartbeat(RULES, t - ms(back));
+            prop_assert_eq!(pulse, Liveness::Alive { last: t });
         }
     }
 }

@@ -1,20 +1,21 @@
-//! Which silent edges have certainly stopped serving stored responses. Pure.
+//! Tracks which unreachable edges have certainly stopped serving cached responses. Pure.
 //!
-//! An edge with `fail_closed` routes gets a lease with the answer to each ping. The edge counts it
-//! from when it *sent* the ping, and only after applying the cursor in the answer. When the lease
-//! ends, its `fail_closed` routes stop using stored responses. This replica counts from when it
-//! *received* the ping, which is later, and adds the allowed clock drift. So an edge that has
-//! lapsed here has stopped serving. This holds only for edges whose routes are all `fail_closed`.
+//! An edge with `fail_closed` routes gets a lease with the response to each ping. The edge counts
+//! it from when it *sent* the ping, and only after applying the cursor in the response. When the
+//! lease expires, its `fail_closed` routes stop using cached responses. This replica counts from
+//! when it *received* the ping, which is later, and adds the allowed clock drift. So an edge whose
+//! lease has expired here has stopped serving. This is only true for edges whose routes are all
+//! `fail_closed`.
 //!
-//! A lease renewed after a purge comes with a cursor after that purge, so it counts only at an edge
-//! that has applied it. So no edge serves purged content for longer than one lease after the purge,
-//! whether or not it still sends pings.
+//! A lease renewed after a purge comes with a cursor after that purge, so it takes effect only at
+//! an edge that has applied the purge. So no edge serves purged content for longer than one lease
+//! after the purge, whether or not it still sends pings.
 //!
 //! # Invariants
 //! - Reads no clock.
-//! - No edge counts as lapsed before this replica has led for one lease: the previous leader may
-//!   have granted leases until then.
-//! - A ping's statement about its routes counts only if it names a grant of this leadership. So
+//! - No lease expires before this replica has been the leader for one lease duration: the previous
+//!   leader may have granted leases until then.
+//! - A ping's statement about its routes applies only if it names a grant of this leadership. So
 //!   late duplicates of older pings are ignored.
 
 use std::collections::BTreeMap;
@@ -28,68 +29,68 @@ use meridian_control_wire::operation::Lease;
 /// The leases granted by this replica, for one leadership at a time.
 #[derive(Debug)]
 pub(crate) struct Leases {
-    length: Duration,
-    lead: Option<Lead>,
-    grants: BTreeMap<NodeName, Grant>,
+    duration: Duration,
+    leadership: Option<Leadership>,
+    grants: BTreeMap<NodeName, LeaseGrant>,
 }
 
-/// A leadership.
+/// One term of this replica as the leader.
 #[derive(Debug, Clone, Copy)]
-struct Lead {
+struct Leadership {
     term: u64,
-    /// Identifies it to edges.
-    by: u64,
+    /// Identifies this leadership to edges.
+    id: u64,
     /// The earliest known start.
-    began: Instant,
+    started_at: Instant,
 }
 
 /// The latest lease of an edge.
 #[derive(Debug, Clone, Copy)]
-struct Grant {
+struct LeaseGrant {
     /// The earliest time at which its ping arrived.
-    received: Instant,
-    /// Whether it told this leadership that all its routes are `fail_closed`.
-    all: bool,
+    received_at: Instant,
+    /// Whether the edge reported to this leadership that all its routes are `fail_closed`.
+    all_fail_closed: bool,
 }
 
 impl Leases {
-    /// Leases of this length, for a replica that does not lead yet.
-    pub(crate) fn new(length: Duration) -> Self {
-        Self { length, lead: None, grants: BTreeMap::new() }
+    /// Leases of this duration, for a replica that is not the leader yet.
+    pub(crate) fn new(duration: Duration) -> Self {
+        Self { duration, leadership: None, grants: BTreeMap::new() }
     }
 
     /// Whether these leases belong to the leadership `term`.
-    pub(crate) fn are_of(&self, term: Option<u64>) -> bool {
-        self.lead.map(|lead| lead.term) == term
+    pub(crate) fn is_for_term(&self, term: Option<u64>) -> bool {
+        self.leadership.map(|leadership| leadership.term) == term
     }
 
     /// Starts or ends a leadership at `now`, and forgets all earlier leases.
-    pub(crate) fn begin(&mut self, term: Option<u64>, by: u64, now: Instant) {
+    pub(crate) fn reset(&mut self, term: Option<u64>, id: u64, now: Instant) {
         self.grants.clear();
-        self.lead = term.map(|term| Lead { term, by, began: now });
+        self.leadership = term.map(|term| Leadership { term, id, started_at: now });
     }
 
     /// Grants a lease for a ping that arrived at or before `now`. Request the barrier for the
-    /// answer after the ping arrived, while this replica leads.
+    /// response after the ping arrived, while this replica is the leader.
     pub(crate) fn grant(
         &mut self,
         edge: &NodeName,
-        asks: FailClosed,
-        named: Option<u64>,
+        fail_closed: FailClosed,
+        lease_by: Option<u64>,
         now: Instant,
     ) -> Option<Lease> {
-        let lead = self.lead?;
-        let all = match asks {
+        let leadership = self.leadership?;
+        let all_fail_closed = match fail_closed {
             FailClosed::None => {
                 self.grants.remove(edge);
                 return None;
             }
             FailClosed::Some => false,
-            FailClosed::All => named == Some(lead.by),
+            FailClosed::All => lease_by == Some(leadership.id),
         };
-        self.grants.insert(edge.clone(), Grant { received: now, all });
-        let ms = u64::try_from(self.length.as_millis()).unwrap_or(u64::MAX);
-        Some(Lease { by: lead.by, ms })
+        self.grants.insert(edge.clone(), LeaseGrant { received_at: now, all_fail_closed });
+        let ms = u64::try_from(self.duration.as_millis()).unwrap_or(u64::MAX);
+        Some(Lease { by: leadership.id, ms })
     }
 
     /// Forgets an edge that registered again or was removed.
@@ -97,22 +98,22 @@ impl Leases {
         self.grants.remove(edge);
     }
 
-    /// When an edge that has not applied a purge stops serving purged content. `ordered` is when
+    /// When an edge that has not applied a purge stops serving purged content. `logged_at` is when
     /// this leadership knew the purge to be in the log. `None` means never.
-    pub(crate) fn lapses_at(&self, edge: &NodeName, ordered: Option<Instant>) -> Option<Instant> {
-        let grant = self.grants.get(edge).filter(|grant| grant.all)?;
-        let last = ordered.map_or(grant.received, |ordered| grant.received.min(ordered));
-        last.max(self.lead?.began).checked_add(self.length + self.length / DRIFT)
+    pub(crate) fn expires_at(&self, edge: &NodeName, logged_at: Option<Instant>) -> Option<Instant> {
+        let grant = self.grants.get(edge).filter(|grant| grant.all_fail_closed)?;
+        let last = logged_at.map_or(grant.received_at, |logged_at| grant.received_at.min(logged_at));
+        last.max(self.leadership?.started_at).checked_add(self.duration + self.duration / DRIFT)
     }
 
     /// Whether that time has passed.
-    pub(crate) fn has_lapsed(
+    pub(crate) fn has_expired(
         &self,
         edge: &NodeName,
-        ordered: Option<Instant>,
+        logged_at: Option<Instant>,
         now: Instant,
     ) -> bool {
-        self.lapses_at(edge, ordered).is_some_and(|lapses| now > lapses)
+        self.expires_at(edge, logged_at).is_some_and(|expiry| now > expiry)
     }
 }
 
@@ -134,7 +135,7 @@ mod tests {
     fn leases() -> (Leases, Instant) {
         let start = meridian_control_node::sys::now();
         let mut leases = Leases::new(ms(1_000));
-        leases.begin(Some(1), 7, start);
+        leases.reset(Some(1), 7, start);
         (leases, start)
     }
 
@@ -152,7 +153,7 @@ mod tests {
             let (mut leases, start) = leases();
             let lease = leases.grant(&edge(), asks, named, start);
             assert_eq!(lease, gets.then_some(Lease { by: 7, ms: 1_000 }), "{asks:?} {named:?}");
-            assert_eq!(leases.has_lapsed(&edge(), None, start + ms(9_000)), lapses, "{asks:?}");
+            assert_eq!(leases.has_expired(&edge(), None, start + ms(9_000)), lapses, "{asks:?}");
         }
     }
 
@@ -161,7 +162,7 @@ mod tests {
         let (mut leases, start) = leases();
         let at = |n: u64| start + Duration::from_micros(n * 100);
         leases.grant(&edge(), All, Some(7), at(20_000));
-        let lapses = |leases: &Leases, ordered, now| leases.has_lapsed(&edge(), ordered, now);
+        let lapses = |leases: &Leases, ordered, now| leases.has_expired(&edge(), ordered, now);
         assert!(!lapses(&leases, None, at(30_002)) && lapses(&leases, None, at(30_003)));
         // It still sends pings; for an earlier purge only the time of the purge counts.
         leases.grant(&edge(), All, Some(7), at(50_000));
@@ -177,22 +178,22 @@ mod tests {
     fn new_leaders_wait_for_leases_of_the_previous_one() {
         let (mut leases, start) = leases();
         leases.grant(&edge(), All, Some(7), start);
-        assert!(leases.are_of(Some(1)) && !leases.are_of(Some(2)) && !leases.are_of(None));
-        leases.begin(None, 0, start + ms(4_000));
+        assert!(leases.is_for_term(Some(1)) && !leases.is_for_term(Some(2)) && !leases.is_for_term(None));
+        leases.reset(None, 0, start + ms(4_000));
         assert_eq!(
             leases.grant(&edge(), All, Some(7), start + ms(4_000)),
             None,
             "it does not lead"
         );
-        leases.begin(Some(2), 8, start + ms(5_000));
-        assert!(!leases.has_lapsed(&edge(), None, start + ms(60_000)), "it knows nothing of it");
+        leases.reset(Some(2), 8, start + ms(5_000));
+        assert!(!leases.has_expired(&edge(), None, start + ms(60_000)), "it knows nothing of it");
         leases.grant(&edge(), All, Some(7), start + ms(5_001));
-        assert!(!leases.has_lapsed(&edge(), None, start + ms(60_000)), "that was said to another");
+        assert!(!leases.has_expired(&edge(), None, start + ms(60_000)), "that was said to another");
         leases.grant(&edge(), All, Some(8), start + ms(5_002));
         let ordered = Some(start + ms(100)); // known from before this leadership
-        assert!(!leases.has_lapsed(&edge(), ordered, start + ms(6_000)));
-        assert!(leases.has_lapsed(&edge(), ordered, start + ms(6_003)));
+        assert!(!leases.has_expired(&edge(), ordered, start + ms(6_000)));
+        assert!(leases.has_expired(&edge(), ordered, start + ms(6_003)));
         leases.forget("a");
-        assert!(!leases.has_lapsed(&edge(), ordered, start + ms(60_000)));
+        assert!(!leases.has_expired(&edge(), ordered, start + ms(60_000)));
     }
 }

@@ -1,13 +1,13 @@
-//! Which URLs of which order each edge still has to fetch. Pure state of the leader.
+//! Schedules seed orders: which URLs each edge still has to fetch. Pure state of the leader.
 //!
-//! An edge asks for work, and reports the results of all earlier tasks in the same request. Tasks
+//! An edge requests work, and reports the results of all earlier tasks in the same request. Tasks
 //! that it does not mention were lost, and are assigned again. Nothing is on disk: a new leader
-//! starts again, and edges report at once what they already have.
+//! starts again, and edges immediately report what they have already cached.
 //!
 //! # Invariants
 //! - Reads no clock.
 //! - An order ends only when every live edge of its regions has stored or given up every URL.
-//! - Results count only for the registration under which they were reported, because a restarted
+//! - Results apply only to the registration under which they were reported, because a restarted
 //!   edge is empty.
 //! - Memory grows with orders, edges and failures, but not with URLs times edges.
 
@@ -26,21 +26,20 @@ use meridian_control_wire::seed::{
     SeedState, SeedTask, SeedView,
 };
 
-/// Limit of failures and differences reported for an order.
-const TOLD: usize = 100;
+/// Max failures and differences reported for a seed order.
+const MAX_REPORTED: usize = 100;
 
-/// Limit for the text of URLs in one answer, in bytes.
-const MAX_TEXT: usize = 32 << 10;
+/// Max total length of the URLs in one response, in bytes.
+const MAX_URL_BYTES: usize = 32 << 10;
 
-/// First pause of an edge after a batch without success; it doubles each time.
-const FIRST_REST: Duration = Duration::from_millis(250);
+/// Initial backoff of an edge after a batch without success; it doubles each time.
+const MIN_BACKOFF: Duration = Duration::from_millis(250);
 
-/// The longest pause.
-const LONGEST_REST: Duration = Duration::from_secs(10);
+const MAX_BACKOFF: Duration = Duration::from_secs(10);
 
-/// A running order.
+/// A running seed order.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct Job {
+pub(crate) struct SeedJob {
     pub(crate) id: String,
     /// The revision of its register.
     pub(crate) revision: u64,
@@ -50,49 +49,49 @@ pub(crate) struct Job {
     pub(crate) at: Moment,
 }
 
-/// An edge that can work on orders.
+/// An edge that can work on seed orders.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Worker {
     pub(crate) name: NodeName,
     pub(crate) region: Region,
     /// Identifies its registration.
     pub(crate) secret: Fingerprint,
-    /// Silent for so long that orders no longer wait for it.
-    pub(crate) lost: bool,
+    /// Silent for so long that seed orders no longer wait for it.
+    pub(crate) is_lost: bool,
 }
 
-/// All running orders.
+/// All running seed orders.
 #[derive(Debug, Default)]
-pub(crate) struct Desk {
+pub(crate) struct SeedScheduler {
     /// The oldest first.
-    files: Vec<File>,
+    jobs: Vec<JobState>,
 }
 
-/// An order and its progress.
+/// A seed order and its progress.
 #[derive(Debug)]
-struct File {
-    job: Arc<Job>,
-    shares: BTreeMap<NodeName, Share>,
+struct JobState {
+    job: Arc<SeedJob>,
+    edges: BTreeMap<NodeName, EdgeTasks>,
     /// The digest that the first edge reported for each URL.
-    sums: BTreeMap<u32, Digest>,
+    digests: BTreeMap<u32, Digest>,
     /// URLs for which another edge reported a different digest.
     differing: BTreeSet<u32>,
 }
 
-/// The tasks of one edge for one order.
+/// The tasks of one edge for one seed order.
 #[derive(Debug)]
-struct Share {
+struct EdgeTasks {
     region: Region,
     secret: Fingerprint,
-    lost: bool,
+    is_lost: bool,
     /// URLs from this one on were never assigned.
     next: u32,
     /// Assigned and not reported yet.
-    given: BTreeSet<u32>,
+    in_flight: BTreeSet<u32>,
     /// To be assigned again.
-    again: VecDeque<u32>,
+    retries: VecDeque<u32>,
     /// Number of temporary failures by URL.
-    setbacks: BTreeMap<u32, u32>,
+    attempts: BTreeMap<u32, u32>,
     /// The first URLs that were given up.
     failures: Vec<(u32, String)>,
     failed: u64,
@@ -100,91 +99,91 @@ struct Share {
     fetched: u64,
     bytes: u64,
     backoff: Backoff,
-    rests_until: Option<Instant>,
+    backoff_until: Option<Instant>,
 }
 
-impl Share {
-    fn of(worker: &Worker) -> Self {
+impl EdgeTasks {
+    fn new(worker: &Worker) -> Self {
         Self {
             region: worker.region.clone(),
             secret: worker.secret,
-            lost: worker.lost,
+            is_lost: worker.is_lost,
             next: 0,
-            given: BTreeSet::new(),
-            again: VecDeque::new(),
-            setbacks: BTreeMap::new(),
+            in_flight: BTreeSet::new(),
+            retries: VecDeque::new(),
+            attempts: BTreeMap::new(),
             failures: Vec::new(),
             failed: 0,
             stored: 0,
             fetched: 0,
             bytes: 0,
-            backoff: Backoff::new(FIRST_REST, LONGEST_REST),
-            rests_until: None,
+            backoff: Backoff::new(MIN_BACKOFF, MAX_BACKOFF),
+            backoff_until: None,
         }
     }
 
     fn is_finished(&self, urls: usize) -> bool {
-        self.has_given_all(urls) && self.given.is_empty()
+        self.has_assigned_all(urls) && self.in_flight.is_empty()
     }
 
-    fn has_given_all(&self, urls: usize) -> bool {
-        self.again.is_empty() && usize::try_from(self.next).is_ok_and(|next| next >= urls)
+    fn has_assigned_all(&self, urls: usize) -> bool {
+        self.retries.is_empty() && usize::try_from(self.next).is_ok_and(|next| next >= urls)
     }
 
-    fn rests(&self, now: Instant) -> bool {
-        self.rests_until.is_some_and(|until| now < until)
+    fn is_backing_off(&self, now: Instant) -> bool {
+        self.backoff_until.is_some_and(|until| now < until)
     }
 
     /// Records the results of the last tasks.
-    fn record_results(&mut self, results: &[&SeedResult], tries: u32, now: Instant) {
-        let (mut won, mut lost) = (false, false);
+    fn record_results(&mut self, results: &[&SeedResult], max_attempts: u32, now: Instant) {
+        let (mut has_success, mut has_retry) = (false, false);
         for result in results {
-            if !self.given.remove(&result.number) {
+            if !self.in_flight.remove(&result.number) {
                 continue; // reported twice, or never assigned
             }
             match &result.outcome {
                 SeedOutcome::Stored { fetched, bytes, .. } => {
-                    won = true;
-                    self.setbacks.remove(&result.number);
+                    has_success = true;
+                    self.attempts.remove(&result.number);
                     self.stored = self.stored.saturating_add(1);
                     self.fetched = self.fetched.saturating_add(u64::from(*fetched));
                     self.bytes = self.bytes.saturating_add(*bytes);
                 }
-                SeedOutcome::Failed { why, again } => {
-                    let setbacks = self.setbacks.entry(result.number).or_default();
-                    *setbacks = setbacks.saturating_add(1);
-                    if *again && *setbacks < tries {
-                        lost = true;
-                        self.again.push_back(result.number);
+                SeedOutcome::Failed { why: reason, again: can_retry } => {
+                    let attempts = self.attempts.entry(result.number).or_default();
+                    *attempts = attempts.saturating_add(1);
+                    if *can_retry && *attempts < max_attempts {
+                        has_retry = true;
+                        self.retries.push_back(result.number);
                     } else {
-                        self.setbacks.remove(&result.number);
+                        self.attempts.remove(&result.number);
                         self.failed = self.failed.saturating_add(1);
-                        if self.failures.len() < TOLD {
-                            self.failures.push((result.number, why.clone()));
+                        if self.failures.len() < MAX_REPORTED {
+                            self.failures.push((result.number, reason.clone()));
                         }
                     }
                 }
             }
         }
-        self.again.extend(std::mem::take(&mut self.given));
-        if won {
+        self.retries.extend(std::mem::take(&mut self.in_flight));
+        if has_success {
             self.backoff.reset();
-        } else if lost {
-            self.rests_until = Some(now + self.backoff.next_delay());
+        } else if has_retry {
+            self.backoff_until = Some(now + self.backoff.next_delay());
         }
     }
 
     /// The next URL to assign.
-    fn take(&mut self, urls: usize) -> Option<u32> {
+    fn assign_next(&mut self, urls: usize) -> Option<u32> {
         // New URLs come before failed ones, which gives the origin time to recover.
         let number = if usize::try_from(self.next).is_ok_and(|next| next < urls) {
             let number = self.next;
             self.next = self.next.saturating_add(1);
             number
         } else {
-            self.again.pop_front()?
+            self.retries.pop_front()?
         };
-        self.given.insert(number);
+        self.in_flight.insert(number);
         Some(number)
     }
 
@@ -197,25 +196,25 @@ impl Share {
             failed: self.failed,
             left: urls.saturating_sub(self.stored).saturating_sub(self.failed),
             bytes: self.bytes,
-            heard: !self.lost,
+            heard: !self.is_lost,
         }
     }
 }
 
-impl File {
+impl JobState {
     fn urls(&self) -> usize {
         self.job.order.urls.len()
     }
 
-    fn concerns(&self, region: &Region) -> bool {
+    fn targets_region(&self, region: &Region) -> bool {
         self.job.order.regions.is_empty() || self.job.order.regions.contains(region)
     }
 
     /// Records the digests of an edge, and notes differences between edges.
-    fn compare(&mut self, results: &[&SeedResult]) {
+    fn compare_digests(&mut self, results: &[&SeedResult]) {
         for result in results {
             if let SeedOutcome::Stored { sha256, .. } = &result.outcome
-                && *self.sums.entry(result.number).or_insert(*sha256) != *sha256
+                && *self.digests.entry(result.number).or_insert(*sha256) != *sha256
             {
                 self.differing.insert(result.number);
             }
@@ -223,21 +222,21 @@ impl File {
     }
 
     fn url(&self, number: u32) -> String {
-        let at = usize::try_from(number).ok();
-        at.and_then(|at| self.job.order.urls.get(at)).map_or_else(String::new, |u| u.url.clone())
+        let index = usize::try_from(number).ok();
+        index.and_then(|index| self.job.order.urls.get(index)).map_or_else(String::new, |u| u.url.clone())
     }
 
     fn view(&self) -> SeedView {
         let urls = u64::try_from(self.urls()).unwrap_or(u64::MAX);
-        let failure = |edge: &NodeName, (number, why): &(u32, String)| SeedFailure {
+        let failure = |edge: &NodeName, (number, reason): &(u32, String)| SeedFailure {
             edge: edge.clone(),
             url: self.url(*number),
-            why: why.clone(),
+            why: reason.clone(),
         };
         let failures = self
-            .shares
+            .edges
             .iter()
-            .flat_map(|(edge, share)| share.failures.iter().map(move |one| failure(edge, one)));
+            .flat_map(|(edge, edge_tasks)| edge_tasks.failures.iter().map(move |entry| failure(edge, entry)));
         SeedView {
             id: self.job.id.clone(),
             state: SeedState::Running,
@@ -247,110 +246,109 @@ impl File {
             regions: self.job.order.regions.clone(),
             pin_until: self.job.order.pin_until,
             replayed: false,
-            edges: self.shares.iter().map(|(edge, share)| share.progress(edge, urls)).collect(),
-            failures: failures.take(TOLD).collect(),
-            differing: self.differing.iter().take(TOLD).map(|number| self.url(*number)).collect(),
+            edges: self.edges.iter().map(|(edge, edge_tasks)| edge_tasks.progress(edge, urls)).collect(),
+            failures: failures.take(MAX_REPORTED).collect(),
+            differing: self.differing.iter().take(MAX_REPORTED).map(|number| self.url(*number)).collect(),
         }
     }
 }
 
-impl Desk {
-    /// Whether this revision of the order is known.
-    pub(crate) fn knows(&self, id: &str, revision: u64) -> bool {
-        self.files.iter().any(|file| file.job.id == id && file.job.revision == revision)
+impl SeedScheduler {
+    /// Whether this revision of the seed order is scheduled.
+    pub(crate) fn has_job(&self, id: &str, revision: u64) -> bool {
+        self.jobs.iter().any(|state| state.job.id == id && state.job.revision == revision)
     }
 
-    /// Adds an order.
-    pub(crate) fn open(&mut self, job: Arc<Job>) {
-        self.files.retain(|file| file.job.id != job.id);
-        let (shares, sums, differing) = Default::default();
-        self.files.push(File { job, shares, sums, differing });
-        self.files.sort_by_key(|file| file.job.revision);
+    pub(crate) fn add_job(&mut self, job: Arc<SeedJob>) {
+        self.jobs.retain(|state| state.job.id != job.id);
+        let (edges, digests, differing) = Default::default();
+        self.jobs.push(JobState { job, edges, digests, differing });
+        self.jobs.sort_by_key(|state| state.job.revision);
     }
 
-    /// Forgets all orders except those in `live`, by id and revision.
-    pub(crate) fn keep_only(&mut self, live: &BTreeMap<String, u64>) {
-        self.files.retain(|file| live.get(&file.job.id) == Some(&file.job.revision));
+    /// Drops all jobs except those in `live`, by id and revision.
+    pub(crate) fn retain_jobs(&mut self, live: &BTreeMap<String, u64>) {
+        self.jobs.retain(|state| live.get(&state.job.id) == Some(&state.job.revision));
     }
 
-    /// Forgets everything when the leader changes.
+    /// Drops all jobs, when the leader changes.
     pub(crate) fn clear(&mut self) {
-        self.files.clear();
+        self.jobs.clear();
     }
 
     /// Updates the list of edges.
-    pub(crate) fn staff(&mut self, workers: &[Worker]) {
-        for file in &mut self.files {
-            let mut before = std::mem::take(&mut file.shares);
-            let wanted = workers.iter().filter(|worker| file.concerns(&worker.region));
-            let share = |worker: &Worker| {
-                let known = before.remove(&worker.name);
-                let mut share = known
-                    .filter(|share| share.secret == worker.secret && share.region == worker.region)
-                    .unwrap_or_else(|| Share::of(worker));
-                share.lost = worker.lost;
-                (worker.name.clone(), share)
+    pub(crate) fn set_workers(&mut self, workers: &[Worker]) {
+        for state in &mut self.jobs {
+            let mut before = std::mem::take(&mut state.edges);
+            let targeted = workers.iter().filter(|worker| state.targets_region(&worker.region));
+            let edge_tasks = |worker: &Worker| {
+                let existing = before.remove(&worker.name);
+                let mut edge_tasks = existing
+                    .filter(|edge_tasks| edge_tasks.secret == worker.secret && edge_tasks.region == worker.region)
+                    .unwrap_or_else(|| EdgeTasks::new(worker));
+                edge_tasks.is_lost = worker.is_lost;
+                (worker.name.clone(), edge_tasks)
             };
-            file.shares = wanted.map(share).collect();
+            state.edges = targeted.map(edge_tasks).collect();
         }
     }
 
     /// Whether there is work for `edge` now.
     pub(crate) fn has_work(&self, edge: &NodeName, now: Instant) -> bool {
-        self.files.iter().any(|file| {
-            let share = file.shares.get(edge);
-            share.is_some_and(|share| !share.is_finished(file.urls()) && !share.rests(now))
+        self.jobs.iter().any(|state| {
+            let edge_tasks = state.edges.get(edge);
+            edge_tasks.is_some_and(|edge_tasks| !edge_tasks.is_finished(state.urls()) && !edge_tasks.is_backing_off(now))
         })
     }
 
     /// Records the results of all tasks of `edge`, and assigns new ones. `wall` is the time since
     /// 1970.
-    pub(crate) fn exchange(
+    pub(crate) fn exchange_tasks(
         &mut self,
         edge: &NodeName,
         results: &[SeedResult],
-        tries: u32,
+        max_attempts: u32,
         now: Instant,
         wall: Duration,
     ) -> Vec<SeedTask> {
-        let (mut tasks, mut text) = (Vec::new(), 0);
-        for file in &mut self.files {
+        let (mut tasks, mut url_bytes) = (Vec::new(), 0);
+        for state in &mut self.jobs {
             let reported: Vec<_> =
-                results.iter().filter(|reported| reported.seed == file.job.id).collect();
-            file.compare(&reported);
-            let urls = file.urls();
-            let Some(share) = file.shares.get_mut(edge) else { continue };
-            share.record_results(&reported, tries, now);
-            let pin_ms = file.job.order.pin_until.map(|until| Moment::at(until.after(wall)).ms);
-            while tasks.len() < MAX_TASKS && text < MAX_TEXT && !share.rests(now) {
-                let Some(number) = share.take(urls) else { break };
-                let at = usize::try_from(number).ok();
-                let Some(url) = at.and_then(|at| file.job.order.urls.get(at)) else { break };
-                text += url.url.len();
-                let (seed, url) = (file.job.id.clone(), url.clone());
+                results.iter().filter(|reported| reported.seed == state.job.id).collect();
+            state.compare_digests(&reported);
+            let urls = state.urls();
+            let Some(edge_tasks) = state.edges.get_mut(edge) else { continue };
+            edge_tasks.record_results(&reported, max_attempts, now);
+            let pin_ms = state.job.order.pin_until.map(|until| Moment::at(until.after(wall)).ms);
+            while tasks.len() < MAX_TASKS && url_bytes < MAX_URL_BYTES && !edge_tasks.is_backing_off(now) {
+                let Some(number) = edge_tasks.assign_next(urls) else { break };
+                let index = usize::try_from(number).ok();
+                let Some(url) = index.and_then(|index| state.job.order.urls.get(index)) else { break };
+                url_bytes += url.url.len();
+                let (seed, url) = (state.job.id.clone(), url.clone());
                 tasks.push(SeedTask { seed, number, url, pin_ms });
             }
         }
         tasks
     }
 
-    /// The progress of an order.
+    /// The progress of a seed order.
     pub(crate) fn view(&self, id: &str) -> Option<SeedView> {
-        self.files.iter().find(|file| file.job.id == id).map(File::view)
+        self.jobs.iter().find(|state| state.job.id == id).map(JobState::view)
     }
 
-    /// Finished orders with their results.
-    pub(crate) fn ended(&self) -> Vec<(Arc<Job>, SeedView)> {
-        let is_over = |file: &&File| {
-            file.shares.values().all(|share| share.lost || share.is_finished(file.urls()))
+    /// Finished seed orders with their results.
+    pub(crate) fn finished_jobs(&self) -> Vec<(Arc<SeedJob>, SeedView)> {
+        let is_finished = |state: &&JobState| {
+            state.edges.values().all(|edge_tasks| edge_tasks.is_lost || edge_tasks.is_finished(state.urls()))
         };
-        let ended = self.files.iter().filter(is_over).map(|file| {
-            let mut view = file.view();
-            let whole = |edge: &SeedProgress| edge.left == 0 && edge.failed == 0;
-            let is_done = !view.edges.is_empty() && view.edges.iter().all(whole);
+        let ended = self.jobs.iter().filter(is_finished).map(|state| {
+            let mut view = state.view();
+            let is_complete = |edge: &SeedProgress| edge.left == 0 && edge.failed == 0;
+            let is_done = !view.edges.is_empty() && view.edges.iter().all(is_complete);
             let is_done = is_done && view.differing.is_empty();
             view.state = if is_done { SeedState::Done } else { SeedState::Incomplete };
-            (Arc::clone(&file.job), view)
+            (Arc::clone(&state.job), view)
         });
         ended.collect()
     }

@@ -1,13 +1,13 @@
 //! Combines the observations of all replicas into the effective state of an edge. Pure.
 //!
-//! Every replica receives heartbeats itself, and asks the others for their observations. A missing
+//! Every replica receives heartbeats itself, and polls the others for their observations. A missing
 //! heartbeat may only mean that the observer is cut off. So an edge becomes unhealthy, or healthy
 //! again, only if a majority of all replicas agrees; otherwise its state stays.
 //!
 //! # Invariants
 //! - Reads no clock.
 //! - Fewer than a majority of all replicas change nothing, even if the others are unreachable.
-//! - An observation expires one lapse after it was requested.
+//! - An observation expires one heartbeat timeout after it was requested.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -17,16 +17,16 @@ use meridian_control_wire::EdgeState;
 use meridian_control_wire::node_problem::{NodeProblem, summarize};
 use meridian_control_wire::observation::{Observation, Observations};
 
-/// The state of an edge that was `before`, by the `opinions` of some of `observers` replicas.
+/// The state that a majority of the `observers` replicas reports in `states`, or else `before`.
 /// `None` if it cannot be known yet.
-pub(crate) fn verdict(
+pub(crate) fn majority_state(
     before: Option<EdgeState>,
-    opinions: impl IntoIterator<Item = EdgeState>,
+    states: impl IntoIterator<Item = EdgeState>,
     observers: usize,
 ) -> Option<EdgeState> {
     let (mut healthy, mut unhealthy) = (0_usize, 0_usize);
-    for opinion in opinions {
-        match opinion {
+    for state in states {
+        match state {
             EdgeState::Healthy => healthy += 1,
             EdgeState::Unhealthy => unhealthy += 1,
         }
@@ -53,19 +53,19 @@ pub(crate) struct Reports(BTreeMap<NodeName, Report>);
 #[derive(Debug)]
 struct Report {
     /// When they were requested: they may be that old.
-    asked: Instant,
+    requested_at: Instant,
     edges: BTreeMap<NodeName, Observation>,
     problems: Vec<NodeProblem>,
 }
 
 impl Reports {
-    /// Records observations that were requested at `asked`.
-    pub(crate) fn take(&mut self, reported: Observations, asked: Instant) {
+    /// Records observations that were requested at `requested_at`.
+    pub(crate) fn record(&mut self, reported: Observations, requested_at: Instant) {
         let problems = accept_problems(reported.problems.as_deref());
-        self.0.insert(reported.observer, Report { asked, edges: reported.edges, problems });
+        self.0.insert(reported.observer, Report { requested_at, edges: reported.edges, problems });
     }
 
-    /// Drops the observations of all other replicas.
+    /// Drops the observations of replicas that are not in `replicas`.
     pub(crate) fn retain(&mut self, replicas: &[NodeName]) {
         self.0.retain(|name, _| replicas.contains(name));
     }
@@ -73,38 +73,38 @@ impl Reports {
     /// Each replica with valid observations, and its problems.
     pub(crate) fn list_problems(
         &self,
-        lapse: Duration,
+        timeout: Duration,
         now: Instant,
     ) -> impl Iterator<Item = (&NodeName, &Vec<NodeProblem>)> {
-        let is_valid = move |report: &Report| now.saturating_duration_since(report.asked) <= lapse;
+        let is_valid = move |report: &Report| now.saturating_duration_since(report.requested_at) <= timeout;
         let valid = self.0.iter().filter(move |(_, report)| is_valid(report));
         valid.map(|(name, report)| (name, &report.problems))
     }
 
     /// Number of replicas with valid observations.
-    pub(crate) fn count(&self, lapse: Duration, now: Instant) -> usize {
-        self.fresh(lapse, now).count()
+    pub(crate) fn count(&self, timeout: Duration, now: Instant) -> usize {
+        self.fresh_reports(timeout, now).count()
     }
 
     /// The valid observations of `edge`: its state, and the time since its last heartbeat.
-    pub(crate) fn of<'r>(
+    pub(crate) fn for_edge<'r>(
         &'r self,
         edge: &'r NodeName,
-        lapse: Duration,
+        timeout: Duration,
         now: Instant,
     ) -> impl Iterator<Item = (EdgeState, Duration)> + 'r {
-        self.fresh(lapse, now).filter_map(move |report| {
+        self.fresh_reports(timeout, now).filter_map(move |report| {
             let reported = report.edges.get(edge)?;
-            let since = now.saturating_duration_since(report.asked);
+            let age = now.saturating_duration_since(report.requested_at);
             Some((
                 reported.state,
-                Duration::from_millis(reported.heard_ms_ago).saturating_add(since),
+                Duration::from_millis(reported.heard_ms_ago).saturating_add(age),
             ))
         })
     }
 
-    fn fresh(&self, lapse: Duration, now: Instant) -> impl Iterator<Item = &Report> {
-        self.0.values().filter(move |report| now.saturating_duration_since(report.asked) <= lapse)
+    fn fresh_reports(&self, timeout: Duration, now: Instant) -> impl Iterator<Item = &Report> {
+        self.0.values().filter(move |report| now.saturating_duration_since(report.requested_at) <= timeout)
     }
 }
 
@@ -137,7 +137,7 @@ mod tests {
             (Some(Unhealthy), &[Unhealthy, Unhealthy, Healthy, Healthy], 4, Some(Unhealthy)),
         ];
         for (before, opinions, observers, after) in rows {
-            let got = verdict(before, opinions.iter().copied(), observers);
+            let got = majority_state(before, opinions.iter().copied(), observers);
             assert_eq!(got, after, "{before:?}, {opinions:?} of {observers}");
         }
     }
@@ -164,7 +164,7 @@ mod tests {
             opinions.insert(at.index(opinions.len() + 1), says);
             let all = opinions.len();
             // Of two replicas, neither is a majority.
-            let after = verdict(Some(Healthy), opinions.iter().flatten().copied(), all);
+            let after = majority_state(Some(Healthy), opinions.iter().flatten().copied(), all);
             prop_assert_eq!(after, Some(Healthy));
             if says == Some(Unhealthy) {
                 prop_assert_eq!(trusting_one(Some(Healthy), &opinions), Some(Unhealthy));
@@ -176,8 +176,8 @@ mod tests {
             before in opinion(), opinions in proptest::collection::vec(opinion(), 1..9),
         ) {
             let all = opinions.len();
-            let after = verdict(before, opinions.iter().flatten().copied(), all);
-            let backward = verdict(before, opinions.iter().rev().flatten().copied(), all);
+            let after = majority_state(before, opinions.iter().flatten().copied(), all);
+            let backward = majority_state(before, opinions.iter().rev().flatten().copied(), all);
             prop_assert_eq!(after, backward);
             if after != before {
                 let behind = opinions.iter().filter(|opinion| **opinion == after).count();
@@ -193,7 +193,7 @@ mod tests {
             let all = opinions.len();
             let (one, other) = opinions.split_at(cut.index(all + 1));
             let decides = |side: &[Option<EdgeState>]| {
-                verdict(None, side.iter().flatten().copied(), all).is_some()
+                majority_state(None, side.iter().flatten().copied(), all).is_some()
             };
             prop_assert!(!(decides(one) && decides(other)));
         }
@@ -206,15 +206,15 @@ mod tests {
         let seen = Observation { state: Healthy, heard_ms_ago: 20 };
         let edges = BTreeMap::from([(edge.clone(), seen)]);
         let mut reports = Reports::default();
-        reports.take(
+        reports.record(
             Observations { observer: "control-2".parse().unwrap(), edges, problems: None },
             now,
         );
-        let reported = |at| reports.of(&edge, ms(1_000), now + ms(at)).collect::<Vec<_>>();
+        let reported = |at| reports.for_edge(&edge, ms(1_000), now + ms(at)).collect::<Vec<_>>();
         assert_eq!(reported(1_000), [(Healthy, ms(1_020))]);
         assert_eq!(reported(1_001), []);
         assert_eq!(reports.count(ms(1_000), now + ms(1_000)), 1);
         assert_eq!(reports.count(ms(1_000), now + ms(1_001)), 0);
-        assert_eq!(reports.of(&"other".parse().unwrap(), ms(1_000), now).count(), 0);
+        assert_eq!(reports.for_edge(&"other".parse().unwrap(), ms(1_000), now).count(), 0);
     }
 }

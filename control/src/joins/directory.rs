@@ -26,16 +26,17 @@ use meridian_control_wire::secret::Secret;
 use serde_json::json;
 use sha2::{Digest, Sha256};
 
-/// Renewal after half of it comes before the warnings of the last 30 days.
+/// Long enough that the renewal at half of the lifetime comes before the expiry warnings of the
+/// last 30 days.
 pub const CERTIFICATE_LIFETIME: Duration = Duration::from_secs(90 * 86_400);
 
 /// The secrets that edges share with replicas.
 pub const NODE_SECRETS: [&str; 5] =
     ["admin-token", "edge-token", "encryption-key", "node-secret", "read-token"];
 
-const MAX_FILE: u64 = 1 << 20;
+const MAX_FILE_SIZE: u64 = 1 << 20;
 
-/// See the module.
+/// The paths of a node's files.
 #[derive(Debug, Clone)]
 pub struct NodeDirectory(PathBuf);
 
@@ -79,7 +80,7 @@ impl NodeDirectory {
         if !file.try_exists()? {
             return Ok(Peers::new());
         }
-        serde_json::from_str(&read_text(&file)?).map_err(|error| name_file(&file, error))
+        serde_json::from_str(&read_text(&file)?).map_err(|error| file_error(&file, error))
     }
 
     /// Saves the replicas for the next start.
@@ -95,23 +96,23 @@ impl NodeDirectory {
     /// # Errors
     /// If the private key cannot be read.
     pub fn read_public_key(&self) -> io::Result<String> {
-        public_key_of(&read_text(&self.key())?).map_err(|error| name_file(&self.key(), error))
+        public_key_of(&read_text(&self.key())?).map_err(|error| file_error(&self.key(), error))
     }
 
-    /// What the node joins and renews with.
+    /// The credentials with which the node joins and renews its certificate.
     ///
     /// # Errors
     /// If one of its files cannot be read.
     pub fn read_credentials(&self) -> io::Result<NodeCredentials> {
         let file = self.renewal_secret();
-        let secret = secret_in(&file).and_then(Secret::new).map_err(|why| name_file(&file, why))?;
+        let secret = secret_in(&file).and_then(Secret::new).map_err(|reason| file_error(&file, reason))?;
         Ok(NodeCredentials { public_key: self.read_public_key()?, secret })
     }
 
     /// Whether the certificate is past half of its lifetime, or unreadable.
     pub fn needs_renewal(&self) -> bool {
-        let about = read(&self.certificate()).and_then(|pem| describe(&chain_of(&pem)?));
-        !about.is_ok_and(|about| about.to > sys::wall() + CERTIFICATE_LIFETIME / 2)
+        let info = read(&self.certificate()).and_then(|pem| describe(&chain_of(&pem)?));
+        !info.is_ok_and(|info| info.to > sys::wall() + CERTIFICATE_LIFETIME / 2)
     }
 }
 
@@ -120,7 +121,7 @@ impl NodeDirectory {
 /// # Errors
 /// With the name of the file.
 pub fn read_text(file: &Path) -> io::Result<String> {
-    read_text_file(file, MAX_FILE).map_err(|error| name_file(file, error))
+    read_text_file(file, MAX_FILE_SIZE).map_err(|error| file_error(file, error))
 }
 
 /// Replaces a file atomically, readable only by its owner.
@@ -128,10 +129,10 @@ pub fn read_text(file: &Path) -> io::Result<String> {
 /// # Errors
 /// With the name of the file.
 pub fn write_text(file: &Path, text: &str) -> io::Result<()> {
-    write_secret(file, text).map_err(|error| name_file(file, error))
+    write_secret(file, text).map_err(|error| file_error(file, error))
 }
 
-fn name_file(file: &Path, error: impl Display) -> io::Error {
+fn file_error(file: &Path, error: impl Display) -> io::Error {
     io::Error::other(format!("{}: {error}", file.display()))
 }
 

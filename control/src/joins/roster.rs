@@ -10,12 +10,12 @@ use meridian_control_wire::join::{InviteOrder, JoinRequest, JoinRole, NodeCreden
 use serde::{Deserialize, Serialize};
 
 use crate::joins::directory::{CERTIFICATE_LIFETIME, hash_hex};
-use crate::replication::store::Denied;
+use crate::replication::store::OperationError;
 
-/// Nodes and invitations together. They must fit into one log entry.
+/// Max nodes and invitations together. They must fit into one log entry.
 const MAX_ENTRIES: usize = 2_000;
 const MAX_REPLICAS: usize = 9;
-const MAX_ADDRESS: usize = 259;
+const MAX_ADDRESS_LEN: usize = 259;
 const DAY: u64 = 86_400;
 
 /// Why a request about joining fails.
@@ -34,7 +34,7 @@ pub(crate) enum JoinError {
     #[error("{0}")]
     Internal(String),
     #[error(transparent)]
-    Store(#[from] Denied),
+    Store(#[from] OperationError),
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -76,7 +76,7 @@ impl Node {
 
 /// The nodes of the cluster, joined or not.
 #[derive(Debug, Default)]
-pub(crate) struct Existing {
+pub(crate) struct ExistingNodes {
     pub(crate) names: BTreeSet<NodeName>,
     pub(crate) replicas: BTreeMap<NodeName, Address>,
 }
@@ -85,8 +85,8 @@ fn hash_credentials(credentials: &NodeCredentials) -> String {
     hash_hex(format!("{} {}", credentials.secret.expose(), credentials.public_key).as_bytes())
 }
 
-fn require(holds: bool, rule: impl Into<String>) -> Result<(), JoinError> {
-    if holds { Ok(()) } else { Err(JoinError::Invalid(rule.into())) }
+fn require(condition: bool, rule: impl Into<String>) -> Result<(), JoinError> {
+    if condition { Ok(()) } else { Err(JoinError::Invalid(rule.into())) }
 }
 
 impl Roster {
@@ -106,12 +106,12 @@ impl Roster {
     /// Adds an invitation, and returns its name.
     pub(crate) fn invite(
         &mut self,
-        order: &InviteOrder,
+        params: &InviteOrder,
         token: &str,
-        existing: &Existing,
+        existing: &ExistingNodes,
         now: u64,
     ) -> Result<NodeName, JoinError> {
-        let InviteOrder { role, region, name, uses, valid_seconds } = order.clone();
+        let InviteOrder { role, region, name, uses, valid_seconds } = params.clone();
         let (uses, valid) = (uses.get(), u64::from(valid_seconds.get()));
         require(valid <= 366 * DAY, "an invitation is valid for at most a year")?;
         require(
@@ -136,7 +136,7 @@ impl Roster {
         &mut self,
         token: &str,
         request: &JoinRequest,
-        existing: &Existing,
+        existing: &ExistingNodes,
         now: u64,
     ) -> Result<(NodeName, Node), JoinError> {
         let credentials_hash = hash_credentials(&request.credentials);
@@ -152,7 +152,7 @@ impl Roster {
             return Ok((name.clone(), node.clone()));
         }
         let token_hash = hash_hex(token.as_bytes());
-        let invitation = self.invitations.values_mut().find(|one| one.token_hash == token_hash);
+        let invitation = self.invitations.values_mut().find(|entry| entry.token_hash == token_hash);
         let invitation = invitation.ok_or(JoinError::NoInvitation)?;
         invitation.uses = invitation.uses.saturating_sub(1);
         let Invitation { role, region, name, .. } = invitation.clone();
@@ -190,16 +190,16 @@ impl Roster {
         self.nodes.remove(name).is_some() || self.invitations.remove(name).is_some()
     }
 
-    fn check_name(&self, name: &NodeName, existing: &Existing) -> Result<(), JoinError> {
+    fn check_name(&self, name: &NodeName, existing: &ExistingNodes) -> Result<(), JoinError> {
         let is_invited =
-            |(id, one): (&NodeName, &Invitation)| id == name || one.name.as_ref() == Some(name);
+            |(id, entry): (&NodeName, &Invitation)| id == name || entry.name.as_ref() == Some(name);
         let is_taken = existing.names.contains(name)
             || self.nodes.contains_key(name)
             || self.invitations.iter().any(is_invited);
         require(!is_taken, format!("the name {name} is in use: see `meridian node list`"))
     }
 
-    fn choose_name(&mut self, prefix: &str, existing: &Existing) -> Result<NodeName, JoinError> {
+    fn choose_name(&mut self, prefix: &str, existing: &ExistingNodes) -> Result<NodeName, JoinError> {
         loop {
             let number = self.numbers.entry(prefix.to_owned()).or_default();
             *number = number.wrapping_add(1);
@@ -210,10 +210,10 @@ impl Roster {
         }
     }
 
-    fn check_replica(&self, address: &Address, existing: &Existing) -> Result<(), JoinError> {
+    fn check_replica(&self, address: &Address, existing: &ExistingNodes) -> Result<(), JoinError> {
         let mut all = self.list_replicas();
         all.extend(existing.replicas.clone());
-        require(address.as_str().len() <= MAX_ADDRESS, "the address is too long")?;
+        require(address.as_str().len() <= MAX_ADDRESS_LEN, "the address is too long")?;
         require(
             all.len() < MAX_REPLICAS,
             format!("a cluster has at most {MAX_REPLICAS} replicas"),
@@ -242,7 +242,7 @@ mod tests {
     fn invite(uses: u16) -> Roster {
         let order = json!({"role": "edge", "region": "fra", "uses": uses, "valid_seconds": 60});
         let mut roster = Roster::default();
-        roster.invite(&from_value(order).unwrap(), TOKEN, &Existing::default(), 0).unwrap();
+        roster.invite(&from_value(order).unwrap(), TOKEN, &ExistingNodes::default(), 0).unwrap();
         roster
     }
 
@@ -254,7 +254,7 @@ mod tests {
 
     fn join(roster: &mut Roster, node: u8, now: u64) -> Option<String> {
         roster.remove_expired(now);
-        let existing = Existing { names: ["fra-1".parse().unwrap()].into(), ..Existing::default() };
+        let existing = ExistingNodes { names: ["fra-1".parse().unwrap()].into(), ..ExistingNodes::default() };
         Some(roster.join(TOKEN, &request(node), &existing, now).ok()?.0.to_string())
     }
 

@@ -2,8 +2,8 @@
 //! level and engine, separately for normal operation and partitions (PACELC: if there is a
 //! Partition, Availability or Consistency; Else, Latency or Consistency).
 //!
-//! Measured on outgoing answers, using their field `Meridian-Consistency`. A request forwarded to
-//! the leader counts once, at the replica that the client asked.
+//! Measured on outgoing responses, using their `Meridian-Consistency` header. A request forwarded
+//! to the leader counts once, at the replica that received it from the client.
 //!
 //! # Invariants
 //! - Bounded: at most [`MAX_ROWS`] rows of fixed size. Client input never creates a row.
@@ -24,11 +24,11 @@ const MAX_ROWS: usize = 256;
 const MAX_SAMPLES: u64 = 16_384;
 
 /// Upper limit of recorded times, in microseconds.
-const LONGEST: u64 = 600_000_000;
+const MAX_MICROS: u64 = 600_000_000;
 
 /// The key of a row.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Case {
+pub(crate) struct CostKey {
     /// The operation: `purge`, `config-read` and so on.
     pub(crate) operation: &'static str,
     /// The level without its parameter: `bounded` for `bounded=250ms`.
@@ -37,10 +37,10 @@ pub(crate) struct Case {
     pub(crate) condition: Condition,
 }
 
-/// One answer.
+/// The measurements of one response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Sample {
-    pub(crate) took: Duration,
+    pub(crate) latency: Duration,
     /// Upper bound for the age of changes that it missed; `None` if unknown.
     pub(crate) staleness: Option<Duration>,
     /// The request failed because replicas were unavailable.
@@ -51,24 +51,24 @@ pub(crate) struct Sample {
 const LEVELS: [&str; 8] =
     ["linearizable", "lease", "bounded", "local", "committed", "one", "quorum", "all"];
 
-/// The level named by `word`, with or without a parameter.
-pub(crate) fn level(word: &str) -> Option<&'static str> {
-    let name = word.split('=').next().unwrap_or(word);
+/// The level named by `text`, with or without a parameter.
+pub(crate) fn parse_level(text: &str) -> Option<&'static str> {
+    let name = text.split('=').next().unwrap_or(text);
     LEVELS.into_iter().find(|level| *level == name)
 }
 
 /// Parses `Meridian-Consistency`: the level and, if known, the staleness.
-pub(crate) fn parse(field: &str) -> Option<(&'static str, Option<Duration>)> {
+pub(crate) fn parse_header(header: &str) -> Option<(&'static str, Option<Duration>)> {
     let value = |name: &str| {
-        let mut members = field.split(';').filter_map(|member| member.trim().split_once('='));
+        let mut members = header.split(';').filter_map(|member| member.trim().split_once('='));
         members.find(|(key, _)| *key == name).map(|(_, value)| value)
     };
-    let staleness = value("staleness").and_then(humantime_of);
-    Some((level(value("level")?)?, staleness))
+    let staleness = value("staleness").and_then(parse_staleness);
+    Some((parse_level(value("level")?)?, staleness))
 }
 
 /// `0s`, `12.5ms`, `3s`; `None` for `unknown`.
-fn humantime_of(text: &str) -> Option<Duration> {
+fn parse_staleness(text: &str) -> Option<Duration> {
     let (number, unit) = match text.strip_suffix("ms") {
         Some(number) => (number, 1e-3),
         None => (text.strip_suffix('s')?, 1.0),
@@ -77,23 +77,23 @@ fn humantime_of(text: &str) -> Option<Duration> {
 }
 
 /// The token of an engine.
-pub(crate) const fn engine(engine: Engine) -> &'static str {
+pub(crate) const fn engine_label(engine: Engine) -> &'static str {
     match engine {
         Engine::Cp => "cp",
         Engine::Ap => "ap",
     }
 }
 
-/// The table.
+/// The table of consistency costs.
 #[derive(Debug, Default)]
-pub(crate) struct Pacelc(Mutex<BTreeMap<Case, Row>>);
+pub(crate) struct Pacelc(Mutex<BTreeMap<CostKey, Row>>);
 
 /// Statistics of one case.
 #[derive(Debug)]
 struct Row {
     /// Microseconds.
-    took: Histogram<u32>,
-    /// In microseconds, for answers with a known staleness.
+    latency: Histogram<u32>,
+    /// In microseconds, for responses with a known staleness.
     staleness: Histogram<u32>,
     failed: u64,
     /// Total since the start.
@@ -101,23 +101,23 @@ struct Row {
 }
 
 impl Pacelc {
-    fn rows(&self) -> MutexGuard<'_, BTreeMap<Case, Row>> {
+    fn rows(&self) -> MutexGuard<'_, BTreeMap<CostKey, Row>> {
         // Only counters: after a panic they are off by one at most.
         self.0.lock()
     }
 
-    /// Records an answer.
-    pub(crate) fn count(&self, case: Case, sample: Sample) {
+    /// Records a response.
+    pub(crate) fn record(&self, key: CostKey, sample: Sample) {
         let mut rows = self.rows();
-        if rows.len() >= MAX_ROWS && !rows.contains_key(&case) {
+        if rows.len() >= MAX_ROWS && !rows.contains_key(&key) {
             return;
         }
-        rows.entry(case).or_insert_with(Row::new).count(sample);
+        rows.entry(key).or_insert_with(Row::new).record(sample);
     }
 
     /// The table, by operation.
-    pub(crate) fn rows_by_case(&self) -> Vec<CostRow> {
-        self.rows().iter().map(|(case, row)| row.costs(case)).collect()
+    pub(crate) fn cost_rows(&self) -> Vec<CostRow> {
+        self.rows().iter().map(|(key, row)| row.to_cost_row(key)).collect()
     }
 }
 
@@ -125,58 +125,58 @@ impl Row {
     fn new() -> Self {
         let empty = || {
             // Two significant digits: an error below one percent, in about ten kilobytes.
-            Histogram::new_with_bounds(1, LONGEST, 2).expect("the limits are constants")
+            Histogram::new_with_bounds(1, MAX_MICROS, 2).expect("the limits are constants")
         };
-        Self { took: empty(), staleness: empty(), failed: 0, requests: 0 }
+        Self { latency: empty(), staleness: empty(), failed: 0, requests: 0 }
     }
 
-    fn count(&mut self, sample: Sample) {
-        if self.took.len() >= MAX_SAMPLES {
-            halve(&mut self.took);
+    fn record(&mut self, sample: Sample) {
+        if self.latency.len() >= MAX_SAMPLES {
+            halve(&mut self.latency);
             halve(&mut self.staleness);
             self.failed /= 2;
         }
         self.requests = self.requests.saturating_add(1);
         self.failed += u64::from(sample.failed);
-        self.took.saturating_record(micros(sample.took));
+        self.latency.saturating_record(micros(sample.latency));
         if let Some(staleness) = sample.staleness {
             self.staleness.saturating_record(micros(staleness));
         }
     }
 
-    fn costs(&self, case: &Case) -> CostRow {
+    fn to_cost_row(&self, key: &CostKey) -> CostRow {
         let at = |histogram: &Histogram<u32>, quantile: f64| {
             let micros = Duration::from_micros(histogram.value_at_quantile(quantile));
             (micros.as_secs_f64() * 100_000.0).round() / 100.0
         };
         let stale = |quantile| (!self.staleness.is_empty()).then(|| at(&self.staleness, quantile));
         CostRow {
-            operation: case.operation.to_owned(),
-            level: case.level.to_owned(),
-            engine: case.engine.to_owned(),
-            condition: case.condition,
+            operation: key.operation.to_owned(),
+            level: key.level.to_owned(),
+            engine: key.engine.to_owned(),
+            condition: key.condition,
             requests: self.requests,
-            error_share: self.failed as f64 / self.took.len().max(1) as f64,
-            p50_ms: at(&self.took, 0.5),
-            p99_ms: at(&self.took, 0.99),
+            error_share: self.failed as f64 / self.latency.len().max(1) as f64,
+            p50_ms: at(&self.latency, 0.5),
+            p99_ms: at(&self.latency, 0.99),
             staleness_p50_ms: stale(0.5),
             staleness_p99_ms: stale(0.99),
         }
     }
 }
 
-fn micros(span: Duration) -> u64 {
-    u64::try_from(span.as_micros()).unwrap_or(u64::MAX)
+fn micros(duration: Duration) -> u64 {
+    u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
 }
 
 /// Drops every other sample.
 fn halve(histogram: &mut Histogram<u32>) {
-    let kept: Vec<(u64, u32)> = histogram
+    let halved: Vec<(u64, u32)> = histogram
         .iter_recorded()
         .map(|step| (step.value_iterated_to(), step.count_at_value() / 2))
         .collect();
     histogram.reset();
-    for (value, count) in kept {
+    for (value, count) in halved {
         histogram.saturating_record_n(value, count);
     }
 }
@@ -187,7 +187,7 @@ mod tests {
 
     use super::*;
 
-    const CASE: Case = Case {
+    const CASE: CostKey = CostKey {
         operation: "purge",
         level: "committed",
         engine: "cp",
@@ -199,7 +199,7 @@ mod tests {
     }
 
     fn sample(took: u64) -> Sample {
-        Sample { took: ms(took), staleness: Some(Duration::ZERO), failed: false }
+        Sample { latency: ms(took), staleness: Some(Duration::ZERO), failed: false }
     }
 
     #[test]
@@ -219,7 +219,7 @@ mod tests {
             ("", None),
         ];
         for (field, want) in rows {
-            assert_eq!(parse(field), want, "{field}");
+            assert_eq!(parse_header(field), want, "{field}");
         }
     }
 
@@ -227,12 +227,12 @@ mod tests {
     fn each_case_has_its_own_row() {
         let table = Pacelc::default();
         for took in 1..=100 {
-            table.count(CASE, sample(took));
+            table.record(CASE, sample(took));
         }
-        let cut = Case { condition: Condition::Partitioned, ..CASE };
-        table.count(cut.clone(), Sample { failed: true, staleness: None, ..sample(800) });
-        table.count(cut, Sample { staleness: None, ..sample(1) });
-        let lines = table.rows_by_case();
+        let cut = CostKey { condition: Condition::Partitioned, ..CASE };
+        table.record(cut.clone(), Sample { failed: true, staleness: None, ..sample(800) });
+        table.record(cut, Sample { staleness: None, ..sample(1) });
+        let lines = table.cost_rows();
         let reported = lines.iter().map(|line| (line.condition, line.requests, line.error_share));
         let want = [(Condition::Healthy, 100, 0.0), (Condition::Partitioned, 2, 0.5)];
         assert_eq!(reported.collect::<Vec<_>>(), want);
@@ -247,12 +247,12 @@ mod tests {
     fn older_samples_weigh_less() {
         let table = Pacelc::default();
         for _ in 0..MAX_SAMPLES {
-            table.count(CASE, Sample { failed: true, ..sample(500) });
+            table.record(CASE, Sample { failed: true, ..sample(500) });
         }
         for _ in 0..4 * MAX_SAMPLES {
-            table.count(CASE, sample(1));
+            table.record(CASE, sample(1));
         }
-        let line = table.rows_by_case().remove(0);
+        let line = table.cost_rows().remove(0);
         assert!(line.p50_ms < 2.0 && line.error_share < 0.1, "{line:?}");
         assert_eq!(line.requests, 5 * MAX_SAMPLES);
     }
@@ -264,9 +264,9 @@ mod tests {
         ) {
             let mut row = Row::new();
             for (took, failed) in &samples {
-                row.count(Sample { took: ms(*took), staleness: Some(ms(*took)), failed: *failed });
+                row.record(Sample { latency: ms(*took), staleness: Some(ms(*took)), failed: *failed });
             }
-            let line = row.costs(&CASE);
+            let line = row.to_cost_row(&CASE);
             prop_assert!((0.0..=1.0).contains(&line.error_share));
             prop_assert!(line.p50_ms <= line.p99_ms);
             prop_assert_eq!(Some(line.p99_ms), line.staleness_p99_ms);

@@ -11,12 +11,12 @@ use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::Registry;
 
 /// From 0.1 milliseconds to the longest call, in seconds.
-pub(crate) const LATENCIES: [f64; 14] = [
+pub(crate) const LATENCY_BUCKETS: [f64; 14] = [
     0.000_1, 0.000_25, 0.000_5, 0.001, 0.002_5, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5,
 ];
 
 /// Commands per batch, of which there are at most 1,024.
-const SIZES: [f64; 8] = [1.0, 2.0, 4.0, 16.0, 64.0, 256.0, 512.0, 1_024.0];
+const BATCH_BUCKETS: [f64; 8] = [1.0, 2.0, 4.0, 16.0, 64.0, 256.0, 512.0, 1_024.0];
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct RoleLabel {
@@ -52,22 +52,22 @@ const ROLES: [&str; 5] = ["leader", "follower", "candidate", "learner", "stopped
 
 impl Default for RaftMetrics {
     fn default() -> Self {
-        let all = Self {
+        let metrics = Self {
             term: Gauge::default(),
             role: Family::default(),
             applied: Gauge::default(),
             elections: Counter::default(),
             proposals: Counter::default(),
-            commit: Histogram::new(LATENCIES),
-            batch: Histogram::new(SIZES),
+            commit: Histogram::new(LATENCY_BUCKETS),
+            batch: Histogram::new(BATCH_BUCKETS),
             snapshots: Counter::default(),
             forwards: Counter::default(),
             failures: Family::default(),
         };
         for role in ROLES {
-            drop(all.role.get_or_create(&RoleLabel { role }));
+            drop(metrics.role.get_or_create(&RoleLabel { role }));
         }
-        all
+        metrics
     }
 }
 
@@ -100,28 +100,28 @@ impl RaftMetrics {
     }
 
     /// Starts the counters for `peers` at zero.
-    pub(crate) fn expect<'p>(&self, peers: impl Iterator<Item = &'p NodeName>) {
+    pub(crate) fn init_peers<'p>(&self, peers: impl Iterator<Item = &'p NodeName>) {
         for peer in peers {
             drop(self.failures.get_or_create(&PeerLabel { peer: peer.to_string() }));
         }
     }
 
     /// Counts a failed message to `peer`.
-    pub(crate) fn failed(&self, peer: &NodeName) {
+    pub(crate) fn count_failure(&self, peer: &NodeName) {
         self.failures.get_or_create(&PeerLabel { peer: peer.to_string() }).inc();
     }
 
-    /// Records a batch of `orders` commands that took `took`.
-    pub(crate) fn committed(&self, orders: usize, took: Duration) {
-        self.commit.observe(took.as_secs_f64());
-        self.batch.observe(f64::from(u32::try_from(orders).unwrap_or(u32::MAX)));
+    /// Records the size and the commit latency of a batch.
+    pub(crate) fn record_commit(&self, commands: usize, elapsed: Duration) {
+        self.commit.observe(elapsed.as_secs_f64());
+        self.batch.observe(f64::from(u32::try_from(commands).unwrap_or(u32::MAX)));
     }
 
     /// Updates role, term and applied index.
     pub(crate) fn observe(&self, role: &'static str, term: u64, applied: u64) {
-        for known in ROLES {
-            let label = RoleLabel { role: known };
-            self.role.get_or_create(&label).set(i64::from(known == role));
+        for name in ROLES {
+            let label = RoleLabel { role: name };
+            self.role.get_or_create(&label).set(i64::from(name == role));
         }
         self.term.set(i64::try_from(term).unwrap_or(i64::MAX));
         self.applied.set(i64::try_from(applied).unwrap_or(i64::MAX));

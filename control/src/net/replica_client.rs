@@ -20,29 +20,29 @@ use meridian_control_node::sys;
 use meridian_control_tls::node_role::NodeRole;
 use parking_lot::Mutex;
 
-/// Idle connections per replica.
-const MAX_KEPT: usize = 32;
+/// Max idle connections per replica.
+const MAX_IDLE: usize = 32;
 
 /// The client for all other replicas.
 #[derive(Debug)]
-pub(crate) struct Peers {
+pub(crate) struct ReplicaClient {
     addresses: Mutex<Addresses>,
-    /// That of this replica.
+    /// The TLS identity of this replica.
     identity: Identity,
     pool: Pool,
 }
 
-/// Why a replica did not answer.
+/// Why a request to a replica failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CallError {
     #[error("{name} has no address in [peers]")]
-    Unnamed { name: NodeName },
+    NoAddress { name: NodeName },
     #[error("cannot connect to {name} at {address}: {source}")]
     Connect { name: NodeName, address: Address, source: io::Error },
     #[error("the connection to {name} broke: {source}")]
-    Broken { name: NodeName, sent: bool, source: hyper::Error },
+    ConnectionLost { name: NodeName, sent: bool, source: hyper::Error },
     #[error("{name} did not answer within {limit:?}")]
-    Overdue { name: NodeName, sent: bool, limit: Duration },
+    TimedOut { name: NodeName, sent: bool, limit: Duration },
     #[error("the answer of {name} is larger than {limit} bytes")]
     TooLarge { name: NodeName, limit: usize },
 }
@@ -51,22 +51,22 @@ impl CallError {
     /// Whether the replica may have received the request.
     pub(crate) fn was_sent(&self) -> bool {
         match self {
-            Self::Unnamed { .. } | Self::Connect { .. } => false,
-            Self::Broken { sent, .. } | Self::Overdue { sent, .. } => *sent,
+            Self::NoAddress { .. } | Self::Connect { .. } => false,
+            Self::ConnectionLost { sent, .. } | Self::TimedOut { sent, .. } => *sent,
             Self::TooLarge { .. } => true,
         }
     }
 }
 
-impl Peers {
-    /// For the replicas in `addresses`; reuses connections that were idle for less than `fresh`.
-    pub(crate) fn new(addresses: Addresses, identity: Identity, fresh: Duration) -> Self {
-        let pool = Pool::with_limits(Retry::Never, MAX_KEPT, fresh);
+impl ReplicaClient {
+    /// For the replicas in `addresses`; reuses connections that were idle for less than `idle_timeout`.
+    pub(crate) fn new(addresses: Addresses, identity: Identity, idle_timeout: Duration) -> Self {
+        let pool = Pool::with_limits(Retry::Never, MAX_IDLE, idle_timeout);
         Self { addresses: Mutex::new(addresses), identity, pool }
     }
 
     /// Whether `name` has an address.
-    pub(crate) fn knows(&self, name: &NodeName) -> bool {
+    pub(crate) fn has_address(&self, name: &NodeName) -> bool {
         self.addresses.lock().contains_key(name)
     }
 
@@ -75,35 +75,35 @@ impl Peers {
     }
 
     /// Adds or replaces the addresses of replicas that have joined.
-    pub(crate) fn learn(&self, addresses: Addresses) {
+    pub(crate) fn add_addresses(&self, addresses: Addresses) {
         self.addresses.lock().extend(addresses);
     }
 
-    /// Sends `request` to `name`. The response body is limited to `most` bytes, the time to
+    /// Sends `request` to `name`. The response body is limited to `max_size` bytes, the time to
     /// `limit`. Dropping the future closes the connection.
     pub(crate) async fn call(
         &self,
         name: &NodeName,
         request: Request<Bytes>,
-        most: usize,
+        max_size: usize,
         limit: Duration,
     ) -> Result<Response<Bytes>, CallError> {
         let address =
-            self.address(name).ok_or_else(|| CallError::Unnamed { name: name.clone() })?;
+            self.address(name).ok_or_else(|| CallError::NoAddress { name: name.clone() })?;
         let client = ApiClient::with_identity(address.as_str(), &self.identity, NodeRole::Control);
         let result =
-            self.pool.call(name.as_str(), &client, request, most, sys::now() + limit).await;
+            self.pool.call(name.as_str(), &client, request, max_size, sys::now() + limit).await;
         result.map_err(|error| {
             let name = name.clone();
             match error {
                 client::CallError::Connect(source) => CallError::Connect { name, address, source },
                 client::CallError::Broken { sent, source } => {
-                    CallError::Broken { name, sent, source }
+                    CallError::ConnectionLost { name, sent, source }
                 }
                 client::CallError::Overdue { sent } => {
                     // The link may be cut: other idle connections would only time out, too.
                     self.pool.remove(name.as_str());
-                    CallError::Overdue { name, sent, limit }
+                    CallError::TimedOut { name, sent, limit }
                 }
                 client::CallError::TooLarge { limit } => CallError::TooLarge { name, limit },
             }

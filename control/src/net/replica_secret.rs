@@ -10,20 +10,20 @@ use meridian_control_wire::problem::ErrorCode;
 
 /// Accepts a request with the shared secret of the replicas; without a configured secret, one from
 /// this machine.
-pub(crate) fn of_replica(
+pub(crate) fn authenticate_replica(
     secret: Option<&Fingerprint>,
-    fields: &HeaderMap,
-    from: IpAddr,
+    headers: &HeaderMap,
+    client_ip: IpAddr,
 ) -> Result<(), Refusal> {
     let detail = match secret {
-        Some(secret) if !secret.fits(bearer(fields)?) => {
+        Some(secret) if !secret.fits(bearer(headers)?) => {
             "wrong secret for the replicas of this cluster"
         }
-        None if !from.to_canonical().is_loopback() => {
+        None if !client_ip.to_canonical().is_loopback() => {
             "without raft.secret, replicas must run on one machine"
         }
         // Browsers add it to every POST, and a web page could reach this listener.
-        None if fields.contains_key(ORIGIN) => "requests from browsers are not allowed",
+        None if headers.contains_key(ORIGIN) => "requests from browsers are not allowed",
         Some(_) | None => return Ok(()),
     };
     Err(Refusal::new(ErrorCode::Forbidden, detail))
@@ -34,7 +34,7 @@ mod tests {
     use http::{HeaderName, HeaderValue};
     use meridian_control_node::tokens::Fingerprint;
 
-    use super::of_replica;
+    use super::authenticate_replica;
 
     #[test]
     fn accepts_the_secret_or_local_programs() {
@@ -54,7 +54,7 @@ mod tests {
             let fields = fields.iter().map(|(name, value)| {
                 (HeaderName::from_static(name), HeaderValue::from_static(value))
             });
-            let got = of_replica(secret, &fields.collect(), from.parse().unwrap());
+            let got = authenticate_replica(secret, &fields.collect(), from.parse().unwrap());
             assert_eq!(got.is_ok(), want, "{from}: {got:?}");
         }
     }

@@ -1,4 +1,4 @@
-//! A replica whose configuration may change while it runs.
+//! Reloads the configuration of a running replica.
 
 use std::sync::Arc;
 
@@ -9,23 +9,23 @@ use meridian_control_node::tokens::Tokens;
 
 use crate::context::Context;
 use crate::error::RunError;
-use crate::replica::Bound;
+use crate::replica::BoundReplica;
 
-impl Bound {
-    /// `reloads` changes the configuration from now on.
+impl BoundReplica {
+    /// Applies configuration changes from `reloads` from now on.
     #[must_use]
-    pub fn reloaded_by(self, reloads: Arc<Reloads<Control>>) -> Self {
+    pub fn with_reloads(self, reloads: Arc<Reloads<Control>>) -> Self {
         let context = Arc::downgrade(&self.context);
         reloads.taken_by(move |config| {
             let context = context.upgrade().ok_or("the replica has stopped")?;
-            take(&context, config).map_err(|error| error.to_string())
+            apply_config(&context, config).map_err(|error| error.to_string())
         });
         let _only_once = self.context.reloads.set(reloads);
         self
     }
 }
 
-fn take(context: &Context, config: &Control) -> Result<(), RunError> {
+fn apply_config(context: &Context, config: &Control) -> Result<(), RunError> {
     let tokens = Tokens::read_distinct(&config.token)?;
     let steering = SteeringSettings::of_replica(config)?;
     context.tokens.replace(tokens);

@@ -1,12 +1,14 @@
-//! Replicas that accept changes without a majority, and exchange them: the available mode (AP).
+//! The available mode (AP): replicas accept changes without a majority, and exchange them.
 //!
 //! - Pure: `vector` (version vectors), `arrivals` (local order of operations), `siblings`
-//!   (registers that keep concurrent writes), `registers` (all of them), `merge` (the effective value of siblings), `reach`
-//!   (what other replicas have, and how recent that knowledge is)
+//!   (registers that keep concurrent writes), `registers` (the map of all registers), `merge` (the
+//!   effective value of siblings), `peer_table` (what other replicas have, and how recent that
+//!   information is)
 //! - `operation`: an accepted change. `draft`: applies it to the tables in `rows`, within one
 //!   transaction. `log`: the state in memory and on disk. `writer`: the writing task
-//! - `mismatches`: keys that were used with two requests. `join`: merges two replicas whose logs no longer reach back to their common state
-//! - `agreed`: forwards changes of the agreed log to edges
+//! - `mismatches`: idempotency keys that were used with two requests. `join`: merges two replicas
+//!   whose logs no longer reach back to their common state
+//! - `config_forwarder`: forwards changes of the consensus log to edges
 //! - `exchange`: exchanges operations with other replicas, using `message`. `store`: implements the
 //!   store trait. `open`: starts everything
 //!
@@ -15,10 +17,11 @@
 //! - Every replica applies each operation once, after those that it depends on.
 //! - No clock decides which of two writes wins.
 //!
-//! Absent on purpose: a separate failure detector (each answer proves that its link works), hinted
-//! hand-off and repair trees: version vectors tell exactly which operations a replica lacks.
+//! Absent on purpose: a separate failure detector (each response proves that its link works),
+//! hinted hand-off and repair trees: version vectors show exactly which operations a replica is
+//! missing.
 
-pub(crate) mod agreed;
+pub(crate) mod config_forwarder;
 mod arrivals;
 pub(crate) mod draft;
 pub(crate) mod exchange;
@@ -29,7 +32,7 @@ pub(crate) mod message;
 mod mismatches;
 pub(crate) mod open;
 pub(crate) mod operation;
-mod reach;
+mod peer_table;
 pub(crate) mod registers;
 mod rows;
 pub(crate) mod siblings;

@@ -21,28 +21,29 @@ use crate::replication::version;
 /// Commands that become durable together: one entry of a replicated log, one sync.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Batch {
-    /// Time of the proposal by the proposer's `SteadyClock`, by which keys expire: milliseconds
-    /// since 1970. Applied time never goes back: an earlier value counts as the latest seen.
+    /// Time of the proposal on the proposer's `SteadyClock`, by which keys expire: milliseconds
+    /// since 1970. Applied time never goes back: an earlier value is treated as the latest one
+    /// applied.
     pub(crate) at_ms: u64,
-    /// The date for people, which may go back. `None` in batches of earlier versions, which also
-    /// ignore it.
+    /// Wall-clock time for display, which may go back. `None` in batches of earlier versions, which
+    /// also ignore it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) date_ms: Option<u64>,
     /// The proposer's configured limits.
-    pub(crate) bounds: Bounds,
+    pub(crate) bounds: StateLimits,
     pub(crate) orders: Vec<Command>,
-    /// From now on, every member reads this version; 0 if that did not change. See `version`.
+    /// From now on, every member can read this version; 0 if that did not change. See `version`.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub(crate) agreed: u64,
 }
 
 /// Limits of the state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Bounds {
+pub(crate) struct StateLimits {
     /// Entries in the log.
     pub(crate) keep: u32,
-    /// Their bytes. Earlier versions neither write nor obey it: they keep more entries, until they
-    /// are upgraded.
+    /// Bytes of the entries in the log. Earlier versions neither write nor enforce it: they keep
+    /// more entries until they are upgraded.
     #[serde(default = "any_size")]
     pub(crate) keep_size: u64,
     /// Selectors of purges that left the log.
@@ -64,7 +65,7 @@ pub(crate) enum Command {
         /// Random; distinguishes the purge's id from those of other histories.
         nonce: u64,
     },
-    Change(Change),
+    Change(RegisterChange),
     Edge(EdgeChange),
     /// Begins a new incarnation: see `incarnations`.
     Begin {
@@ -76,14 +77,14 @@ pub(crate) enum Command {
 }
 
 impl Command {
-    /// The version that reads it.
-    pub(crate) fn needs(&self) -> u64 {
+    /// The version required to read it.
+    pub(crate) fn required_version(&self) -> u64 {
         match self {
             Self::Purge { request, .. } => {
-                version::of_purge(&request.order.selectors, request.order.site.as_deref())
+                version::for_purge(&request.order.selectors, request.order.site.as_deref())
             }
-            Self::Change(change) => version::of_value(&change.key, change.value.as_ref()),
-            Self::Edge(_) | Self::Begin { .. } => version::FIRST,
+            Self::Change(change) => version::for_value(&change.key, change.value.as_ref()),
+            Self::Edge(_) | Self::Begin { .. } => version::FIRST_VERSION,
         }
     }
 }
@@ -94,12 +95,12 @@ pub(crate) struct PurgeRequest {
     pub(crate) order: PurgeOrder,
     /// Name of the token.
     pub(crate) by: String,
-    pub(crate) key: Option<RepeatKey>,
+    pub(crate) key: Option<IdempotencyKey>,
 }
 
 /// An `Idempotency-Key`, and the request that it was first used with.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct RepeatKey {
+pub(crate) struct IdempotencyKey {
     /// Hash of the key.
     pub(crate) key: [u8; 32],
     /// Hash of the request.
@@ -108,7 +109,7 @@ pub(crate) struct RepeatKey {
 
 /// A change of a register.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Change {
+pub(crate) struct RegisterChange {
     pub(crate) key: String,
     /// `None` deletes the register. `null` is a normal value.
     #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
@@ -122,7 +123,7 @@ pub(crate) struct Change {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Condition {
-    /// None.
+    /// Unconditional.
     Any,
     /// The register exists.
     Exists,
@@ -149,7 +150,7 @@ pub(crate) enum EdgeChange {
         #[serde(default)]
         ahead: bool,
     },
-    /// Records the states of edges, and removes those that were silent for too long.
+    /// Records the states of edges, and removes edges whose heartbeats have expired.
     Keep {
         states: Vec<EdgeRecord>,
         /// With the fingerprint of its secret: an edge that has registered again stays.
@@ -170,9 +171,9 @@ pub(crate) struct EdgeRecord {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Outcome {
-    Purged(Accepted),
+    Purged(AcceptedPurge),
     Changed(Arc<Revision>),
-    /// Whether the name was known before.
+    /// Whether the name was already registered.
     Enrolled {
         known: bool,
     },
@@ -182,12 +183,12 @@ pub(crate) enum Outcome {
     /// The removed edges.
     Kept(Vec<NodeName>),
     Begun,
-    Refused(Refused),
+    Refused(CommandRejection),
 }
 
 /// An accepted purge.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Accepted {
+pub(crate) struct AcceptedPurge {
     pub(crate) id: String,
     pub(crate) seq: u64,
     /// An earlier request with the same key created it.
@@ -207,7 +208,7 @@ pub(crate) struct Revision {
 /// Why a command has no effect.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Refused {
+pub(crate) enum CommandRejection {
     /// The key was used with another request.
     #[error("this Idempotency-Key was used with a different request")]
     Mismatch,
@@ -265,8 +266,8 @@ mod tests {
     use serde_json::json;
 
     use super::{
-        Accepted, Batch, Bounds, Change, Command, Condition, EdgeChange, EdgeRecord, Outcome,
-        PurgeOrder, PurgeRequest, Refused, RepeatKey, Revision,
+        AcceptedPurge, Batch, StateLimits, RegisterChange, Command, Condition, EdgeChange, EdgeRecord, Outcome,
+        PurgeOrder, PurgeRequest, CommandRejection, IdempotencyKey, Revision,
     };
 
     fn comes_back<T: Serialize + DeserializeOwned + PartialEq + std::fmt::Debug>(value: &T) {
@@ -280,7 +281,7 @@ mod tests {
         let registration = serde_json::from_value(registration).unwrap();
         let secret = Fingerprint::of("0123456789abcdef");
         let purge: PurgeOrder = serde_json::from_value(json!({"tag": "a", "soft": true})).unwrap();
-        let key = Some(RepeatKey { key: [1; 32], fingerprint: [2; 32] });
+        let key = Some(IdempotencyKey { key: [1; 32], fingerprint: [2; 32] });
         let name = || "fra-1".parse().unwrap();
         let record = EdgeRecord {
             name: name(),
@@ -290,11 +291,11 @@ mod tests {
         let intent = meridian_control_wire::Intent::Drained;
         let change = |condition| {
             let (key, value) = ("site/a".to_owned(), Some(json!({"a": [1, null]})));
-            Command::Change(Change { key, value, condition, by: "ops".to_owned() })
+            Command::Change(RegisterChange { key, value, condition, by: "ops".to_owned() })
         };
         let value = |value| {
             let (key, condition) = ("a".to_owned(), Condition::Any);
-            Command::Change(Change { key, value, condition, by: "ops".to_owned() })
+            Command::Change(RegisterChange { key, value, condition, by: "ops".to_owned() })
         };
         vec![
             Command::Purge {
@@ -322,7 +323,7 @@ mod tests {
 
     #[test]
     fn batches_and_outcomes_round_trip() {
-        let bounds = Bounds {
+        let bounds = StateLimits {
             keep: 1,
             keep_size: 7,
             folded: 2,
@@ -336,7 +337,7 @@ mod tests {
         comes_back(&batch);
         assert!(!serde_json::to_string(&batch).unwrap().contains("agreed"));
         comes_back(&Batch { date_ms: None, agreed: 2, ..batch });
-        let accepted = Accepted { id: "1-a".to_owned(), seq: 1, replayed: true };
+        let accepted = AcceptedPurge { id: "1-a".to_owned(), seq: 1, replayed: true };
         let outcomes = vec![
             Outcome::Purged(accepted),
             Outcome::Changed(Revision { value: None, seq: 4 }.into()),
@@ -346,9 +347,9 @@ mod tests {
             Outcome::Intended,
             Outcome::Kept(vec!["fra-1".parse().unwrap()]),
             Outcome::Begun,
-            Outcome::Refused(Refused::Conflict { found: Some(3) }),
-            Outcome::Refused(Refused::EdgesFull),
-            Outcome::Refused(Refused::UnknownRegion),
+            Outcome::Refused(CommandRejection::Conflict { found: Some(3) }),
+            Outcome::Refused(CommandRejection::EdgesFull),
+            Outcome::Refused(CommandRejection::UnknownRegion),
         ];
         comes_back(&outcomes);
     }

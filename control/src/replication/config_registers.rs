@@ -3,73 +3,74 @@
 //! # Invariants
 //! - The revision is the number of the entry that wrote the value, so that no two values of a key
 //!   share one.
-//! - A deleted register keeps its revision, so that edges learn of the deletion. If there is no
-//!   room, the oldest of these is forgotten first.
-//! - A removed proof for a CA makes room for the next new register, whether that is needed or not:
-//!   each order leaves some. Edges learn of it from the log, or drop what a snapshot does not have.
+//! - A deleted register keeps its revision as a tombstone, so that edges learn of the deletion. At
+//!   the limit, the oldest tombstone is evicted first.
+//! - The tombstone of an ACME challenge is evicted by the next new register, even below the limit:
+//!   each ACME order leaves some. Edges learn of the deletion from the log, or drop what a snapshot
+//!   does not have.
 
 use std::sync::Arc;
 
 use meridian_control_tls::site_tls::PROOF;
 
-use crate::replication::command::{Condition, Refused, Revision};
+use crate::replication::command::{Condition, CommandRejection, Revision};
 use crate::replication::shared_map::SharedMap;
-use crate::replication::store::is_site;
+use crate::replication::store::is_sent_to_edges;
 
 /// The registers of a replica. Clones share their entries.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Registers {
     all: SharedMap<String, Arc<Revision>>,
-    /// The keys of deleted ones by their revision, so that finding the oldest scans nothing.
+    /// The keys of deleted registers by revision, so that finding the oldest needs no scan.
     deleted: SharedMap<(u64, String), ()>,
 }
 
 impl Registers {
     /// The value of `key`, unless it is deleted.
-    pub(crate) fn live(&self, key: &str) -> Option<&Arc<Revision>> {
+    pub(crate) fn get_live(&self, key: &str) -> Option<&Arc<Revision>> {
         self.all.get(key).filter(|revision| revision.value.is_some())
     }
 
-    /// Whether `key` may change, and which deleted register has to make room.
-    pub(crate) fn judge(
+    /// Checks whether `key` may change, and returns the tombstone to evict for it, if any.
+    pub(crate) fn check_change(
         &self,
         key: &str,
         condition: &Condition,
-        most: usize,
-    ) -> Result<Option<String>, Refused> {
-        let found = self.live(key).map(|revision| revision.seq);
-        let holds = match (condition, found) {
+        max: usize,
+    ) -> Result<Option<String>, CommandRejection> {
+        let found = self.get_live(key).map(|revision| revision.seq);
+        let is_met = match (condition, found) {
             (Condition::Any, _) | (Condition::Exists, Some(_)) | (Condition::Absent, None) => true,
             (Condition::Revisions(wanted), Some(found)) => wanted.contains(&found),
             (Condition::Exists | Condition::Revisions(_), None) | (Condition::Absent, Some(_)) => {
                 false
             }
         };
-        if !holds {
-            return Err(Refused::Conflict { found });
+        if !is_met {
+            return Err(CommandRejection::Conflict { found });
         }
         if self.all.get(key).is_some() {
             return Ok(None);
         }
         let proofs = self.all.iter_from(PROOF);
         let proof = oldest_removed(proofs.take_while(|(key, _)| key.starts_with(PROOF)));
-        if proof.is_some() || self.all.len() < most {
+        if proof.is_some() || self.all.len() < max {
             return Ok(proof);
         }
-        self.deleted.iter().next().map(|((_, key), ())| Some(key.clone())).ok_or(Refused::Full)
+        self.deleted.iter().next().map(|((_, key), ())| Some(key.clone())).ok_or(CommandRejection::Full)
     }
 
     /// Sets a register; also used after a restart.
     pub(crate) fn put(&mut self, key: String, revision: Arc<Revision>) {
-        self.forget(&key);
+        self.remove(&key);
         if revision.value.is_none() {
             self.deleted.insert((revision.seq, key.clone()), ());
         }
         self.all.insert(key, revision);
     }
 
-    /// Forgets a deleted register.
-    pub(crate) fn forget(&mut self, key: &str) {
+    /// Removes the tombstone of a deleted register.
+    pub(crate) fn remove(&mut self, key: &str) {
         if let Some(revision) = self.all.get(key) {
             self.deleted.remove(&(revision.seq, key.to_owned()));
             self.all.remove(key);
@@ -77,15 +78,15 @@ impl Registers {
     }
 
     /// Existing registers with this key prefix.
-    pub(crate) fn under(&self, prefix: &str) -> impl Iterator<Item = (&String, &Arc<Revision>)> {
+    pub(crate) fn iter_prefix(&self, prefix: &str) -> impl Iterator<Item = (&String, &Arc<Revision>)> {
         let from = self.all.iter_from(prefix);
-        let under = from.take_while(move |(key, _)| key.starts_with(prefix));
-        under.filter(|(_, revision)| revision.value.is_some())
+        let matching = from.take_while(move |(key, _)| key.starts_with(prefix));
+        matching.filter(|(_, revision)| revision.value.is_some())
     }
 
     /// Registers for edges whose last change is at or before `upto`.
     pub(crate) fn sites(&self, upto: u64) -> impl Iterator<Item = (&String, &Arc<Revision>)> {
-        self.all.iter().filter(move |(key, revision)| is_site(key) && revision.seq <= upto)
+        self.all.iter().filter(move |(key, revision)| is_sent_to_edges(key) && revision.seq <= upto)
     }
 }
 
@@ -104,7 +105,7 @@ mod tests {
     use serde_json::json;
 
     use super::Registers;
-    use crate::replication::command::{Condition, Refused, Revision};
+    use crate::replication::command::{Condition, CommandRejection, Revision};
 
     fn put(registers: &mut Registers, key: &str, seq: u64, there: bool) {
         let value = there.then(|| json!(seq));
@@ -116,7 +117,7 @@ mod tests {
         let mut registers = Registers::default();
         put(&mut registers, "a", 3, true);
         put(&mut registers, "gone", 4, false);
-        let denied = |found| Err(Refused::Conflict { found });
+        let denied = |found| Err(CommandRejection::Conflict { found });
         let rows = [
             ("a", Condition::Any, Ok(None)),
             ("a", Condition::Exists, Ok(None)),
@@ -130,7 +131,7 @@ mod tests {
             ("new", Condition::Absent, Ok(None)),
         ];
         for (key, condition, want) in rows {
-            assert_eq!(registers.judge(key, &condition, 10), want, "{key} {condition:?}");
+            assert_eq!(registers.check_change(key, &condition, 10), want, "{key} {condition:?}");
         }
     }
 
@@ -141,7 +142,7 @@ mod tests {
         {
             put(&mut registers, key, 3, there);
         }
-        let keys: Vec<_> = registers.under("b/").map(|(key, _)| key.as_str()).collect();
+        let keys: Vec<_> = registers.iter_prefix("b/").map(|(key, _)| key.as_str()).collect();
         assert_eq!(keys, ["b/1", "b/3"]);
     }
 
@@ -149,16 +150,16 @@ mod tests {
     fn forgets_the_oldest_deleted_register() {
         let mut registers = Registers::default();
         put(&mut registers, "a", 3, true);
-        assert_eq!(registers.judge("b", &Condition::Any, 2), Ok(None));
-        assert_eq!(registers.judge("b", &Condition::Any, 1), Err(Refused::Full));
-        assert_eq!(registers.judge("a", &Condition::Any, 1), Ok(None));
+        assert_eq!(registers.check_change("b", &Condition::Any, 2), Ok(None));
+        assert_eq!(registers.check_change("b", &Condition::Any, 1), Err(CommandRejection::Full));
+        assert_eq!(registers.check_change("a", &Condition::Any, 1), Ok(None));
         put(&mut registers, "x", 9, false);
         put(&mut registers, "y", 8, false);
-        assert_eq!(registers.judge("b", &Condition::Any, 3), Ok(Some("y".to_owned())));
+        assert_eq!(registers.check_change("b", &Condition::Any, 3), Ok(Some("y".to_owned())));
         put(&mut registers, "y", 10, true);
-        assert_eq!(registers.judge("b", &Condition::Any, 3), Ok(Some("x".to_owned())));
-        registers.forget("x");
-        assert_eq!(registers.judge("b", &Condition::Any, 2), Err(Refused::Full));
+        assert_eq!(registers.check_change("b", &Condition::Any, 3), Ok(Some("x".to_owned())));
+        registers.remove("x");
+        assert_eq!(registers.check_change("b", &Condition::Any, 2), Err(CommandRejection::Full));
     }
 
     #[test]
@@ -174,9 +175,9 @@ mod tests {
             put(&mut registers, key, seq, there);
         }
         for most in [5, 99] {
-            let gone = registers.judge("tls/proof/d", &Condition::Any, most);
+            let gone = registers.check_change("tls/proof/d", &Condition::Any, most);
             assert_eq!(gone, Ok(Some("tls/proof/b".to_owned())), "{most}");
         }
-        assert_eq!(registers.judge("tls/proof/a", &Condition::Any, 5), Ok(None));
+        assert_eq!(registers.check_change("tls/proof/a", &Condition::Any, 5), Ok(None));
     }
 }

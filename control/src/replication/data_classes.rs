@@ -1,13 +1,13 @@
 //! Selects the store of each data class: `[consistency]`.
 //!
 //! - `purges`: purges, their streams, positions of edges, and pings
-//! - `config`: registers, and orders to seed, which are registers
+//! - `config`: registers, and seed orders, which are registers
 //! - `health`: registered edges and operators' intents. Heartbeats are not stored: each replica
 //!   receives them itself
 //!
-//! Each class follows its engine: the leader or any replica answers, with the engine's consistency
+//! Each class follows its engine: the leader or any replica responds, with the engine's consistency
 //! levels. Edges get all changes in the stream of purges, even if the classes use different
-//! engines: see `ap/agreed.rs` and `feed/beside.rs`.
+//! engines: see `ap/config_forwarder.rs` and the `feed` module.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -16,7 +16,7 @@ use meridian_config::control::consistency::{DataClass, Consistency, Engine};
 
 use crate::replication::store::ControlStore;
 
-/// See the module. If all classes use one engine, they share one store.
+/// The store of each data class. If all classes use one engine, they share one store.
 #[derive(Debug, Clone)]
 pub(crate) struct Stores {
     purges: Arc<dyn ControlStore>,
@@ -26,19 +26,19 @@ pub(crate) struct Stores {
 
 impl Stores {
     /// One store for all classes.
-    pub(crate) fn alike(store: Arc<dyn ControlStore>) -> Self {
+    pub(crate) fn uniform(store: Arc<dyn ControlStore>) -> Self {
         Self { purges: Arc::clone(&store), config: Arc::clone(&store), health: store }
     }
 
-    /// One store for AP classes, another for agreed ones.
+    /// One store for AP classes, another for CP classes.
     pub(crate) fn mixed(
         classes: Consistency,
-        exchanged: &Arc<dyn ControlStore>,
-        agreed: &Arc<dyn ControlStore>,
+        ap: &Arc<dyn ControlStore>,
+        cp: &Arc<dyn ControlStore>,
     ) -> Self {
         let store = |class| match classes.engine(class) {
-            Engine::Ap => Arc::clone(exchanged),
-            Engine::Cp => Arc::clone(agreed),
+            Engine::Ap => Arc::clone(ap),
+            Engine::Cp => Arc::clone(cp),
         };
         Self {
             purges: store(DataClass::Purges),
@@ -48,7 +48,7 @@ impl Stores {
     }
 
     /// The store of `class`.
-    pub(crate) fn of(&self, class: DataClass) -> &Arc<dyn ControlStore> {
+    pub(crate) fn get(&self, class: DataClass) -> &Arc<dyn ControlStore> {
         match class {
             DataClass::Purges => &self.purges,
             DataClass::Config => &self.config,
@@ -56,14 +56,14 @@ impl Stores {
         }
     }
 
-    /// Whether the last write of each store reached the disk, and the next one has room.
-    pub(crate) fn are_sound(&self) -> bool {
-        [&self.purges, &self.config, &self.health].iter().all(|store| store.state().sound)
+    /// Whether the last write of each store reached the disk, and there is space for the next one.
+    pub(crate) fn is_healthy(&self) -> bool {
+        [&self.purges, &self.config, &self.health].iter().all(|store| store.state().is_healthy)
     }
 
-    /// Looks whether the disks have room.
-    pub(crate) fn look_at_disks(&self, now: Instant) {
-        [&self.purges, &self.config, &self.health].iter().for_each(|store| store.look_at_disk(now));
+    /// Checks the free space of the disks.
+    pub(crate) fn check_disk_space(&self, now: Instant) {
+        [&self.purges, &self.config, &self.health].iter().for_each(|store| store.check_disk_space(now));
     }
 }
 
@@ -104,7 +104,7 @@ mod tests {
             let classes: Consistency = classes.parse().unwrap();
             let stores = Stores::mixed(classes, &exchanged, &agreed);
             let found = [DataClass::Purges, DataClass::Config, DataClass::Health]
-                .map(|class| Arc::ptr_eq(stores.of(class), &exchanged));
+                .map(|class| Arc::ptr_eq(stores.get(class), &exchanged));
             assert_eq!(found, exchanges, "{classes}");
         }
     }

@@ -2,23 +2,23 @@
 //!
 //! A trait, so that tests can use a disk that loses unsynced writes, or is full.
 //!
-//! - `disk/reopening.rs`: a database that can be opened anew after an error · `disk/room.rs`: whether
-//!   the disk takes changes · `disk/unwritten.rs`: what became of a write that failed
+//! - `disk/reopenable.rs`: a database that can be reopened after an error · `disk/space.rs`:
+//!   whether the disk has space for changes · `disk/write_error.rs`: the effect of a failed write
 //!
 //! # Invariants
-//! - A new file and its folder are on disk before anything in them counts.
+//! - A new file and its directory are on disk before anything in them is relied on.
 //! - A damaged database is an error: it never falls back to an older state that was complete. Small
 //!   files are verified at each start; of larger ones, only what is read.
 
-pub(crate) mod home;
+pub(crate) mod select;
 #[cfg(any(test, feature = "simulation"))]
-pub(crate) mod lying;
-pub(crate) mod reopening;
-pub(crate) mod room;
+pub(crate) mod faulty;
+pub(crate) mod reopenable;
+pub(crate) mod space;
 #[cfg(feature = "simulation")]
 pub mod simulated;
-pub(crate) mod trouble;
-pub(crate) mod unwritten;
+pub(crate) mod write_status;
+pub(crate) mod write_error;
 
 use std::fmt::Debug;
 use std::fs::{self, File};
@@ -32,18 +32,17 @@ use redb::backends::{FileBackend, InMemoryBackend};
 use redb::{Builder, Database, DatabaseError, StorageBackend, StorageError};
 
 use crate::error::StoreError;
-use crate::replication::disk::trouble::Trouble;
+use crate::replication::disk::write_status::WriteStatus;
 
 /// Files up to this size are verified at each start, which takes a fraction of a second.
-const VERIFIED: u64 = 64 << 20;
+const MAX_VERIFIED_SIZE: u64 = 64 << 20;
 
-/// What is known of a file without reading it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) struct FileFacts {
+pub(crate) struct FileMetadata {
     pub(crate) size: u64,
-    /// When it was made, in nanoseconds since 1970: no copy of the file has the same time. 0 if the
-    /// file system does not tell.
-    pub(crate) made: u64,
+    /// Creation time, in nanoseconds since 1970: no copy of the file has the same time. 0 if the
+    /// file system does not report it.
+    pub(crate) created_ns: u64,
 }
 
 /// Files by name.
@@ -51,82 +50,82 @@ pub(crate) trait Disk: Debug + Send + Sync {
     /// Opens or creates the database `name`.
     fn open(&self, name: &str, builder: &Builder) -> Result<Database, StoreError>;
     /// Opens or creates `name` for raw bytes. The caller must hold an open database in the same
-    /// folder, which locks it.
-    fn bytes(&self, name: &str) -> Result<Box<dyn StorageBackend>, StoreError>;
+    /// directory, which locks it.
+    fn open_raw(&self, name: &str) -> Result<Box<dyn StorageBackend>, StoreError>;
     /// `None` if there is no file `name`.
-    fn facts(&self, name: &str) -> Option<FileFacts>;
-    /// Makes the empty file `name` anew. It is on disk when this returns.
-    fn make(&self, name: &str) -> io::Result<()>;
+    fn metadata(&self, name: &str) -> Option<FileMetadata>;
+    /// Creates the empty file `name`, replacing an existing one. It is on disk when this returns.
+    fn create_empty(&self, name: &str) -> io::Result<()>;
     /// Removes `name`, if it exists.
     fn remove(&self, name: &str) -> io::Result<()>;
-    /// The folder for other files, also used in messages.
-    fn folder(&self) -> &Path;
+    /// The directory for other files, also used in messages.
+    fn dir(&self) -> &Path;
     /// Cache size for one file; redb's own default is 1 GiB.
     fn page_cache(&self) -> usize {
         16 << 20
     }
-    /// Whether it has less room than `journal.min_free`.
-    fn is_short(&self) -> bool {
+    /// Whether it has less free space than `journal.min_free`.
+    fn is_low_on_space(&self) -> bool {
         false
     }
-    /// How its latest writes ended.
-    fn trouble(&self) -> &Trouble;
+    /// The status of its latest writes.
+    fn write_status(&self) -> &WriteStatus;
     /// Another handle of this disk.
-    fn share(&self) -> Arc<dyn Disk>;
+    fn clone_handle(&self) -> Arc<dyn Disk>;
 }
 
-/// A folder of the file system, created if necessary.
+/// A directory of the file system, created if necessary.
 #[derive(Debug, Clone)]
-pub(crate) struct Folder {
+pub(crate) struct FsDisk {
     path: PathBuf,
     page_cache: usize,
     min_free: u64,
-    trouble: Arc<Trouble>,
+    write_status: Arc<WriteStatus>,
 }
 
-impl Folder {
+impl FsDisk {
     pub(crate) fn new(path: PathBuf, journal: &Journal) -> Self {
         let (page_cache, min_free) = (journal.page_cache.to_usize(), journal.min_free.get());
-        Self { path, page_cache, min_free, trouble: Arc::default() }
+        Self { path, page_cache, min_free, write_status: Arc::default() }
     }
 }
 
-impl Disk for Folder {
+impl Disk for FsDisk {
     fn open(&self, name: &str, builder: &Builder) -> Result<Database, StoreError> {
-        let folder = &self.path;
-        let broken = |source| StoreError::Folder { folder: folder.clone(), source };
-        make_folder(folder).map_err(broken)?;
-        let file = folder.join(name);
-        let database = builder.create(&file).map_err(|error| not_opened(file, error))?;
-        sync_folder(folder).map_err(broken)?;
+        let dir = &self.path;
+        let dir_error = |source| StoreError::CreateDir { dir: dir.clone(), source };
+        create_dir_durably(dir).map_err(dir_error)?;
+        let file = dir.join(name);
+        let database = builder.create(&file).map_err(|error| open_error(file, error))?;
+        sync_dir(dir).map_err(dir_error)?;
         Ok(database)
     }
 
-    fn bytes(&self, name: &str) -> Result<Box<dyn StorageBackend>, StoreError> {
+    fn open_raw(&self, name: &str) -> Result<Box<dyn StorageBackend>, StoreError> {
         let file = self.path.join(name);
         let mut options = fs::OpenOptions::new();
         let opened = options.read(true).write(true).create(true).truncate(false).open(&file);
-        let opened = opened.and_then(|opened| sync_folder(&self.path).map(|()| opened));
+        let opened = opened.and_then(|opened| sync_dir(&self.path).map(|()| opened));
         match opened {
             Ok(opened) => match FileBackend::new(opened) {
                 Ok(backend) => Ok(Box::new(backend)),
-                Err(error) => Err(not_opened(file, error)),
+                Err(error) => Err(open_error(file, error)),
             },
             Err(source) => Err(StoreError::File { file, source }),
         }
     }
 
-    fn facts(&self, name: &str) -> Option<FileFacts> {
+    fn metadata(&self, name: &str) -> Option<FileMetadata> {
         let found = fs::metadata(self.path.join(name)).ok()?;
-        let made = found.created().ok().and_then(|at| at.duration_since(UNIX_EPOCH).ok());
-        let made = made.map_or(0, |at| u64::try_from(at.as_nanos()).unwrap_or_default());
-        Some(FileFacts { size: found.len(), made })
+        let created_ns = found.created().ok().and_then(|at| at.duration_since(UNIX_EPOCH).ok());
+        let created_ns = created_ns.map_or(0, |at| u64::try_from(at.as_nanos()).unwrap_or_default());
+        Some(FileMetadata { size: found.len(), created_ns })
     }
 
-    fn make(&self, name: &str) -> io::Result<()> {
+    fn create_empty(&self, name: &str) -> io::Result<()> {
         self.remove(name)?;
         File::create_new(self.path.join(name))?.sync_all()?;
-        sync_folder(&self.path)
+        sync_dir(&self.path)
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
@@ -136,7 +135,7 @@ impl Disk for Folder {
         }
     }
 
-    fn folder(&self) -> &Path {
+    fn dir(&self) -> &Path {
         &self.path
     }
 
@@ -144,50 +143,50 @@ impl Disk for Folder {
         self.page_cache
     }
 
-    fn is_short(&self) -> bool {
+    fn is_low_on_space(&self) -> bool {
         // If this is unknown, the next write shows it.
         let free = rustix::fs::statvfs(&self.path);
         free.is_ok_and(|free| free.f_bavail.saturating_mul(free.f_frsize) < self.min_free)
     }
 
-    fn trouble(&self) -> &Trouble {
-        &self.trouble
+    fn write_status(&self) -> &WriteStatus {
+        &self.write_status
     }
 
-    fn share(&self) -> Arc<dyn Disk> {
+    fn clone_handle(&self) -> Arc<dyn Disk> {
         Arc::new(self.clone())
     }
 }
 
-/// Creates `folder`, with those above it, so that it survives a power failure.
-fn make_folder(folder: &Path) -> io::Result<()> {
-    if folder.is_dir() {
+/// Creates a directory and its parents, so that they survive a power failure.
+fn create_dir_durably(dir: &Path) -> io::Result<()> {
+    if dir.is_dir() {
         return Ok(());
     }
-    let above = folder.parent().filter(|above| !above.as_os_str().is_empty());
-    if let Some(above) = above {
-        make_folder(above)?;
+    let parent = dir.parent().filter(|parent| !parent.as_os_str().is_empty());
+    if let Some(parent) = parent {
+        create_dir_durably(parent)?;
     }
-    match fs::create_dir(folder) {
+    match fs::create_dir(dir) {
         Err(error) if error.kind() != ErrorKind::AlreadyExists => Err(error),
-        _ => sync_folder(above.unwrap_or(Path::new("."))),
+        _ => sync_dir(parent.unwrap_or(Path::new("."))),
     }
 }
 
-/// Waits until the names in `folder` are on disk.
-fn sync_folder(folder: &Path) -> io::Result<()> {
-    File::open(folder)?.sync_all()
+/// Waits until the directory's entries are on disk.
+fn sync_dir(dir: &Path) -> io::Result<()> {
+    File::open(dir)?.sync_all()
 }
 
 /// The error for a database that does not open.
-fn not_opened(file: PathBuf, error: DatabaseError) -> StoreError {
+fn open_error(file: PathBuf, error: DatabaseError) -> StoreError {
     match error {
-        DatabaseError::DatabaseAlreadyOpen => StoreError::Taken { file },
-        DatabaseError::Storage(StorageError::Corrupted(why)) => StoreError::Damaged { file, why },
+        DatabaseError::DatabaseAlreadyOpen => StoreError::Locked { file },
+        DatabaseError::Storage(StorageError::Corrupted(reason)) => StoreError::Corrupt { file, reason },
         DatabaseError::Storage(StorageError::Io(error))
             if error.kind() == ErrorKind::InvalidData =>
         {
-            StoreError::Damaged { file, why: error.to_string() }
+            StoreError::Corrupt { file, reason: error.to_string() }
         }
         error => StoreError::Database { file, source: Box::new(error.into()) },
     }
@@ -195,23 +194,23 @@ fn not_opened(file: PathBuf, error: DatabaseError) -> StoreError {
 
 /// An in-memory disk for temporary data.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Memory(Arc<Trouble>);
+pub(crate) struct MemoryDisk(Arc<WriteStatus>);
 
-impl Disk for Memory {
+impl Disk for MemoryDisk {
     fn open(&self, name: &str, builder: &Builder) -> Result<Database, StoreError> {
-        let made = builder.create_with_backend(InMemoryBackend::new());
-        made.map_err(|error| not_opened(self.folder().join(name), error))
+        let created = builder.create_with_backend(InMemoryBackend::new());
+        created.map_err(|error| open_error(self.dir().join(name), error))
     }
 
-    fn bytes(&self, _name: &str) -> Result<Box<dyn StorageBackend>, StoreError> {
+    fn open_raw(&self, _name: &str) -> Result<Box<dyn StorageBackend>, StoreError> {
         Ok(Box::new(InMemoryBackend::new()))
     }
 
-    fn facts(&self, _name: &str) -> Option<FileFacts> {
+    fn metadata(&self, _name: &str) -> Option<FileMetadata> {
         None
     }
 
-    fn make(&self, _name: &str) -> io::Result<()> {
+    fn create_empty(&self, _name: &str) -> io::Result<()> {
         Ok(())
     }
 
@@ -219,15 +218,15 @@ impl Disk for Memory {
         Ok(())
     }
 
-    fn folder(&self) -> &Path {
+    fn dir(&self) -> &Path {
         Path::new("memory")
     }
 
-    fn trouble(&self) -> &Trouble {
+    fn write_status(&self) -> &WriteStatus {
         &self.0
     }
 
-    fn share(&self) -> Arc<dyn Disk> {
+    fn clone_handle(&self) -> Arc<dyn Disk> {
         Arc::new(self.clone())
     }
 }
@@ -236,7 +235,7 @@ impl Disk for Memory {
 pub(crate) fn open(disk: &dyn Disk, name: &str) -> Result<(Database, PathBuf), StoreError> {
     let mut builder = Database::builder();
     builder.set_cache_size(disk.page_cache());
-    let is_small = disk.facts(name).is_some_and(|facts| facts.size <= VERIFIED);
+    let is_small = disk.metadata(name).is_some_and(|metadata| metadata.size <= MAX_VERIFIED_SIZE);
     builder.set_check_integrity_on_open(is_small);
-    Ok((disk.open(name, &builder)?, disk.folder().join(name)))
+    Ok((disk.open(name, &builder)?, disk.dir().join(name)))
 }

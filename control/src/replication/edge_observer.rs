@@ -22,7 +22,7 @@ pub(crate) struct EdgeRow {
 
 impl EdgeRow {
     /// Time since the last heartbeat at `wall`; zero if the clock was set back.
-    pub(crate) fn silent_for(&self, wall: Duration) -> Duration {
+    pub(crate) fn heartbeat_age(&self, wall: Duration) -> Duration {
         wall.saturating_sub(Duration::from_millis(self.heard_at_ms))
     }
 }
@@ -32,55 +32,55 @@ impl EdgeRow {
 pub(crate) enum EdgeEvent {
     Enrolled { registration: Box<Registration>, secret: Fingerprint },
     Removed(NodeName),
-    Intended { region: Region, intent: Intent },
-    Recorded { name: NodeName, state: EdgeState },
+    IntentChanged { region: Region, intent: Intent },
+    StateChanged { name: NodeName, state: EdgeState },
 }
 
 /// The complete state of the edges.
 #[derive(Debug, Clone, PartialEq, Default)]
-pub(crate) struct EdgesSaved {
+pub(crate) struct EdgesSnapshot {
     pub(crate) edges: Vec<EdgeRow>,
     pub(crate) intents: Vec<(Region, Intent)>,
     /// Number of changes so far.
     pub(crate) position: u64,
 }
 
-/// Keeps the edges in memory.
+/// Receives changes of the edges, and maintains them in memory.
 pub(crate) trait EdgeWatcher: Debug + Send + Sync {
-    /// Replaces everything known before.
-    fn restored(&self, saved: EdgesSaved);
+    /// Replaces the complete state.
+    fn on_restore(&self, snapshot: EdgesSnapshot);
     /// Entries of the log got new numbers.
-    fn renumbered(&self) {}
+    fn on_renumber(&self) {}
     /// A change, reported before any reader can see it.
-    fn happened(&self, events: Vec<EdgeEvent>, position: u64);
+    fn on_events(&self, events: Vec<EdgeEvent>, position: u64);
 }
 
 /// Forwards only the events of the data classes that a store holds.
 #[derive(Debug)]
-pub(crate) struct Part {
-    pub(crate) keeper: Arc<dyn EdgeWatcher>,
+pub(crate) struct FilteredWatcher {
+    pub(crate) inner: Arc<dyn EdgeWatcher>,
     /// The store holds the registered edges.
-    pub(crate) edges: bool,
+    pub(crate) has_edges: bool,
     /// The store holds the purges, whose numbers edges acknowledge.
-    pub(crate) purges: bool,
+    pub(crate) has_purges: bool,
 }
 
-impl EdgeWatcher for Part {
-    fn restored(&self, saved: EdgesSaved) {
-        if self.edges {
-            self.keeper.restored(saved);
+impl EdgeWatcher for FilteredWatcher {
+    fn on_restore(&self, snapshot: EdgesSnapshot) {
+        if self.has_edges {
+            self.inner.on_restore(snapshot);
         }
     }
 
-    fn renumbered(&self) {
-        if self.purges {
-            self.keeper.renumbered();
+    fn on_renumber(&self) {
+        if self.has_purges {
+            self.inner.on_renumber();
         }
     }
 
-    fn happened(&self, events: Vec<EdgeEvent>, position: u64) {
-        if self.edges {
-            self.keeper.happened(events, position);
+    fn on_events(&self, events: Vec<EdgeEvent>, position: u64) {
+        if self.has_edges {
+            self.inner.on_events(events, position);
         }
     }
 }
@@ -92,6 +92,6 @@ pub(crate) struct Unwatched;
 
 #[cfg(test)]
 impl EdgeWatcher for Unwatched {
-    fn restored(&self, _saved: EdgesSaved) {}
-    fn happened(&self, _events: Vec<EdgeEvent>, _position: u64) {}
+    fn on_restore(&self, _saved: EdgesSnapshot) {}
+    fn on_events(&self, _events: Vec<EdgeEvent>, _position: u64) {}
 }

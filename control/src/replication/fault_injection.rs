@@ -1,75 +1,75 @@
 //! Faults injected on purpose, to prove that the simulation detects them.
 //!
-//! Exists only with the feature `simulation`, and does only what [`break_on_purpose`] selects.
+//! Exists only with the feature `simulation`, and does only what [`inject`] selects.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU8, Ordering};
 
 use parking_lot::{Mutex, MutexGuard};
 
-use crate::replication::command::{Accepted, PurgeRequest};
-use crate::replication::store::Denied;
+use crate::replication::command::{AcceptedPurge, PurgeRequest};
+use crate::replication::store::OperationError;
 
 /// A guarantee to break.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
-pub enum Broken {
-    /// The stream tells an edge that it is up to date before sending the rest.
+pub enum InjectedFault {
+    /// The stream reports to an edge that it is up to date before sending the rest.
     BookmarkFirst = 1,
     /// The leader remembers idempotency keys in its own memory instead of the replicated state.
-    KeysBeside = 2,
+    LocalKeys = 2,
     /// A vote is sent before it is on disk.
     VoteInMemory = 3,
-    /// A restarted replica votes at once, although a leader may still hold its lease.
-    PromiseForgotten = 4,
-    /// A database is not opened anew after a full disk.
+    /// A restarted replica votes immediately, although a leader may still hold its lease.
+    LeaseIgnored = 4,
+    /// A database is not reopened after a full disk.
     NeverReopened = 5,
     /// Idempotency keys expire by the clock of the host, which jumps.
-    HastyClock = 6,
-    /// A replica that was put back from an older copy votes without asking the others.
-    VoteAtOnce = 7,
+    WallClockExpiry = 6,
+    /// A replica that was restored from an older copy votes without querying the others.
+    VoteWithoutRecovery = 7,
     /// A rollout ignores the errors that edges report.
     BlindRollouts = 8,
 }
 
-static NOW: AtomicU8 = AtomicU8::new(0);
+static ACTIVE: AtomicU8 = AtomicU8::new(0);
 
 /// Purges by idempotency key, as remembered by each node.
-static KEYS: Mutex<BTreeMap<(u64, [u8; 32]), Accepted>> = Mutex::new(BTreeMap::new());
+static KEYS: Mutex<BTreeMap<(u64, [u8; 32]), AcceptedPurge>> = Mutex::new(BTreeMap::new());
 
-/// Breaks `what` on every replica from now on.
-pub fn break_on_purpose(what: Broken) {
-    NOW.store(what as u8, Ordering::Relaxed);
+/// Injects the fault on every replica from now on.
+pub fn inject(fault: InjectedFault) {
+    ACTIVE.store(fault as u8, Ordering::Relaxed);
 }
 
-/// Makes the clocks of all hosts jump by up to 400 days, as `chance` decides.
-pub fn jump_clocks(chance: u64) {
-    meridian_control_node::sys::jump(chance);
+/// Makes the clocks of all hosts jump by up to 400 days, by amounts derived from `seed`.
+pub fn jump_clocks(seed: u64) {
+    meridian_control_node::sys::jump(seed);
 }
 
-/// Whether `what` is broken.
-pub(crate) fn is(what: Broken) -> bool {
-    NOW.load(Ordering::Relaxed) == what as u8
+/// Whether the fault is injected.
+pub(crate) fn is_active(fault: InjectedFault) -> bool {
+    ACTIVE.load(Ordering::Relaxed) == fault as u8
 }
 
-fn keys() -> MutexGuard<'static, BTreeMap<(u64, [u8; 32]), Accepted>> {
+fn keys() -> MutexGuard<'static, BTreeMap<(u64, [u8; 32]), AcceptedPurge>> {
     KEYS.lock()
 }
 
-/// Executes a purge. With [`Broken::KeysBeside`] only `node` remembers its key.
-pub(crate) async fn with_keys_beside(
+/// Executes a purge. With [`InjectedFault::LocalKeys`] only `node` remembers its key.
+pub(crate) async fn purge_with_local_keys(
     node: u64,
     mut request: PurgeRequest,
-    order: impl AsyncFnOnce(PurgeRequest) -> Result<Accepted, Denied>,
-) -> Result<Accepted, Denied> {
-    let Some(key) = request.key.take_if(|_| is(Broken::KeysBeside)) else {
-        return order(request).await;
+    submit: impl AsyncFnOnce(PurgeRequest) -> Result<AcceptedPurge, OperationError>,
+) -> Result<AcceptedPurge, OperationError> {
+    let Some(key) = request.key.take_if(|_| is_active(InjectedFault::LocalKeys)) else {
+        return submit(request).await;
     };
-    let place = (node, key.key);
-    if let Some(first) = keys().get(&place) {
-        return Ok(Accepted { replayed: true, ..first.clone() });
+    let entry_key = (node, key.key);
+    if let Some(first) = keys().get(&entry_key) {
+        return Ok(AcceptedPurge { replayed: true, ..first.clone() });
     }
-    let accepted = order(request).await?;
-    keys().insert(place, accepted.clone());
+    let accepted = submit(request).await?;
+    keys().insert(entry_key, accepted.clone());
     Ok(accepted)
 }

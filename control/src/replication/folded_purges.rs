@@ -1,7 +1,7 @@
 //! Purges that have left the log: the newest entry of each selector. Pure state.
 //!
 //! # Invariants
-//! - A reader that knows everything up to some entry gets every selector purged after it, or learns
+//! - A reader that has everything up to some entry gets every selector purged after it, or learns
 //!   that the list is incomplete: never too little.
 //! - The number of selectors never exceeds the limit.
 
@@ -15,30 +15,30 @@ use serde::{Deserialize, Serialize};
 
 /// A selector and the kind of its purge.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(crate) struct Target {
+pub(crate) struct PurgeTarget {
     pub(crate) selector: Selector,
     pub(crate) soft: bool,
 }
 
 /// A change to store on disk.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Edit {
-    Put(Arc<Target>, u64),
-    Remove(Arc<Target>),
+pub(crate) enum FoldEdit {
+    Put(Arc<PurgeTarget>, u64),
+    Remove(Arc<PurgeTarget>),
 }
 
 /// Purges that have left the log.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(crate) struct Folded {
-    newest: BTreeMap<Arc<Target>, u64>,
-    by_seq: BTreeSet<(u64, Arc<Target>)>,
+pub(crate) struct FoldedPurges {
+    newest: BTreeMap<Arc<PurgeTarget>, u64>,
+    by_seq: BTreeSet<(u64, Arc<PurgeTarget>)>,
     /// Purges up to this entry are no longer complete.
     floor: u64,
 }
 
-impl Folded {
+impl FoldedPurges {
     /// Restores the rows on disk.
-    pub(crate) fn restored(rows: impl IntoIterator<Item = (Target, u64)>, floor: u64) -> Self {
+    pub(crate) fn from_rows(rows: impl IntoIterator<Item = (PurgeTarget, u64)>, floor: u64) -> Self {
         let mut folded = Self { floor, ..Self::default() };
         for (target, seq) in rows {
             folded.put(Arc::new(target), seq, &mut Vec::new());
@@ -50,26 +50,26 @@ impl Folded {
         self.floor
     }
 
-    /// Adds a purge that leaves the log, and keeps at most `most` selectors.
-    pub(crate) fn fold(&mut self, operation: &Operation, seq: u64, most: usize) -> Vec<Edit> {
+    /// Adds a purge that leaves the log, and keeps at most `max` selectors.
+    pub(crate) fn fold(&mut self, operation: &Operation, seq: u64, max: usize) -> Vec<FoldEdit> {
         let mut edits = Vec::new();
         for selector in &operation.selectors {
             if !operation.soft && *selector == Selector::All {
                 // A reader that misses this purge drops everything, so earlier ones add nothing.
                 for (_, target) in std::mem::take(&mut self.by_seq) {
                     self.newest.remove(&target);
-                    edits.push(Edit::Remove(target));
+                    edits.push(FoldEdit::Remove(target));
                 }
             }
             if !operation.soft {
                 // A hard purge includes a soft one.
-                let softly = Target { selector: selector.clone(), soft: true };
-                self.remove(&softly, &mut edits);
+                let soft_target = PurgeTarget { selector: selector.clone(), soft: true };
+                self.remove(&soft_target, &mut edits);
             }
-            let target = Target { selector: selector.clone(), soft: operation.soft };
+            let target = PurgeTarget { selector: selector.clone(), soft: operation.soft };
             self.put(Arc::new(target), seq, &mut edits);
         }
-        while self.newest.len() > most {
+        while self.newest.len() > max {
             let Some((seq, oldest)) = self.by_seq.first().cloned() else { break };
             self.remove(&oldest, &mut edits);
             self.floor = self.floor.max(seq);
@@ -78,47 +78,47 @@ impl Folded {
     }
 
     /// Adds the folded purges of another replica, as if all had happened at `seq`.
-    pub(crate) fn join(&mut self, other: &Self, seq: u64, most: usize) -> Vec<Edit> {
+    pub(crate) fn join(&mut self, other: &Self, seq: u64, max: usize) -> Vec<FoldEdit> {
         if other.floor > 0 {
-            self.lose(seq);
+            self.raise_floor(seq);
         }
         let mut edits = Vec::new();
         for (_, target) in &other.by_seq {
             let (selectors, soft) = (vec![target.selector.clone()], target.soft);
             let operation = Operation { id: String::new(), selectors, soft, site: None, at_ms: 0 };
-            edits.extend(self.fold(&operation, seq, most));
+            edits.extend(self.fold(&operation, seq, max));
         }
         edits
     }
 
     /// Entry `seq` is unreadable: readers before it can no longer get a complete list.
-    pub(crate) fn lose(&mut self, seq: u64) {
+    pub(crate) fn raise_floor(&mut self, seq: u64) {
         self.floor = self.floor.max(seq);
     }
 
-    fn put(&mut self, target: Arc<Target>, seq: u64, edits: &mut Vec<Edit>) {
+    fn put(&mut self, target: Arc<PurgeTarget>, seq: u64, edits: &mut Vec<FoldEdit>) {
         if let Some(before) = self.newest.insert(Arc::clone(&target), seq) {
             self.by_seq.remove(&(before, Arc::clone(&target)));
         }
         self.by_seq.insert((seq, Arc::clone(&target)));
-        edits.push(Edit::Put(target, seq));
+        edits.push(FoldEdit::Put(target, seq));
     }
 
-    fn remove(&mut self, target: &Target, edits: &mut Vec<Edit>) {
+    fn remove(&mut self, target: &PurgeTarget, edits: &mut Vec<FoldEdit>) {
         if let Some((target, seq)) = self.newest.remove_entry(target) {
             self.by_seq.remove(&(seq, Arc::clone(&target)));
-            edits.push(Edit::Remove(target));
+            edits.push(FoldEdit::Remove(target));
         }
     }
 
     /// Everything purged after `seq`; `None` if that is not completely known.
-    pub(crate) fn after(&self, seq: u64) -> Option<Vec<SnapItem>> {
-        let item = |target: &Target| SnapItem {
+    pub(crate) fn purged_after(&self, seq: u64) -> Option<Vec<SnapItem>> {
+        let item = |target: &PurgeTarget| SnapItem {
             selectors: vec![target.selector.clone()],
             soft: target.soft,
         };
-        let known = self.by_seq.iter().filter(|(at, _)| *at > seq);
-        (seq >= self.floor).then(|| known.map(|(_, target)| item(target)).collect())
+        let newer = self.by_seq.iter().filter(|(at, _)| *at > seq);
+        (seq >= self.floor).then(|| newer.map(|(_, target)| item(target)).collect())
     }
 }
 
@@ -129,7 +129,7 @@ mod tests {
     use meridian_control_wire::selector::Selector;
     use proptest::prelude::{any, proptest};
 
-    use super::{Folded, Target};
+    use super::{FoldedPurges, PurgeTarget};
 
     fn operation(tag: u8, soft: bool) -> Operation {
         let selector =
@@ -154,24 +154,24 @@ mod tests {
             most in 1..10_usize,
             known in 0..60_u64,
         ) {
-            let mut folded = Folded::default();
-            let mut disk: Vec<(Target, u64)> = Vec::new();
+            let mut folded = FoldedPurges::default();
+            let mut disk: Vec<(PurgeTarget, u64)> = Vec::new();
             let log: Vec<Operation> = log.into_iter().map(|(tag, soft)| operation(tag, soft)).collect();
             for (seq, operation) in (1..).zip(&log) {
                 for edit in folded.fold(operation, seq, most) {
                     match edit {
-                        super::Edit::Put(target, seq) => {
+                        super::FoldEdit::Put(target, seq) => {
                             disk.retain(|(other, _)| *other != *target);
                             disk.push(((*target).clone(), seq));
                         }
-                        super::Edit::Remove(target) => disk.retain(|(other, _)| *other != *target),
+                        super::FoldEdit::Remove(target) => disk.retain(|(other, _)| *other != *target),
                     }
                 }
                 assert!(folded.newest.len() <= most && folded.by_seq.len() == folded.newest.len());
             }
             // The edits describe exactly the state in memory.
-            assert_eq!(Folded::restored(disk, folded.floor()), folded);
-            if let Some(items) = folded.after(known) {
+            assert_eq!(FoldedPurges::from_rows(disk, folded.floor()), folded);
+            if let Some(items) = folded.purged_after(known) {
                 for (seq, operation) in (1..).zip(&log) {
                     assert!(seq <= known || covers(&items, operation), "{seq}: {operation:?}");
                 }
@@ -183,13 +183,13 @@ mod tests {
 
     #[test]
     fn known_purges_are_not_repeated() {
-        let mut folded = Folded::default();
+        let mut folded = FoldedPurges::default();
         folded.fold(&operation(1, false), 1, 10);
         folded.fold(&operation(2, false), 2, 10);
         let tag = |n: u8| SnapItem { selectors: operation(n, false).selectors, soft: false };
-        assert_eq!(folded.after(1), Some(vec![tag(2)]));
+        assert_eq!(folded.purged_after(1), Some(vec![tag(2)]));
         folded.fold(&operation(1, false), 3, 10); // again: only the newest entry counts
-        assert_eq!(folded.after(2), Some(vec![tag(1)]));
-        assert_eq!(folded.after(3), Some(Vec::new()));
+        assert_eq!(folded.purged_after(2), Some(vec![tag(1)]));
+        assert_eq!(folded.purged_after(3), Some(Vec::new()));
     }
 }

@@ -7,7 +7,7 @@
 //!
 //! # Invariants
 //! - A cursor is known only if every entry up to it belongs to this history.
-//! - Forgetting incarnations makes cursors foreign, never the other way round.
+//! - Dropping old incarnations makes cursors foreign, never the other way round.
 
 use meridian_control_wire::cursor::{At, Cursor, Point};
 use serde::{Deserialize, Serialize};
@@ -30,22 +30,22 @@ pub(crate) struct Incarnation {
 pub(crate) struct Incarnations {
     /// `None` before the first incarnation.
     cluster: Option<[u8; 16]>,
-    lives: Vec<Incarnation>,
+    list: Vec<Incarnation>,
 }
 
 impl Incarnations {
     /// Restores the data on disk.
-    pub(crate) fn restored(cluster: Option<[u8; 16]>, lives: Vec<Incarnation>) -> Self {
-        Self { cluster, lives }
+    pub(crate) fn from_rows(cluster: Option<[u8; 16]>, list: Vec<Incarnation>) -> Self {
+        Self { cluster, list }
     }
 
     /// Begins a new incarnation after the entry `last`. `seed`, from the clock and a random number,
     /// must be unique. Sets the cluster's id unless it has one.
     pub(crate) fn begin(&mut self, cluster: [u8; 16], last: u64, seed: u64) {
-        let id = self.lives.last().map_or(seed, |life| seed.max(life.id.saturating_add(1)));
-        let surplus = (self.lives.len() + 1).saturating_sub(MAX_INCARNATIONS);
-        self.lives.drain(..surplus);
-        self.lives.push(Incarnation { id, start: last });
+        let id = self.list.last().map_or(seed, |entry| seed.max(entry.id.saturating_add(1)));
+        let excess = (self.list.len() + 1).saturating_sub(MAX_INCARNATIONS);
+        self.list.drain(..excess);
+        self.list.push(Incarnation { id, start: last });
         self.cluster.get_or_insert(cluster);
     }
 
@@ -56,12 +56,12 @@ impl Incarnations {
 
     /// Number of the current incarnation; 0 before the first.
     pub(crate) fn current(&self) -> u64 {
-        self.lives.last().map_or(0, |life| life.id)
+        self.list.last().map_or(0, |entry| entry.id)
     }
 
     /// All incarnations, for the disk.
-    pub(crate) fn all(&self) -> impl Iterator<Item = Incarnation> + '_ {
-        self.lives.iter().copied()
+    pub(crate) fn iter(&self) -> impl Iterator<Item = Incarnation> + '_ {
+        self.list.iter().copied()
     }
 
     /// The cursor of the entry `seq`. Before the first incarnation it belongs to no history.
@@ -76,9 +76,9 @@ impl Incarnations {
             return CursorState::Foreign;
         };
         // An incarnation ends where the next one starts.
-        let ends = self.all().skip(1).map(|next| next.start);
-        let mut lives = self.all().zip(ends.chain([last]));
-        let end = lives.find(|(life, _)| life.id == incarnation).map(|(_, end)| end);
+        let ends = self.iter().skip(1).map(|next| next.start);
+        let mut list = self.iter().zip(ends.chain([last]));
+        let end = list.find(|(entry, _)| entry.id == incarnation).map(|(_, end)| end);
         match end {
             Some(end) if Some(cluster) == self.cluster && seq <= end => CursorState::Known(seq),
             _ => CursorState::Foreign,
@@ -154,7 +154,7 @@ mod tests {
             lives = begun(&lives, 0, 7);
             assert!(lives.current() > before);
         }
-        assert_eq!(lives.all().count(), MAX_INCARNATIONS);
+        assert_eq!(lives.iter().count(), MAX_INCARNATIONS);
         assert_eq!(lives.cursor_state(&oldest, 0), CursorState::Foreign);
     }
 

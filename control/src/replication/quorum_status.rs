@@ -10,12 +10,12 @@ use meridian_config::units::NodeName;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct PeerView {
     pub(crate) name: NodeName,
-    /// Number of its disk, if the engine uses them.
+    /// Its disk ID, if the engine uses them.
     pub(crate) node: Option<String>,
     pub(crate) role: &'static str,
     /// `None` if unknown.
     pub(crate) reachable: Option<bool>,
-    /// Entries that it lacks; `None` if unknown.
+    /// Entries that it is missing; `None` if unknown.
     pub(crate) lag: Option<u64>,
     /// Upper bound for the age of its changes that may be missing here; `None` if unknown or not
     /// applicable.
@@ -24,7 +24,7 @@ pub(crate) struct PeerView {
 
 /// Status of the replication.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct AgreementView {
+pub(crate) struct ReplicationView {
     pub(crate) role: &'static str,
     pub(crate) term: u64,
     pub(crate) leader: Option<NodeName>,
@@ -34,5 +34,5 @@ pub(crate) struct AgreementView {
     pub(crate) applied: u64,
     pub(crate) snapshot: u64,
     /// No error has stopped it.
-    pub(crate) sound: bool,
+    pub(crate) is_healthy: bool,
 }

@@ -9,7 +9,6 @@ use std::cmp::Ordering;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 
-/// See the module.
 #[derive(Debug)]
 pub(crate) struct SharedMap<K, V> {
     root: Tree<K, V>,
@@ -80,7 +79,7 @@ impl<K: Ord + Hash, V> SharedMap<K, V> {
 
     /// All entries, ordered by key.
     pub(crate) fn iter(&self) -> Entries<'_, K, V> {
-        Entries::of(&self.root)
+        Entries::new(&self.root)
     }
 
     /// The entries from `first` on.
@@ -113,7 +112,7 @@ impl<K: Ord + Hash, V> SharedMap<K, V> {
 pub(crate) struct Entries<'m, K, V>(Vec<&'m Node<K, V>>);
 
 impl<'m, K, V> Entries<'m, K, V> {
-    fn of(tree: &'m Tree<K, V>) -> Self {
+    fn new(tree: &'m Tree<K, V>) -> Self {
         let mut entries = Self(Vec::new());
         entries.descend(tree);
         entries
@@ -204,7 +203,7 @@ fn compare<'m, K: Ord, V>(before: &'m Tree<K, V>, after: &'m Tree<K, V>, keys: &
         }
         // The root was added or removed. The subtree of a random key has O(log n) entries on average.
         _ => {
-            let (old, new) = (Entries::of(before), Entries::of(after));
+            let (old, new) = (Entries::new(before), Entries::new(after));
             keys.extend(old.map(|(key, _)| key).filter(|key| find(after, *key).is_none()));
             let is_shared = |key: &K| {
                 let both = find(before, key).zip(find(after, key));

@@ -1,9 +1,9 @@
 //! The engine for a single replica: it orders changes itself and waits only for its disk.
 //!
 //! # Invariants
-//! - One thread writes. It takes all waiting commands as one batch with one sync, and answers them
-//!   only after that.
-//! - After an error of the disk it opens the file anew, which shows whether the batch had an effect.
+//! - One thread writes. It takes all queued commands as one batch with one sync, and sends their
+//!   results only after that.
+//! - After a disk error it reopens the file, which shows whether the batch had an effect.
 
 #[cfg(test)]
 mod tests;
@@ -21,49 +21,49 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::error::StoreError;
 use crate::replication::command::{
-    Accepted, Batch, Bounds, Change, Command, EdgeChange, Outcome, PurgeRequest, Revision,
+    AcceptedPurge, Batch, StateLimits, RegisterChange, Command, EdgeChange, Outcome, PurgeRequest, Revision,
 };
-use crate::replication::disk::room::Room;
-use crate::replication::disk::unwritten::Unwritten;
-use crate::replication::disk::{Disk, Folder};
+use crate::replication::disk::space::DiskSpace;
+use crate::replication::disk::write_error::WriteError;
+use crate::replication::disk::{Disk, FsDisk};
 use crate::replication::edge_observer::EdgeWatcher;
 use crate::replication::machine::Machine;
 use crate::replication::machine::engine::Engine;
 use crate::replication::steady_clock::SteadyClock;
 use crate::replication::store::{
-    Barrier, ControlStore, CursorState, Denied, Entry, Lead, ONE_ORDER, Promise, ReadLevel, Recent,
+    Barrier, ControlStore, CursorState, OperationError, Entry, LeaderLocation, AP_LEVELS_ONLY, StoreFuture, ReadLevel, RecentFrames,
     Snapshot, StoreState,
 };
 
 /// Limit of commands in one sync, which bounds the wait of the first.
-const MAX_AT_ONCE: usize = 1_024;
+const MAX_BATCH: usize = 1_024;
 
-/// A pause of this length is used to make the next start after a crash a quick one.
-pub(crate) const SETTLE_AFTER: Duration = Duration::from_secs(1);
+/// After this idle time the file is checkpointed, so that a restart after a crash is quick.
+pub(crate) const CHECKPOINT_DELAY: Duration = Duration::from_secs(1);
 
 /// A command, and where to send its result.
 #[derive(Debug)]
-enum Waiting {
-    Order(Command, oneshot::Sender<Result<Outcome, Denied>>),
-    /// End: no more writes.
-    End,
+enum WriterMessage {
+    Command(Command, oneshot::Sender<Result<Outcome, OperationError>>),
+    /// No more writes follow.
+    Shutdown,
 }
 
 /// The store that the rest of the replica uses.
 #[derive(Debug)]
-pub(crate) struct Single {
-    orders: mpsc::Sender<Waiting>,
+pub(crate) struct SingleStore {
+    queue: mpsc::Sender<WriterMessage>,
     machine: Arc<Machine>,
-    room: Room,
+    space: DiskSpace,
 }
 
 /// The writing thread, before it runs.
 #[derive(Debug)]
 pub(crate) struct Writer {
-    orders: mpsc::Receiver<Waiting>,
+    queue: mpsc::Receiver<WriterMessage>,
     machine: Arc<Machine>,
-    room: Room,
-    bounds: Bounds,
+    space: DiskSpace,
+    bounds: StateLimits,
     clock: SteadyClock,
 }
 
@@ -71,33 +71,33 @@ pub(crate) struct Writer {
 pub(crate) fn open(
     config: &Control,
     watcher: Arc<dyn EdgeWatcher>,
-) -> Result<(Single, Writer), StoreError> {
-    opened(&Folder::new(config.data.clone(), &config.journal), config, watcher)
+) -> Result<(SingleStore, Writer), StoreError> {
+    open_on_disk(&FsDisk::new(config.data.clone(), &config.journal), config, watcher)
 }
 
-fn opened(
+fn open_on_disk(
     disk: &dyn Disk,
     config: &Control,
     watcher: Arc<dyn EdgeWatcher>,
-) -> Result<(Single, Writer), StoreError> {
-    let (machine, room) = (Machine::open(disk, Engine::Single, watcher)?, Room::of(disk));
+) -> Result<(SingleStore, Writer), StoreError> {
+    let (machine, space) = (Machine::open(disk, Engine::Single, watcher)?, DiskSpace::new(disk));
     let machine = Arc::new(machine);
-    let most = config.journal.max_queue.get().try_into().unwrap_or(usize::MAX);
-    let (inbox, orders) = mpsc::channel(most);
-    let bounds = bounds(config);
-    let (known_ms, date_ms) = (machine.clock_ms(), machine.date_ms());
-    let clock = SteadyClock::after(known_ms, date_ms, bounds.key_expiry_ms, sys::now());
-    let (shared, seen) = (Arc::clone(&machine), room.clone());
-    let mut writer = Writer { orders, machine: shared, room: seen, bounds, clock };
-    let begun = writer.apply(vec![begin(machine.state().incarnation)]);
-    begun.map_err(|unwritten| unwritten.source)?;
-    Ok((Single { orders: inbox, machine, room }, writer))
+    let capacity = config.journal.max_queue.get().try_into().unwrap_or(usize::MAX);
+    let (sender, queue) = mpsc::channel(capacity);
+    let bounds = state_limits(config);
+    let (state_ms, date_ms) = (machine.clock_ms(), machine.date_ms());
+    let clock = SteadyClock::resume(state_ms, date_ms, bounds.key_expiry_ms, sys::now());
+    let (shared, writer_space) = (Arc::clone(&machine), space.clone());
+    let mut writer = Writer { queue, machine: shared, space: writer_space, bounds, clock };
+    let result = writer.apply(vec![begin_command(machine.state().incarnation)]);
+    result.map_err(|error| error.source)?;
+    Ok((SingleStore { queue: sender, machine, space }, writer))
 }
 
 /// Limits of the state under `config`.
-pub(crate) fn bounds(config: &Control) -> Bounds {
+pub(crate) fn state_limits(config: &Control) -> StateLimits {
     let journal = &config.journal;
-    Bounds {
+    StateLimits {
         keep: journal.keep.get(),
         keep_size: journal.keep_size.get(),
         folded: journal.max_folded.get(),
@@ -108,150 +108,151 @@ pub(crate) fn bounds(config: &Control) -> Bounds {
     }
 }
 
-/// Begins an incarnation with a unique number, larger than `last`.
-pub(crate) fn begin(last: u64) -> Command {
-    let chance = sys::random_key();
-    let (cluster, rest) = chance.split_first_chunk::<16>().expect("the array has 32 bytes");
+/// The command that begins an incarnation with a unique number, larger than `last`.
+pub(crate) fn begin_command(last: u64) -> Command {
+    let random = sys::random_key();
+    let (cluster, rest) = random.split_first_chunk::<16>().expect("the array has 32 bytes");
     let salt = rest.first_chunk::<4>().map_or(0, |bytes| u32::from_le_bytes(*bytes));
-    Command::Begin { life: life_after(last, millis(sys::wall()), salt), cluster: *cluster }
+    Command::Begin { life: next_incarnation(last, millis(sys::wall()), salt), cluster: *cluster }
 }
 
 /// The clock makes the number grow. After a clock that was ahead, the random part keeps it unique:
-/// a replica and an older copy of it must not go on with the same number.
-fn life_after(last: u64, wall_ms: u64, salt: u32) -> u64 {
+/// a replica and an older copy of it must not continue with the same number.
+fn next_incarnation(last: u64, wall_ms: u64, salt: u32) -> u64 {
     let by_clock = (wall_ms << 16).saturating_add(u64::from(salt >> 16));
     by_clock.max(last.saturating_add(1).saturating_add(u64::from(salt)))
 }
 
 impl Writer {
-    /// Writes until the end, or until all senders are gone. Blocks.
+    /// Writes until shutdown, or until all senders are gone. Blocks.
     pub(crate) fn run(mut self) {
-        while let Some(first) = self.next() {
-            let (mut orders, mut answers) = (Vec::new(), Vec::new());
+        while let Some(first) = self.next_message() {
+            let (mut queue, mut replies) = (Vec::new(), Vec::new());
             let mut next = Some(first);
-            while let Some(waiting) = next {
-                match waiting {
-                    Waiting::Order(order, to) => {
-                        orders.push(order);
-                        answers.push(to);
+            while let Some(message) = next {
+                match message {
+                    WriterMessage::Command(command, reply) => {
+                        queue.push(command);
+                        replies.push(reply);
                     }
-                    Waiting::End => self.orders.close(), // commands already in the queue are still written
+                    WriterMessage::Shutdown => self.queue.close(), // commands already in the queue are still written
                 }
-                next = if orders.len() < MAX_AT_ONCE { self.orders.try_recv().ok() } else { None };
+                next = if queue.len() < MAX_BATCH { self.queue.try_recv().ok() } else { None };
             }
-            self.commit(orders, answers);
+            self.commit(queue, replies);
         }
     }
 
-    /// The next command. In the first pause after a change, prepares the file for a crash. After an
-    /// error, tries that until it succeeds.
-    fn next(&mut self) -> Option<Waiting> {
-        while self.machine.is_unsettled() {
-            let pause = async { tokio::time::timeout(SETTLE_AFTER, self.orders.recv()).await };
+    /// The next command. In the first idle period after a change, checkpoints the file so that a
+    /// restart after a crash is quick. After an error, retries that until it succeeds.
+    fn next_message(&mut self) -> Option<WriterMessage> {
+        while self.machine.needs_checkpoint() {
+            let pause = async { tokio::time::timeout(CHECKPOINT_DELAY, self.queue.recv()).await };
             if let Ok(next) = Handle::current().block_on(pause) {
                 return next;
             }
-            if self.room.is_full(sys::now()) {
+            if self.space.is_full(sys::now()) {
                 continue;
             }
-            match self.machine.settle() {
-                Ok(()) => self.room.found(),
-                Err(error) if self.room.repeats(&error, sys::now()) => {}
+            match self.machine.checkpoint() {
+                Ok(()) => self.space.record_success(),
+                Err(error) if self.space.should_retry(&error, sys::now()) => {}
                 Err(error) => {
                     tracing::error!(%error, "cannot sync the disk");
                     break;
                 }
             }
         }
-        self.orders.blocking_recv()
+        self.queue.blocking_recv()
     }
 
-    fn apply(&mut self, orders: Vec<Command>) -> Result<Vec<Outcome>, Unwritten> {
+    fn apply(&mut self, queue: Vec<Command>) -> Result<Vec<Outcome>, WriteError> {
         let wall_ms = millis(sys::wall());
         let at_ms = self.clock.read(self.machine.clock_ms(), wall_ms, sys::now());
         let (date_ms, bounds) = (Some(wall_ms), self.bounds);
-        let batch = Batch { at_ms, date_ms, bounds, orders, agreed: 0 };
+        let batch = Batch { at_ms, date_ms, bounds, orders: queue, agreed: 0 };
         self.machine.commit(batch)
     }
 
-    /// Stores `orders` durably, and then answers them. Senders that have left are ignored.
+    /// Stores the commands durably, and then sends their results. Receivers that are gone are
+    /// ignored.
     fn commit(
         &mut self,
-        orders: Vec<Command>,
-        answers: Vec<oneshot::Sender<Result<Outcome, Denied>>>,
+        queue: Vec<Command>,
+        replies: Vec<oneshot::Sender<Result<Outcome, OperationError>>>,
     ) {
-        if orders.is_empty() {
+        if queue.is_empty() {
             return;
         }
-        if self.room.is_full(sys::now()) {
-            answers.into_iter().for_each(|to| drop(to.send(Err(Denied::DiskFull))));
+        if self.space.is_full(sys::now()) {
+            replies.into_iter().for_each(|reply| drop(reply.send(Err(OperationError::DiskFull))));
             return;
         }
-        match self.apply(orders) {
+        match self.apply(queue) {
             Ok(outcomes) => {
-                self.room.found();
-                for (outcome, to) in outcomes.into_iter().zip(answers) {
-                    drop(to.send(match outcome {
-                        Outcome::Refused(refused) => Err(Denied::Refused(refused)),
+                self.space.record_success();
+                for (outcome, reply) in outcomes.into_iter().zip(replies) {
+                    drop(reply.send(match outcome {
+                        Outcome::Refused(rejection) => Err(OperationError::Rejected(rejection)),
                         outcome => Ok(outcome),
                     }));
                 }
             }
             Err(error) => {
-                if !self.room.repeats(&error, sys::now()) {
+                if !self.space.should_retry(&error, sys::now()) {
                     tracing::error!(%error, "cannot write changes to disk");
                 }
-                answers.into_iter().for_each(|to| drop(to.send(Err(error.denied()))));
+                replies.into_iter().for_each(|reply| drop(reply.send(Err(error.to_operation_error()))));
             }
         }
     }
 }
 
-impl Single {
+impl SingleStore {
     /// Stops accepting commands, and waits until all earlier ones are written.
-    pub(crate) async fn end(&self) {
-        if self.orders.send(Waiting::End).await.is_ok() {
-            self.orders.closed().await;
+    pub(crate) async fn shutdown(&self) {
+        if self.queue.send(WriterMessage::Shutdown).await.is_ok() {
+            self.queue.closed().await;
         }
     }
 
-    async fn ordered(&self, order: Command) -> Result<Outcome, Denied> {
-        let (to, answer) = oneshot::channel();
-        let ending = |_closed| Denied::Ending;
-        self.orders.send(Waiting::Order(order, to)).await.map_err(ending)?;
-        answer.await.unwrap_or(Err(Denied::Unknown)) // the writer failed before this command
+    async fn submit(&self, command: Command) -> Result<Outcome, OperationError> {
+        let (reply, response) = oneshot::channel();
+        let shutting_down = |_closed| OperationError::ShuttingDown;
+        self.queue.send(WriterMessage::Command(command, reply)).await.map_err(shutting_down)?;
+        response.await.unwrap_or(Err(OperationError::Unknown)) // the writer failed before this command
     }
 }
 
-impl ControlStore for Single {
-    fn purge(&self, request: PurgeRequest) -> Promise<'_, Accepted> {
-        let order = Command::Purge { request, nonce: sys::random_u64() };
+impl ControlStore for SingleStore {
+    fn purge(&self, request: PurgeRequest) -> StoreFuture<'_, AcceptedPurge> {
+        let command = Command::Purge { request, nonce: sys::random_u64() };
         Box::pin(async move {
-            match self.ordered(order).await? {
+            match self.submit(command).await? {
                 Outcome::Purged(accepted) => Ok(accepted),
-                other => Err(unexpected(&other)),
+                other => Err(unexpected_outcome(&other)),
             }
         })
     }
 
-    fn change(&self, change: Change) -> Promise<'_, Arc<Revision>> {
+    fn change_register(&self, change: RegisterChange) -> StoreFuture<'_, Arc<Revision>> {
         Box::pin(async move {
-            match self.ordered(Command::Change(change)).await? {
+            match self.submit(Command::Change(change)).await? {
                 Outcome::Changed(revision) => Ok(revision),
-                other => Err(unexpected(&other)),
+                other => Err(unexpected_outcome(&other)),
             }
         })
     }
 
-    fn edge(&self, change: EdgeChange) -> Promise<'_, Outcome> {
-        Box::pin(self.ordered(Command::Edge(change)))
+    fn change_edges(&self, change: EdgeChange) -> StoreFuture<'_, Outcome> {
+        Box::pin(self.submit(Command::Edge(change)))
     }
 
-    fn register(&self, key: &str) -> Promise<'_, Option<Arc<Revision>>> {
+    fn register(&self, key: &str) -> StoreFuture<'_, Option<Arc<Revision>>> {
         Box::pin(std::future::ready(Ok(self.machine.register(key))))
     }
 
-    fn barrier(&self, level: ReadLevel) -> Promise<'_, Barrier> {
+    fn barrier(&self, level: ReadLevel) -> StoreFuture<'_, Barrier> {
         let seq = self.machine.state().last;
         let barrier =
             Barrier { seq, basis: "single-replica", term: None, staleness: Some(Duration::ZERO) };
@@ -259,29 +260,29 @@ impl ControlStore for Single {
             // There is no other replica, so both levels cost the same.
             ReadLevel::Linearizable | ReadLevel::Local => Ok(barrier),
             ReadLevel::Lease | ReadLevel::Bounded(_) => {
-                Err(Denied::NotOffered("this level is not available for a single replica"))
+                Err(OperationError::Unsupported("this level is not available for a single replica"))
             }
-            ReadLevel::One | ReadLevel::Quorum => Err(Denied::NotOffered(ONE_ORDER)),
+            ReadLevel::One | ReadLevel::Quorum => Err(OperationError::Unsupported(AP_LEVELS_ONLY)),
         }))
     }
 
-    fn lead(&self) -> Promise<'_, Lead> {
-        Box::pin(std::future::ready(Ok(Lead::Here)))
+    fn locate_leader(&self) -> StoreFuture<'_, LeaderLocation> {
+        Box::pin(std::future::ready(Ok(LeaderLocation::Local)))
     }
 
-    fn leads(&self) -> Option<u64> {
+    fn leader_term(&self) -> Option<u64> {
         Some(0)
     }
 
-    fn basis(&self) -> &'static str {
+    fn durability_basis(&self) -> &'static str {
         "fsync"
     }
 
-    fn entries(&self, after: u64, most: usize) -> Promise<'_, Vec<Entry>> {
-        Box::pin(self.machine.entries(after, most))
+    fn entries(&self, after: u64, max: usize) -> StoreFuture<'_, Vec<Entry>> {
+        Box::pin(self.machine.entries(after, max))
     }
 
-    fn recent(&self, after: u64) -> Recent {
+    fn recent(&self, after: u64) -> RecentFrames {
         self.machine.recent(after)
     }
 
@@ -297,7 +298,7 @@ impl ControlStore for Single {
         self.machine.registers(prefix)
     }
 
-    fn cursor_state<'s>(&'s self, cursor: &'s Cursor) -> Promise<'s, CursorState> {
+    fn cursor_state<'s>(&'s self, cursor: &'s Cursor) -> StoreFuture<'s, CursorState> {
         Box::pin(std::future::ready(Ok(self.machine.cursor_state(cursor))))
     }
 
@@ -307,20 +308,20 @@ impl ControlStore for Single {
 
     fn state(&self) -> StoreState {
         let state = self.machine.state();
-        StoreState { sound: state.sound && !self.room.is_refusing(), ..state }
+        StoreState { is_healthy: state.is_healthy && !self.space.is_rejecting(), ..state }
     }
 
-    fn look_at_disk(&self, now: Instant) {
-        self.room.is_full(now);
+    fn check_disk_space(&self, now: Instant) {
+        self.space.is_full(now);
     }
 
-    fn last(&self) -> watch::Receiver<u64> {
-        self.machine.last()
+    fn watch_last(&self) -> watch::Receiver<u64> {
+        self.machine.watch_last()
     }
 }
 
 /// The state machine returned a result of the wrong type.
-fn unexpected(outcome: &Outcome) -> Denied {
+fn unexpected_outcome(outcome: &Outcome) -> OperationError {
     tracing::error!(?outcome, "internal error: command returned a result of the wrong type");
-    Denied::Unknown
+    OperationError::Unknown
 }

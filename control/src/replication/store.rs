@@ -24,33 +24,33 @@ use serde_json::Value;
 use tokio::sync::watch;
 
 use crate::replication::command::{
-    Accepted, Change, EdgeChange, Outcome, PurgeRequest, Refused, Revision,
+    AcceptedPurge, RegisterChange, EdgeChange, Outcome, PurgeRequest, CommandRejection, Revision,
 };
-use crate::replication::quorum_status::AgreementView;
-use crate::replication::version::Lacking;
+use crate::replication::quorum_status::ReplicationView;
+use crate::replication::version::UnsupportedVersion;
 
 /// The future result of a store.
-pub(crate) type Promise<'s, T> = Pin<Box<dyn Future<Output = Result<T, Denied>> + Send + 's>>;
+pub(crate) type StoreFuture<'s, T> = Pin<Box<dyn Future<Output = Result<T, OperationError>> + Send + 's>>;
 
 /// An entry of the log.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Entry {
     pub(crate) seq: u64,
-    pub(crate) row: Row,
+    pub(crate) row: LogRow,
 }
 
 /// An entry as stored on disk.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Row {
+pub(crate) struct LogRow {
     /// Name of the token.
     pub(crate) by: String,
-    pub(crate) what: What,
+    pub(crate) what: EntryChange,
 }
 
 /// The change in an entry.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum What {
+pub(crate) enum EntryChange {
     Purge(Operation),
     Config {
         key: String,
@@ -71,13 +71,13 @@ pub(crate) enum What {
 pub(crate) enum ReadLevel {
     /// Sees everything acknowledged before it.
     Linearizable,
-    /// The same, assuming limited clock drift.
+    /// Like `Linearizable`, assuming limited clock drift.
     Lease,
     /// Sees everything acknowledged longer ago than this.
     Bounded(Duration),
     /// Sees local data.
     Local,
-    /// The same in AP mode.
+    /// Sees local data, in AP mode.
     One,
     /// Sees everything that a majority of AP replicas has.
     Quorum,
@@ -98,11 +98,11 @@ pub(crate) struct Barrier {
 
 /// The replica that orders changes and receives heartbeats.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Lead {
+pub(crate) enum LeaderLocation {
     /// This replica.
-    Here,
+    Local,
     /// Another one.
-    There(NodeName),
+    Remote(NodeName),
 }
 
 /// The position of an entry, valid for one [`ControlStore::numbering`].
@@ -122,7 +122,7 @@ pub(crate) enum CursorState {
     Foreign,
 }
 
-/// Replaces the log up to an entry.
+/// A snapshot that replaces the log up to an entry.
 #[derive(Debug, PartialEq)]
 pub(crate) struct Snapshot {
     pub(crate) at: u64,
@@ -133,7 +133,7 @@ pub(crate) struct Snapshot {
 
 /// The newest entries in memory.
 #[derive(Debug, PartialEq)]
-pub(crate) enum Recent {
+pub(crate) enum RecentFrames {
     /// Frames up to an entry.
     Frames(Vec<Bytes>, u64),
     /// There is nothing newer.
@@ -149,16 +149,16 @@ pub(crate) struct StoreState {
     pub(crate) last: u64,
     /// Entries after this one are in the log.
     pub(crate) low_water: u64,
-    /// Whether the last write reached the disk, and the next one has room.
-    pub(crate) sound: bool,
+    /// Whether the last write reached the disk, and there is space for the next one.
+    pub(crate) is_healthy: bool,
 }
 
-/// Why a store refused or failed.
+/// Why a store operation was rejected or failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Denied {
-    /// Refused without effect.
+pub(crate) enum OperationError {
+    /// Rejected without effect.
     #[error(transparent)]
-    Refused(#[from] Refused),
+    Rejected(#[from] CommandRejection),
     /// The log no longer has these entries.
     #[error("the log begins after {low_water}")]
     Compacted {
@@ -176,17 +176,17 @@ pub(crate) enum Denied {
     NotLeader,
     /// These replicas cannot read the change; no effect.
     #[error(transparent)]
-    Older(#[from] Lacking),
+    OlderVersion(#[from] UnsupportedVersion),
     /// Too many changes are waiting; no effect.
     #[error("limit of journal.max_queue waiting changes reached; nothing was changed")]
     Busy,
     /// This store does not support the level.
     #[error("{0}")]
-    NotOffered(&'static str),
-    /// The disk has no room; no effect.
+    Unsupported(&'static str),
+    /// The disk is full; no effect.
     #[error("the disk of `data` is full, below journal.min_free; nothing was changed")]
     DiskFull,
-    /// The disk did not take the change; no effect.
+    /// The disk write failed; no effect.
     #[error("the disk of `data` failed: see the log; nothing was changed")]
     DiskFailed,
     /// The data on disk is unreadable.
@@ -194,38 +194,38 @@ pub(crate) enum Denied {
     Unreadable,
     /// The replica is shutting down.
     #[error("this replica is shutting down")]
-    Ending,
+    ShuttingDown,
 }
 
-/// Why AP levels are refused by other engines.
-pub(crate) const ONE_ORDER: &str = "the levels one, quorum and all require consistency ap";
+/// Why other engines reject the AP levels.
+pub(crate) const AP_LEVELS_ONLY: &str = "the levels one, quorum and all require consistency ap";
 
 /// Orders, stores and returns changes.
 pub(crate) trait ControlStore: std::fmt::Debug + Send + Sync {
     /// Adds a purge.
-    fn purge(&self, request: PurgeRequest) -> Promise<'_, Accepted>;
+    fn purge(&self, request: PurgeRequest) -> StoreFuture<'_, AcceptedPurge>;
     /// Changes a register.
-    fn change(&self, change: Change) -> Promise<'_, Arc<Revision>>;
+    fn change_register(&self, change: RegisterChange) -> StoreFuture<'_, Arc<Revision>>;
     /// Changes registered edges or an operator's intent for a region.
-    fn edge(&self, change: EdgeChange) -> Promise<'_, Outcome>;
+    fn change_edges(&self, change: EdgeChange) -> StoreFuture<'_, Outcome>;
     /// The value of a register, as of the last barrier; `None` if it does not exist.
-    fn register(&self, key: &str) -> Promise<'_, Option<Arc<Revision>>>;
+    fn register(&self, key: &str) -> StoreFuture<'_, Option<Arc<Revision>>>;
     /// Waits until a read is as fresh as `level` requires.
-    fn barrier(&self, level: ReadLevel) -> Promise<'_, Barrier>;
+    fn barrier(&self, level: ReadLevel) -> StoreFuture<'_, Barrier>;
     /// The leader, after it confirmed that a majority is reachable from here.
-    fn lead(&self) -> Promise<'_, Lead>;
+    fn locate_leader(&self) -> StoreFuture<'_, LeaderLocation>;
     /// The term in which this replica leads; `None` if it does not.
-    fn leads(&self) -> Option<u64>;
+    fn leader_term(&self) -> Option<u64>;
     /// The term in which this replica receives heartbeats of edges; `None` if it does not.
     fn observer_term(&self) -> Option<u64> {
-        self.leads()
+        self.leader_term()
     }
-    /// The level of reads that request none.
-    fn default_read(&self) -> ReadLevel {
+    /// The level of reads that specify none.
+    fn default_read_level(&self) -> ReadLevel {
         ReadLevel::Linearizable
     }
-    /// Fetches what other reachable replicas know.
-    fn catch_up(&self) -> Promise<'_, ()> {
+    /// Fetches the changes that other reachable replicas have.
+    fn catch_up(&self) -> StoreFuture<'_, ()> {
         Box::pin(async { self.barrier(ReadLevel::Linearizable).await.map(drop) })
     }
     /// Upper bound for the age of other replicas' changes that may be missing here; `None` if
@@ -234,8 +234,8 @@ pub(crate) trait ControlStore: std::fmt::Debug + Send + Sync {
         Some(Duration::ZERO)
     }
     /// The log position of the purge `id`.
-    fn place_of<'s>(&'s self, id: &'s str) -> Promise<'s, Option<u64>> {
-        Box::pin(std::future::ready(Ok(seq_of(id))))
+    fn purge_position<'s>(&'s self, id: &'s str) -> StoreFuture<'s, Option<u64>> {
+        Box::pin(std::future::ready(Ok(parse_purge_seq(id))))
     }
     /// Whether this replica has again all data from before its restart.
     fn has_recovered(&self) -> bool {
@@ -251,44 +251,44 @@ pub(crate) trait ControlStore: std::fmt::Debug + Send + Sync {
         0
     }
     /// What makes a change durable, as a word for the response.
-    fn basis(&self) -> &'static str;
-    /// At most `most` entries after `after`.
-    fn entries(&self, after: u64, most: usize) -> Promise<'_, Vec<Entry>>;
+    fn durability_basis(&self) -> &'static str;
+    /// At most `max` entries after `after`.
+    fn entries(&self, after: u64, max: usize) -> StoreFuture<'_, Vec<Entry>>;
     /// Frames after `after`.
-    fn recent(&self, after: u64) -> Recent;
-    /// Replaces removed entries, for a reader that knows everything up to `after`.
+    fn recent(&self, after: u64) -> RecentFrames;
+    /// A snapshot in place of compacted entries, for a reader that has everything up to `after`.
     fn snapshot(&self, after: u64) -> Snapshot;
     /// The registers for edges whose last change is at or before `upto`, including deleted ones.
     fn sites(&self, upto: u64) -> Vec<(String, Option<Value>)>;
-    /// Existing registers with this key prefix, as known here. Empty if there is no common order of
-    /// changes.
+    /// Existing registers with this key prefix, from the local state. Empty if there is no total
+    /// order of changes.
     fn registers(&self, _prefix: &str) -> Vec<(String, Arc<Revision>)> {
         Vec::new()
     }
-    /// Judges a cursor.
-    fn cursor_state<'s>(&'s self, cursor: &'s Cursor) -> Promise<'s, CursorState>;
+    /// Classifies a cursor as known or foreign.
+    fn cursor_state<'s>(&'s self, cursor: &'s Cursor) -> StoreFuture<'s, CursorState>;
     /// The cursor of an entry.
     fn cursor(&self, seq: u64) -> Cursor;
     /// The current status.
     fn state(&self) -> StoreState;
     /// Watches the number of the last entry.
-    fn last(&self) -> watch::Receiver<u64>;
-    /// Looks whether the disk has room, so that [`StoreState::sound`] tells it without a change.
-    fn look_at_disk(&self, now: Instant);
+    fn watch_last(&self) -> watch::Receiver<u64>;
+    /// Checks the free disk space, so that [`StoreState::is_healthy`] reflects it without a write.
+    fn check_disk_space(&self, now: Instant);
     /// Status of the replication; `None` if it is reported elsewhere.
-    fn agreement(&self) -> Option<AgreementView> {
+    fn replication_view(&self) -> Option<ReplicationView> {
         None
     }
 }
 
 /// The log position in the purge id `id`, if it holds one.
-pub(crate) fn seq_of(id: &str) -> Option<u64> {
+pub(crate) fn parse_purge_seq(id: &str) -> Option<u64> {
     u64::from_str_radix(id.split_once('-')?.0, 16).ok()
 }
 
 /// Whether the register `key` is sent to edges: sites, their rollouts, the code of their functions, and what edges need for
 /// their TLS.
-pub(crate) fn is_site(key: &str) -> bool {
+pub(crate) fn is_sent_to_edges(key: &str) -> bool {
     ["site/", ROLLOUT_PREFIX, CODE_PREFIX].iter().any(|prefix| key.starts_with(prefix))
         || is_for_edges(key)
 }

@@ -8,8 +8,8 @@ use proptest::prelude::Rng;
 use proptest::test_runner::{RngAlgorithm, TestRng};
 use serde_json::json;
 
-use super::{Decision, StageWatch};
-use crate::edges::registry::RolloutEdge;
+use super::{Decision, StageMonitor};
+use crate::edges::edge_table::RolloutEdge;
 
 const REGIONS: [&str; 3] = ["nrt", "fra", "iad"];
 /// Percentages of 4xx, 5xx and misses.
@@ -46,7 +46,7 @@ fn play(
         }),
     });
     prepare(&mut edges[stage]);
-    let (mut watch, start, mut second) = (StageWatch::default(), sys::now(), 0);
+    let (mut watch, start, mut second) = (StageMonitor::default(), sys::now(), 0);
     loop {
         let decision = watch.decide(&rollout, &edges, start + Duration::from_secs(second));
         if second == 300 || !matches!(decision, Decision::Wait(_)) {

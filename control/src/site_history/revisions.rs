@@ -44,19 +44,19 @@ impl Record {
 impl Revisions {
     /// The union of stored histories.
     pub(crate) fn merge<'v>(stored: impl IntoIterator<Item = &'v Value>) -> Self {
-        let mut all = Self::default();
-        for mut one in stored.into_iter().filter_map(|value| Self::deserialize(value).ok()) {
-            one.records.retain(|new| !all.records.iter().any(|old| old.is_same_change(new)));
-            all.records.append(&mut one.records);
-            all.newest = all.newest.max(one.newest);
+        let mut merged = Self::default();
+        for mut history in stored.into_iter().filter_map(|value| Self::deserialize(value).ok()) {
+            history.records.retain(|new| !merged.records.iter().any(|old| old.is_same_change(new)));
+            merged.records.append(&mut history.records);
+            merged.newest = merged.newest.max(history.newest);
         }
-        all.records.sort_by(|a, b| (a.revision, &a.at).cmp(&(b.revision, &b.at)));
+        merged.records.sort_by(|a, b| (a.revision, &a.at).cmp(&(b.revision, &b.at)));
         let mut last = 0_u64;
-        for record in &mut all.records {
+        for record in &mut merged.records {
             last = record.revision.max(last.saturating_add(1));
             record.revision = last;
         }
-        Self { newest: all.newest.max(last), ..all }
+        Self { newest: merged.newest.max(last), ..merged }
     }
 
     /// Adds `record` with the next number.
@@ -95,11 +95,11 @@ impl Revisions {
 
     /// Encrypts all secrets with the newest key, and returns whether any has changed. A revision whose key is gone
     /// stays as it is, and a rollback to it fails.
-    pub(crate) fn reseal(&mut self, seals: &Seals, site: &str) -> bool {
+    pub(crate) fn reencrypt(&mut self, keyring: &Seals, site: &str) -> bool {
         let mut has_changed = false;
         for record in &mut self.records {
             if let Some(Ok(Some(value))) =
-                record.parse_value().map(|value| reseal(seals, site, &value))
+                record.parse_value().map(|value| reseal(keyring, site, &value))
             {
                 record.site = Some(value.to_string());
                 has_changed = true;

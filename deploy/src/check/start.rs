@@ -59,7 +59,7 @@ impl StartCheck<'_> {
             );
         }
         if let Some(acme) = &edge.acme {
-            self.report("acme", meridian_control::EdgeOrders::check_files(acme));
+            self.report("acme", meridian_control::EdgeAcmeClient::check_files(acme));
         }
         self.report("functions", check_sandbox(edge));
         let secret = edge.shield.as_ref().map(|shield| &shield.secret_file);

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use meridian_config::edge::{Edge, Site};
 use meridian_config::tls::CertificateSource;
 use meridian_config::violation::{KeyPath, Violation};
-use meridian_control::EdgeOrders;
+use meridian_control::EdgeAcmeClient;
 use meridian_control_node::reload::Reloads;
 use meridian_edge_function::sys::{HAS_SANDBOX, NO_SANDBOX};
 use tokio_util::sync::CancellationToken;
@@ -29,7 +29,7 @@ pub(crate) async fn run_edge(
 ) -> Result<(), EdgeError> {
     check_sandbox(&reloads.running()).map_err(|why| EdgeError(why.into()))?;
     let Edge { acme, identity, .. } = reloads.running();
-    let orders = acme.as_ref().map(EdgeOrders::open).transpose().map_err(wrap_error)?;
+    let orders = acme.as_ref().map(EdgeAcmeClient::open).transpose().map_err(wrap_error)?;
     let bound = meridian_edge::bind(&reloads.running()).map_err(wrap_error)?.with_reloader(reloads);
     let Some(orders) = orders else {
         return keep_joined(identity, bound.replicas(), bound.serve(stop))
@@ -80,7 +80,7 @@ fn explain_missing_certificate(edge: &Edge, site: &Site) -> Option<String> {
         return Some("has no effect without hosts".to_owned());
     }
     let hosts: Vec<String> = site.hosts.iter().map(ToString::to_string).collect();
-    let left_out = EdgeOrders::list_unprovable(acme, &hosts);
+    let left_out = EdgeAcmeClient::list_ineligible(acme, &hosts);
     (!left_out.is_empty()).then(|| format!("a CA cannot validate {}", left_out.join(", ")))
 }
 

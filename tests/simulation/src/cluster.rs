@@ -77,21 +77,21 @@ pub(crate) enum Broken {
     /// Edges do not notice a frozen shield.
     NoProbes,
     /// A fault within the replicas.
-    Replicas(fault_injection::Broken),
+    Replicas(fault_injection::InjectedFault),
 }
 
 /// All faults by name.
 const BROKEN: [(&str, Broken); 13] = [
     ("local-reads", Broken::LocalReads),
     ("lying-disks", Broken::LyingDisks),
-    ("bookmark-first", Broken::Replicas(fault_injection::Broken::BookmarkFirst)),
-    ("keys-beside", Broken::Replicas(fault_injection::Broken::KeysBeside)),
-    ("vote-in-memory", Broken::Replicas(fault_injection::Broken::VoteInMemory)),
-    ("promise-forgotten", Broken::Replicas(fault_injection::Broken::PromiseForgotten)),
-    ("never-reopened", Broken::Replicas(fault_injection::Broken::NeverReopened)),
-    ("hasty-clock", Broken::Replicas(fault_injection::Broken::HastyClock)),
-    ("vote-at-once", Broken::Replicas(fault_injection::Broken::VoteAtOnce)),
-    ("blind-rollouts", Broken::Replicas(fault_injection::Broken::BlindRollouts)),
+    ("bookmark-first", Broken::Replicas(fault_injection::InjectedFault::BookmarkFirst)),
+    ("keys-beside", Broken::Replicas(fault_injection::InjectedFault::LocalKeys)),
+    ("vote-in-memory", Broken::Replicas(fault_injection::InjectedFault::VoteInMemory)),
+    ("promise-forgotten", Broken::Replicas(fault_injection::InjectedFault::LeaseIgnored)),
+    ("never-reopened", Broken::Replicas(fault_injection::InjectedFault::NeverReopened)),
+    ("hasty-clock", Broken::Replicas(fault_injection::InjectedFault::WallClockExpiry)),
+    ("vote-at-once", Broken::Replicas(fault_injection::InjectedFault::VoteWithoutRecovery)),
+    ("blind-rollouts", Broken::Replicas(fault_injection::InjectedFault::BlindRollouts)),
     ("no-probes", Broken::NoProbes),
     ("no-staleness", Broken::NoStaleness),
     ("last-write-wins", Broken::LastWriteWins),

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use meridian_config::control::consistency::Consistency;
-use meridian_control::replication::disk::simulated::lie;
-use meridian_control::replication::fault_injection::break_on_purpose;
+use meridian_control::replication::disk::simulated::ignore_syncs;
+use meridian_control::replication::fault_injection::inject;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 
@@ -46,7 +46,7 @@ pub(crate) fn play(seed: u64, broken: Option<&str>, classes: Consistency) -> Rep
     verdict::begin(&mut sim, &recorder, seed, broken, classes);
     match broken {
         Broken::LyingDisks => controls().iter().for_each(|name| lie(&folder.0.join(name))),
-        Broken::Replicas(what) => break_on_purpose(what),
+        Broken::Replicas(what) => inject(what),
         Broken::Nothing
         | Broken::NoProbes
         | Broken::LocalReads

@@ -7,7 +7,7 @@
 use std::path::{Path, PathBuf};
 
 use meridian_config::control::consistency::{Consistency, Engine};
-use meridian_control::replication::disk::simulated::Copied;
+use meridian_control::replication::disk::simulated::DiskBackup;
 
 use crate::cluster::controls;
 
@@ -40,7 +40,7 @@ impl Relapse {
         let folder = agreed(&folder.join(victim), classes)?;
         let (ahead, behind) = others.split_at(others.len() / 2);
         let (ahead, behind) = (ahead.to_vec(), behind.to_vec());
-        Some(Self { victim, ahead, behind, copy: Copied::of(&folder), folder })
+        Some(Self { victim, ahead, behind, copy: Copied::capture(&folder), folder })
     }
 
     /// Puts the copy back, after the victim has crashed. Its last snapshot may be newer.

@@ -19,20 +19,20 @@ use meridian_control_wire::join::{
 use meridian_control_wire::problem::ErrorCode;
 use meridian_control_wire::secret::Secret;
 
-use crate::api::input::body_of;
-use crate::api::levels::denied;
-use crate::api::route::{AnsweredBy, Call, Data, Handler, Levels, Route};
+use crate::api::input::read_json;
+use crate::api::consistency::store_error;
+use crate::api::route::{ServedBy, Call, RouteData, Handler, Levels, Route};
 use crate::context::Context;
 use crate::joins::directory::{generate_secret, hash_hex, read_text};
-use crate::joins::roster::{Existing, JoinError};
-use crate::joins::{Joins, internal};
+use crate::joins::roster::{ExistingNodes, JoinError};
+use crate::joins::{Joins, internal_error};
 
 const PEM: &str = "application/x-pem-file";
 
 pub(super) const OPERATE: &[Access] = &[Access::Token(Scope::Operate)];
 
 pub(in crate::api) const CA: Route = Route {
-    answered_by: AnsweredBy::Any,
+    served_by: ServedBy::Any,
     ..leader_route(
         Endpoint::get("/v1/ca", "Returns the certificate of the cluster's CA; never needs a token")
             .returns_content(PEM),
@@ -88,8 +88,8 @@ pub(super) const fn leader_route(
     Route {
         endpoint,
         resource,
-        data: Data::Config,
-        answered_by: AnsweredBy::Leader,
+        data: RouteData::Config,
+        served_by: ServedBy::Leader,
         levels: Levels::None,
         handler,
     }
@@ -98,7 +98,7 @@ pub(super) const fn leader_route(
 impl From<JoinError> for Refusal {
     fn from(error: JoinError) -> Self {
         let code = match error {
-            JoinError::Store(why) => return denied(why),
+            JoinError::Store(cause) => return store_error(cause),
             JoinError::NoInvitation | JoinError::NoNode => ErrorCode::Forbidden,
             JoinError::Invalid(_) => ErrorCode::InvalidValue,
             JoinError::Internal(_) => ErrorCode::Internal,
@@ -125,10 +125,10 @@ pub(super) fn list_replicas(context: &Context) -> Result<Peers, Refusal> {
     Ok(replicas)
 }
 
-fn list_existing(context: &Context) -> Result<Existing, Refusal> {
+fn list_existing(context: &Context) -> Result<ExistingNodes, Refusal> {
     let replicas = list_replicas(context)?;
-    let edges = context.ledger.register().members().into_iter().map(|(name, _)| name);
-    Ok(Existing { names: edges.chain(replicas.keys().cloned()).collect(), replicas })
+    let edges = context.registry.table().members().into_iter().map(|(name, _)| name);
+    Ok(ExistingNodes { names: edges.chain(replicas.keys().cloned()).collect(), replicas })
 }
 
 pub(super) fn format_time(seconds: u64) -> String {
@@ -143,25 +143,25 @@ fn send_ca(context: &Context) -> Result<Answer, Refusal> {
 async fn invite(call: Call<'_>) -> Result<Answer, Refusal> {
     let Call { context, request, .. } = call;
     let by = context.tokens.authorize(request.headers(), Scope::Operate)?;
-    // A node receives secrets that are worth these scopes.
+    // A node receives secrets that are equivalent to these scopes.
     for scope in [Scope::Config, Scope::Purge, Scope::Publish, Scope::Read] {
         context.tokens.authorize(request.headers(), scope)?;
     }
     let joins = require_joins(context)?;
-    let order: InviteOrder = body_of(context, request).await?;
+    let params: InviteOrder = read_json(context, request).await?;
     let (existing, now, role) =
-        (list_existing(context)?, sys::wall().as_secs(), order.role.as_str());
+        (list_existing(context)?, sys::wall().as_secs(), params.role.as_str());
     let address = context.peers.address(&context.config.name);
-    let address = address.ok_or_else(|| internal("this replica is not in its [peers]"))?;
+    let address = address.ok_or_else(|| internal_error("this replica is not in its [peers]"))?;
     let fingerprint = hash_hex(joins.authority.certificate.as_bytes());
     let token =
-        Secret::new(format!("{role}.{}.{fingerprint}", generate_secret())).map_err(internal)?;
+        Secret::new(format!("{role}.{}.{fingerprint}", generate_secret())).map_err(internal_error)?;
     let store = context.store(DataClass::Config);
     let id = joins
-        .update(store, &by, |roster| roster.invite(&order, token.expose(), &existing, now))
+        .update(store, &by, |roster| roster.invite(&params, token.expose(), &existing, now))
         .await?;
-    tracing::info!(token = by, %id, role, region = %order.region, uses = order.uses.get(), "node invited");
-    let expires = format_time(now + u64::from(order.valid_seconds.get()));
+    tracing::info!(token = by, %id, role, region = %params.region, uses = params.uses.get(), "node invited");
+    let expires = format_time(now + u64::from(params.valid_seconds.get()));
     Ok(json(StatusCode::OK, &Invited { id, url: format!("https://{address}"), token, expires }))
 }
 
@@ -169,7 +169,7 @@ async fn join(call: Call<'_>) -> Result<Answer, Refusal> {
     let Call { context, request, .. } = call;
     let token = bearer(request.headers())?.to_owned();
     let joins = context.joins.as_ref().ok_or(JoinError::NoInvitation)?;
-    let request: JoinRequest = body_of(context, request).await?;
+    let request: JoinRequest = read_json(context, request).await?;
     let (existing, now) = (list_existing(context)?, sys::wall().as_secs());
     let joining = joins.update(context.store(DataClass::Config), "join", |roster| {
         let (name, node) = roster.join(&token, &request, &existing, now)?;
@@ -182,9 +182,9 @@ async fn join(call: Call<'_>) -> Result<Answer, Refusal> {
     let (joins, role) = (Arc::clone(joins), node.role);
     let files = sys::blocking(move || {
         let file = (role == JoinRole::Control).then(|| read_text(&joins.directory.config(role)));
-        Ok::<_, JoinError>((joins.read_secrets(role)?, file.transpose().map_err(internal)?))
+        Ok::<_, JoinError>((joins.read_secrets(role)?, file.transpose().map_err(internal_error)?))
     });
-    let (secrets, control_file) = files.await.map_err(internal)??;
+    let (secrets, control_file) = files.await.map_err(internal_error)??;
     tracing::info!(target: "event", node = %name, role = role.as_str(), "node joined");
     let networks = context.config.join.iter().flat_map(|join| &join.origin_networks);
     let origin_networks = networks.map(ToString::to_string).collect();
@@ -199,7 +199,7 @@ async fn renew(call: Call<'_>) -> Result<Answer, Refusal> {
     let Call { context, request, .. } = call;
     let by = context.tokens.authorize(request.headers(), Scope::Read)?;
     let joins = require_joins(context)?;
-    let credentials: NodeCredentials = body_of(context, request).await?;
+    let credentials: NodeCredentials = read_json(context, request).await?;
     let (store, now) = (context.store(DataClass::Config), sys::wall().as_secs());
     let (name, node) = joins.update(store, &by, |roster| roster.renew(&credentials, now)).await?;
     let certificate = joins.issue(&name, node.role, &credentials.public_key, node.issued)?;

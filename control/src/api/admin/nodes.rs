@@ -18,15 +18,15 @@ use meridian_control_wire::{EdgeState, EdgeView, Intent, IntentOrder};
 use serde_json::Value;
 
 use crate::api::admin::joins::{OPERATE, format_time, leader_route, list_replicas, require_joins};
-use crate::api::admin::unchanged;
-use crate::api::input::body_of;
-use crate::api::levels::denied;
+use crate::api::admin::membership_error;
+use crate::api::input::read_json;
+use crate::api::consistency::store_error;
 use crate::api::route::{Call, Route};
 use crate::context::Context;
 use crate::joins::ROSTER;
-use crate::replication::command::{Change, Condition};
+use crate::replication::command::{RegisterChange, Condition};
 use crate::replication::raft::engine::Replication;
-use crate::replication::store::{Denied, ReadLevel};
+use crate::replication::store::{OperationError, ReadLevel};
 
 /// The prefix of the registers that mark drained edges. They outlast a registration, so a restart keeps a drain.
 const DRAINED: &str = "drained-edge/";
@@ -65,9 +65,9 @@ pub(in crate::api) const DRAIN: Route = leader_route(
     |call| Box::pin(set_intent(call)),
 );
 
-/// The registered edges, with the drains of single ones.
+/// The registered edges, with per-edge drains applied.
 pub(in crate::api) fn list_edges(context: &Context) -> Vec<EdgeView> {
-    let mut edges = context.ledger.register().edges(sys::now());
+    let mut edges = context.registry.table().edges(sys::now());
     for (key, _) in context.store(DataClass::Config).registers(DRAINED) {
         let name = key.strip_prefix(DRAINED);
         if let Some(edge) = edges.iter_mut().find(|edge| Some(edge.name.as_str()) == name) {
@@ -77,7 +77,7 @@ pub(in crate::api) fn list_edges(context: &Context) -> Vec<EdgeView> {
     edges
 }
 
-fn refuse_unknown(name: &str) -> Refusal {
+fn unknown_node_error(name: &str) -> Refusal {
     Refusal::new(ErrorCode::NotFound, format!("{name} is unknown: see `meridian node list`"))
 }
 
@@ -95,8 +95,8 @@ async fn list_nodes(call: Call<'_>) -> Result<Answer, Refusal> {
     };
     if let Some(joins) = &context.joins {
         let store = context.store(DataClass::Config);
-        store.barrier(ReadLevel::Linearizable).await.map_err(denied)?;
-        let roster = joins.decode(store.register(ROSTER).await.map_err(denied)?.as_deref())?;
+        store.barrier(ReadLevel::Linearizable).await.map_err(store_error)?;
+        let roster = joins.decode(store.register(ROSTER).await.map_err(store_error)?.as_deref())?;
         for (id, invitation) in roster.invitations {
             add(id, invitation.role, "invited", Some(invitation.expires));
         }
@@ -105,7 +105,7 @@ async fn list_nodes(call: Call<'_>) -> Result<Answer, Refusal> {
         }
     }
     add(context.config.name.clone(), JoinRole::Control, "leader", None);
-    for peer in context.agreement().into_iter().flat_map(|view| view.peers) {
+    for peer in context.replication_view().into_iter().flat_map(|view| view.peers) {
         let state = if peer.reachable == Some(false) { "unreachable" } else { peer.role };
         add(peer.name, JoinRole::Control, state, None);
     }
@@ -119,13 +119,13 @@ async fn list_nodes(call: Call<'_>) -> Result<Answer, Refusal> {
 async fn set_intent(call: Call<'_>) -> Result<Answer, Refusal> {
     let Call { context, name, request, .. } = call;
     let by = context.tokens.authorize(request.headers(), Scope::Operate)?;
-    if context.exchanged(DataClass::Config).is_some() {
+    if context.ap_store(DataClass::Config).is_some() {
         let detail = "draining one edge needs consistency.config = \"cp\": drain its region";
         return Err(Refusal::new(ErrorCode::NotOffered, detail));
     }
-    let IntentOrder { state } = body_of(context, request).await?;
+    let IntentOrder { state } = read_json(context, request).await?;
     if !write_intent(context, name, state, &by).await? {
-        return Err(refuse_unknown(name));
+        return Err(unknown_node_error(name));
     }
     tracing::info!(token = by, edge = name, intent = state.token(), "edge intent set");
     Ok(empty(StatusCode::NO_CONTENT))
@@ -139,15 +139,15 @@ async fn write_intent(
     by: &str,
 ) -> Result<bool, Refusal> {
     let (store, key) = (context.store(DataClass::Config), format!("{DRAINED}{edge}"));
-    store.barrier(ReadLevel::Linearizable).await.map_err(denied)?;
-    let is_drained = store.register(&key).await.map_err(denied)?.is_some();
-    let is_known = is_drained || context.ledger.register().member(edge).is_some();
+    store.barrier(ReadLevel::Linearizable).await.map_err(store_error)?;
+    let is_drained = store.register(&key).await.map_err(store_error)?.is_some();
+    let is_known = is_drained || context.registry.table().member(edge).is_some();
     if is_known && is_drained != (intent == Intent::Drained) {
         let value = (!is_drained).then_some(Value::Bool(true));
         store
-            .change(Change { key, value, condition: Condition::Any, by: by.to_owned() })
+            .change_register(RegisterChange { key, value, condition: Condition::Any, by: by.to_owned() })
             .await
-            .map_err(denied)?;
+            .map_err(store_error)?;
     }
     Ok(is_known)
 }
@@ -156,34 +156,35 @@ async fn remove_node(call: Call<'_>) -> Result<Answer, Refusal> {
     let Call { context, name, request, .. } = call;
     let by = context.tokens.authorize(request.headers(), Scope::Operate)?;
     let joins = require_joins(context)?;
-    let name: NodeName = name.parse().map_err(|_rule: String| refuse_unknown(name))?;
+    let name: NodeName = name.parse().map_err(|_rule: String| unknown_node_error(name))?;
     let edge = list_edges(context).into_iter().find(|edge| edge.name == name);
     let raft =
-        context.raft.as_deref().filter(|raft| raft.members().iter().any(|one| one.name == name));
+        context.raft.as_deref().filter(|raft| raft.members().iter().any(|member| member.name == name));
     if let Some(raft) = raft {
         prepare_removal(raft, &name).await?;
     }
-    // First, or the leader would add a replica again.
+    // Update the roster first, or the leader would add the replica again.
     let was_listed = joins
         .update(context.store(DataClass::Config), &by, |roster| Ok(roster.remove(name.as_str())))
         .await?;
     if let Some(raft) = raft {
         let changed = raft
-            .change(MemberChange::Remove(name.clone()), context.config.limits.call_timeout.get());
-        changed.await.ok_or_else(|| denied(Denied::Unknown))?.map_err(|error| unchanged(&error))?;
+            .change_members(MemberChange::Remove(name.clone()), context.config.limits.call_timeout.get());
+        changed.await.ok_or_else(|| store_error(OperationError::Unknown))?.map_err(|error| membership_error(&error))?;
     } else if edge.is_some_and(|edge| edge.state == EdgeState::Healthy) {
-        // It would register again at once.
+        // A running edge would register again immediately, so drain it instead.
         write_intent(context, name.as_str(), Intent::Drained, &by).await?;
     } else if write_intent(context, name.as_str(), Intent::Active, &by).await? {
-        context.ledger.strike(context.store(DataClass::Health), name.clone()).await.map_err(denied)?;
+        context.registry.remove_edge(context.store(DataClass::Health), name.clone()).await.map_err(store_error)?;
     } else if !was_listed {
-        return Err(refuse_unknown(name.as_str()));
+        return Err(unknown_node_error(name.as_str()));
     }
     tracing::info!(token = by, node = %name, "node removed");
     Ok(empty(StatusCode::NO_CONTENT))
 }
 
-/// Refuses a removal that would leave no majority. The leader hands over first, and the client retries.
+/// Rejects a removal that would leave no majority. If the leader itself is removed, it transfers
+/// the leadership first, and the client retries.
 async fn prepare_removal(raft: &Replication, name: &NodeName) -> Result<(), Refusal> {
     let view = raft.view();
     let voters = || view.peers.iter().filter(|peer| peer.name != *name && peer.role != "learner");
@@ -199,6 +200,6 @@ async fn prepare_removal(raft: &Replication, name: &NodeName) -> Result<(), Refu
     if view.leader.as_ref() != Some(name) {
         return Ok(());
     }
-    raft.transfer(&successor.name).await.map_err(|error| unchanged(&error))?;
-    Err(denied(Denied::NotLeader))
+    raft.transfer_leadership(&successor.name).await.map_err(|error| membership_error(&error))?;
+    Err(store_error(OperationError::NotLeader))
 }

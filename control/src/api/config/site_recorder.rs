@@ -1,7 +1,8 @@
-//! Adds the changes of sites to their histories. Every write of a site goes through a [`Recorder`].
+//! Adds the changes of sites to their histories. Every write of a site goes through a
+//! [`SiteRecorder`].
 //!
 //! # Invariants
-//! - A history that cannot be written fails no change of a site, which may be urgent.
+//! - A failure to write the history never fails the change of the site, which may be urgent.
 
 use meridian_config::control::consistency::DataClass;
 use meridian_config::timestamp;
@@ -10,35 +11,35 @@ use meridian_control_node::sys;
 use meridian_control_tls::sealed_sites::opened;
 use serde_json::Value;
 
-use crate::api::levels::denied;
+use crate::api::consistency::store_error;
 use crate::api::site_secrets::read_stored;
 use crate::context::Context;
-use crate::sealing::SITE;
+use crate::reencryption::SITE;
 use crate::site_history::revisions::Record;
 use crate::site_history::{History, prune_removed};
 
 /// A site and its history, locked for one change.
-pub(in crate::api) struct Recorder<'c> {
+pub(in crate::api) struct SiteRecorder<'c> {
     context: &'c Context,
     site: &'c str,
     /// Includes the current value of the site.
     pub(in crate::api) history: History<'c>,
-    /// That value is not in the stored history yet.
+    /// The current value is not in the stored history yet.
     is_unsaved: bool,
 }
 
-impl<'c> Recorder<'c> {
+impl<'c> SiteRecorder<'c> {
     /// Reads the history of `site`.
     pub(in crate::api) async fn open(context: &'c Context, site: &'c str) -> Result<Self, Refusal> {
-        if context.exchanged(DataClass::Config).is_none() {
-            context.store(DataClass::Config).catch_up().await.map_err(denied)?;
+        if context.ap_store(DataClass::Config).is_none() {
+            context.store(DataClass::Config).catch_up().await.map_err(store_error)?;
         }
-        let history = History::open(context, site).await.map_err(denied)?;
+        let history = History::open(context, site).await.map_err(store_error)?;
         let mut recorder = Self { context, site, history, is_unsaved: false };
         let mut stored = read_stored(context, &format!("{SITE}{site}")).await?;
         stored.dedup();
         if let [current] = stored.as_slice() {
-            recorder.is_unsaved = recorder.add(Some(current), Record::default());
+            recorder.is_unsaved = recorder.add_revision(Some(current), Record::default());
         }
         Ok(recorder)
     }
@@ -54,7 +55,7 @@ impl<'c> Recorder<'c> {
         Ok(Some(recorder))
     }
 
-    /// Call it before a write: a crash after that must not lose the value to return to.
+    /// Call it before a write, so that a crash afterwards does not lose the value to roll back to.
     pub(in crate::api) async fn save_current(&mut self) {
         if self.is_unsaved {
             self.save().await;
@@ -79,7 +80,7 @@ impl<'c> Recorder<'c> {
         restores: Option<u64>,
     ) -> u64 {
         let at = timestamp::format_millis(sys::wall());
-        if self.add(
+        if self.add_revision(
             value,
             Record { at: Some(at), by: Some(by.to_owned()), restores, ..Record::default() },
         ) {
@@ -95,12 +96,12 @@ impl<'c> Recorder<'c> {
 
     /// Whether two values of the site are equal, however their secrets are encrypted.
     pub(in crate::api) fn is_same(&self, a: Option<&Value>, b: Option<&Value>) -> bool {
-        let open = |value| opened(self.context.seals.as_deref(), self.site, value).ok();
-        a == b || a.and_then(open).is_some_and(|a| Some(a) == b.and_then(open))
+        let decrypt = |value| opened(self.context.keyring.as_deref(), self.site, value).ok();
+        a == b || a.and_then(decrypt).is_some_and(|a| Some(a) == b.and_then(decrypt))
     }
 
     /// Adds a revision unless it changes nothing, so that repeated deployments displace no history.
-    fn add(&mut self, value: Option<&Value>, record: Record) -> bool {
+    fn add_revision(&mut self, value: Option<&Value>, record: Record) -> bool {
         let last = self.history.revisions.records.last().and_then(Record::parse_value);
         let is_new = !self.is_same(last.as_ref(), value);
         if is_new {

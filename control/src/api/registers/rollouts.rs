@@ -4,7 +4,6 @@ pub(crate) mod driver;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU64;
-use std::time::Duration;
 
 use http::StatusCode;
 use meridian_config::control::consistency::DataClass;
@@ -24,18 +23,18 @@ use meridian_control_wire::rollout::{
     RolloutOrder, RolloutRegion, RolloutState, RolloutStatus, StoredRollout,
 };
 
-use crate::api::caller::site_tokens::check_write;
-use crate::api::checks::check_code_exists;
-use crate::api::config::site_recorder::Recorder;
-use crate::api::input::body_of;
-use crate::api::levels::denied;
-use crate::api::registers::rollouts::driver::{Driver, list_running};
+use crate::api::auth::site_tokens::check_write;
+use crate::api::validation::check_code_exists;
+use crate::api::config::site_recorder::SiteRecorder;
+use crate::api::input::read_json;
+use crate::api::consistency::store_error;
+use crate::api::registers::rollouts::driver::{RolloutDriver, list_running};
 use crate::api::registers::sites::{CONFIG, authorize, diff_sites};
-use crate::api::route::{AnsweredBy, Call, Data, Levels, Route};
-use crate::api::site_secrets::{Storable, parse_site};
+use crate::api::route::{ServedBy, Call, RouteData, Levels, Route};
+use crate::api::site_secrets::{ValidatedValue, parse_site};
 use crate::context::Context;
 use crate::rollout_plan::{Decision, find_report};
-use crate::sealing::SITE;
+use crate::reencryption::SITE;
 
 pub(in crate::api) const STATUS: Route = Route {
     endpoint: Endpoint::get(
@@ -45,8 +44,8 @@ pub(in crate::api) const STATUS: Route = Route {
     .access(CONFIG)
     .returns::<RolloutStatus>(),
     resource: "site_rollout",
-    data: Data::Config,
-    answered_by: AnsweredBy::Leader,
+    data: RouteData::Config,
+    served_by: ServedBy::Leader,
     levels: Levels::None,
     handler: |call| Box::pin(show_rollout(call)),
 };
@@ -93,7 +92,7 @@ pub(in crate::api) const ABORT: Route = Route {
 };
 
 /// The register of a rollout has secrets, and edges apply it.
-pub(super) fn refuse_key(key: &str) -> Result<(), Refusal> {
+pub(super) fn reject_rollout_key(key: &str) -> Result<(), Refusal> {
     let Some(site) = key.strip_prefix(ROLLOUT_PREFIX) else { return Ok(()) };
     Err(Refusal::new(
         ErrorCode::Forbidden,
@@ -105,29 +104,29 @@ async fn start_rollout(call: Call<'_>) -> Result<Answer, Refusal> {
     let grant = authorize(&call)?;
     let Call { context, name, request, .. } = call;
     check_engine(context)?;
-    let (order, key) = (body_of::<RolloutOrder>(context, request).await?, format!("{SITE}{name}"));
-    let mut recorder = Recorder::open(context, name).await?;
-    let rollout = plan_rollout(context, &order, &grant.name)?;
-    let Storable { value, .. } = Storable::new(context, &key, order.value).await?;
+    let (params, key) = (read_json::<RolloutOrder>(context, request).await?, format!("{SITE}{name}"));
+    let mut recorder = SiteRecorder::open(context, name).await?;
+    let rollout = plan_rollout(context, &params, &grant.name)?;
+    let ValidatedValue { value, .. } = ValidatedValue::new(context, &key, params.value).await?;
     check_write(context, &grant, &key, &value).await?;
-    let mut last = Driver::read(context, name).await?;
+    let mut last = RolloutDriver::read(context, name).await?;
     if let Some(last) = &mut last {
-        last.settle(&mut recorder).await?;
+        last.reconcile(&mut recorder).await?;
     }
     let newest = recorder.history.revisions.newest;
-    if last.as_ref().is_some_and(Driver::is_running) {
+    if last.as_ref().is_some_and(RolloutDriver::is_running) {
         let detail = format!(
             "site {name} has a running rollout: wait for it, or use `meridian site abort {name}`"
         );
         return Err(Refusal::new(ErrorCode::RevConflict, detail));
-    } else if order.from.is_some_and(|from| from != newest) {
+    } else if params.from.is_some_and(|from| from != newest) {
         let detail = format!("the site was changed meanwhile, and has revision {newest}");
         return Err(Refusal::new(ErrorCode::RevConflict, detail));
     } else if list_running(context).len() >= MAX_ROLLOUTS {
         let detail = format!("at most {MAX_ROLLOUTS} rollouts can run at once");
         return Err(Refusal::new(ErrorCode::BadRequest, detail));
     }
-    let current = context.store(DataClass::Config).register(&key).await.map_err(denied)?;
+    let current = context.store(DataClass::Config).register(&key).await.map_err(store_error)?;
     let old = current.as_ref().and_then(|site| site.value.as_ref());
     let (old, new) = (
         old.map(|old| parse_site(context, name, old)).transpose()?,
@@ -143,7 +142,7 @@ async fn start_rollout(call: Call<'_>) -> Result<Answer, Refusal> {
         uses_shields: false,
         is_finishing: false,
     };
-    let mut driver = Driver { context, site: name, stored, seq: last.and_then(|last| last.seq) };
+    let mut driver = RolloutDriver { context, site: name, stored, seq: last.and_then(|last| last.seq) };
     if old == Some(new) {
         driver.end(RolloutState::Done, "the site is unchanged".to_owned()).await?;
     } else {
@@ -153,7 +152,7 @@ async fn start_rollout(call: Call<'_>) -> Result<Answer, Refusal> {
 }
 
 fn check_engine(context: &Context) -> Result<(), Refusal> {
-    if context.exchanged(DataClass::Config).is_some() {
+    if context.ap_store(DataClass::Config).is_some() {
         return Err(Refusal::new(
             ErrorCode::NotOffered,
             "staged rollouts need consistency.config = \"cp\"",
@@ -161,9 +160,9 @@ fn check_engine(context: &Context) -> Result<(), Refusal> {
     } else if context.config.cp.engine != CpEngine::Etcd {
         return Ok(()); // Raft checks versions itself
     }
-    // An old replica would not pass the end of a rollout on to its edges.
+    // An old replica would not send the end of a rollout to its edges.
     let (reported, old) =
-        (context.ledger.register().list_reported(sys::now()), NodeProblem::of_old_version());
+        (context.registry.table().reported_problems(sys::now()), NodeProblem::of_old_version());
     let found = reported
         .iter()
         .find(|(node, problems)| context.config.replicas.contains(node) && problems.contains(&old));
@@ -174,26 +173,26 @@ fn check_engine(context: &Context) -> Result<(), Refusal> {
     ))
 }
 
-/// Checks the settings of `order`, and applies their defaults.
-fn plan_rollout(context: &Context, order: &RolloutOrder, by: &str) -> Result<Rollout, Refusal> {
-    let refuse = |detail: String| Err(Refusal::new(ErrorCode::BadRequest, detail));
-    let tolerate = order.tolerate.unwrap_or(0.02);
+/// Checks the settings of `params`, and applies their defaults.
+fn plan_rollout(context: &Context, params: &RolloutOrder, by: &str) -> Result<Rollout, Refusal> {
+    let reject = |detail: String| Err(Refusal::new(ErrorCode::BadRequest, detail));
+    let tolerate = params.tolerate.unwrap_or(0.02);
     if !(0.0..=1.0).contains(&tolerate) {
-        return refuse(format!("tolerate = {tolerate}: must be from 0 to 1"));
-    } else if order.stages.is_empty() {
-        return refuse(format!("stages: must name a region, or {REST}"));
+        return reject(format!("tolerate = {tolerate}: must be from 0 to 1"));
+    } else if params.stages.is_empty() {
+        return reject(format!("stages: must name a region, or {REST}"));
     }
-    let members = context.ledger.register().members();
-    let mut left: BTreeSet<Region> = members.into_iter().map(|(_, region)| region).collect();
-    let known = Vec::from_iter(left.iter().map(Region::as_str)).join(", ");
-    let mut stages = order.stages.clone();
+    let members = context.registry.table().members();
+    let mut remaining: BTreeSet<Region> = members.into_iter().map(|(_, region)| region).collect();
+    let region_list = Vec::from_iter(remaining.iter().map(Region::as_str)).join(", ");
+    let mut stages = params.stages.clone();
     stages.pop_if(|last| last.as_str() == REST);
-    if let Some(stage) = stages.iter().find(|stage| !left.remove(*stage)) {
-        return refuse(format!(
-            "stages: {stage} is repeated or has no edge; use {known}, and {REST} at the end"
+    if let Some(stage) = stages.iter().find(|stage| !remaining.remove(*stage)) {
+        return reject(format!(
+            "stages: {stage} is repeated or has no edge; use {region_list}, and {REST} at the end"
         ));
     }
-    stages.extend(REST.parse::<Region>().ok().filter(|_| !left.is_empty() || known.is_empty()));
+    stages.extend(REST.parse::<Region>().ok().filter(|_| !remaining.is_empty() || region_list.is_empty()));
     Ok(Rollout {
         id: context.store(DataClass::Config).state().last.saturating_add(1),
         state: RolloutState::Running,
@@ -201,9 +200,9 @@ fn plan_rollout(context: &Context, order: &RolloutOrder, by: &str) -> Result<Rol
         started_at: timestamp::format_millis(sys::wall()),
         stages,
         stage: 0,
-        hold: order.hold.unwrap_or(HumanDuration::secs(120)),
+        hold: params.hold.unwrap_or(HumanDuration::secs(120)),
         tolerate,
-        min_requests: order.min_requests.map_or(200, NonZeroU64::get),
+        min_requests: params.min_requests.map_or(200, NonZeroU64::get),
         reason: String::new(),
     })
 }
@@ -236,17 +235,17 @@ async fn open_rollout<'c>(
     context: &'c Context,
     site: &'c str,
     id: Option<u64>,
-) -> Result<(Driver<'c>, Recorder<'c>), Refusal> {
-    let mut recorder = Recorder::open(context, site).await?;
+) -> Result<(RolloutDriver<'c>, SiteRecorder<'c>), Refusal> {
+    let mut recorder = SiteRecorder::open(context, site).await?;
     let missing = || Refusal::new(ErrorCode::NotFound, format!("site {site} has no rollout"));
-    let mut driver = Driver::read(context, site).await?.ok_or_else(missing)?;
+    let mut driver = RolloutDriver::read(context, site).await?.ok_or_else(missing)?;
     if id.is_some_and(|id| id != driver.stored.rollout.id) {
         return Err(Refusal::new(
             ErrorCode::RevConflict,
             format!("site {site} has another rollout by now"),
         ));
     }
-    driver.settle(&mut recorder).await?;
+    driver.reconcile(&mut recorder).await?;
     Ok((driver, recorder))
 }
 
@@ -259,8 +258,8 @@ async fn show_rollout(call: Call<'_>) -> Result<Answer, Refusal> {
 async fn promote_rollout(call: Call<'_>) -> Result<Answer, Refusal> {
     let grant = authorize(&call)?;
     let Call { context, name, request, .. } = call;
-    let order: PromoteOrder = body_of(context, request).await?;
-    let (mut driver, mut recorder) = open_rollout(context, name, order.id).await?;
+    let params: PromoteOrder = read_json(context, request).await?;
+    let (mut driver, mut recorder) = open_rollout(context, name, params.id).await?;
     let Rollout { stage, reason, .. } = &driver.stored.rollout;
     let Some(value) = &driver.stored.value else {
         return Err(Refusal::new(
@@ -268,11 +267,11 @@ async fn promote_rollout(call: Call<'_>) -> Result<Answer, Refusal> {
             format!("the rollout has ended: {reason}"),
         ));
     };
-    if order.stage.is_some_and(|wanted| wanted != *stage) {
+    if params.stage.is_some_and(|expected| expected != *stage) {
         return Err(Refusal::new(ErrorCode::RevConflict, "the rollout is in another stage by now"));
     }
     check_write(context, &grant, &format!("{SITE}{name}"), value).await?;
-    driver.advance(&mut recorder, order.all).await?;
+    driver.advance(&mut recorder, params.all).await?;
     tracing::info!(token = grant.name, site = name, "rollout promoted");
     format_status(driver).await
 }
@@ -280,8 +279,8 @@ async fn promote_rollout(call: Call<'_>) -> Result<Answer, Refusal> {
 async fn abort_rollout(call: Call<'_>) -> Result<Answer, Refusal> {
     let grant = authorize(&call)?;
     let Call { context, name, request, .. } = call;
-    let order: AbortOrder = body_of(context, request).await?;
-    let (mut driver, _recorder) = open_rollout(context, name, order.id).await?;
+    let params: AbortOrder = read_json(context, request).await?;
+    let (mut driver, _recorder) = open_rollout(context, name, params.id).await?;
     if driver.is_running() {
         driver.end(RolloutState::Aborted, format!("requested by {}", grant.name)).await?;
     } else if driver.stored.rollout.state == RolloutState::Done {
@@ -291,18 +290,18 @@ async fn abort_rollout(call: Call<'_>) -> Result<Answer, Refusal> {
     format_status(driver).await
 }
 
-async fn format_status(driver: Driver<'_>) -> Result<Answer, Refusal> {
-    let Driver { context, site, .. } = driver;
+async fn format_status(driver: RolloutDriver<'_>) -> Result<Answer, Refusal> {
+    let RolloutDriver { context, site, .. } = driver;
     let (mut rollout, mut diff, mut regions) =
         (driver.stored.rollout.clone(), String::new(), BTreeMap::new());
     if driver.is_running() {
         let old = driver.read_site().await?.and_then(|old| old.value.clone());
         diff = diff_sites(context, site, old, driver.stored.value.clone())?;
         rollout.reason = match driver.decide() {
-            Decision::Wait(why) | Decision::RollBack(why) => why,
+            Decision::Wait(reason) | Decision::RollBack(reason) => reason,
             Decision::Advance => "the stage has passed".to_owned(),
         };
-        for edge in context.ledger.register().list_rollout_edges(site, sys::now()) {
+        for edge in context.registry.table().list_rollout_edges(site, sys::now()) {
             let row = regions
                 .entry((rollout.find_stage(&edge.region), edge.region.clone()))
                 .or_insert(RolloutRegion {

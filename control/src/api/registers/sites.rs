@@ -33,20 +33,20 @@ use meridian_control_wire::site_history::{
 use meridian_control_wire::site_purge::pick_host;
 use serde_json::{Value, json};
 
-use crate::api::caller::site_tokens::check_write;
-use crate::api::checks::check_code_exists;
+use crate::api::auth::site_tokens::check_write;
+use crate::api::validation::check_code_exists;
 use crate::api::config::change_register;
-use crate::api::config::site_recorder::Recorder;
-use crate::api::input::{body_of, only, parameter};
-use crate::api::levels::denied;
+use crate::api::config::site_recorder::SiteRecorder;
+use crate::api::input::{read_json, check_params, query_param};
+use crate::api::consistency::store_error;
 use crate::api::purges::{self, PurgeOptions};
-use crate::api::registers::rollouts::driver::Driver;
-use crate::api::route::{AnsweredBy, Call, Data, Levels, Route};
-use crate::api::site_secrets::{Secrets, parse_site, shown};
+use crate::api::registers::rollouts::driver::RolloutDriver;
+use crate::api::route::{ServedBy, Call, RouteData, Levels, Route};
+use crate::api::site_secrets::{SecretsMode, parse_site, client_value};
 use crate::context::Context;
-use crate::replication::command::{Change, Condition, PurgeRequest, Refused};
-use crate::replication::store::Denied;
-use crate::sealing::SITE;
+use crate::replication::command::{RegisterChange, Condition, PurgeRequest, CommandRejection};
+use crate::replication::store::OperationError;
+use crate::reencryption::SITE;
 use crate::site_history::History;
 use crate::site_history::revisions::{Record, Revisions};
 
@@ -57,8 +57,8 @@ pub(in crate::api) const HISTORY: Route = Route {
         .access(CONFIG)
         .returns::<SiteHistory>(),
     resource: "site_history",
-    data: Data::Config,
-    answered_by: AnsweredBy::Any,
+    data: RouteData::Config,
+    served_by: ServedBy::Any,
     levels: Levels::None,
     handler: |call| Box::pin(list_revisions(call)),
 };
@@ -87,8 +87,8 @@ pub(in crate::api) const ROLLBACK: Route = Route {
     .takes::<RollbackOrder>()
     .returns::<RollbackReceipt>(),
     resource: "site_rollback",
-    data: Data::ConfigAndPurges,
-    answered_by: AnsweredBy::Leader,
+    data: RouteData::ConfigAndPurges,
+    served_by: ServedBy::Leader,
     levels: Levels::None,
     handler: |call| Box::pin(roll_back(call)),
 };
@@ -100,7 +100,7 @@ pub(super) fn authorize(call: &Call<'_>) -> Result<Grant, Refusal> {
 }
 
 async fn read_revisions(context: &Context, site: &str) -> Result<Revisions, Refusal> {
-    let revisions = Recorder::open(context, site).await?.history.revisions;
+    let revisions = SiteRecorder::open(context, site).await?.history.revisions;
     if revisions.records.is_empty() {
         let detail = format!(
             "the control plane has no site {site}; sites in the files of edges have no history"
@@ -122,11 +122,11 @@ async fn list_revisions(call: Call<'_>) -> Result<Answer, Refusal> {
     let Call { context, name, .. } = call;
     let (all, key) = (read_revisions(context, name).await?, format!("{SITE}{name}"));
     // A running rollout is the last change, although it has no revision yet.
-    let is_staged = Driver::read_running(context, name).await?.is_some();
+    let is_staged = RolloutDriver::read_running(context, name).await?.is_some();
     let previous = if is_staged { Some(all.newest) } else { all.find_previous() };
     let revisions = all.records.into_iter().rev().map(|record| {
         let value =
-            record.parse_value().map(|value| shown(context, &key, value, Secrets::Redacted));
+            record.parse_value().map(|value| client_value(context, &key, value, SecretsMode::Redacted));
         let Record { revision, at, by, restores, .. } = record;
         SiteRevision { revision, at, by, restores, value }
     });
@@ -134,7 +134,7 @@ async fn list_revisions(call: Call<'_>) -> Result<Answer, Refusal> {
 }
 
 fn parse_revision(query: Option<&str>, name: &str) -> Result<Option<u64>, Refusal> {
-    let number = parameter(query, name).transpose()?.map(|text| text.parse()).transpose();
+    let number = query_param(query, name).transpose()?.map(|text| text.parse()).transpose();
     number.map_err(|error| {
         Refusal::new(ErrorCode::BadRequest, format!("{name} must be a revision: {error}"))
     })
@@ -145,7 +145,7 @@ async fn compare_revisions(call: Call<'_>) -> Result<Answer, Refusal> {
     let Call { context, name, request, .. } = call;
     let all = read_revisions(context, name).await?;
     let query = request.uri().query();
-    only(query, &["from", "to"])?;
+    check_params(query, &["from", "to"])?;
     let to = parse_revision(query, "to")?.unwrap_or(all.newest);
     let from = parse_revision(query, "from")?.unwrap_or(to.saturating_sub(1));
     let read = |number| match number {
@@ -177,9 +177,9 @@ fn format_revision(
 ) -> Result<String, Refusal> {
     let Some(value) = value else { return Ok(String::new()) };
     let mut site = parse_site(context, name, &value).map_or(value, |site| without_defaults(&site));
-    let Ok(()) = replace_secrets::<Infallible>(&mut site, &mut |place, text| {
+    let Ok(()) = replace_secrets::<Infallible>(&mut site, &mut |path, text| {
         let next = secrets.len() + 1;
-        Ok(Some(format!("(secret {})", secrets.entry(format!("{place} {text}")).or_insert(next))))
+        Ok(Some(format!("(secret {})", secrets.entry(format!("{path} {text}")).or_insert(next))))
     });
     format_site_file(&site)
         .map_err(|error| Refusal::new(ErrorCode::InvalidValue, error.to_string()))
@@ -188,26 +188,26 @@ fn format_revision(
 async fn roll_back(call: Call<'_>) -> Result<Answer, Refusal> {
     let (grant, options) = (authorize(&call)?, PurgeOptions::parse(&call)?);
     let Call { context, name, request, .. } = call;
-    let order: RollbackOrder = body_of(context, request).await?;
+    let params: RollbackOrder = read_json(context, request).await?;
     if context.config.consistency.is_ap_with_cp_purges(DataClass::Config) {
-        // The leader of purges may lack what the client has read at another replica.
-        context.store(DataClass::Config).catch_up().await.map_err(denied)?;
+        // The leader for purges may not have the revision that the client read at another replica.
+        context.store(DataClass::Config).catch_up().await.map_err(store_error)?;
     }
-    let (site, revision) = restore_revision(context, name, &grant, &order).await?;
+    let (site, revision) = restore_revision(context, name, &grant, &params).await?;
     let mut purge = None;
-    if !order.keep_cached {
-        let order = PurgeOrder::new(vec![Selector::Host(pick_host(&site.hosts))], false);
-        let request = PurgeRequest { order, by: grant.name, key: None };
-        purge = Some(purges::submit(context, request, options).await.map_err(|refusal| {
+    if !params.keep_cached {
+        let params = PurgeOrder::new(vec![Selector::Host(pick_host(&site.hosts))], false);
+        let request = PurgeRequest { order: params, by: grant.name, key: None };
+        purge = Some(purges::submit_purge(context, request, options).await.map_err(|error| {
             let detail = format!(
                 "the site is rolled back, but its purge failed ({:?}): repeat the request",
-                refusal.code()
+                error.code()
             );
             Refusal::new(ErrorCode::OutcomeUnknown, detail)
         })?);
     }
     let value =
-        shown(context, &format!("{SITE}{name}"), without_defaults(&site), Secrets::Redacted);
+        client_value(context, &format!("{SITE}{name}"), without_defaults(&site), SecretsMode::Redacted);
     Ok(json(StatusCode::OK, &RollbackReceipt { revision, value, purge }))
 }
 
@@ -216,21 +216,21 @@ async fn restore_revision(
     context: &Context,
     name: &str,
     grant: &Grant,
-    order: &RollbackOrder,
+    params: &RollbackOrder,
 ) -> Result<(Site, u64), Refusal> {
-    let (key, store, to) = (format!("{SITE}{name}"), context.store(DataClass::Config), order.to);
-    let mut recorder = Recorder::open(context, name).await?;
-    if let Some(mut rollout) = Driver::read_running(context, name).await? {
-        rollout.settle(&mut recorder).await?;
+    let (key, store, to) = (format!("{SITE}{name}"), context.store(DataClass::Config), params.to);
+    let mut recorder = SiteRecorder::open(context, name).await?;
+    if let Some(mut rollout) = RolloutDriver::read_running(context, name).await? {
+        rollout.reconcile(&mut recorder).await?;
     }
-    let current = store.register(&key).await.map_err(denied)?;
-    let siblings = context.exchanged(DataClass::Config).and_then(|store| store.log.register(&key));
+    let current = store.register(&key).await.map_err(store_error)?;
+    let siblings = context.ap_store(DataClass::Config).and_then(|store| store.log.register(&key));
     if siblings.is_some_and(|register| register.is_in_conflict()) {
         let detail = format!("{key} has conflicting values: use `meridian config resolve` first");
         return Err(Refusal::new(ErrorCode::RevConflict, detail));
     }
-    let (revisions, present) =
-        (&recorder.history.revisions, current.as_ref().and_then(|one| one.value.as_ref()));
+    let (revisions, current_value) =
+        (&recorder.history.revisions, current.as_ref().and_then(|revision| revision.value.as_ref()));
     let newest = revisions.newest;
     // The rollback itself may have displaced the revision that a repeated request names.
     let repeated = revisions.records.last().filter(|last| last.restores == Some(to));
@@ -241,24 +241,24 @@ async fn restore_revision(
         },
     )?;
     let site = parse_site(context, name, &value)?;
-    if recorder.is_same(present, Some(&value)) {
-        if let Some(mut rollout) = Driver::read_running(context, name).await? {
+    if recorder.is_same(current_value, Some(&value)) {
+        if let Some(mut rollout) = RolloutDriver::read_running(context, name).await? {
             rollout
                 .end(RolloutState::Aborted, format!("{} rolled the site back", grant.name))
                 .await?;
         }
         return Ok((site, newest));
-    } else if order.from.is_some_and(|from| from != newest) {
+    } else if params.from.is_some_and(|from| from != newest) {
         let detail = format!("the site was changed meanwhile, and has revision {newest}");
         return Err(Refusal::new(ErrorCode::RevConflict, detail));
     }
     check_write(context, grant, &key, &value).await?;
     check_code_exists(context, &site).await?;
-    let condition = current.map_or(Condition::Absent, |one| Condition::Revisions(vec![one.seq]));
-    let stored = Some(shown(context, &key, value.clone(), Secrets::Stored));
-    let change = Change { key, value: stored, condition, by: grant.name.clone() };
-    let clear = opened(context.seals.as_deref(), name, &value).ok().map(Cow::into_owned);
-    change_register(context, change, clear).await?;
+    let condition = current.map_or(Condition::Absent, |revision| Condition::Revisions(vec![revision.seq]));
+    let stored = Some(client_value(context, &key, value.clone(), SecretsMode::Stored));
+    let change = RegisterChange { key, value: stored, condition, by: grant.name.clone() };
+    let plaintext = opened(context.keyring.as_deref(), name, &value).ok().map(Cow::into_owned);
+    change_register(context, change, plaintext).await?;
     tracing::info!(token = grant.name, site = name, to, "site rolled back");
     Ok((site, recorder.finish(Some(&value), &grant.name, Some(to)).await))
 }
@@ -267,18 +267,18 @@ async fn restore_revision(
 pub(in crate::api) async fn import_history(call: Call<'_>, site: &str) -> Result<Answer, Refusal> {
     let Call { context, name: key, request, .. } = call;
     let by = context.tokens.authorize(request.headers(), Scope::Config)?;
-    let NewValue { value } = body_of(context, request).await?;
+    let NewValue { value } = read_json(context, request).await?;
     let revisions = Revisions::merge([&value]);
     if revisions.newest == 0 || site.parse::<SiteName>().is_err() {
         let detail = format!("{key} must be the history of a site, from `meridian backup`");
         return Err(Refusal::new(ErrorCode::InvalidValue, detail));
     }
-    let mut history = History::open(context, site).await.map_err(denied)?;
+    let mut history = History::open(context, site).await.map_err(store_error)?;
     if history.revisions.newest > 0 {
-        return Err(denied(Denied::Refused(Refused::There)));
+        return Err(store_error(OperationError::Rejected(CommandRejection::There)));
     }
     history.revisions = revisions;
-    history.save().await.map_err(denied)?;
+    history.save().await.map_err(store_error)?;
     tracing::info!(token = by, site, "site history restored");
     let position = Position::of(context.store(DataClass::Config).state().last);
     Ok(json(

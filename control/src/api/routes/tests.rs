@@ -3,7 +3,7 @@
 use meridian_config::control::consistency::DataClass;
 use meridian_control_wire::endpoint::Found;
 
-use super::{ROUTES, resources};
+use super::{ROUTES, resource_labels};
 
 fn class(path: &str, mix: &str) -> DataClass {
     match Found::of(ROUTES, "GET", path) {
@@ -16,7 +16,7 @@ fn class(path: &str, mix: &str) -> DataClass {
 
 #[test]
 fn each_resource_has_one_label() {
-    let mut labels = resources();
+    let mut labels = resource_labels();
     let count = labels.len();
     labels.sort_unstable();
     labels.dedup();

@@ -1,4 +1,4 @@
-//! What is wrong from the point of view of this replica, derived from its current state.
+//! The problems that this replica reports, derived from its current state.
 
 use std::collections::BTreeMap;
 
@@ -12,21 +12,21 @@ use meridian_control_wire::{EdgeState, Intent};
 
 use crate::context::Context;
 use crate::disk_histories::PREFIX as DISKS;
-use crate::replication::quorum_status::AgreementView;
+use crate::replication::quorum_status::ReplicationView;
 
-/// Log entries that a replica may lack under load.
+/// Max log entries that a replica may lag behind under load.
 const MAX_LAG: u64 = 1_000;
-/// Nodes whose problems a status lists.
+/// Max nodes whose problems are listed in the status.
 const MAX_REPORTING_NODES: usize = 200;
 
 /// The problems that only this replica may know. Cheap enough for each observation.
 pub(crate) fn list_local(context: &Context) -> Problems {
     let mut problems = Problems::default();
-    if !context.stores.are_sound() {
+    if !context.stores.is_healthy() {
         let message = "it cannot store changes: check the disk of `data`, and its log";
         problems.add("storage_failed", "", message);
     }
-    if let Some(view) = context.agreement() {
+    if let Some(view) = context.replication_view() {
         check_replication(&view, &find_silent_replicas(context), &mut problems);
     }
     for (code, message) in context.reloads.get().into_iter().flat_map(|reloads| reloads.problems())
@@ -34,11 +34,11 @@ pub(crate) fn list_local(context: &Context) -> Problems {
         problems.add(code, "", message);
     }
     problems.check_node_certificate(context.identity.expires(), sys::wall());
-    for edge in context.ledger.register().list_unheard(sys::now()) {
+    for edge in context.registry.table().list_unreachable(sys::now()) {
         let message = "its heartbeats do not reach this replica, but it is not marked unhealthy";
         problems.add("edge_unreachable", edge.as_str(), message);
     }
-    for edge in context.ledger.refusals.lock().list(sys::now()) {
+    for edge in context.registry.rejections.lock().list(sys::now()) {
         let message = "its registration is refused, so it gets no purges: check its token";
         problems.add("edge_refused", edge.as_str(), message);
     }
@@ -52,8 +52,8 @@ pub(crate) fn list_all(
 ) -> (Vec<NodeProblem>, BTreeMap<NodeName, Vec<NodeProblem>>) {
     let (mut problems, now) = (list_local(context), sys::now());
     let (edges, mut reported) = {
-        let mut register = context.ledger.register();
-        (register.edges(now), register.list_reported(now))
+        let mut table = context.registry.table();
+        (table.edges(now), table.reported_problems(now))
     };
     for edge in edges.iter().filter(|edge| edge.state == EdgeState::Unhealthy) {
         let message = "it gets no clients: heartbeats are missing, or it is still starting";
@@ -65,7 +65,7 @@ pub(crate) fn list_all(
         problems.add("no_edge", "", "every region is drained");
     }
     check_certificates(certificates, &mut problems);
-    let conflicts = context.exchanged(DataClass::Config).map(|store| store.log.conflicts());
+    let conflicts = context.ap_store(DataClass::Config).map(|store| store.log.conflicts());
     for (key, _) in conflicts
         .iter()
         .flatten()
@@ -79,33 +79,33 @@ pub(crate) fn list_all(
     (problems.into_list(), reported.into_iter().collect())
 }
 
-/// Whether this replica has run long enough to have heard from the others.
-pub(crate) fn has_settled(context: &Context) -> bool {
+/// Whether this replica has run long enough to have received reports from the others.
+pub(crate) fn is_past_startup(context: &Context) -> bool {
     let uptime = sys::now().saturating_duration_since(context.started);
     uptime > context.config.health.heartbeat_timeout.get()
 }
 
 /// The other replicas whose observations are missing. Unlike Raft, this also tests the links between followers.
 fn find_silent_replicas(context: &Context) -> Vec<NodeName> {
-    if !has_settled(context) {
+    if !is_past_startup(context) {
         return Vec::new();
     }
-    let replicas = context.ledger.replicas.borrow().clone();
-    let (register, now) = (context.ledger.register(), sys::now());
+    let replicas = context.registry.replicas.borrow().clone();
+    let (table, now) = (context.registry.table(), sys::now());
     let others = replicas.iter().filter(|name| **name != context.config.name);
-    others.filter(|name| !register.has_report_of(name, now)).cloned().collect()
+    others.filter(|name| !table.has_report_from(name, now)).cloned().collect()
 }
 
-fn check_replication(view: &AgreementView, silent: &[NodeName], problems: &mut Problems) {
-    if !view.sound && !problems.has("storage_failed") {
+fn check_replication(view: &ReplicationView, silent: &[NodeName], problems: &mut Problems) {
+    if !view.is_healthy && !problems.has("storage_failed") {
         problems.add("storage_failed", "", "an error has stopped its replication: see its log");
     }
     let voters = || view.peers.iter().filter(|peer| peer.role != "learner");
-    let lost = || voters().filter(|peer| peer.reachable == Some(false));
+    let unreachable = || voters().filter(|peer| peer.reachable == Some(false));
     let lacks_quorum = match view.role {
         "peer" => false, // AP mode needs none
-        "leader" => lost().count() * 2 >= voters().count().max(1),
-        _ => view.leader.as_ref().is_none_or(|leader| lost().any(|peer| peer.name == *leader)),
+        "leader" => unreachable().count() * 2 >= voters().count().max(1),
+        _ => view.leader.as_ref().is_none_or(|leader| unreachable().any(|peer| peer.name == *leader)),
     };
     if lacks_quorum {
         let message = "it reaches no leader with a majority, and refuses changes";
@@ -139,7 +139,7 @@ mod tests {
     use meridian_control_wire::replica_status::CertificateStatus;
 
     use super::{check_certificates, check_replication};
-    use crate::replication::quorum_status::{AgreementView, PeerView};
+    use crate::replication::quorum_status::{ReplicationView, PeerView};
 
     fn list_codes(problems: Problems) -> String {
         let list = problems.into_list().into_iter();
@@ -170,7 +170,7 @@ mod tests {
                     lag: (name == "c").then_some(lag),
                     staleness: None,
                 });
-            let view = AgreementView {
+            let view = ReplicationView {
                 role,
                 term: 1,
                 leader: leader.map(|name| name.parse().unwrap()),
@@ -178,7 +178,7 @@ mod tests {
                 committed: 0,
                 applied: 0,
                 snapshot: 0,
-                sound: true,
+                is_healthy: true,
             };
             let mut problems = Problems::default();
             check_replication(&view, &[], &mut problems);

@@ -19,9 +19,9 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use crate::certificates::file_board::FILE;
+use crate::certificates::file_store::FILE_NAME;
 use crate::certificates::mock_ca::{DIRECTORY, Line, MockCa};
-use crate::certificates::single_edge::{EdgeOrders, FAILED, INCOMPLETE, STATE};
+use crate::certificates::single_edge::{EdgeAcmeClient, FAILED, INCOMPLETE, STATE};
 
 /// What an edge has.
 #[derive(Default)]
@@ -103,7 +103,7 @@ impl World {
         let edge = Arc::new(MockEdge::default());
         edge.set_hosts(&["a.example"]);
         self.edges.lock().push(Arc::clone(&edge));
-        let (mut orders, ca) = (EdgeOrders::open(&self.acme).unwrap(), Arc::clone(&self.ca));
+        let (mut orders, ca) = (EdgeAcmeClient::open(&self.acme).unwrap(), Arc::clone(&self.ca));
         orders.ca.connect =
             Arc::new(move || -> Box<dyn HttpClient> { Box::new(Line(Arc::clone(&ca))) });
         let stop = CancellationToken::new();
@@ -135,7 +135,7 @@ async fn a_second_process_serves_at_once_and_orders_only_what_is_new() {
 
     let (restarted, _stop) = world.start();
     assert_eq!(world.list_certified(&restarted.0.borrow()), ["a.example", "b.example"]);
-    for name in [FILE, "encryption-key", "lock"] {
+    for name in [FILE_NAME, "encryption-key", "lock"] {
         let file = world.acme.state.join(name);
         assert_eq!(fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600, "{name}");
         assert!(!fs::read_to_string(file).unwrap().contains("PRIVATE KEY"), "{name}");
@@ -163,22 +163,22 @@ async fn nothing_is_ordered_that_cannot_be_stored() {
 #[test]
 fn unusable_state_is_refused_and_left_alone() {
     let World { acme, _folder, .. } = World::new();
-    EdgeOrders::check_files(&acme).unwrap();
+    EdgeAcmeClient::check_files(&acme).unwrap();
     assert!(!acme.state.exists());
-    EdgeOrders::open(&acme).unwrap();
+    EdgeAcmeClient::open(&acme).unwrap();
     let refuse = |why: &str| {
-        for error in [EdgeOrders::open(&acme).err(), EdgeOrders::check_files(&acme).err()] {
+        for error in [EdgeAcmeClient::open(&acme).err(), EdgeAcmeClient::check_files(&acme).err()] {
             let error = error.unwrap().to_string();
             assert!(error.starts_with(STATE) && error.contains(why), "{error}");
         }
     };
     for (text, why) in [("{", "cannot read"), (r#"{"version": 2}"#, "a newer Meridian")] {
-        fs::write(acme.state.join(FILE), text).unwrap();
+        fs::write(acme.state.join(FILE_NAME), text).unwrap();
         refuse(why);
     }
     let first_format = r#"{"version": 1, "registers": {"tls/tickets": {"value": "x", "seq": 1}}}"#;
-    fs::write(acme.state.join(FILE), first_format).unwrap();
-    EdgeOrders::open(&acme).unwrap();
+    fs::write(acme.state.join(FILE_NAME), first_format).unwrap();
+    EdgeAcmeClient::open(&acme).unwrap();
     fs::remove_file(acme.encryption_key_file()).unwrap();
     refuse("encryption-key");
 }

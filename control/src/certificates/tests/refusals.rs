@@ -15,10 +15,10 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use super::{DAY, HOUR, World};
-use crate::certificates::binding::{Binding, read_hmac_key};
+use crate::certificates::binding::{AccountBinding, read_hmac_key};
 use crate::certificates::mock_ca::{DIRECTORY, reply};
-use crate::certificates::records::{Order, read};
-use crate::certificates::views::view;
+use crate::certificates::records::{Order, read_sites};
+use crate::certificates::status::build_status;
 
 fn problem(status: u16, kind: &str, mut more: Value) -> Response<Full<Bytes>> {
     more["type"] = format!("urn:ietf:params:acme:error:{kind}").into();
@@ -36,9 +36,9 @@ impl World {
 
     pub(super) fn status(&self) -> CertificateStatus {
         let [sites, tls] =
-            ["site/", "tls/"].map(|prefix| super::Board::registers(&self.board, prefix));
-        let (name, site) = read(&self.seals, DIRECTORY, "", &sites, &tls).pop_first().unwrap();
-        view(name, site, self.leader(&self.seals).ca.validation())
+            ["site/", "tls/"].map(|prefix| super::AcmeStore::registers(&self.board, prefix));
+        let (name, site) = read_sites(&self.seals, DIRECTORY, "", &sites, &tls).pop_first().unwrap();
+        build_status(name, site, self.leader(&self.seals).ca.validation())
     }
 
     /// Rejects orders with these names, as Boulder does. Returns the count of rejections.
@@ -179,7 +179,7 @@ async fn a_killed_leader_does_not_waste_a_single_use_binding() {
         let mut has_died = false;
         for left in [Some(steps), None] {
             let mut leader = world.leader(&world.seals);
-            let binding = Binding { key_id: "kid".to_owned(), key: key.clone() };
+            let binding = AccountBinding { key_id: "kid".to_owned(), key: key.clone() };
             Arc::get_mut(&mut leader).unwrap().ca.binding = Some(binding);
             *world.fuse.left.lock() = left;
             has_died |= world.work(leader, 60).await;

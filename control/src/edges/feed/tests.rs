@@ -14,7 +14,7 @@ use meridian_control_wire::selector::Selector;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::{Hub, Start};
+use super::{Broadcaster, StreamStart};
 use crate::metrics::ControlMetrics;
 use crate::replication::command::PurgeRequest;
 use crate::replication::edge_observer::Unwatched;
@@ -52,7 +52,7 @@ async fn catches_up_with_100000_purges() {
     }
     let shared: Arc<dyn ControlStore> = Arc::clone(&store) as _;
     let metrics = Arc::new(ControlMetrics::new(&[]));
-    let hub = Hub::new(
+    let hub = Broadcaster::new(
         shared,
         None,
         "c".parse().unwrap(),
@@ -61,7 +61,7 @@ async fn catches_up_with_100000_purges() {
         metrics,
     );
     let mut body =
-        hub.open("fra-1".parse().unwrap(), Start::After(LogPosition { numbering: 0, seq: 0 }));
+        hub.open_stream("fra-1".parse().unwrap(), StreamStart::After(LogPosition { numbering: 0, seq: 0 }));
     let (mut decoder, mut seen) = (FrameDecoder::default(), 0);
     let catching_up = async {
         while seen < PURGES {
@@ -76,8 +76,8 @@ async fn catches_up_with_100000_purges() {
     };
     assert!(timeout(PATIENCE, catching_up).await.is_ok(), "only {seen} purges came");
     drop(body);
-    hub.ended().await;
-    store.end().await;
+    hub.close_and_wait().await;
+    store.shutdown().await;
     writer.await.unwrap();
 }
 
@@ -101,9 +101,9 @@ async fn many_changes_are_sent_together() {
         ..Stream::default()
     };
     let metrics = Arc::new(ControlMetrics::new(&[]));
-    let hub = Hub::new(shared, None, "c".parse().unwrap(), limits, Duration::from_secs(3), metrics);
+    let hub = Broadcaster::new(shared, None, "c".parse().unwrap(), limits, Duration::from_secs(3), metrics);
     let mut body =
-        hub.open("fra-1".parse().unwrap(), Start::After(LogPosition { numbering: 0, seq: 0 }));
+        hub.open_stream("fra-1".parse().unwrap(), StreamStart::After(LogPosition { numbering: 0, seq: 0 }));
     let mut decoder = FrameDecoder::default();
     let mut operations = Vec::new(); // each with any number of operations
     while operations.iter().sum::<usize>() < 4 {
@@ -127,7 +127,7 @@ async fn many_changes_are_sent_together() {
     }
     assert_eq!(operations, [4], "all within a second of the bookmark before them");
     drop(body);
-    hub.ended().await;
-    store.end().await;
+    hub.close_and_wait().await;
+    store.shutdown().await;
     writer.await.unwrap();
 }

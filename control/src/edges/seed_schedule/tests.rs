@@ -11,7 +11,7 @@ use meridian_control_wire::seed::{
 };
 use proptest::prelude::{any, prop_assert, prop_assert_eq, proptest};
 
-use super::{Desk, Job, LONGEST_REST, Worker};
+use super::{SeedScheduler, SeedJob, MAX_BACKOFF, Worker};
 
 const TRIES: u32 = 3;
 
@@ -20,14 +20,14 @@ fn start() -> Instant {
     Instant::now()
 }
 
-fn job(id: &str, urls: usize, regions: &[&str]) -> Arc<Job> {
+fn job(id: &str, urls: usize, regions: &[&str]) -> Arc<SeedJob> {
     let url = |n: usize| SeedUrl::new(format!("/{n}")).unwrap();
     let order = SeedOrder {
         urls: (0..urls).map(url).collect(),
         regions: regions.iter().map(|region| region.parse().unwrap()).collect(),
         pin_until: Some(Moment { ms: 5_000 }),
     };
-    Arc::new(Job { id: id.to_owned(), revision: 1, order, by: "ci".into(), at: Moment { ms: 0 } })
+    Arc::new(SeedJob { id: id.to_owned(), revision: 1, order, by: "ci".into(), at: Moment { ms: 0 } })
 }
 
 fn edge(name: &str) -> NodeName {
@@ -36,7 +36,7 @@ fn edge(name: &str) -> NodeName {
 
 fn worker(name: &str, life: &str) -> Worker {
     let region = name.split('-').next().unwrap().parse().unwrap();
-    Worker { name: edge(name), region, secret: Fingerprint::of(life), lost: false }
+    Worker { name: edge(name), region, secret: Fingerprint::of(life), is_lost: false }
 }
 
 fn stored(task: &SeedTask, sum: u8) -> SeedResult {
@@ -49,89 +49,89 @@ fn failed(task: &SeedTask, again: bool) -> SeedResult {
     SeedResult { seed: task.seed.clone(), number: task.number, outcome }
 }
 
-fn exchange(desk: &mut Desk, name: &str, reported: &[SeedResult], now: Instant) -> Vec<SeedTask> {
-    desk.exchange(&edge(name), reported, TRIES, now, Duration::from_secs(1))
+fn exchange(desk: &mut SeedScheduler, name: &str, reported: &[SeedResult], now: Instant) -> Vec<SeedTask> {
+    desk.exchange_tasks(&edge(name), reported, TRIES, now, Duration::from_secs(1))
 }
 
 #[test]
 fn orders_end_when_all_edges_have_everything() {
-    let (mut desk, now) = (Desk::default(), start());
-    desk.open(job("a", 40, &["fra"]));
-    desk.staff(&[worker("fra-1", "x"), worker("nrt-1", "x")]);
+    let (mut desk, now) = (SeedScheduler::default(), start());
+    desk.add_job(job("a", 40, &["fra"]));
+    desk.set_workers(&[worker("fra-1", "x"), worker("nrt-1", "x")]);
     assert!(desk.has_work(&edge("fra-1"), now) && !desk.has_work(&edge("nrt-1"), now));
     let first = exchange(&mut desk, "fra-1", &[], now);
     assert_eq!((first.len(), first[0].pin_ms), (32, Some(4_000)));
-    assert!(desk.ended().is_empty());
+    assert!(desk.finished_jobs().is_empty());
     let reported: Vec<_> = first.iter().map(|task| stored(task, 1)).collect();
     let rest = exchange(&mut desk, "fra-1", &reported, now);
     assert_eq!(rest.len(), 8);
     let reported: Vec<_> = rest.iter().map(|task| stored(task, 1)).collect();
     assert!(exchange(&mut desk, "fra-1", &reported, now).is_empty());
-    let (_, view) = desk.ended().remove(0);
+    let (_, view) = desk.finished_jobs().remove(0);
     assert_eq!((view.state, view.edges[0].stored, view.edges[0].bytes), (SeedState::Done, 40, 400));
 }
 
 #[test]
 fn restarted_edges_begin_again_and_lost_ones_are_skipped() {
-    let (mut desk, now) = (Desk::default(), start());
-    desk.open(job("a", 2, &[]));
-    desk.staff(&[worker("fra-1", "x"), worker("nrt-1", "x")]);
+    let (mut desk, now) = (SeedScheduler::default(), start());
+    desk.add_job(job("a", 2, &[]));
+    desk.set_workers(&[worker("fra-1", "x"), worker("nrt-1", "x")]);
     let tasks = exchange(&mut desk, "fra-1", &[], now);
     let reported: Vec<_> = tasks.iter().map(|task| stored(task, 1)).collect();
     exchange(&mut desk, "fra-1", &reported, now);
     assert!(!desk.has_work(&edge("fra-1"), now));
-    desk.staff(&[worker("fra-1", "y"), worker("nrt-1", "x")]);
+    desk.set_workers(&[worker("fra-1", "y"), worker("nrt-1", "x")]);
     assert!(desk.has_work(&edge("fra-1"), now), "what it had is gone");
     let tasks = exchange(&mut desk, "fra-1", &[], now);
     let reported: Vec<_> = tasks.iter().map(|task| stored(task, 1)).collect();
     exchange(&mut desk, "fra-1", &reported, now);
-    assert!(desk.ended().is_empty(), "nrt-1 may come back");
-    desk.staff(&[worker("fra-1", "y"), Worker { lost: true, ..worker("nrt-1", "x") }]);
-    let (_, view) = desk.ended().remove(0);
+    assert!(desk.finished_jobs().is_empty(), "nrt-1 may come back");
+    desk.set_workers(&[worker("fra-1", "y"), Worker { is_lost: true, ..worker("nrt-1", "x") }]);
+    let (_, view) = desk.finished_jobs().remove(0);
     assert_eq!((view.state, view.edges[1].left), (SeedState::Incomplete, 2));
 }
 
 #[test]
 fn retries_with_growing_pauses_then_gives_up() {
-    let (mut desk, mut now) = (Desk::default(), start());
-    desk.open(job("a", 2, &[]));
-    desk.staff(&[worker("fra-1", "x")]);
+    let (mut desk, mut now) = (SeedScheduler::default(), start());
+    desk.add_job(job("a", 2, &[]));
+    desk.set_workers(&[worker("fra-1", "x")]);
     let mut reported = Vec::new();
     for _ in 0..TRIES {
         let tasks = exchange(&mut desk, "fra-1", &reported, now);
         assert_ne!(tasks.is_empty(), reported.is_empty(), "it rests after a setback");
-        now += LONGEST_REST;
+        now += MAX_BACKOFF;
         let tasks = if tasks.is_empty() { exchange(&mut desk, "fra-1", &[], now) } else { tasks };
         reported = tasks.iter().map(|task| failed(task, task.number == 0)).collect();
     }
     exchange(&mut desk, "fra-1", &reported, now);
-    let (_, view) = desk.ended().remove(0);
+    let (_, view) = desk.finished_jobs().remove(0);
     assert_eq!((view.state, view.edges[0].failed), (SeedState::Incomplete, 2));
     assert_eq!(view.failures[0].url, "/1", "the one that could not succeed was given up first");
 }
 
 #[test]
 fn reports_edges_with_different_bytes() {
-    let (mut desk, now) = (Desk::default(), start());
-    desk.open(job("a", 2, &[]));
-    desk.staff(&[worker("fra-1", "x"), worker("nrt-1", "x")]);
+    let (mut desk, now) = (SeedScheduler::default(), start());
+    desk.add_job(job("a", 2, &[]));
+    desk.set_workers(&[worker("fra-1", "x"), worker("nrt-1", "x")]);
     for (name, sum) in [("fra-1", 1), ("nrt-1", 2)] {
         let tasks = exchange(&mut desk, name, &[], now);
         let reported = [stored(&tasks[0], 1), stored(&tasks[1], sum)];
         exchange(&mut desk, name, &reported, now);
     }
-    let (_, view) = desk.ended().remove(0);
+    let (_, view) = desk.finished_jobs().remove(0);
     assert_eq!((view.state, view.differing), (SeedState::Incomplete, vec!["/1".to_owned()]));
 }
 
 #[test]
 fn drops_orders_whose_register_changed() {
-    let mut desk = Desk::default();
-    desk.open(job("a", 1, &[]));
-    assert!(desk.knows("a", 1) && !desk.knows("a", 2));
-    desk.keep_only(&BTreeMap::from([("a".to_owned(), 1)]));
+    let mut desk = SeedScheduler::default();
+    desk.add_job(job("a", 1, &[]));
+    assert!(desk.has_job("a", 1) && !desk.has_job("a", 2));
+    desk.retain_jobs(&BTreeMap::from([("a".to_owned(), 1)]));
     assert!(desk.view("a").is_some());
-    desk.keep_only(&BTreeMap::from([("a".to_owned(), 2)]));
+    desk.retain_jobs(&BTreeMap::from([("a".to_owned(), 2)]));
     assert!(desk.view("a").is_none());
 }
 
@@ -142,17 +142,17 @@ proptest! {
         urls in 1_usize..80,
         fate in proptest::collection::vec(any::<(bool, bool, bool)>(), 1..60),
     ) {
-        let (mut desk, mut now) = (Desk::default(), start());
-        desk.open(job("a", urls, &[]));
-        desk.staff(&[worker("fra-1", "x")]);
+        let (mut desk, mut now) = (SeedScheduler::default(), start());
+        desk.add_job(job("a", urls, &[]));
+        desk.set_workers(&[worker("fra-1", "x")]);
         let (mut reported, mut has) = (Vec::new(), BTreeSet::new());
         let quiet = std::iter::repeat_n((false, false, false), urls + 10);
         for (answer_lost, report_lost, fails) in fate.into_iter().chain(quiet) {
-            now += LONGEST_REST;
+            now += MAX_BACKOFF;
             let report = if report_lost { Vec::new() } else { std::mem::take(&mut reported) };
             // Enough attempts that no task is given up.
             let tasks =
-                desk.exchange(&edge("fra-1"), &report, u32::MAX, now, Duration::from_secs(1));
+                desk.exchange_tasks(&edge("fra-1"), &report, u32::MAX, now, Duration::from_secs(1));
             reported = if answer_lost {
                 Vec::new()
             } else {
@@ -162,9 +162,9 @@ proptest! {
                 tasks.iter().map(result).collect()
             };
         }
-        now += LONGEST_REST;
+        now += MAX_BACKOFF;
         prop_assert!(exchange(&mut desk, "fra-1", &reported, now).is_empty());
-        let ended = desk.ended();
+        let ended = desk.finished_jobs();
         prop_assert_eq!(ended.len(), 1);
         prop_assert_eq!(ended[0].1.edges[0].stored, urls as u64);
         prop_assert_eq!(has.len(), urls);

@@ -1,13 +1,14 @@
-//! Exchanges operations with every other replica: at once after a change, and periodically.
+//! Exchanges operations with every other replica: immediately after a change, and periodically.
 //!
-//! An exchange is one request and its answer, in both directions: each side sends what the other
-//! lacks. Operations of third replicas are included, so that replicas without a direct link get
-//! them too. A peer's last answer also proves that it is alive; there is no other failure detector.
+//! An exchange is one request and its response, and syncs in both directions: each side sends what
+//! the other is missing. Operations of third replicas are included, so that replicas without a
+//! direct link get them too. A peer's last response also proves that it is alive; there is no other
+//! failure detector.
 //!
 //! # Invariants
-//! - A message starts at a position before which the receiver lacks nothing, in the order of
-//!   arrival here: every operation follows those that it depends on.
-//! - Operations that an answer confirms are on that replica's disk.
+//! - A message starts at a position up to which the receiver has everything, in the local arrival
+//!   order: every operation follows those that it depends on.
+//! - Operations that a response confirms are on that replica's disk.
 //! - Peers are addressed by name through `[peers]`, so that tests can cut a link.
 
 use std::collections::BTreeMap;
@@ -29,37 +30,38 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use crate::error::StoreError;
-use crate::net::replica_client::{CallError, Peers};
+use crate::net::replica_client::{CallError, ReplicaClient};
 use crate::replication::ap::log::Log;
-use crate::replication::ap::message::{COPY, EXCHANGE, EdgeAck, Head, Message};
-use crate::replication::ap::reach::Reach;
-use crate::replication::ap::vector::{Vector, name_of, replica_id};
-use crate::replication::ap::writer::Inbox;
+use crate::replication::ap::message::{COPY_PATH, EXCHANGE_PATH, EdgeAck, MessageHeader, Message};
+use crate::replication::ap::peer_table::PeerTable;
+use crate::replication::ap::vector::{Vector, replica_name, replica_id};
+use crate::replication::ap::writer::WriteQueue;
 use crate::replication::machine::copy;
-use crate::replication::store::Denied;
-use crate::replication::version::{FIRST, Readers, VERSION};
+use crate::replication::store::OperationError;
+use crate::replication::version::{FIRST_VERSION, MemberVersions, VERSION};
 
 /// Minimum time between two reports about edges.
-const GOSSIP: Duration = Duration::from_millis(25);
+const GOSSIP_INTERVAL: Duration = Duration::from_millis(25);
 
-/// Operations without a waiting client are gathered for this time. So a burst causes a few hundred
+/// Operations without a waiting client are batched for this time. So a burst causes a few hundred
 /// exchanges per second, not one per operation.
-const GATHER: Duration = Duration::from_millis(4);
+const BATCH_DELAY: Duration = Duration::from_millis(4);
 
-/// Knows how far edges have applied purges.
+/// Tracks how far edges have applied purges, for exchange with other replicas.
 pub(crate) trait AckExchange: Debug + Send + Sync {
-    /// What has changed since the positions in `told`, which are updated.
-    fn news_for(&self, reported: &mut BTreeMap<NodeName, u64>) -> Vec<EdgeAck>;
-    /// Another replica reported this; an empty list if there is no news.
+    /// The acknowledgements that have changed since the positions in `reported`, which are updated.
+    fn collect_updates(&self, reported: &mut BTreeMap<NodeName, u64>) -> Vec<EdgeAck>;
+    /// Receives the acknowledgements reported by another replica; the list is empty if nothing
+    /// changed.
     fn receive(&self, received: Vec<EdgeAck>);
 }
 
-/// What another replica was told about edges, and when.
+/// The edge acknowledgements last reported to another replica, and when.
 #[derive(Debug, Default)]
-struct Gossiped {
-    at: Option<Instant>,
-    /// There is more to report, but it was too early.
-    waits: bool,
+struct GossipState {
+    sent_at: Option<Instant>,
+    /// A report was deferred, because the last one was too recent.
+    is_deferred: bool,
     reported: BTreeMap<NodeName, u64>,
 }
 
@@ -68,20 +70,20 @@ struct Gossiped {
 pub(crate) struct Exchange {
     pub(crate) name: NodeName,
     pub(crate) log: Arc<Log>,
-    pub(crate) inbox: Inbox,
-    pub(crate) peers: Arc<Peers>,
+    pub(crate) inbox: WriteQueue,
+    pub(crate) peers: Arc<ReplicaClient>,
     pub(crate) limits: Ap,
     /// The replicas' secret; without one they must share a machine.
     pub(crate) secret: Option<Fingerprint>,
     bearer: Option<HeaderValue>,
-    reach: Mutex<Reach>,
-    /// Changes when anything new is known about another replica.
-    moved: watch::Sender<u64>,
-    /// Changes when other replicas should be contacted at once.
+    peer_table: Mutex<PeerTable>,
+    /// Notified when the peer table changes.
+    peers_changed: watch::Sender<u64>,
+    /// Notified when other replicas should be contacted immediately.
     urgent: watch::Sender<u64>,
-    /// Changes when there are new operations to send.
-    news: watch::Sender<u64>,
-    hearsay: OnceLock<Arc<dyn AckExchange>>,
+    /// Notified when there are new operations to send.
+    new_operations: watch::Sender<u64>,
+    acks: OnceLock<Arc<dyn AckExchange>>,
 }
 
 /// Why an exchange failed.
@@ -92,15 +94,15 @@ pub(crate) enum ExchangeError {
     #[error("{name} answered {status}: {what}")]
     Status { name: NodeName, status: StatusCode, what: String },
     #[error("invalid message: {0}")]
-    Nonsense(#[from] serde_json::Error),
+    InvalidMessage(#[from] serde_json::Error),
     #[error(transparent)]
-    Gap(#[from] crate::replication::ap::draft::Gap),
+    Apply(#[from] crate::replication::ap::draft::ApplyError),
     #[error(transparent)]
-    Denied(#[from] Denied),
+    Operation(#[from] OperationError),
     #[error(transparent)]
     Store(#[from] StoreError),
     #[error("read task failed: {0}")]
-    Broke(#[from] tokio::task::JoinError),
+    TaskFailed(#[from] tokio::task::JoinError),
     #[error(
         "{name} has changes of a newer Meridian (version {found}, this replica reads {VERSION}): \
          upgrade this replica"
@@ -110,7 +112,7 @@ pub(crate) enum ExchangeError {
     Copy { name: NodeName, source: std::io::Error },
 }
 
-fn more(count: &watch::Sender<u64>) {
+fn notify(count: &watch::Sender<u64>) {
     count.send_modify(|count| *count = count.wrapping_add(1));
 }
 
@@ -119,13 +121,13 @@ impl Exchange {
         name: NodeName,
         others: impl IntoIterator<Item = NodeName>,
         log: Arc<Log>,
-        inbox: Inbox,
-        peers: Arc<Peers>,
+        inbox: WriteQueue,
+        peers: Arc<ReplicaClient>,
         limits: Ap,
         secret: Option<&Secret>,
     ) -> Self {
-        let reach = Reach::new(others);
-        log.share(reach.common());
+        let peer_table = PeerTable::new(others);
+        log.set_common_vector(peer_table.common_vector());
         Self {
             name,
             log,
@@ -134,55 +136,55 @@ impl Exchange {
             limits,
             secret: secret.map(|secret| Fingerprint::of(secret.expose())),
             bearer: secret.and_then(|secret| bearer_of(secret.expose())),
-            reach: Mutex::new(reach),
-            moved: watch::Sender::new(0),
+            peer_table: Mutex::new(peer_table),
+            peers_changed: watch::Sender::new(0),
             urgent: watch::Sender::new(0),
-            news: watch::Sender::new(0),
-            hearsay: OnceLock::new(),
+            new_operations: watch::Sender::new(0),
+            acks: OnceLock::new(),
         }
     }
 
-    /// Also exchanges reports about edges.
-    pub(crate) fn govern(&self, hearsay: Arc<dyn AckExchange>) {
-        drop(self.hearsay.set(hearsay));
+    /// Enables the exchange of edge acknowledgements.
+    pub(crate) fn set_ack_exchange(&self, acks: Arc<dyn AckExchange>) {
+        drop(self.acks.set(acks));
     }
 
-    /// What is known about other replicas. Never held across an await.
-    pub(crate) fn reach(&self) -> MutexGuard<'_, Reach> {
-        self.reach.lock()
+    /// The state of the other replicas. Never held across an await.
+    pub(crate) fn peer_table(&self) -> MutexGuard<'_, PeerTable> {
+        self.peer_table.lock()
     }
 
-    /// What all replicas read.
-    pub(crate) fn readers(&self) -> Readers {
-        let reach = self.reach();
-        let peers = reach.peers().map(|(name, peer)| (name.clone(), peer.reads));
-        Readers::new(peers.chain([(self.name.clone(), Some(VERSION))]), self.log.versions().0)
+    /// The versions that the replicas can read.
+    pub(crate) fn member_versions(&self) -> MemberVersions {
+        let peer_table = self.peer_table();
+        let peers = peer_table.peers().map(|(name, peer)| (name.clone(), peer.max_version));
+        MemberVersions::new(peers.chain([(self.name.clone(), Some(VERSION))]), self.log.versions().0)
     }
 
     /// There are new operations, but no client waits: send them soon.
-    pub(crate) fn announce(&self) {
-        more(&self.news);
+    pub(crate) fn schedule_sync(&self) {
+        notify(&self.new_operations);
     }
 
-    /// A client waits: contact the other replicas at once.
-    pub(crate) fn hurry(&self) {
-        more(&self.urgent);
+    /// A client waits: contact the other replicas immediately.
+    pub(crate) fn sync_now(&self) {
+        notify(&self.urgent);
     }
 
-    /// Waits until `holds` is true of the known state; `false` after the timeout.
-    pub(crate) async fn wait(&self, holds: impl Fn(&Reach) -> bool, patience: Duration) -> bool {
-        let mut moved = self.moved.subscribe();
-        let held = moved.wait_for(|_| holds(&self.reach()));
-        matches!(tokio::time::timeout(patience, held).await, Ok(Ok(_)))
+    /// Waits until the peer table satisfies the predicate; `false` after the timeout.
+    pub(crate) async fn wait_until(&self, predicate: impl Fn(&PeerTable) -> bool, timeout: Duration) -> bool {
+        let mut peers_changed = self.peers_changed.subscribe();
+        let satisfied = peers_changed.wait_for(|_| predicate(&self.peer_table()));
+        matches!(tokio::time::timeout(timeout, satisfied).await, Ok(Ok(_)))
     }
 
     /// Exchanges with every other replica until `stop`.
     pub(crate) async fn run(self: Arc<Self>, stop: CancellationToken) {
-        let names: Vec<NodeName> = self.reach().peers().map(|(name, _)| name.clone()).collect();
+        let names: Vec<NodeName> = self.peer_table().peers().map(|(name, _)| name.clone()).collect();
         let mut tasks = JoinSet::new();
         for name in names {
             let this = Arc::clone(&self);
-            tasks.spawn(async move { this.keep_up(&name).await });
+            tasks.spawn(async move { this.run_peer(&name).await });
         }
         // Both sides store operations before confirming them, so cancelling an exchange loses
         // nothing.
@@ -190,36 +192,36 @@ impl Exchange {
         stop.cancelled().await;
     }
 
-    async fn keep_up(&self, name: &NodeName) {
-        let (mut urgent, mut news) = (self.urgent.subscribe(), self.news.subscribe());
-        let mut gossip = Gossiped::default();
+    async fn run_peer(&self, name: &NodeName) {
+        let (mut urgent, mut new_operations) = (self.urgent.subscribe(), self.new_operations.subscribe());
+        let mut gossip = GossipState::default();
         loop {
             urgent.mark_unchanged();
-            news.mark_unchanged();
-            let done = self.exchange(name, &mut gossip).await;
-            if self.reach().reached(name, done.is_ok()) {
-                match &done {
+            new_operations.mark_unchanged();
+            let result = self.exchange_once(name, &mut gossip).await;
+            if self.peer_table().set_reachable(name, result.is_ok()) {
+                match &result {
                     Ok(_) => tracing::info!(peer = %name, "replica reachable"),
                     Err(error) => {
                         tracing::warn!(%error, peer = %name, "replica unreachable");
                     }
                 }
             }
-            more(&self.moved);
+            notify(&self.peers_changed);
             let interval = self.limits.interval.get();
-            let pause = sys::jittered(if gossip.waits { interval.min(GOSSIP) } else { interval });
-            match done {
+            let pause = sys::jittered(if gossip.is_deferred { interval.min(GOSSIP_INTERVAL) } else { interval });
+            match result {
                 Ok(false) => {} // there is more to send
                 Ok(true) => {
                     // Changes missed here are noticed the next time.
                     tokio::select! {
                         _ = urgent.changed() => {}
-                        () = wait_for_batch(&mut news) => {}
+                        () = wait_for_batch(&mut new_operations) => {}
                         () = tokio::time::sleep(pause) => {}
                     }
                 }
                 Err(_) => {
-                    gossip = Gossiped::default(); // it is unknown what the peer received
+                    gossip = GossipState::default(); // it is unknown what the peer received
                     tokio::time::sleep(pause).await;
                 }
             }
@@ -228,84 +230,84 @@ impl Exchange {
 
     /// Runs one exchange. Returns whether both sides are up to date. `gossip` tracks the reports
     /// about edges.
-    async fn exchange(
+    async fn exchange_once(
         &self,
         name: &NodeName,
-        gossip: &mut Gossiped,
+        gossip: &mut GossipState,
     ) -> Result<bool, ExchangeError> {
-        let asked = sys::now();
-        let theirs = self.reach().has(name);
-        let mut message = self.message(theirs).await?;
-        let is_due = |last| asked.saturating_duration_since(last) >= GOSSIP;
-        gossip.waits = !gossip.at.is_none_or(is_due);
-        if let Some(hearsay) = self.hearsay.get().filter(|_| !gossip.waits) {
-            gossip.at = Some(asked);
-            message.head.received = hearsay.news_for(&mut gossip.reported);
+        let started_at = sys::now();
+        let peer_vector = self.peer_table().vector(name);
+        let mut message = self.build_message(peer_vector).await?;
+        let is_due = |last| started_at.saturating_duration_since(last) >= GOSSIP_INTERVAL;
+        gossip.is_deferred = !gossip.sent_at.is_none_or(is_due);
+        if let Some(acks) = self.acks.get().filter(|_| !gossip.is_deferred) {
+            gossip.sent_at = Some(started_at);
+            message.head.received = acks.collect_updates(&mut gossip.reported);
         }
-        let (told_all, too_far) = (message.head.whole || message.head.far, message.head.far);
+        let (sent_all, peer_needs_copy) = (message.head.whole || message.head.far, message.head.far);
         let limit = self.limits.rpc_timeout.get();
-        let answer = self.request(name, EXCHANGE, message.to_bytes(), self.most(), limit).await?;
-        let Message { head, lines } = Message::read(&answer)?;
-        let (whole, far) = (head.whole, head.far);
-        self.take(head, lines).await?;
-        if far {
-            self.take_copy(name, too_far).await?;
-        } else if whole {
-            self.reach().whole(name, asked);
+        let response = self.send_request(name, EXCHANGE_PATH, message.to_bytes(), self.max_message_size(), limit).await?;
+        let Message { head, lines } = Message::parse(&response)?;
+        let (is_complete, needs_copy) = (head.whole, head.far);
+        self.apply_message(head, lines).await?;
+        if needs_copy {
+            self.fetch_copy(name, peer_needs_copy).await?;
+        } else if is_complete {
+            self.peer_table().record_full_sync(name, started_at);
         }
-        Ok(told_all && (whole || far))
+        Ok(sent_all && (is_complete || needs_copy))
     }
 
-    /// Limit of a message: every single operation fits.
-    pub(crate) fn most(&self) -> usize {
+    /// Max size of a message: every single operation fits.
+    pub(crate) fn max_message_size(&self) -> usize {
         self.limits.message_size.to_usize().saturating_mul(2).saturating_add(8 << 20)
     }
 
-    /// The message for a replica that has `theirs`.
-    pub(crate) async fn message(&self, theirs: Vector) -> Result<Message, ExchangeError> {
+    /// Builds the message for a peer with this version vector.
+    pub(crate) async fn build_message(&self, peer_vector: Vector) -> Result<Message, ExchangeError> {
         let (log, size) = (Arc::clone(&self.log), self.limits.message_size.to_usize());
         // The chains are read before the operations, so that they never claim too much.
         let chains = self.log.chains();
-        let lacking = if self.log.vector().beyond(&theirs) == 0 {
+        let missing = if self.log.vector().count_ahead_of(&peer_vector) == 0 {
             Some((Vec::new(), true))
         } else {
-            sys::blocking(move || log.lacking(&theirs, size)).await??
+            sys::blocking(move || log.read_missing(&peer_vector, size)).await??
         };
-        let far = lacking.is_none();
-        let (lines, whole) = lacking.unwrap_or_default();
-        let head = Head {
+        let needs_copy = missing.is_none();
+        let (lines, is_complete) = missing.unwrap_or_default();
+        let head = MessageHeader {
             name: self.name.clone(),
             has: Vector(chains.iter().map(|(id, n, _)| (id.clone(), *n)).collect()),
             chains: chains.into_iter().map(|(id, _, chain)| (id, chain)).collect(),
-            whole,
-            far,
+            whole: is_complete,
+            far: needs_copy,
             reads: VERSION,
-            holds: self.log.versions().1.max(FIRST),
+            holds: self.log.versions().1.max(FIRST_VERSION),
             received: Vec::new(),
         };
         Ok(Message { head, lines })
     }
 
     /// Applies a message of another replica.
-    pub(crate) async fn take(&self, head: Head, lines: Vec<Bytes>) -> Result<(), ExchangeError> {
-        let Head { name, has, chains, received, reads, holds, .. } = head;
+    pub(crate) async fn apply_message(&self, head: MessageHeader, lines: Vec<Bytes>) -> Result<(), ExchangeError> {
+        let MessageHeader { name, has: peer_vector, chains, received, reads, holds, .. } = head;
         if holds > VERSION {
             return Err(ExchangeError::Newer { name, found: holds });
         }
-        self.reach().states(&name, reads);
-        if let Some(version) = self.readers().news() {
+        self.peer_table().record_version(&name, reads);
+        if let Some(version) = self.member_versions().newly_agreed() {
             let log = Arc::clone(&self.log);
-            sys::blocking(move || log.agree(version)).await??;
+            sys::blocking(move || log.set_agreed_version(version)).await??;
         }
-        self.know_oneself(&has).await?;
+        self.renew_id_if_stale(&peer_vector).await?;
         if !lines.is_empty() {
-            self.inbox.news(lines).await??;
+            self.inbox.apply_remote(lines).await??;
         }
-        if let Some(hearsay) = self.hearsay.get() {
-            hearsay.receive(received);
+        if let Some(acks) = self.acks.get() {
+            acks.receive(received);
         }
         for (id, n, chain) in self.log.chains() {
-            let other = chains.get(&id).filter(|other| has.of(&id) == n && **other != chain);
+            let other = chains.get(&id).filter(|other| peer_vector.get(&id) == n && **other != chain);
             if let Some(other) = other {
                 tracing::error!(
                     replica = id, n, chain, other, peer = %name,
@@ -315,21 +317,21 @@ impl Exchange {
             }
         }
         let common = {
-            let here = self.log.vector();
-            let mut reach = self.reach();
-            reach.record(&name, has, &here);
-            reach.common()
+            let local = self.log.vector();
+            let mut peer_table = self.peer_table();
+            peer_table.record_vector(&name, peer_vector, &local);
+            peer_table.common_vector()
         };
-        self.log.share(common);
-        more(&self.moved);
+        self.log.set_common_vector(common);
+        notify(&self.peers_changed);
         Ok(())
     }
 
-    /// Takes a new id if other replicas know more operations of this replica than it has itself. It
-    /// then runs on an older copy of its files, and would reuse numbers.
-    async fn know_oneself(&self, has: &Vector) -> Result<(), ExchangeError> {
+    /// Takes a new id if other replicas have more operations of this replica than it has itself. It
+    /// then runs on an older copy of its files, and would reuse sequence numbers.
+    async fn renew_id_if_stale(&self, peer_vector: &Vector) -> Result<(), ExchangeError> {
         let id = self.log.id();
-        if has.of(&id) <= self.log.vector().of(&id) {
+        if peer_vector.get(&id) <= self.log.vector().get(&id) {
             return Ok(());
         }
         tracing::warn!(
@@ -338,34 +340,34 @@ impl Exchange {
             old copy: it continues under a new incarnation"
         );
         let (log, id) = (Arc::clone(&self.log), replica_id(&self.name, sys::random_u64()));
-        sys::blocking(move || log.rename(&id)).await??;
+        sys::blocking(move || log.set_id(&id)).await??;
         Ok(())
     }
 
     /// Fetches a copy of the state of `name`, whose log no longer has the missing operations. It
-    /// replaces the local state if it includes all of that. Otherwise both are joined, if `too_far`
+    /// replaces the local state if it includes all of that. Otherwise both are joined, if `peer_needs_copy`
     /// says that the other replica cannot catch up either.
-    async fn take_copy(&self, name: &NodeName, too_far: bool) -> Result<(), ExchangeError> {
-        if !too_far && !self.reach().has(name).covers(&self.log.vector()) {
+    async fn fetch_copy(&self, name: &NodeName, peer_needs_copy: bool) -> Result<(), ExchangeError> {
+        if !peer_needs_copy && !self.peer_table().vector(name).covers(&self.log.vector()) {
             return Ok(()); // send the missing operations first
         }
         tracing::warn!(peer = %name, "log too old for an exchange; fetching a complete copy");
-        let (most, limit) = (self.limits.copy_size.to_usize(), self.limits.rpc_timeout.get() * 60);
-        let bytes = self.request(name, COPY, Bytes::new(), most, limit).await?;
+        let (max_size, limit) = (self.limits.copy_size.to_usize(), self.limits.rpc_timeout.get() * 60);
+        let bytes = self.send_request(name, COPY_PATH, Bytes::new(), max_size, limit).await?;
         let (log, checked) = (Arc::clone(&self.log), bytes.clone());
-        let broken = |source| ExchangeError::Copy { name: name.clone(), source };
-        sys::blocking(move || copy::check(&checked[..])).await?.map_err(broken)?;
-        let take = move || if too_far { log.join(&bytes[..]) } else { log.install(&bytes[..]) };
-        sys::blocking(take).await??;
+        let copy_error = |source| ExchangeError::Copy { name: name.clone(), source };
+        sys::blocking(move || copy::verify(&checked[..])).await?.map_err(copy_error)?;
+        let apply = move || if peer_needs_copy { log.merge_copy(&bytes[..]) } else { log.install_copy(&bytes[..]) };
+        sys::blocking(apply).await??;
         Ok(())
     }
 
-    async fn request(
+    async fn send_request(
         &self,
         name: &NodeName,
         target: &'static str,
         body: Bytes,
-        most: usize,
+        max_size: usize,
         limit: Duration,
     ) -> Result<Bytes, ExchangeError> {
         let mut request = Request::new(body);
@@ -374,44 +376,44 @@ impl Exchange {
         if let Some(bearer) = &self.bearer {
             request.headers_mut().insert(AUTHORIZATION, bearer.clone());
         }
-        let answer: Response<Bytes> = self.peers.call(name, request, most, limit).await?;
-        let status = answer.status();
+        let response: Response<Bytes> = self.peers.call(name, request, max_size, limit).await?;
+        let status = response.status();
         if status == StatusCode::OK {
-            return Ok(answer.into_body());
+            return Ok(response.into_body());
         }
-        let what = String::from_utf8_lossy(answer.body()).chars().take(200).collect();
+        let what = String::from_utf8_lossy(response.body()).chars().take(200).collect();
         Err(ExchangeError::Status { name: name.clone(), status, what })
     }
 
     /// Waits until every other replica was contacted once or found unreachable. Only then can this
     /// replica rule out reused numbers as far as possible.
-    pub(crate) async fn greeted(&self) {
-        let asked = |reach: &Reach| reach.peers().all(|(_, peer)| peer.reachable.is_some());
-        if !asked(&self.reach()) {
-            self.wait(asked, self.limits.rpc_timeout.get()).await;
+    pub(crate) async fn wait_for_first_contact(&self) {
+        let is_probed = |peer_table: &PeerTable| peer_table.peers().all(|(_, peer)| peer.reachable.is_some());
+        if !is_probed(&self.peer_table()) {
+            self.wait_until(is_probed, self.limits.rpc_timeout.get()).await;
         }
     }
 
     /// Waits until this replica has everything that `count` replicas, including itself, had at
     /// `since`.
-    pub(crate) async fn heard_since(&self, since: Instant, count: usize) -> bool {
-        let received = |reach: &Reach| reach.heard_since(since) >= count;
-        if received(&self.reach()) {
+    pub(crate) async fn wait_for_sync(&self, since: Instant, count: usize) -> bool {
+        let is_synced = |peer_table: &PeerTable| peer_table.count_synced_since(since) >= count;
+        if is_synced(&self.peer_table()) {
             return true;
         }
-        self.hurry();
-        self.wait(received, self.limits.quorum_timeout.get()).await
+        self.sync_now();
+        self.wait_until(is_synced, self.limits.quorum_timeout.get()).await
     }
 }
 
-/// Waits for new operations, and for more within the gathering time.
-async fn wait_for_batch(news: &mut watch::Receiver<u64>) {
-    if news.changed().await.is_ok() {
-        tokio::time::sleep(GATHER).await;
+/// Waits for new operations, and then for the batching delay.
+async fn wait_for_batch(new_operations: &mut watch::Receiver<u64>) {
+    if new_operations.changed().await.is_ok() {
+        tokio::time::sleep(BATCH_DELAY).await;
     }
 }
 
 /// Whether the replica `id` belongs to `name`.
-pub(crate) fn belongs(id: &str, name: &NodeName) -> bool {
-    !id.is_empty() && name_of(id) == name.as_str()
+pub(crate) fn is_id_of(id: &str, name: &NodeName) -> bool {
+    !id.is_empty() && replica_name(id) == name.as_str()
 }

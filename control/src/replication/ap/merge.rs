@@ -21,11 +21,11 @@ const SAFEST: [&str; 8] =
     ["drained", "down", "deny", "fail_closed", "revalidate", "degraded", "allow", "active"];
 
 /// Merge rules by path of the field.
-pub(crate) type Rules = BTreeMap<String, MergeRule>;
+pub(crate) type MergeRules = BTreeMap<String, MergeRule>;
 
 /// The effective value of the register `key`, always a valid site. `None` if there is none.
-pub(crate) fn counting(key: &str, register: &Register, rules: &Rules) -> Option<Value> {
-    let value = effective(register, rules);
+pub(crate) fn effective_value(key: &str, register: &Register, rules: &MergeRules) -> Option<Value> {
+    let value = merge_register(register, rules);
     let (Some(name), Some(site)) = (key.strip_prefix("site/"), &value) else { return value };
     if register.is_in_conflict() && !is_site(name, site) {
         return register.fork().and_then(|fork| fork.value.clone());
@@ -34,47 +34,47 @@ pub(crate) fn counting(key: &str, register: &Register, rules: &Rules) -> Option<
 }
 
 /// The merged value of `register`.
-fn effective(register: &Register, rules: &Rules) -> Option<Value> {
+fn merge_register(register: &Register, rules: &MergeRules) -> Option<Value> {
     let values: Vec<Option<&Value>> =
         register.siblings().iter().map(|sibling| sibling.value.as_ref()).collect();
     let before = register.fork().and_then(|fork| fork.value.as_ref());
-    merged(&values, before, &mut Vec::new(), rules)
+    merge_values(&values, before, &mut Vec::new(), rules)
 }
 
 /// The rule of the field at `path`: the longest matching pattern; `*` matches one name.
-fn rule(path: &[&str], rules: &Rules) -> Option<MergeRule> {
-    let fits = |pattern: &str| {
+fn find_rule(path: &[&str], rules: &MergeRules) -> Option<MergeRule> {
+    let is_match = |pattern: &str| {
         let names = pattern.split('.');
         names.clone().count() == path.len()
             && names.zip(path).all(|(name, field)| name == "*" || name == *field)
     };
-    let found = rules.iter().filter(|(pattern, _)| fits(pattern));
+    let found = rules.iter().filter(|(pattern, _)| is_match(pattern));
     // Fewer stars win, then the order of the table.
     found.min_by_key(|(pattern, _)| pattern.matches('*').count()).map(|(_, rule)| *rule)
 }
 
-fn merged<'v>(
+fn merge_values<'v>(
     values: &[Option<&'v Value>],
     before: Option<&'v Value>,
     path: &mut Vec<&'v str>,
-    rules: &Rules,
+    rules: &MergeRules,
 ) -> Option<Value> {
     let first = values.first().copied().flatten();
     if values.iter().all(|value| *value == first) {
         return first.cloned();
     }
-    let there: Vec<&Value> = values.iter().copied().flatten().collect();
-    let held = || before.cloned();
-    match rule(path, rules) {
-        Some(MergeRule::Hold) => held(),
-        Some(MergeRule::Min) => extreme(&there, Ordering::Less).or_else(held),
-        Some(MergeRule::Max) => extreme(&there, Ordering::Greater).or_else(held),
-        Some(MergeRule::Safest) => safest(&there).or_else(held),
-        Some(MergeRule::Union) => union(&there).or_else(held),
+    let present: Vec<&Value> = values.iter().copied().flatten().collect();
+    let previous = || before.cloned();
+    match find_rule(path, rules) {
+        Some(MergeRule::Hold) => previous(),
+        Some(MergeRule::Min) => pick_extreme(&present, Ordering::Less).or_else(previous),
+        Some(MergeRule::Max) => pick_extreme(&present, Ordering::Greater).or_else(previous),
+        Some(MergeRule::Safest) => pick_safest(&present).or_else(previous),
+        Some(MergeRule::Union) => merge_union(&present).or_else(previous),
         None => {
             let objects: Option<Vec<&Map<String, Value>>> =
                 values.iter().map(|value| value.and_then(Value::as_object)).collect();
-            let Some(objects) = objects else { return held() };
+            let Some(objects) = objects else { return previous() };
             let mut fields: Vec<&'v String> = objects.iter().flat_map(|one| one.keys()).collect();
             fields.sort_unstable();
             fields.dedup();
@@ -82,7 +82,7 @@ fn merged<'v>(
             for field in fields {
                 let values: Vec<_> = objects.iter().map(|one| one.get(field)).collect();
                 path.push(field);
-                let value = merged(&values, before.and_then(|old| old.get(field)), path, rules);
+                let value = merge_values(&values, before.and_then(|old| old.get(field)), path, rules);
                 path.pop();
                 all.extend(value.map(|value| (field.clone(), value)));
             }
@@ -92,7 +92,7 @@ fn merged<'v>(
 }
 
 /// A number, duration or size, for comparisons.
-fn measure(value: &Value) -> Option<f64> {
+fn to_number(value: &Value) -> Option<f64> {
     match value {
         Value::Number(number) => number.as_f64(),
         Value::String(text) => {
@@ -105,10 +105,10 @@ fn measure(value: &Value) -> Option<f64> {
 }
 
 /// The minimum or maximum, as given by `wanted`. `None` if the values cannot be compared.
-fn extreme(values: &[&Value], wanted: Ordering) -> Option<Value> {
+fn pick_extreme(values: &[&Value], wanted: Ordering) -> Option<Value> {
     let mut best: Option<(f64, &Value)> = None;
     for value in values {
-        let measure = measure(value)?;
+        let measure = to_number(value)?;
         if best.is_none_or(|(best, _)| measure.total_cmp(&best) == wanted) {
             best = Some((measure, value));
         }
@@ -118,7 +118,7 @@ fn extreme(values: &[&Value], wanted: Ordering) -> Option<Value> {
 
 /// The most restrictive value: by word, `false` before `true`, else the shortest duration or
 /// smallest number.
-fn safest(values: &[&Value]) -> Option<Value> {
+fn pick_safest(values: &[&Value]) -> Option<Value> {
     let word = |value: &&&Value| {
         let text = value.as_str()?;
         SAFEST.iter().position(|word| *word == text)
@@ -129,11 +129,11 @@ fn safest(values: &[&Value]) -> Option<Value> {
     if values.iter().all(|value| value.is_boolean()) {
         return Some(Value::Bool(values.iter().all(|value| value.as_bool() == Some(true))));
     }
-    extreme(values, Ordering::Less)
+    pick_extreme(values, Ordering::Less)
 }
 
 /// The elements of all lists without duplicates, in a fixed order.
-fn union(values: &[&Value]) -> Option<Value> {
+fn merge_union(values: &[&Value]) -> Option<Value> {
     let mut all: Vec<(String, &Value)> = Vec::new();
     for value in values {
         all.extend(value.as_array()?.iter().map(|element| (element.to_string(), element)));
@@ -148,11 +148,11 @@ mod tests {
     use meridian_config::control::ap::MergeRule;
     use serde_json::{Value, json};
 
-    use super::{Rules, merged};
+    use super::{MergeRules, merge_values};
 
     #[test]
     fn fields_merge_by_rule_or_keep_their_value() {
-        let rules: Rules = [
+        let rules: MergeRules = [
             ("lifetime", MergeRule::Min),
             ("room", MergeRule::Max),
             ("hosts", MergeRule::Union),
@@ -186,7 +186,7 @@ mod tests {
         ];
         for (one, other, want) in rows {
             for values in [[Some(&one), Some(&other)], [Some(&other), Some(&one)]] {
-                let found = merged(&values, Some(&before), &mut Vec::new(), &rules);
+                let found = merge_values(&values, Some(&before), &mut Vec::new(), &rules);
                 assert_eq!(found.as_ref(), Some(&want), "{one} and {other}");
             }
         }
@@ -196,13 +196,13 @@ mod tests {
     fn unmergeable_values_stay_unchanged() {
         let (one, other, before) = (json!(1), json!("x"), json!("before"));
         let both = |values: &[Option<&Value>]| {
-            merged(values, Some(&before), &mut Vec::new(), &Rules::new())
+            merge_values(values, Some(&before), &mut Vec::new(), &MergeRules::new())
         };
         assert_eq!(both(&[Some(&one), Some(&other)]), Some(before.clone()));
         assert_eq!(both(&[Some(&one), None]), Some(before.clone()));
         assert_eq!(both(&[Some(&one), Some(&one)]), Some(one.clone()));
         assert_eq!(both(&[None, None]), None);
-        let none = merged(&[Some(&one), None], None, &mut Vec::new(), &Rules::new());
+        let none = merge_values(&[Some(&one), None], None, &mut Vec::new(), &MergeRules::new());
         assert_eq!(none, None);
     }
 }

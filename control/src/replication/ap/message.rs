@@ -12,30 +12,30 @@ use meridian_control_wire::cursor::Cursor;
 use serde::{Deserialize, Serialize};
 
 use crate::replication::ap::vector::Vector;
-use crate::replication::version::FIRST;
+use crate::replication::version::FIRST_VERSION;
 
 /// Path for exchanges, by POST.
-pub(crate) const EXCHANGE: &str = "/ap/exchange";
+pub(crate) const EXCHANGE_PATH: &str = "/ap/exchange";
 /// Path for complete copies, by POST.
-pub(crate) const COPY: &str = "/ap/copy";
+pub(crate) const COPY_PATH: &str = "/ap/copy";
 
-/// The sender and its knowledge.
+/// The sender and its replication state.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Head {
+pub(crate) struct MessageHeader {
     pub(crate) name: NodeName,
-    /// What it has, including the operations below.
+    /// The sender's version vector, including the operations in this message.
     pub(crate) has: Vector,
     /// A short hash of each replica's operations.
     pub(crate) chains: BTreeMap<String, String>,
-    /// With these operations the receiver lacks nothing.
+    /// With these operations the receiver is up to date.
     pub(crate) whole: bool,
-    /// The receiver lacks operations that have left the log: it needs a copy.
+    /// The receiver is missing operations that have left the log: it needs a copy.
     #[serde(default)]
     pub(crate) far: bool,
-    /// The newest version that the sender reads: see `version`.
+    /// The newest version that the sender can read: see `version`.
     #[serde(default = "first")]
     pub(crate) reads: u64,
-    /// The version that its operations need.
+    /// The version that its operations require.
     #[serde(default = "first")]
     pub(crate) holds: u64,
     /// New positions of edges.
@@ -44,7 +44,7 @@ pub(crate) struct Head {
 }
 
 fn first() -> u64 {
-    FIRST
+    FIRST_VERSION
 }
 
 /// How far an edge has applied purges.
@@ -56,10 +56,9 @@ pub(crate) struct EdgeAck {
     pub(crate) cursor: Cursor,
 }
 
-/// A message.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Message {
-    pub(crate) head: Head,
+    pub(crate) head: MessageHeader,
     pub(crate) lines: Vec<Bytes>,
 }
 
@@ -77,7 +76,7 @@ impl Message {
     }
 
     /// Parses a message.
-    pub(crate) fn read(bytes: &Bytes) -> Result<Self, serde_json::Error> {
+    pub(crate) fn parse(bytes: &Bytes) -> Result<Self, serde_json::Error> {
         let mut lines = bytes.split(|byte| *byte == b'\n');
         let head = serde_json::from_slice(lines.next().unwrap_or_default())?;
         Ok(Self { head, lines: lines.map(|line| bytes.slice_ref(line)).collect() })
@@ -88,12 +87,12 @@ impl Message {
 mod tests {
     use bytes::Bytes;
 
-    use super::{Head, Message};
+    use super::{MessageHeader, Message};
     use crate::replication::ap::vector::Vector;
 
     #[test]
     fn messages_keep_operation_lines_unchanged() {
-        let head = Head {
+        let head = MessageHeader {
             name: "control-1".parse().unwrap(),
             has: Vector([("a".to_owned(), 1)].into()),
             chains: [("a".to_owned(), "00".to_owned())].into(),
@@ -109,11 +108,11 @@ mod tests {
                 .map(|line: &str| Bytes::copy_from_slice(line.as_bytes()))
                 .collect();
             let message = Message { head: head.clone(), lines };
-            assert_eq!(Message::read(&message.to_bytes()).unwrap(), message);
+            assert_eq!(Message::parse(&message.to_bytes()).unwrap(), message);
         }
-        assert!(Message::read(&Bytes::from_static(b"")).is_err());
+        assert!(Message::parse(&Bytes::from_static(b"")).is_err());
         let silent = br#"{"name":"control-1","has":{},"chains":{},"whole":true}"#;
-        let Head { reads, holds, .. } = Message::read(&Bytes::from_static(silent)).unwrap().head;
+        let MessageHeader { reads, holds, .. } = Message::parse(&Bytes::from_static(silent)).unwrap().head;
         assert_eq!((reads, holds), (1, 1));
     }
 }

@@ -1,42 +1,42 @@
-//! `Idempotency-Key`s that were used with two different requests, at replicas that did not know of each
-//! other's.
+//! `Idempotency-Key`s that were used with two different requests, concurrently at different
+//! replicas.
 
 use std::sync::Arc;
 
-use crate::replication::ap::operation::key_in;
-use crate::replication::ap::rows::{Known, Mismatch};
-use crate::replication::machine::tables::{Fault, Writing};
+use crate::replication::ap::operation::parse_key_part;
+use crate::replication::ap::rows::{ReplicaData, Mismatch};
+use crate::replication::machine::tables::{TxnError, WriteTables};
 
-/// Limit of remembered mismatches.
+/// Max recorded mismatches.
 const MAX_MISMATCHES: usize = 1_000;
 
 /// The purge of a different request with the same key as `id`, if that key is from `since_ms` or
 /// later.
-pub(crate) fn other_order(
-    disk: &Writing<'_>,
+pub(crate) fn find_conflicting_purge(
+    disk: &WriteTables<'_>,
     since_ms: u64,
     id: &str,
-) -> Result<Option<String>, Fault> {
-    let Some(key) = key_in(id) else { return Ok(None) };
+) -> Result<Option<String>, TxnError> {
+    let Some(key) = parse_key_part(id) else { return Ok(None) };
     let prefix = id.split_once(key).map_or(String::new(), |(first, _)| format!("{first}{key}-"));
-    let Some(other) = disk.like(&prefix)?.filter(|other| other != id) else { return Ok(None) };
-    let row = disk.key(other.as_bytes())?;
+    let Some(other) = disk.find_key_by_prefix(&prefix)?.filter(|other| other != id) else { return Ok(None) };
+    let row = disk.get_key(other.as_bytes())?;
     Ok(row.filter(|row| row.at_ms >= since_ms).map(|_| other))
 }
 
-/// Records mismatches, and forgets the oldest ones.
-pub(crate) fn note_mismatches(
-    disk: &mut Writing<'_>,
-    known: &mut Known,
+/// Records mismatches, and drops the oldest ones.
+pub(crate) fn record_mismatches(
+    disk: &mut WriteTables<'_>,
+    data: &mut ReplicaData,
     new: impl IntoIterator<Item = Mismatch>,
-) -> Result<(), Fault> {
-    let mismatches = Arc::make_mut(&mut known.mismatches);
+) -> Result<(), TxnError> {
+    let mismatches = Arc::make_mut(&mut data.mismatches);
     for mismatch in new {
         if mismatches.iter().all(|one| one.purges != mismatch.purges) {
             mismatches.push(mismatch);
         }
     }
-    let surplus = mismatches.len().saturating_sub(MAX_MISMATCHES);
-    mismatches.drain(..surplus);
+    let excess = mismatches.len().saturating_sub(MAX_MISMATCHES);
+    mismatches.drain(..excess);
     disk.put_mismatches(mismatches)
 }

@@ -8,28 +8,28 @@ use meridian_control_node::sys;
 use meridian_control_wire::secret::Secret;
 
 use crate::error::RunError;
-use crate::net::replica_client::Peers;
-use crate::replication::ap::exchange::{Exchange, belongs};
+use crate::net::replica_client::ReplicaClient;
+use crate::replication::ap::exchange::{Exchange, is_id_of};
 use crate::replication::ap::log::{Limits, Log};
 use crate::replication::ap::store::ApStore;
 use crate::replication::ap::vector::replica_id;
-use crate::replication::ap::writer::{Writer, writer};
-use crate::replication::command::Bounds;
-use crate::replication::disk::home::disk_of;
+use crate::replication::ap::writer::{Writer, new_writer};
+use crate::replication::command::StateLimits;
+use crate::replication::disk::select::disk_for_dir;
 use crate::replication::edge_observer::EdgeWatcher;
-use crate::replication::log_extent::Extent;
+use crate::replication::log_retention::LogSize;
 use crate::replication::machine::engine::Engine;
 
-/// The owner of its file. A replica keeps the data classes that it began with.
-fn owner(classes: Consistency) -> Engine {
+/// The engine that owns the replica's file. A replica keeps the data classes that it started with.
+fn select_engine(classes: Consistency) -> Engine {
     match (classes.purges, classes.config, classes.health) {
         (Choice::Ap, Choice::Ap, Choice::Ap) => Engine::Ap,
         (Choice::Ap, Choice::Cp, Choice::Cp) => Engine::ApPurges,
         (Choice::Ap, Choice::Ap, Choice::Cp) => Engine::ApConfig,
         (Choice::Ap, Choice::Cp, Choice::Ap) => Engine::ApHealth,
-        (Choice::Cp, Choice::Ap, Choice::Cp) => Engine::ApConfigAlone,
-        (Choice::Cp, Choice::Ap, Choice::Ap) => Engine::ApBesidePurges,
-        (Choice::Cp, Choice::Cp, _) => Engine::ApHealthAlone,
+        (Choice::Cp, Choice::Ap, Choice::Cp) => Engine::ApConfigOnly,
+        (Choice::Cp, Choice::Ap, Choice::Ap) => Engine::ApExceptPurges,
+        (Choice::Cp, Choice::Cp, _) => Engine::ApHealthOnly,
     }
 }
 
@@ -37,26 +37,26 @@ fn owner(classes: Consistency) -> Engine {
 pub(crate) async fn open(
     config: &Control,
     watcher: Arc<dyn EdgeWatcher>,
-    peers: Arc<Peers>,
+    peers: Arc<ReplicaClient>,
     secret: Option<Secret>,
-    bounds: Bounds,
+    bounds: StateLimits,
 ) -> Result<(Arc<ApStore>, Writer), RunError> {
-    let (name, disk) = (config.name.clone(), disk_of(&config.data, &config.journal));
+    let (name, disk) = (config.name.clone(), disk_for_dir(&config.data, &config.journal));
     let limits = Limits {
         bounds,
-        absent: Extent {
+        absent: LogSize {
             entries: config.ap.keep_absent.get().into(),
             bytes: config.ap.keep_absent_size.get(),
         },
         rules: Arc::new(config.ap.merge_rules()),
     };
-    let (id, engine) = (replica_id(&name, sys::random_u64()), owner(config.consistency));
+    let (id, engine) = (replica_id(&name, sys::random_u64()), select_engine(config.consistency));
     let log = sys::blocking(move || {
-        Log::open(&disk, engine, &id, |old| belongs(old, &name), limits, watcher)
+        Log::open(&disk, engine, &id, |old| is_id_of(old, &name), limits, watcher)
     });
     let log = Arc::new(log.await??);
-    let most = usize::try_from(config.journal.max_queue.get()).unwrap_or(usize::MAX);
-    let (inbox, writer) = writer(Arc::clone(&log), most);
+    let capacity = usize::try_from(config.journal.max_queue.get()).unwrap_or(usize::MAX);
+    let (inbox, writer) = new_writer(Arc::clone(&log), capacity);
     let others = config.replicas.iter().filter(|name| **name != config.name).cloned();
     let name = config.name.clone();
     let exchange = Exchange::new(
@@ -73,7 +73,7 @@ pub(crate) async fn open(
 
 #[cfg(test)]
 mod tests {
-    use super::{Engine, owner};
+    use super::{Engine, select_engine};
 
     #[test]
     fn other_data_classes_need_another_file() {
@@ -82,12 +82,12 @@ mod tests {
             ("purges=ap", Engine::ApPurges),
             ("purges=ap,config=ap", Engine::ApConfig),
             ("purges=ap,health=ap", Engine::ApHealth),
-            ("config=ap", Engine::ApConfigAlone),
-            ("health=ap", Engine::ApHealthAlone),
-            ("config=ap,health=ap", Engine::ApBesidePurges),
+            ("config=ap", Engine::ApConfigOnly),
+            ("health=ap", Engine::ApHealthOnly),
+            ("config=ap,health=ap", Engine::ApExceptPurges),
         ];
         for (classes, want) in rows {
-            assert_eq!(owner(classes.parse().unwrap()), want, "{classes}");
+            assert_eq!(select_engine(classes.parse().unwrap()), want, "{classes}");
         }
     }
 }

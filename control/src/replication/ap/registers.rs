@@ -5,11 +5,11 @@ use std::sync::Arc;
 use crate::replication::ap::siblings::Register;
 use crate::replication::shared_map::SharedMap;
 
-/// See the module. Clones share their entries.
+/// Clones share their entries.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Registers {
     all: SharedMap<String, Arc<Register>>,
-    /// The deleted ones again, so that finding one does not scan all registers.
+    /// Index of the deleted registers, so that finding one does not scan all registers.
     deleted: SharedMap<String, Arc<Register>>,
 }
 
@@ -31,7 +31,7 @@ impl Registers {
     }
 
     pub(crate) fn insert(&mut self, key: String, register: Arc<Register>) {
-        if register.is_there() {
+        if register.exists() {
             self.deleted.remove(&key);
         } else {
             self.deleted.insert(key.clone(), Arc::clone(&register));
@@ -44,7 +44,7 @@ impl Registers {
         self.deleted.remove(key);
     }
 
-    /// The keys that were written or forgotten since `before` was cloned.
+    /// The keys that were written or removed since `before` was cloned.
     pub(crate) fn find_changes<'r>(&'r self, before: &'r Self) -> Vec<&'r String> {
         self.all.find_changes(&before.all)
     }

@@ -28,14 +28,14 @@ pub(crate) struct Write {
         skip_serializing_if = "Option::is_none"
     )]
     pub(crate) value: Option<Value>,
-    /// Writes that the client had seen.
+    /// Writes that the client had observed: the causal context.
     #[serde(default)]
     pub(crate) seen: Vector,
     /// Higher than the rank of every write known at its replica.
     pub(crate) rank: u64,
     /// The last value without conflict that all replicas had, as known at its replica.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) fork: Option<Arc<Settled>>,
+    pub(crate) fork: Option<Arc<StableWrite>>,
     /// Name of the token.
     pub(crate) by: String,
     /// Milliseconds since 1970, for display.
@@ -44,7 +44,7 @@ pub(crate) struct Write {
 
 /// A write without siblings that every replica had.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Settled {
+pub(crate) struct StableWrite {
     pub(crate) dot: Dot,
     pub(crate) rank: u64,
     #[serde(
@@ -55,7 +55,7 @@ pub(crate) struct Settled {
     pub(crate) value: Option<Value>,
 }
 
-/// See the module.
+/// A multi-value register.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 pub(crate) struct Register {
     /// All applied writes, and those that their clients had seen.
@@ -66,18 +66,18 @@ pub(crate) struct Register {
 
 impl Register {
     /// Applies a write.
-    pub(crate) fn take(&mut self, write: Arc<Write>) {
-        if !self.seen.has(&write.dot) {
-            self.siblings.retain(|sibling| !write.seen.has(&sibling.dot));
+    pub(crate) fn apply(&mut self, write: Arc<Write>) {
+        if !self.seen.contains(&write.dot) {
+            self.siblings.retain(|sibling| !write.seen.contains(&sibling.dot));
             let at = self.siblings.partition_point(|sibling| sibling.dot < write.dot);
             self.siblings.insert(at, Arc::clone(&write));
         }
-        self.seen.learn(&write.dot);
+        self.seen.insert(&write.dot);
         self.seen.join(&write.seen);
     }
 
     /// The joined register of two replicas, with the remaining `siblings`.
-    pub(crate) fn joined(&self, other: &Self, mut siblings: Vec<Arc<Write>>) -> Self {
+    pub(crate) fn merge(&self, other: &Self, mut siblings: Vec<Arc<Write>>) -> Self {
         siblings.sort_by(|one, other| one.dot.cmp(&other.dot));
         let mut seen = self.seen.clone();
         seen.join(&other.seen);
@@ -89,13 +89,13 @@ impl Register {
         &self.siblings
     }
 
-    /// What a client has seen after reading all siblings.
+    /// The causal context of a client that has read all siblings.
     pub(crate) fn seen(&self) -> &Vector {
         &self.seen
     }
 
     /// Whether the register exists.
-    pub(crate) fn is_there(&self) -> bool {
+    pub(crate) fn exists(&self) -> bool {
         self.siblings.iter().any(|sibling| sibling.value.is_some())
     }
 
@@ -111,24 +111,25 @@ impl Register {
         ranks.max().unwrap_or_default().saturating_add(1)
     }
 
-    /// The last value before the conflict: the newest settled write that all siblings build on.
-    pub(crate) fn fork(&self) -> Option<&Arc<Settled>> {
-        let before = |sibling: &Write, settled: &Settled| {
-            sibling.dot == settled.dot
-                || sibling.seen.has(&settled.dot)
-                || sibling.fork.as_ref().is_some_and(|fork| fork.rank >= settled.rank)
+    /// The last value before the conflict: the newest stable write that all siblings build on.
+    pub(crate) fn fork(&self) -> Option<&Arc<StableWrite>> {
+        let descends_from = |sibling: &Write, stable: &StableWrite| {
+            sibling.dot == stable.dot
+                || sibling.seen.contains(&stable.dot)
+                || sibling.fork.as_ref().is_some_and(|fork| fork.rank >= stable.rank)
         };
-        let all = |settled: &&Arc<Settled>| self.siblings.iter().all(|one| before(one, settled));
+        let is_common = |stable: &&Arc<StableWrite>| self.siblings.iter().all(|one| descends_from(one, stable));
         let forks = self.siblings.iter().filter_map(|sibling| sibling.fork.as_ref());
-        forks.filter(all).max_by_key(|settled| (settled.rank, &settled.dot))
+        forks.filter(is_common).max_by_key(|stable| (stable.rank, &stable.dot))
     }
 
-    /// The same for the next write. `is_settled` tells which operations all replicas have.
-    pub(crate) fn next_fork(&self, is_settled: impl Fn(&Dot) -> bool) -> Option<Arc<Settled>> {
+    /// The fork point for the next write. `is_replicated` returns whether all replicas have an
+    /// operation.
+    pub(crate) fn next_fork(&self, is_replicated: impl Fn(&Dot) -> bool) -> Option<Arc<StableWrite>> {
         match self.siblings.as_slice() {
-            [alone] if is_settled(&alone.dot) => {
-                let (dot, value) = (alone.dot.clone(), alone.value.clone());
-                Some(Arc::new(Settled { dot, rank: alone.rank, value }))
+            [only] if is_replicated(&only.dot) => {
+                let (dot, value) = (only.dot.clone(), only.value.clone());
+                Some(Arc::new(StableWrite { dot, rank: only.rank, value }))
             }
             _ => self.fork().cloned(),
         }
@@ -196,7 +197,7 @@ mod tests {
                     let seen = read.map(|read| registers[read].seen().clone());
                     let past = read.map(|read| known[read].clone()).unwrap_or_default();
                     let write = write(dot.clone(), seen.unwrap_or_default());
-                    registers[*at].take(Arc::clone(&write));
+                    registers[*at].apply(Arc::clone(&write));
                     known[*at].insert(dot);
                     known[*at].extend(past.iter().cloned());
                     history.push((write, past));
@@ -205,7 +206,7 @@ mod tests {
                     let theirs = known[*from].clone();
                     for (write, _) in &history {
                         if theirs.contains(&write.dot) {
-                            registers[*to].take(Arc::clone(write));
+                            registers[*to].apply(Arc::clone(write));
                         }
                     }
                     known[*to].extend(theirs);
@@ -235,7 +236,7 @@ mod tests {
         ) {
             let (_, _, history) = played(&steps);
             let (mut plain, mut mixed) = (Register::default(), Register::default());
-            history.iter().for_each(|(write, _)| plain.take(Arc::clone(write)));
+            history.iter().for_each(|(write, _)| plain.apply(Arc::clone(write)));
             let of = |at: &str| history.iter().filter(|(write, _)| write.dot.at == at).collect();
             let mut queues: Vec<VecDeque<_>> = REPLICAS.map(of).into();
             for turn in turns {
@@ -245,7 +246,7 @@ mod tests {
                 }
                 let queue = turn.index(queues.len());
                 let (write, _) = queues[queue].pop_front().unwrap();
-                mixed.take(Arc::clone(write));
+                mixed.apply(Arc::clone(write));
             }
             assert_eq!(mixed, plain);
         }
@@ -260,8 +261,8 @@ mod tests {
             (write(dot(), Vector::default()), write(dot(), Vector::default()));
         Arc::make_mut(&mut second).value = Some(json!("another"));
         let mut register = Register::default();
-        register.take(first);
-        register.take(second);
+        register.apply(first);
+        register.apply(second);
         assert_eq!(register.siblings().len(), 1, "two clients wrote, one value is left");
     }
 
@@ -275,7 +276,7 @@ mod tests {
             let fork = register.next_fork(|_| settled);
             let inner = Arc::make_mut(&mut write);
             (inner.rank, inner.fork) = (register.next_rank(), fork);
-            register.take(write);
+            register.apply(write);
         };
         put(&mut register, "a", 1, false, true);
         assert_eq!(register.fork(), None, "nothing was there before");
@@ -286,7 +287,7 @@ mod tests {
         let mut other = before;
         put(&mut other, "b", 1, true, true);
         for sibling in other.siblings() {
-            register.take(Arc::clone(sibling));
+            register.apply(Arc::clone(sibling));
         }
         assert_eq!(dots(&register), [dot("a", 3), dot("b", 1)].into());
         assert_eq!(register.fork().unwrap().dot, dot("a", 1));

@@ -2,8 +2,8 @@
 //!
 //! # Invariants
 //! - An acknowledged change is on this replica's disk, and on as many others as requested.
-//! - A level that requires a common order is refused, never replaced by a weaker one.
-//! - The age of an answer counts from the request to the other replicas, on this clock.
+//! - A level that requires a total order is rejected, never replaced by a weaker one.
+//! - The staleness of a read is measured from the request to the other replicas, on this clock.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -14,23 +14,24 @@ use meridian_control_wire::frame::Mode;
 use serde_json::Value;
 use tokio::sync::watch;
 
-use crate::replication::ap::draft::{Applied, Demand, LocalChange, Rejected};
+use crate::replication::ap::draft::{ChangeResult, WriteCondition, LocalChange, ChangeRejection};
 use crate::replication::ap::exchange::Exchange;
 use crate::replication::ap::log::Log;
 use crate::replication::ap::siblings::Register;
 use crate::replication::ap::vector::Vector;
 use crate::replication::command::{
-    Accepted, Change, Condition, EdgeChange, Outcome, PurgeRequest, Refused, Revision,
+    AcceptedPurge, RegisterChange, Condition, EdgeChange, Outcome, PurgeRequest, CommandRejection, Revision,
 };
-use crate::replication::quorum_status::{AgreementView, PeerView};
+use crate::replication::quorum_status::{ReplicationView, PeerView};
 use crate::replication::store::{
-    Barrier, ControlStore, CursorState, Denied, Entry, Lead, LogPosition, Promise, ReadLevel,
-    Recent, Snapshot, StoreState,
+    Barrier, ControlStore, CursorState, OperationError, Entry, LeaderLocation, LogPosition, StoreFuture, ReadLevel,
+    RecentFrames, Snapshot, StoreState,
 };
-use crate::replication::version::FIRST;
+use crate::replication::version::FIRST_VERSION;
 
-/// An edge is removed for silence only if this replica reached all others within this time.
-const ALL_HEARD: Duration = Duration::from_secs(10);
+/// An edge is removed for missing heartbeats only if this replica synced with all others within
+/// this time.
+const MAX_STALENESS_FOR_EXPIRY: Duration = Duration::from_secs(10);
 
 /// On how many disks a change must be before it is acknowledged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -40,15 +41,14 @@ pub(crate) enum WriteLevel {
     All,
 }
 
-/// On how many disks it is.
+/// On how many disks a change is, and how many were required.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Reached {
-    pub(crate) wanted: usize,
-    pub(crate) reached: usize,
+pub(crate) struct WriteAcks {
+    pub(crate) required: usize,
+    pub(crate) acked: usize,
     pub(crate) total: usize,
 }
 
-/// See the module.
 #[derive(Debug)]
 pub(crate) struct ApStore {
     pub(crate) log: Arc<Log>,
@@ -56,54 +56,54 @@ pub(crate) struct ApStore {
 }
 
 impl ApStore {
-    async fn submit(&self, wish: LocalChange) -> Result<Applied, Denied> {
-        self.exchange.greeted().await;
-        if wish.needs() > FIRST {
-            self.exchange.readers().check(wish.needs())?;
+    async fn submit(&self, local: LocalChange) -> Result<ChangeResult, OperationError> {
+        self.exchange.wait_for_first_contact().await;
+        if local.required_version() > FIRST_VERSION {
+            self.exchange.member_versions().check(local.required_version())?;
         }
-        let came = self.exchange.inbox.submit(wish).await?;
-        self.exchange.announce();
-        match came {
-            Applied::Refused(unfit) => Err(Denied::Refused(refused(unfit))),
-            came => Ok(came),
+        let result = self.exchange.inbox.submit(local).await?;
+        self.exchange.schedule_sync();
+        match result {
+            ChangeResult::Rejected(rejection) => Err(OperationError::Rejected(map_rejection(rejection))),
+            result => Ok(result),
         }
     }
 
-    /// Changes a register. `seen` are the writes known to the client, if it said so.
+    /// Changes a register. `seen` is the client's causal context, if it sent one.
     pub(crate) async fn write(
         &self,
         key: &str,
         value: Option<Value>,
         seen: Option<Vector>,
-        demand: Demand,
+        precondition: WriteCondition,
         by: String,
-    ) -> Result<(Arc<Register>, u64), Denied> {
+    ) -> Result<(Arc<Register>, u64), OperationError> {
         let key = key.to_owned();
-        match self.submit(LocalChange::Write { key, value, seen, demand, by }).await? {
-            Applied::Written(register, seq) => Ok((register, seq)),
-            other => Err(unexpected(&other)),
+        match self.submit(LocalChange::Write { key, value, seen, condition: precondition, by }).await? {
+            ChangeResult::Written(register, seq) => Ok((register, seq)),
+            other => Err(unexpected_result(&other)),
         }
     }
 
-    /// Waits until the entry at `place` is on as many disks as `level` requires, or the time is up.
-    pub(crate) async fn durable(&self, place: LogPosition, level: WriteLevel) -> Reached {
-        let wanted = self.log.vector_at(place.seq);
+    /// Waits until the entry is on as many disks as `level` requires, or the timeout expires.
+    pub(crate) async fn wait_for_replication(&self, position: LogPosition, level: WriteLevel) -> WriteAcks {
+        let wanted = self.log.vector_at(position.seq);
         // If entries were renumbered, wait for everything known here, which includes it.
-        let holds = self.log.numbering() == place.numbering;
-        let wanted = if holds { wanted } else { self.log.vector() };
-        let total = self.exchange.reach().total();
-        let least = match level {
+        let is_valid = self.log.numbering() == position.numbering;
+        let wanted = if is_valid { wanted } else { self.log.vector() };
+        let total = self.exchange.peer_table().replica_count();
+        let required = match level {
             WriteLevel::One => 1,
             WriteLevel::Quorum => total / 2 + 1,
             WriteLevel::All => total,
         };
-        if least > 1 {
-            self.exchange.hurry();
-            let patience = self.exchange.limits.quorum_timeout.get();
-            self.exchange.wait(|reach| reach.holders(&wanted) >= least, patience).await;
+        if required > 1 {
+            self.exchange.sync_now();
+            let timeout = self.exchange.limits.quorum_timeout.get();
+            self.exchange.wait_until(|table| table.count_holders(&wanted) >= required, timeout).await;
         }
-        let reached = self.exchange.reach().holders(&wanted);
-        Reached { wanted: least, reached, total }
+        let acked = self.exchange.peer_table().count_holders(&wanted);
+        WriteAcks { required, acked, total }
     }
 
     fn barrier_now(&self, basis: &'static str) -> Barrier {
@@ -113,84 +113,84 @@ impl ApStore {
         Barrier { seq, basis, term: None, staleness }
     }
 
-    async fn ready(&self, level: ReadLevel) -> Result<Barrier, Denied> {
-        let (now, reach) = (sys::now(), self.exchange.reach().total());
+    async fn read_barrier(&self, level: ReadLevel) -> Result<Barrier, OperationError> {
+        let (now, total) = (sys::now(), self.exchange.peer_table().replica_count());
         let (since, count, basis) = match level {
             ReadLevel::One | ReadLevel::Local => return Ok(self.barrier_now("this-replica")),
-            ReadLevel::Quorum => (now, reach / 2 + 1, "quorum"),
+            ReadLevel::Quorum => (now, total / 2 + 1, "quorum"),
             ReadLevel::Bounded(bound) => {
                 let allowed = bound.mul_f64(0.999); // clocks drift
-                (now.checked_sub(allowed).unwrap_or(now), reach, "exchange")
+                (now.checked_sub(allowed).unwrap_or(now), total, "exchange")
             }
             ReadLevel::Linearizable | ReadLevel::Lease => {
                 let rule = "this level is not available in ap mode: the levels are one, quorum, \
                             bounded=250ms";
-                return Err(Denied::NotOffered(rule));
+                return Err(OperationError::Unsupported(rule));
             }
         };
-        if self.exchange.heard_since(since, count).await {
+        if self.exchange.wait_for_sync(since, count).await {
             Ok(self.barrier_now(basis))
         } else {
-            Err(Denied::NoQuorum)
+            Err(OperationError::NoQuorum)
         }
     }
 }
 
-fn refused(unfit: Rejected) -> Refused {
-    match unfit {
-        Rejected::Mismatch => Refused::Mismatch,
-        Rejected::Missing => Refused::Conflict { found: None },
-        Rejected::There => Refused::There,
-        Rejected::Absent => Refused::Absent,
-        Rejected::Full => Refused::Full,
-        Rejected::EdgesFull => Refused::EdgesFull,
-        Rejected::UnknownRegion => Refused::UnknownRegion,
+fn map_rejection(rejection: ChangeRejection) -> CommandRejection {
+    match rejection {
+        ChangeRejection::Mismatch => CommandRejection::Mismatch,
+        ChangeRejection::Missing => CommandRejection::Conflict { found: None },
+        ChangeRejection::AlreadyExists => CommandRejection::There,
+        ChangeRejection::Absent => CommandRejection::Absent,
+        ChangeRejection::Full => CommandRejection::Full,
+        ChangeRejection::EdgesFull => CommandRejection::EdgesFull,
+        ChangeRejection::UnknownRegion => CommandRejection::UnknownRegion,
     }
 }
 
 /// The log returned a result of the wrong type.
-fn unexpected(came: &Applied) -> Denied {
+fn unexpected_result(came: &ChangeResult) -> OperationError {
     tracing::error!(?came, "internal error: change returned a result of the wrong type");
-    Denied::Unknown
+    OperationError::Unknown
 }
 
 impl ControlStore for ApStore {
-    fn purge(&self, request: PurgeRequest) -> Promise<'_, Accepted> {
+    fn purge(&self, request: PurgeRequest) -> StoreFuture<'_, AcceptedPurge> {
         Box::pin(async move {
             match self.submit(LocalChange::Purge(request)).await? {
-                Applied::Purged(accepted) => Ok(accepted),
-                other => Err(unexpected(&other)),
+                ChangeResult::Purged(accepted) => Ok(accepted),
+                other => Err(unexpected_result(&other)),
             }
         })
     }
 
     /// Changes a register whose current value is known, for internal callers. The API handles
     /// siblings itself.
-    fn change(&self, change: Change) -> Promise<'_, Arc<Revision>> {
+    fn change_register(&self, change: RegisterChange) -> StoreFuture<'_, Arc<Revision>> {
         Box::pin(async move {
-            let Change { key, value, condition, by } = change;
+            let RegisterChange { key, value, condition, by } = change;
             let register = self.log.register(&key).unwrap_or_default();
-            let demand = match condition {
-                Condition::Any => Demand::Nothing,
-                Condition::Exists => Demand::Exists,
-                Condition::Absent => Demand::Absent,
+            let precondition = match condition {
+                Condition::Any => WriteCondition::Any,
+                Condition::Exists => WriteCondition::Exists,
+                Condition::Absent => WriteCondition::Absent,
                 Condition::Revisions(wanted) => {
                     let found = self.log.revision(&register);
                     if !wanted.contains(&found) {
-                        return Err(Refused::Conflict { found: Some(found) }.into());
+                        return Err(CommandRejection::Conflict { found: Some(found) }.into());
                     }
-                    Demand::Unchanged
+                    WriteCondition::Unchanged
                 }
             };
-            let seen = register.is_there().then(|| register.seen().clone());
-            let (register, seq) = self.write(&key, value, seen, demand, by).await?;
-            Ok(Arc::new(Revision { value: self.log.counting(&key, &register), seq }))
+            let seen = register.exists().then(|| register.seen().clone());
+            let (register, seq) = self.write(&key, value, seen, precondition, by).await?;
+            Ok(Arc::new(Revision { value: self.log.effective_value(&key, &register), seq }))
         })
     }
 
-    fn edge(&self, change: EdgeChange) -> Promise<'_, Outcome> {
+    fn change_edges(&self, change: EdgeChange) -> StoreFuture<'_, Outcome> {
         Box::pin(async move {
-            let wish = match change {
+            let local = match change {
                 EdgeChange::Enrol { registration, secret } => {
                     LocalChange::Enrol(registration, secret)
                 }
@@ -200,44 +200,44 @@ impl ControlStore for ApStore {
                     return Ok(Outcome::Intended);
                 }
                 EdgeChange::Keep { states, expired } => {
-                    self.log.record(states);
-                    if self.staleness().is_none_or(|staleness| staleness > ALL_HEARD) {
+                    self.log.record_edge_states(states);
+                    if self.staleness().is_none_or(|staleness| staleness > MAX_STALENESS_FOR_EXPIRY) {
                         return Ok(Outcome::Kept(Vec::new())); // other replicas may receive their heartbeats
                     }
-                    let mut gone = Vec::new();
+                    let mut evicted = Vec::new();
                     for (name, _) in expired {
                         self.submit(LocalChange::Remove(name.clone())).await?;
-                        gone.push(name);
+                        evicted.push(name);
                     }
-                    return Ok(Outcome::Kept(gone));
+                    return Ok(Outcome::Kept(evicted));
                 }
             };
-            match self.submit(wish).await? {
-                Applied::Known(known) => Ok(Outcome::Enrolled { known }),
-                Applied::Removed(removed) => Ok(Outcome::Removed(removed)),
-                other => Err(unexpected(&other)),
+            match self.submit(local).await? {
+                ChangeResult::Existed(known) => Ok(Outcome::Enrolled { known }),
+                ChangeResult::Removed(removed) => Ok(Outcome::Removed(removed)),
+                other => Err(unexpected_result(&other)),
             }
         })
     }
 
-    fn register(&self, key: &str) -> Promise<'_, Option<Arc<Revision>>> {
+    fn register(&self, key: &str) -> StoreFuture<'_, Option<Arc<Revision>>> {
         let found = self.log.register(key).and_then(|register| {
-            let value = self.log.counting(key, &register)?;
+            let value = self.log.effective_value(key, &register)?;
             Some(Arc::new(Revision { value: Some(value), seq: self.log.revision(&register) }))
         });
         Box::pin(std::future::ready(Ok(found)))
     }
 
-    fn barrier(&self, level: ReadLevel) -> Promise<'_, Barrier> {
-        Box::pin(self.ready(level))
+    fn barrier(&self, level: ReadLevel) -> StoreFuture<'_, Barrier> {
+        Box::pin(self.read_barrier(level))
     }
 
-    fn lead(&self) -> Promise<'_, Lead> {
-        Box::pin(std::future::ready(Ok(Lead::Here)))
+    fn locate_leader(&self) -> StoreFuture<'_, LeaderLocation> {
+        Box::pin(std::future::ready(Ok(LeaderLocation::Local)))
     }
 
     /// There is no leader, so no lease to wait for.
-    fn leads(&self) -> Option<u64> {
+    fn leader_term(&self) -> Option<u64> {
         None
     }
 
@@ -245,24 +245,24 @@ impl ControlStore for ApStore {
         Some(0)
     }
 
-    fn default_read(&self) -> ReadLevel {
+    fn default_read_level(&self) -> ReadLevel {
         ReadLevel::One
     }
 
-    fn catch_up(&self) -> Promise<'_, ()> {
+    fn catch_up(&self) -> StoreFuture<'_, ()> {
         Box::pin(async {
             // Without a reachable majority it continues with local data.
-            drop(self.ready(ReadLevel::Quorum).await);
+            drop(self.read_barrier(ReadLevel::Quorum).await);
             Ok(())
         })
     }
 
-    fn place_of<'s>(&'s self, id: &'s str) -> Promise<'s, Option<u64>> {
-        Box::pin(self.log.place_of(id))
+    fn purge_position<'s>(&'s self, id: &'s str) -> StoreFuture<'s, Option<u64>> {
+        Box::pin(self.log.purge_position(id))
     }
 
     fn staleness(&self) -> Option<Duration> {
-        self.exchange.reach().staleness(sys::now())
+        self.exchange.peer_table().staleness(sys::now())
     }
 
     fn mode(&self) -> Mode {
@@ -273,15 +273,15 @@ impl ControlStore for ApStore {
         self.log.numbering()
     }
 
-    fn basis(&self) -> &'static str {
+    fn durability_basis(&self) -> &'static str {
         "fsync"
     }
 
-    fn entries(&self, after: u64, most: usize) -> Promise<'_, Vec<Entry>> {
+    fn entries(&self, after: u64, most: usize) -> StoreFuture<'_, Vec<Entry>> {
         Box::pin(self.log.entries(after, most))
     }
 
-    fn recent(&self, after: u64) -> Recent {
+    fn recent(&self, after: u64) -> RecentFrames {
         self.log.recent(after)
     }
 
@@ -289,12 +289,12 @@ impl ControlStore for ApStore {
         self.log.snapshot(after)
     }
 
-    /// Returns current values, whatever `upto` says: edges do not need earlier ones.
+    /// Ignores `upto` and returns the current values: edges do not need earlier ones.
     fn sites(&self, _upto: u64) -> Vec<(String, Option<Value>)> {
         self.log.sites()
     }
 
-    fn cursor_state<'s>(&'s self, cursor: &'s Cursor) -> Promise<'s, CursorState> {
+    fn cursor_state<'s>(&'s self, cursor: &'s Cursor) -> StoreFuture<'s, CursorState> {
         Box::pin(async {
             if let known @ CursorState::Known(_) = self.log.cursor_state(cursor) {
                 return Ok(known);
@@ -312,31 +312,31 @@ impl ControlStore for ApStore {
         self.log.state()
     }
 
-    fn last(&self) -> watch::Receiver<u64> {
-        self.log.last()
+    fn watch_last(&self) -> watch::Receiver<u64> {
+        self.log.watch_last()
     }
 
-    fn look_at_disk(&self, now: Instant) {
-        self.log.room.is_full(now);
+    fn check_disk_space(&self, now: Instant) {
+        self.log.space.is_full(now);
     }
 
-    fn agreement(&self) -> Option<AgreementView> {
-        let (here, state, now) = (self.log.vector(), self.log.state(), sys::now());
-        let reach = self.exchange.reach();
-        if reach.total() == 1 {
+    fn replication_view(&self) -> Option<ReplicationView> {
+        let (local, state, now) = (self.log.vector(), self.log.state(), sys::now());
+        let table = self.exchange.peer_table();
+        if table.replica_count() == 1 {
             return None;
         }
         let bound =
-            |whole| crate::replication::ap::reach::bound(now.saturating_duration_since(whole));
-        let mut peers: Vec<PeerView> = reach
+            |synced_at| crate::replication::ap::peer_table::add_drift(now.saturating_duration_since(synced_at));
+        let mut peers: Vec<PeerView> = table
             .peers()
             .map(|(name, peer)| PeerView {
                 name: name.clone(),
                 node: None,
                 role: "peer",
                 reachable: peer.reachable,
-                lag: Some(here.beyond(&peer.has)),
-                staleness: peer.whole.map(bound),
+                lag: Some(local.count_ahead_of(&peer.vector)),
+                staleness: peer.synced_at.map(bound),
             })
             .collect();
         peers.push(PeerView {
@@ -348,7 +348,7 @@ impl ControlStore for ApStore {
             staleness: Some(Duration::ZERO),
         });
         peers.sort_by(|one, other| one.name.cmp(&other.name));
-        Some(AgreementView {
+        Some(ReplicationView {
             role: "peer",
             term: 0,
             leader: None,
@@ -356,7 +356,7 @@ impl ControlStore for ApStore {
             committed: state.last,
             applied: state.last,
             snapshot: state.low_water,
-            sound: state.sound,
+            is_healthy: state.is_healthy,
         })
     }
 }

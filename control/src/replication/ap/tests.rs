@@ -12,17 +12,17 @@ use proptest::prelude::{ProptestConfig, Strategy, proptest};
 use serde_json::json;
 use tokio::runtime::{Builder, Runtime};
 
-use crate::replication::ap::draft::{Applied, Demand, LocalChange, Rejected};
-use crate::replication::ap::exchange::belongs;
+use crate::replication::ap::draft::{ChangeResult, WriteCondition, LocalChange, ChangeRejection};
+use crate::replication::ap::exchange::is_id_of;
 use crate::replication::ap::log::{Limits, Log, Outcome, Work};
-use crate::replication::ap::reach::Reach;
+use crate::replication::ap::peer_table::PeerTable;
 use crate::replication::ap::vector::{Vector, replica_id};
-use crate::replication::command::{Accepted, Bounds, PurgeRequest, RepeatKey};
-use crate::replication::disk::lying::LyingDisk;
+use crate::replication::command::{AcceptedPurge, StateLimits, PurgeRequest, IdempotencyKey};
+use crate::replication::disk::faulty::FaultyDisk;
 use crate::replication::edge_observer::Unwatched;
-use crate::replication::log_extent::Extent;
+use crate::replication::log_retention::LogSize;
 use crate::replication::machine::engine::Engine;
-use crate::replication::store::{CursorState, Denied, What};
+use crate::replication::store::{CursorState, OperationError, EntryChange};
 
 const REPLICAS: usize = 3;
 
@@ -31,7 +31,7 @@ fn name(at: usize) -> NodeName {
 }
 
 fn limits(keep: u32) -> Limits {
-    let bounds = Bounds {
+    let bounds = StateLimits {
         keep,
         keep_size: u64::MAX,
         folded: 1_000,
@@ -40,41 +40,41 @@ fn limits(keep: u32) -> Limits {
         registers: 100,
         edges: 10,
     };
-    let absent = Extent { entries: 8, bytes: u64::MAX };
+    let absent = LogSize { entries: 8, bytes: u64::MAX };
     Limits { bounds, absent, rules: Arc::default() }
 }
 
 struct Replica {
-    disk: LyingDisk,
+    disk: FaultyDisk,
     log: Log,
-    reach: Reach,
+    reach: PeerTable,
 }
 
 impl Replica {
-    fn open(at: usize, disk: LyingDisk, life: u64, keep: u32) -> Self {
+    fn open(at: usize, disk: FaultyDisk, life: u64, keep: u32) -> Self {
         let id = replica_id(&name(at), life);
-        let own = |old: &str| belongs(old, &name(at));
+        let own = |old: &str| is_id_of(old, &name(at));
         let log =
             Log::open(&disk, Engine::Ap, &id, own, limits(keep), Arc::new(Unwatched)).unwrap();
-        let reach = Reach::new((0..REPLICAS).filter(|other| *other != at).map(name));
-        log.share(reach.common());
+        let reach = PeerTable::new((0..REPLICAS).filter(|other| *other != at).map(name));
+        log.set_common_vector(reach.common_vector());
         Self { disk, log, reach }
     }
 
-    fn submit(&self, wish: LocalChange) -> Applied {
+    fn submit(&self, wish: LocalChange) -> ChangeResult {
         let outcomes = self.log.write(vec![Work::LocalChange(Box::new(wish))]).unwrap();
         match outcomes.into_iter().next().unwrap() {
             Outcome::Applied(came) => came,
-            Outcome::Taken(_) => panic!("a wish is no news"),
+            Outcome::Remote(_) => panic!("a wish is no news"),
         }
     }
 
-    fn purge(&self, tag: &str, key: Option<(u8, u8)>) -> Option<Accepted> {
+    fn purge(&self, tag: &str, key: Option<(u8, u8)>) -> Option<AcceptedPurge> {
         let order = PurgeOrder::new(vec![Selector::Tag(tag.to_owned())], false);
-        let key = key.map(|(key, order)| RepeatKey { key: [key; 32], fingerprint: [order; 32] });
+        let key = key.map(|(key, order)| IdempotencyKey { key: [key; 32], fingerprint: [order; 32] });
         match self.submit(LocalChange::Purge(PurgeRequest { order, by: "t".to_owned(), key })) {
-            Applied::Purged(accepted) => Some(accepted),
-            Applied::Refused(Rejected::Mismatch) => None,
+            ChangeResult::Purged(accepted) => Some(accepted),
+            ChangeResult::Rejected(ChangeRejection::Mismatch) => None,
             other => panic!("{other:?}"),
         }
     }
@@ -85,10 +85,10 @@ impl Replica {
             key: key.to_owned(),
             value: Some(json!(value)),
             seen: seen.map(|register| register.seen().clone()),
-            demand: Demand::Nothing,
+            condition: WriteCondition::Any,
             by: "t".to_owned(),
         };
-        assert!(matches!(self.submit(wish), Applied::Written(..)));
+        assert!(matches!(self.submit(wish), ChangeResult::Written(..)));
     }
 }
 
@@ -104,19 +104,19 @@ enum Gone {
 /// `from` sends `to` the operations that it lacks.
 fn tell(replicas: &mut [Replica], from: usize, to: usize, gone: Gone) {
     let theirs = replicas[to].log.vector();
-    match replicas[from].log.lacking(&theirs, 300).unwrap() {
+    match replicas[from].log.read_missing(&theirs, 300).unwrap() {
         Some((lines, _)) => {
-            let outcomes = replicas[to].log.write(vec![Work::News(lines)]).unwrap();
-            assert!(matches!(outcomes.as_slice(), [Outcome::Taken(Ok(()))]), "{outcomes:?}");
+            let outcomes = replicas[to].log.write(vec![Work::Remote(lines)]).unwrap();
+            assert!(matches!(outcomes.as_slice(), [Outcome::Remote(Ok(()))]), "{outcomes:?}");
         }
         None if gone == Gone::Copied => {
             let mut copy = Vec::new();
-            replicas[from].log.copy(&mut copy).unwrap();
+            replicas[from].log.write_copy(&mut copy).unwrap();
             let has = replicas[from].log.vector();
             if has.covers(&theirs) {
-                replicas[to].log.install(&copy[..]).unwrap();
-            } else if replicas[to].log.lacking(&has, 300).unwrap().is_none() {
-                replicas[to].log.join(&copy[..]).unwrap();
+                replicas[to].log.install_copy(&copy[..]).unwrap();
+            } else if replicas[to].log.read_missing(&has, 300).unwrap().is_none() {
+                replicas[to].log.merge_copy(&copy[..]).unwrap();
             }
         }
         None => {}
@@ -124,8 +124,8 @@ fn tell(replicas: &mut [Replica], from: usize, to: usize, gone: Gone) {
     for (one, other) in [(from, to), (to, from)] {
         let (has, here) = (replicas[other].log.vector(), replicas[one].log.vector());
         let replica = &mut replicas[one];
-        replica.reach.record(&name(other), has, &here);
-        replica.log.share(replica.reach.common());
+        replica.reach.record_vector(&name(other), has, &here);
+        replica.log.set_common_vector(replica.reach.common_vector());
     }
 }
 
@@ -166,14 +166,14 @@ impl Edge {
                 Ok(entries) => {
                     for entry in entries {
                         at = entry.seq;
-                        if let What::Purge(operation) = entry.row.what
+                        if let EntryChange::Purge(operation) = entry.row.what
                             && self.operations.insert(operation.id.clone())
                         {
                             self.purge(&operation.selectors);
                         }
                     }
                 }
-                Err(Denied::Compacted { .. }) => {
+                Err(OperationError::Compacted { .. }) => {
                     let snapshot = log.snapshot(at);
                     at = snapshot.at;
                     match snapshot.items {
@@ -218,7 +218,7 @@ fn runtime() -> Runtime {
 
 fn opened(keep: u32) -> Vec<Replica> {
     let life = |at| 7 + 10 * at as u64; // each disk has its own
-    let open = |at| Replica::open(at, LyingDisk::default(), life(at), keep);
+    let open = |at| Replica::open(at, FaultyDisk::default(), life(at), keep);
     (0..REPLICAS).map(open).collect()
 }
 
@@ -260,7 +260,7 @@ proptest! {
                 Step::Write { at, seen } => replicas[at].write("a", moment as u64, seen),
                 Step::Tell { from, to } => tell(&mut replicas, from, to, Gone::Copied),
                 Step::Crash { at } => {
-                    let disk = replicas[at].disk.after_the_crash(0);
+                    let disk = replicas[at].disk.after_crash(0);
                     replicas[at] = Replica::open(at, disk, 8, keep);
                 }
                 Step::Follow { at } => runtime.block_on(edge.follow(&replicas[at].log)),
@@ -332,8 +332,8 @@ fn long_separated_replicas_keep_both_histories() {
     }
     replicas[0].write("kept", 2, true);
     let seen = replicas[2].log.register("gone").map(|register| register.seen().clone());
-    let (key, demand, by) = ("gone".to_owned(), Demand::Nothing, "t".to_owned());
-    replicas[2].submit(LocalChange::Write { key, value: None, seen, demand, by });
+    let (key, condition, by) = ("gone".to_owned(), WriteCondition::Any, "t".to_owned());
+    replicas[2].submit(LocalChange::Write { key, value: None, seen, condition, by });
 
     heal(&mut replicas, Gone::Copied);
     for replica in &replicas {
@@ -344,7 +344,7 @@ fn long_separated_replicas_keep_both_histories() {
         let siblings = |key: &str| replica.log.register(key).map_or(0, |one| one.siblings().len());
         assert_eq!((siblings("both"), siblings("kept")), (3, 1));
         assert_eq!(replica.log.register("kept"), replicas[0].log.register("kept"));
-        assert!(!replica.log.register("gone").is_some_and(|register| register.is_there()));
+        assert!(!replica.log.register("gone").is_some_and(|register| register.exists()));
         assert_eq!(replica.log.mismatches().len(), 1);
         assert!(replica.purge("x", Some((1, 0))).is_some_and(|accepted| accepted.replayed));
     }
@@ -357,7 +357,7 @@ fn detects_reused_dots() {
         let mut replicas = opened(1_000);
         replicas[0].purge("before", None).unwrap();
         heal(&mut replicas, Gone::Copied);
-        replicas[0] = Replica::open(0, LyingDisk::default(), life, 1_000);
+        replicas[0] = Replica::open(0, FaultyDisk::default(), life, 1_000);
         replicas[0].purge("after", None).unwrap();
         heal(&mut replicas, Gone::Copied);
         let mut edge = Edge::default();
@@ -388,14 +388,14 @@ proptest! {
             };
             match replicas[0].log.write(tags.iter().map(purge).collect()) {
                 Ok(_) => accepted.extend(tags),
-                Err(unwritten) => assert_eq!((is_full, unwritten.denied()), (true, Denied::DiskFull)),
+                Err(unwritten) => assert_eq!((is_full, unwritten.to_operation_error()), (true, OperationError::DiskFull)),
             }
         }
         replicas[0].disk.set_full(false, false);
         let (lines, whole) =
-            replicas[0].log.lacking(&Vector::default(), usize::MAX).unwrap().unwrap();
+            replicas[0].log.read_missing(&Vector::default(), usize::MAX).unwrap().unwrap();
         assert!(whole);
-        replicas[1].log.write(vec![Work::News(lines)]).unwrap();
+        replicas[1].log.write(vec![Work::Remote(lines)]).unwrap();
         for replica in replicas.iter().take(2) {
             let mut edge = Edge::default();
             runtime().block_on(edge.follow(&replica.log));
@@ -407,14 +407,14 @@ proptest! {
 #[test]
 fn what_absent_replicas_lack_is_limited_by_bytes() {
     let replicas = opened(1_000);
-    let absent = Extent { entries: 1_000, bytes: 20_000 };
-    let bounds = Bounds { keep_size: 10_000, ..limits(1_000).bounds };
+    let absent = LogSize { entries: 1_000, bytes: 20_000 };
+    let bounds = StateLimits { keep_size: 10_000, ..limits(1_000).bounds };
     let limits = Limits { bounds, absent, ..limits(1_000) };
-    let disk = LyingDisk::default();
+    let disk = FaultyDisk::default();
     let (id, own) = (replica_id(&name(0), 1), |_: &str| false);
     let log = Log::open(&disk, Engine::Ap, &id, own, limits, Arc::new(Unwatched)).unwrap();
-    log.share(replicas[0].reach.common()); // the others have nothing of it
-    let replica = Replica { disk, log, reach: Reach::new([]) };
+    log.set_common_vector(replicas[0].reach.common_vector()); // the others have nothing of it
+    let replica = Replica { disk, log, reach: PeerTable::new([]) };
     for n in 0..100 {
         replica.purge(&format!("{n}-{}", "x".repeat(1_000)), None).unwrap();
     }

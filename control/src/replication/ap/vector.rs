@@ -13,22 +13,22 @@ use std::fmt;
 use meridian_config::units::NodeName;
 use serde::{Deserialize, Serialize};
 
-/// Separates the name from the number of the disk.
-const BETWEEN: char = '.';
+/// Separates the name from the disk ID.
+const SEPARATOR: char = '.';
 
-/// The id of the replica `name` with the disk `life`.
-pub(crate) fn replica_id(name: &NodeName, life: u64) -> String {
-    format!("{name}{BETWEEN}{life:016x}")
+/// The id of the replica `name` with this disk ID.
+pub(crate) fn replica_id(name: &NodeName, disk_id: u64) -> String {
+    format!("{name}{SEPARATOR}{disk_id:016x}")
 }
 
 /// The name in a replica id.
-pub(crate) fn name_of(id: &str) -> &str {
-    id.split_once(BETWEEN).map_or(id, |(name, _)| name)
+pub(crate) fn replica_name(id: &str) -> &str {
+    id.split_once(SEPARATOR).map_or(id, |(name, _)| name)
 }
 
-/// The number of the disk in a replica id.
-pub(crate) fn life_of(id: &str) -> &str {
-    id.split_once(BETWEEN).map_or(id, |(_, life)| life)
+/// The disk ID in a replica id.
+pub(crate) fn replica_disk_id(id: &str) -> &str {
+    id.split_once(SEPARATOR).map_or(id, |(_, disk_id)| disk_id)
 }
 
 /// Identifies an operation.
@@ -53,38 +53,38 @@ pub(crate) struct Vector(pub(crate) BTreeMap<String, u64>);
 
 impl Vector {
     /// Number of known operations of `replica`.
-    pub(crate) fn of(&self, replica: &str) -> u64 {
+    pub(crate) fn get(&self, replica: &str) -> u64 {
         self.0.get(replica).copied().unwrap_or_default()
     }
 
     /// Whether `dot` is known.
-    pub(crate) fn has(&self, dot: &Dot) -> bool {
-        self.of(&dot.at) >= dot.n
+    pub(crate) fn contains(&self, dot: &Dot) -> bool {
+        self.get(&dot.at) >= dot.n
     }
 
     /// Whether it includes all of `other`.
     pub(crate) fn covers(&self, other: &Self) -> bool {
-        other.0.iter().all(|(replica, n)| self.of(replica) >= *n)
+        other.0.iter().all(|(replica, n)| self.get(replica) >= *n)
     }
 
     /// Adds `dot` and all earlier operations of its replica.
-    pub(crate) fn learn(&mut self, dot: &Dot) {
-        let known = self.0.entry(dot.at.clone()).or_default();
-        *known = dot.n.max(*known);
+    pub(crate) fn insert(&mut self, dot: &Dot) {
+        let count = self.0.entry(dot.at.clone()).or_default();
+        *count = dot.n.max(*count);
     }
 
     /// Adds everything in `other`.
     pub(crate) fn join(&mut self, other: &Self) {
         for (replica, n) in &other.0 {
-            let known = self.0.entry(replica.clone()).or_default();
-            *known = (*n).max(*known);
+            let count = self.0.entry(replica.clone()).or_default();
+            *count = (*n).max(*count);
         }
     }
 
-    /// Number of operations that `other` lacks.
-    pub(crate) fn beyond(&self, other: &Self) -> u64 {
-        let lacks = |(replica, n): (&String, &u64)| n.saturating_sub(other.of(replica));
-        self.0.iter().map(lacks).fold(0, u64::saturating_add)
+    /// Number of operations that `other` is missing.
+    pub(crate) fn count_ahead_of(&self, other: &Self) -> u64 {
+        let missing = |(replica, n): (&String, &u64)| n.saturating_sub(other.get(replica));
+        self.0.iter().map(missing).fold(0, u64::saturating_add)
     }
 }
 
@@ -112,16 +112,16 @@ mod tests {
             assert_eq!(join(&both, &c), join(&a, &join(&b, &c)));
             assert_eq!(join(&a, &a), a);
             assert_eq!(c.covers(&a) && c.covers(&b), c.covers(&both));
-            assert_eq!(a.covers(&b), b.beyond(&a) == 0);
+            assert_eq!(a.covers(&b), b.count_ahead_of(&a) == 0);
         }
 
         #[test]
         fn a_dot_includes_earlier_ones(a in vectors(), at in "[abc]", n in 1..5_u64) {
             let dot = Dot { at, n };
             let mut after = a.clone();
-            after.learn(&dot);
-            assert!(after.has(&dot) && after.covers(&a));
-            assert_eq!(a.has(&dot), after == a);
+            after.insert(&dot);
+            assert!(after.contains(&dot) && after.covers(&a));
+            assert_eq!(a.contains(&dot), after == a);
         }
     }
 }

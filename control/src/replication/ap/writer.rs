@@ -1,7 +1,8 @@
-//! The writing task: all waiting work shares one sync.
+//! The writing task: all queued work shares one sync.
 //!
 //! # Invariants
-//! - Work is answered only after it is on disk. Work queued before the end is still written.
+//! - Work is acknowledged only after it is on disk. Work queued before the shutdown is still
+//!   written.
 
 use std::sync::Arc;
 
@@ -9,62 +10,62 @@ use bytes::Bytes;
 use meridian_control_node::sys;
 use tokio::sync::{mpsc, oneshot};
 
-use crate::replication::ap::draft::{Applied, Gap, LocalChange};
+use crate::replication::ap::draft::{ChangeResult, ApplyError, LocalChange};
 use crate::replication::ap::log::{Log, Outcome, Work};
-use crate::replication::single::SETTLE_AFTER;
-use crate::replication::store::Denied;
+use crate::replication::single::CHECKPOINT_DELAY;
+use crate::replication::store::OperationError;
 
-/// Limit of work items in one sync.
-const MAX_AT_ONCE: usize = 1_024;
+/// Max work items in one sync.
+const MAX_BATCH: usize = 1_024;
 
-type Reply = oneshot::Sender<Result<Outcome, Denied>>;
+type Reply = oneshot::Sender<Result<Outcome, OperationError>>;
 
 /// Work, and where to send its result. `None` ends the task.
-type Waiting = Option<(Work, Reply)>;
+type QueueItem = Option<(Work, Reply)>;
 
 /// The queue of the writer.
 #[derive(Debug, Clone)]
-pub(crate) struct Inbox(mpsc::Sender<Waiting>);
+pub(crate) struct WriteQueue(mpsc::Sender<QueueItem>);
 
 /// The writing task, before it runs.
 #[derive(Debug)]
 pub(crate) struct Writer {
-    inbox: mpsc::Receiver<Waiting>,
+    queue: mpsc::Receiver<QueueItem>,
     log: Arc<Log>,
 }
 
-/// A writer for `log` with a queue of `most` items.
-pub(crate) fn writer(log: Arc<Log>, most: usize) -> (Inbox, Writer) {
-    let (to, inbox) = mpsc::channel(most);
-    (Inbox(to), Writer { inbox, log })
+/// A writer for `log` with a queue of `capacity` items.
+pub(crate) fn new_writer(log: Arc<Log>, capacity: usize) -> (WriteQueue, Writer) {
+    let (sender, queue) = mpsc::channel(capacity);
+    (WriteQueue(sender), Writer { queue, log })
 }
 
-impl Inbox {
-    async fn hand_in(&self, work: Work) -> Result<Outcome, Denied> {
-        let (to, answer) = oneshot::channel();
-        let ending = |_closed| Denied::Ending;
-        self.0.send(Some((work, to))).await.map_err(ending)?;
-        answer.await.unwrap_or(Err(Denied::Unknown)) // the writer failed before this item
+impl WriteQueue {
+    async fn enqueue(&self, work: Work) -> Result<Outcome, OperationError> {
+        let (sender, receiver) = oneshot::channel();
+        let shutting_down = |_closed| OperationError::ShuttingDown;
+        self.0.send(Some((work, sender))).await.map_err(shutting_down)?;
+        receiver.await.unwrap_or(Err(OperationError::Unknown)) // the writer failed before this item
     }
 
     /// Executes a change requested from this replica.
-    pub(crate) async fn submit(&self, wish: LocalChange) -> Result<Applied, Denied> {
-        match self.hand_in(Work::LocalChange(Box::new(wish))).await? {
-            Outcome::Applied(came) => Ok(came),
-            Outcome::Taken(_) => Err(Denied::Unknown),
+    pub(crate) async fn submit(&self, change: LocalChange) -> Result<ChangeResult, OperationError> {
+        match self.enqueue(Work::LocalChange(Box::new(change))).await? {
+            Outcome::Applied(result) => Ok(result),
+            Outcome::Remote(_) => Err(OperationError::Unknown),
         }
     }
 
     /// Applies operations of another replica.
-    pub(crate) async fn news(&self, lines: Vec<Bytes>) -> Result<Result<(), Gap>, Denied> {
-        match self.hand_in(Work::News(lines)).await? {
-            Outcome::Taken(taken) => Ok(taken),
-            Outcome::Applied(_) => Err(Denied::Unknown),
+    pub(crate) async fn apply_remote(&self, lines: Vec<Bytes>) -> Result<Result<(), ApplyError>, OperationError> {
+        match self.enqueue(Work::Remote(lines)).await? {
+            Outcome::Remote(result) => Ok(result),
+            Outcome::Applied(_) => Err(OperationError::Unknown),
         }
     }
 
     /// Stops accepting work, and waits until everything queued is written.
-    pub(crate) async fn end(&self) {
+    pub(crate) async fn shutdown(&self) {
         if self.0.send(None).await.is_ok() {
             self.0.closed().await;
         }
@@ -72,41 +73,41 @@ impl Inbox {
 }
 
 impl Writer {
-    /// Writes until the end, or until all senders are gone.
+    /// Writes until shutdown, or until all senders are gone.
     pub(crate) async fn run(mut self) {
-        while let Some(first) = self.next().await {
+        while let Some(first) = self.next_item().await {
             let (mut work, mut replies) = (Vec::new(), Vec::new());
             let mut next = Some(first);
-            while let Some(waiting) = next {
-                match waiting {
-                    Some((piece, to)) => {
-                        work.push(piece);
-                        replies.push(to);
+            while let Some(queued) = next {
+                match queued {
+                    Some((item, sender)) => {
+                        work.push(item);
+                        replies.push(sender);
                     }
-                    None => self.inbox.close(), // queued work is still written
+                    None => self.queue.close(), // queued work is still written
                 }
-                next = if work.len() < MAX_AT_ONCE { self.inbox.try_recv().ok() } else { None };
+                next = if work.len() < MAX_BATCH { self.queue.try_recv().ok() } else { None };
             }
             if !work.is_empty() {
-                self.write(work, replies).await;
+                self.write_batch(work, replies).await;
             }
         }
     }
 
-    /// The next work. In the first pause after a change, prepares the file for a crash. After an
-    /// error, tries that until it succeeds.
-    async fn next(&mut self) -> Option<Waiting> {
-        while self.log.is_unsettled() {
-            if let Ok(next) = tokio::time::timeout(SETTLE_AFTER, self.inbox.recv()).await {
+    /// The next work item. In the first idle period after a change, checkpoints the file so that a
+    /// restart after a crash is quick. After an error, retries that until it succeeds.
+    async fn next_item(&mut self) -> Option<QueueItem> {
+        while self.log.needs_checkpoint() {
+            if let Ok(next) = tokio::time::timeout(CHECKPOINT_DELAY, self.queue.recv()).await {
                 return next;
             }
-            if self.log.room.is_full(sys::now()) {
+            if self.log.space.is_full(sys::now()) {
                 continue;
             }
             let log = Arc::clone(&self.log);
-            match sys::blocking(move || log.settle()).await {
-                Ok(Ok(())) => self.log.room.found(),
-                Ok(Err(error)) if self.log.room.repeats(&error, sys::now()) => {}
+            match sys::blocking(move || log.checkpoint()).await {
+                Ok(Ok(())) => self.log.space.record_success(),
+                Ok(Err(error)) if self.log.space.should_retry(&error, sys::now()) => {}
                 Ok(Err(error)) => {
                     tracing::error!(%error, "cannot sync the disk");
                     break;
@@ -117,28 +118,28 @@ impl Writer {
                 }
             }
         }
-        self.inbox.recv().await
+        self.queue.recv().await
     }
 
-    /// Writes `work`, and then answers. Senders that have left are ignored.
-    async fn write(&self, work: Vec<Work>, replies: Vec<Reply>) {
-        if self.log.room.is_full(sys::now()) {
-            replies.into_iter().for_each(|to| drop(to.send(Err(Denied::DiskFull))));
+    /// Writes `work`, and then sends the results. Receivers that are gone are ignored.
+    async fn write_batch(&self, work: Vec<Work>, replies: Vec<Reply>) {
+        if self.log.space.is_full(sys::now()) {
+            replies.into_iter().for_each(|sender| drop(sender.send(Err(OperationError::DiskFull))));
             return;
         }
         let log = Arc::clone(&self.log);
         match sys::blocking(move || log.write(work)).await {
             Ok(Ok(outcomes)) => {
-                self.log.room.found();
-                for (outcome, to) in outcomes.into_iter().zip(replies) {
-                    drop(to.send(Ok(outcome)));
+                self.log.space.record_success();
+                for (outcome, sender) in outcomes.into_iter().zip(replies) {
+                    drop(sender.send(Ok(outcome)));
                 }
             }
             Ok(Err(error)) => {
-                if !self.log.room.repeats(&error, sys::now()) {
+                if !self.log.space.should_retry(&error, sys::now()) {
                     tracing::error!(%error, "could not write operations to disk");
                 }
-                replies.into_iter().for_each(|to| drop(to.send(Err(error.denied()))));
+                replies.into_iter().for_each(|sender| drop(sender.send(Err(error.to_operation_error()))));
             }
             Err(error) => tracing::error!(%error, "write task failed"),
         }

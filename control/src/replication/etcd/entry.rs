@@ -1,4 +1,4 @@
-//! Values stored in etcd: log entries, the base, and the observer.
+//! Values stored in etcd: log entries, the snapshot reference, and the observer.
 
 use meridian_config::units::NodeName;
 use serde::{Deserialize, Serialize};
@@ -16,9 +16,9 @@ pub(crate) struct Proposal {
 
 /// The snapshot that replaces the log up to an entry.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Base {
+pub(crate) struct SnapshotRef {
     pub(crate) index: u64,
-    /// Name of its pieces under `snapshot/`.
+    /// Name of its chunks under `snapshot/`.
     pub(crate) name: String,
     pub(crate) pieces: u32,
 }

@@ -17,13 +17,13 @@ use redb::Durability;
 use sha2::{Digest, Sha256};
 
 use crate::replication::command::Outcome;
-use crate::replication::etcd::applied::At;
-use crate::replication::etcd::entry::{Base, Proposal};
-use crate::replication::etcd::log::{Fault, Log, Page};
+use crate::replication::etcd::applied::AppliedPosition;
+use crate::replication::etcd::entry::{SnapshotRef, Proposal};
+use crate::replication::etcd::log::{EtcdError, Log, Page};
 use crate::replication::etcd::shared::Shared;
 use crate::replication::etcd::snapshot;
 use crate::replication::machine::Machine;
-use crate::replication::store::Denied;
+use crate::replication::store::OperationError;
 
 /// Entries between two syncs. After a crash the rest is read again.
 const SYNC_EVERY: u64 = 512;
@@ -34,10 +34,10 @@ pub(crate) struct History {
     pub(crate) log: Arc<Log>,
     pub(crate) machine: Arc<Machine>,
     pub(crate) shared: Arc<Shared>,
-    /// Folder for temporary snapshot files.
-    pub(crate) folder: PathBuf,
-    pub(crate) at: At,
-    pub(crate) base: Option<Base>,
+    /// Directory for temporary snapshot files.
+    pub(crate) dir: PathBuf,
+    pub(crate) position: AppliedPosition,
+    pub(crate) base: Option<SnapshotRef>,
     /// Bytes of the entries applied since the last change of the base.
     pub(crate) bytes: usize,
     /// The last entry that is certainly on disk.
@@ -46,43 +46,43 @@ pub(crate) struct History {
 
 impl History {
     /// Checks that the log in etcd is the one that this replica followed.
-    pub(crate) async fn is_same(&self, deadline: Instant) -> Result<(), Fault> {
-        if self.at.index == 0 {
+    pub(crate) async fn check_same_log(&self, deadline: Instant) -> Result<(), EtcdError> {
+        if self.position.index == 0 {
             return Ok(());
         }
-        match self.log.one(self.at.index, deadline).await? {
-            Some(bytes) if hash(&bytes) == self.at.hash => Ok(()),
-            Some(_) => Err(foreign(self.at.index, "its content has changed")),
+        match self.log.read_entry(self.position.index, deadline).await? {
+            Some(bytes) if hash(&bytes) == self.position.hash => Ok(()),
+            Some(_) => Err(foreign_history(self.position.index, "its content has changed")),
             None => Ok(()), // in a snapshot or missing: the next page shows which
         }
     }
 
     /// Applies everything up to the head, and returns the revision to continue from. Each request
-    /// may take `patience`.
-    pub(crate) async fn catch_up(&mut self, patience: Duration) -> Result<i64, Fault> {
+    /// may take `timeout`.
+    pub(crate) async fn catch_up(&mut self, timeout: Duration) -> Result<i64, EtcdError> {
         loop {
-            let deadline = sys::now() + patience;
+            let deadline = sys::now() + timeout;
             let Page { head, base, entries, revision } =
-                self.log.page(self.at.index, deadline).await?;
-            self.rebased(base);
-            self.shared.want(head);
+                self.log.read_page(self.position.index, deadline).await?;
+            self.set_base(base);
+            self.shared.advance_head(head);
             let next = entries.first().map(|(index, _)| *index);
-            if head < self.at.index {
-                return Err(foreign(self.at.index, "the log ends before it"));
+            if head < self.position.index {
+                return Err(foreign_history(self.position.index, "the log ends before it"));
             }
-            if next == Some(self.at.index + 1) {
+            if next == Some(self.position.index + 1) {
                 self.apply(entries).await?;
-            } else if head > self.at.index {
-                self.leap().await?;
+            } else if head > self.position.index {
+                self.install_snapshot().await?;
             }
-            if self.at.index >= head {
+            if self.position.index >= head {
                 return Ok(revision);
             }
         }
     }
 
     /// Records the snapshot that replaces the beginning of the log.
-    pub(crate) fn rebased(&mut self, base: Option<Base>) {
+    pub(crate) fn set_base(&mut self, base: Option<SnapshotRef>) {
         if base != self.base {
             let index = base.as_ref().map_or(0, |base| base.index);
             self.shared.base.store(index, Ordering::Relaxed);
@@ -91,27 +91,27 @@ impl History {
     }
 
     /// Installs the snapshot, because the log no longer reaches back to this replica's position.
-    async fn leap(&mut self) -> Result<(), Fault> {
-        let Some(base) = self.base.clone().filter(|base| base.index > self.at.index) else {
-            return Err(foreign(self.at.index, "the next entries are missing"));
+    async fn install_snapshot(&mut self) -> Result<(), EtcdError> {
+        let Some(base) = self.base.clone().filter(|base| base.index > self.position.index) else {
+            return Err(foreign_history(self.position.index, "the next entries are missing"));
         };
-        let (index, from) = (base.index, self.at.index);
-        let Some(at) = snapshot::fetch(&self.log, &self.machine, &self.folder, &base).await? else {
+        let (index, from) = (base.index, self.position.index);
+        let Some(position) = snapshot::fetch_and_install(&self.log, &self.machine, &self.dir, &base).await? else {
             return Ok(()); // it was replaced meanwhile
         };
         tracing::info!(from, index, "installed a snapshot from etcd");
-        (self.at, self.synced) = (at, at.index);
-        self.shared.applied.send_replace(at.index);
+        (self.position, self.synced) = (position, position.index);
+        self.shared.applied.send_replace(position.index);
         Ok(())
     }
 
-    async fn heal(&mut self) {
+    async fn reload_after_error(&mut self) {
         let machine = Arc::clone(&self.machine);
         // If it cannot be opened yet, the next entry fails too.
-        if let Ok(Ok(())) = sys::blocking(move || machine.heal()).await {
-            self.at = At::noted(&self.machine);
-            self.synced = self.at.index;
-            self.shared.applied.send_replace(self.at.index);
+        if let Ok(Ok(())) = sys::blocking(move || machine.reopen_if_broken()).await {
+            self.position = AppliedPosition::load(&self.machine);
+            self.synced = self.position.index;
+            self.shared.applied.send_replace(self.position.index);
         }
     }
 
@@ -119,46 +119,46 @@ impl History {
     pub(crate) async fn apply(
         &mut self,
         entries: Vec<(u64, Bytes)>,
-    ) -> Result<Vec<Vec<Outcome>>, Fault> {
-        let (mut at, mut batches, mut size) = (self.at, Vec::new(), 0);
+    ) -> Result<Vec<Vec<Outcome>>, EtcdError> {
+        let (mut position, mut batches, mut size) = (self.position, Vec::new(), 0);
         for (index, bytes) in entries {
-            if index <= at.index {
+            if index <= position.index {
                 continue; // already applied
             }
-            if index != at.index + 1 {
+            if index != position.index + 1 {
                 break; // too early: the log will be read
             }
             let proposal: Proposal = serde_json::from_slice(&bytes)
-                .map_err(|why| Fault::Foreign(format!("entry {index} of the log: {why}")))?;
-            at = At { index, hash: hash(&bytes) };
+                .map_err(|why| EtcdError::Foreign(format!("entry {index} of the log: {why}")))?;
+            position = AppliedPosition { index, hash: hash(&bytes) };
             size += bytes.len();
             batches.push(proposal.batch);
         }
         if batches.is_empty() {
             return Ok(Vec::new());
         }
-        let notes = at.notes();
-        let sync = at.index.saturating_sub(self.synced) >= SYNC_EVERY;
+        let notes = position.to_notes();
+        let sync = position.index.saturating_sub(self.synced) >= SYNC_EVERY;
         let durability = if sync { Durability::Immediate } else { Durability::None };
         let machine = Arc::clone(&self.machine);
         let applied = sys::blocking(move || machine.apply(batches, &notes, durability)).await;
-        let applied = applied.map_err(|error| Fault::Foreign(error.to_string()))?;
+        let applied = applied.map_err(|error| EtcdError::Foreign(error.to_string()))?;
         let outcomes = match applied {
             Ok(outcomes) => outcomes,
-            Err(error) if self.shared.room.repeats(&error, sys::now()) => {
-                self.heal().await;
-                return Err(Fault::Nothing(error.to_string()));
+            Err(error) if self.shared.space.should_retry(&error, sys::now()) => {
+                self.reload_after_error().await;
+                return Err(EtcdError::NoEffect(error.to_string()));
             }
-            Err(error) => return Err(Fault::Foreign(error.to_string())),
+            Err(error) => return Err(EtcdError::Foreign(error.to_string())),
         };
         if sync {
-            self.shared.room.found();
-            self.synced = at.index;
+            self.shared.space.record_success();
+            self.synced = position.index;
         }
-        self.at = at;
+        self.position = position;
         self.bytes = self.bytes.saturating_add(size);
-        self.shared.applied.send_replace(at.index);
-        self.shared.want(at.index);
+        self.shared.applied.send_replace(position.index);
+        self.shared.advance_head(position.index);
         Ok(outcomes)
     }
 }
@@ -167,21 +167,21 @@ fn hash(bytes: &[u8]) -> [u8; 32] {
     Sha256::digest(bytes).into()
 }
 
-fn foreign(index: u64, why: &str) -> Fault {
-    Fault::Foreign(format!(
+fn foreign_history(index: u64, why: &str) -> EtcdError {
+    EtcdError::Foreign(format!(
         "etcd has a different history than this replica, which followed it up to entry {index}: \
          {why}. Check etcd.endpoints and etcd.prefix; if this etcd was restored from a copy, \
          remove the folder `data` of every replica"
     ))
 }
 
-/// Converts a fault for the sender of a command.
-pub(crate) fn denied(fault: &Fault) -> Denied {
+/// Converts an etcd error for the sender of a command.
+pub(crate) fn to_operation_error(fault: &EtcdError) -> OperationError {
     match fault {
-        Fault::Nothing(_) | Fault::Foreign(_) => Denied::NoQuorum,
-        Fault::Unknown(_) => Denied::Unknown,
-        Fault::TooLarge => {
-            Denied::NotOffered("change exceeds etcd's request limit (--max-request-bytes)")
+        EtcdError::NoEffect(_) | EtcdError::Foreign(_) => OperationError::NoQuorum,
+        EtcdError::Unknown(_) => OperationError::Unknown,
+        EtcdError::TooLarge => {
+            OperationError::Unsupported("change exceeds etcd's request limit (--max-request-bytes)")
         }
     }
 }

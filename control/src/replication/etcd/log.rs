@@ -1,7 +1,7 @@
 //! The keys of this cluster in etcd, and the transactions on them.
 //!
 //! `PREFIX/head` holds the number of the last entry, `PREFIX/log/N` an entry, `PREFIX/base` the
-//! name of the snapshot that replaces older entries, `PREFIX/snapshot/NAME/N` its pieces, and
+//! name of the snapshot that replaces older entries, `PREFIX/snapshot/NAME/N` its chunks, and
 //! `PREFIX/hearer` the observer of the edges.
 //!
 //! # Invariants
@@ -25,20 +25,20 @@ use meridian_control_node::sys;
 use meridian_control_wire::secret::Secret;
 use tokio::sync::OnceCell;
 
-use crate::replication::etcd::entry::{Base, Observer};
+use crate::replication::etcd::entry::{SnapshotRef, Observer};
 
 /// Limit for the bytes of one read.
 const PAGE_BYTES: usize = 16 << 20;
 
-/// Pause before a read is repeated.
-const PAUSE: Duration = Duration::from_millis(25);
+/// Delay before a request is retried.
+const RETRY_DELAY: Duration = Duration::from_millis(25);
 
 /// Why a request to etcd failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Fault {
+pub(crate) enum EtcdError {
     /// It certainly had no effect.
     #[error("no effect in etcd: {0}")]
-    Nothing(String),
+    NoEffect(String),
     /// Its effect is unknown.
     #[error("effect in etcd unknown: {0}")]
     Unknown(String),
@@ -54,7 +54,7 @@ pub(crate) enum Fault {
 #[derive(Debug)]
 pub(crate) struct Page {
     pub(crate) head: u64,
-    pub(crate) base: Option<Base>,
+    pub(crate) base: Option<SnapshotRef>,
     /// Entries after the requested position: all, unless the page is full.
     pub(crate) entries: Vec<(u64, Bytes)>,
     /// The revision of etcd at that time.
@@ -63,20 +63,20 @@ pub(crate) struct Page {
 
 /// The result of an append.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Appended {
+pub(crate) enum AppendResult {
     /// The entry is at the intended position.
     Done,
     /// Another entry has that position.
-    Taken,
+    Conflict,
 }
 
 /// The current observer of the edges.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Observing {
+pub(crate) enum ObserverClaim {
     /// The caller, since this revision.
-    Mine(i64),
+    Won(i64),
     /// Another replica or an earlier run, since this revision.
-    Others(Observer, i64),
+    HeldBy(Observer, i64),
 }
 
 /// etcd, as used by the replicas of one cluster.
@@ -85,9 +85,9 @@ pub(crate) struct Log {
     endpoints: Vec<String>,
     options: ConnectOptions,
     prefix: String,
-    patience: Duration,
-    page: i64,
-    longest: usize,
+    timeout: Duration,
+    page_size: i64,
+    max_message_size: usize,
 }
 
 impl fmt::Debug for Log {
@@ -98,11 +98,12 @@ impl fmt::Debug for Log {
 
 impl Log {
     pub(crate) fn new(limits: &Limits, user: Option<(String, Secret)>) -> Self {
-        let patience = limits.quorum_timeout.get();
+        let timeout = limits.quorum_timeout.get();
         let mut options = ConnectOptions::new()
-            // Without a leader, a member refuses at once, and certainly does nothing.
+            // Without a leader, a member rejects requests immediately, and certainly without
+            // effect.
             .with_require_leader(true)
-            .with_connect_timeout(patience)
+            .with_connect_timeout(timeout)
             // Detects a connection that died silently.
             .with_keep_alive(Duration::from_secs(1), Duration::from_secs(1));
         if let Some((name, password)) = user {
@@ -114,52 +115,52 @@ impl Log {
             endpoints: limits.endpoints.iter().map(|at| format!("http://{at}")).collect(),
             options,
             prefix: limits.prefix.clone(),
-            patience,
-            page: i64::try_from((PAGE_BYTES / size).clamp(1, 256)).unwrap_or(1),
-            longest: 2 * PAGE_BYTES + 2 * size,
+            timeout,
+            page_size: i64::try_from((PAGE_BYTES / size).clamp(1, 256)).unwrap_or(1),
+            max_message_size: 2 * PAGE_BYTES + 2 * size,
         }
     }
 
-    async fn client(&self) -> Result<Client, Fault> {
+    async fn client(&self) -> Result<Client, EtcdError> {
         let connect = || Client::connect(&self.endpoints, Some(self.options.clone()));
         let client = self.client.get_or_try_init(connect).await;
-        client.cloned().map_err(|error| Fault::Nothing(error.to_string()))
+        client.cloned().map_err(|error| EtcdError::NoEffect(error.to_string()))
     }
 
-    async fn keys(&self) -> Result<KvClient, Fault> {
-        Ok(self.client().await?.kv_client().max_decoding_message_size(self.longest))
+    async fn kv_client(&self) -> Result<KvClient, EtcdError> {
+        Ok(self.client().await?.kv_client().max_decoding_message_size(self.max_message_size))
     }
 
-    fn at(&self, name: &str) -> String {
+    fn key(&self, name: &str) -> String {
         format!("{}/{name}", self.prefix)
     }
 
-    fn entry(&self, index: u64) -> String {
+    fn entry_key(&self, index: u64) -> String {
         format!("{}/log/{index:020}", self.prefix)
     }
 
     /// Runs one transaction. It is repeated only if it had no effect.
-    async fn once(&self, txn: Txn, limit: Duration) -> Result<TxnResponse, Fault> {
-        let asked = async { self.keys().await?.txn(txn).await.map_err(|error| fault(&error)) };
-        match tokio::time::timeout(limit, asked).await {
-            Ok(done) => done,
-            Err(_elapsed) => Err(Fault::Unknown(format!("no answer within {limit:?}"))),
+    async fn run_txn(&self, txn: Txn, limit: Duration) -> Result<TxnResponse, EtcdError> {
+        let request = async { self.kv_client().await?.txn(txn).await.map_err(|error| classify_error(&error)) };
+        match tokio::time::timeout(limit, request).await {
+            Ok(result) => result,
+            Err(_elapsed) => Err(EtcdError::Unknown(format!("no answer within {limit:?}"))),
         }
     }
 
     /// Runs a read-only transaction, on one member after the other until `deadline`.
-    async fn read(&self, reads: Vec<TxnOp>, deadline: Instant) -> Result<TxnResponse, Fault> {
+    async fn read(&self, reads: Vec<TxnOp>, deadline: Instant) -> Result<TxnResponse, EtcdError> {
         loop {
             let left = deadline.saturating_duration_since(sys::now());
             // The member may be cut off, so half of the time is kept for another one.
-            let limit = left.min((self.patience / 2).max(PAUSE));
-            match self.once(Txn::new().and_then(reads.clone()), limit).await {
-                Ok(answer) => return Ok(answer),
-                Err(Fault::Unknown(why) | Fault::Nothing(why)) => {
-                    if deadline.saturating_duration_since(sys::now()) <= PAUSE {
-                        return Err(Fault::Nothing(why)); // a read has no effect
+            let limit = left.min((self.timeout / 2).max(RETRY_DELAY));
+            match self.run_txn(Txn::new().and_then(reads.clone()), limit).await {
+                Ok(response) => return Ok(response),
+                Err(EtcdError::Unknown(why) | EtcdError::NoEffect(why)) => {
+                    if deadline.saturating_duration_since(sys::now()) <= RETRY_DELAY {
+                        return Err(EtcdError::NoEffect(why)); // a read has no effect
                     }
-                    tokio::time::sleep(PAUSE).await;
+                    tokio::time::sleep(RETRY_DELAY).await;
                 }
                 Err(other) => return Err(other),
             }
@@ -167,43 +168,43 @@ impl Log {
     }
 
     /// The number of the last entry, confirmed by a majority.
-    pub(crate) async fn head(&self, deadline: Instant) -> Result<u64, Fault> {
-        let answer = self.read(vec![TxnOp::get(self.at("head"), None)], deadline).await?;
-        head_of(gets(&answer).first())
+    pub(crate) async fn head(&self, deadline: Instant) -> Result<u64, EtcdError> {
+        let response = self.read(vec![TxnOp::get(self.key("head"), None)], deadline).await?;
+        parse_head(get_responses(&response).first())
     }
 
     /// The entries after `after`, with the base.
-    pub(crate) async fn page(&self, after: u64, deadline: Instant) -> Result<Page, Fault> {
+    pub(crate) async fn read_page(&self, after: u64, deadline: Instant) -> Result<Page, EtcdError> {
         let range = GetOptions::new()
-            .with_range(self.entry(u64::MAX))
-            .with_limit(self.page)
+            .with_range(self.entry_key(u64::MAX))
+            .with_limit(self.page_size)
             .with_sort(SortTarget::Key, SortOrder::Ascend);
         let reads = vec![
-            TxnOp::get(self.at("head"), None),
-            TxnOp::get(self.at("base"), None),
-            TxnOp::get(self.entry(after.saturating_add(1)), Some(range)),
+            TxnOp::get(self.key("head"), None),
+            TxnOp::get(self.key("base"), None),
+            TxnOp::get(self.entry_key(after.saturating_add(1)), Some(range)),
         ];
-        let answer = self.read(reads, deadline).await?;
-        let revision = answer.header().map_or(0, etcd_client::ResponseHeader::revision);
-        let got = gets(&answer);
+        let response = self.read(reads, deadline).await?;
+        let revision = response.header().map_or(0, etcd_client::ResponseHeader::revision);
+        let results = get_responses(&response);
         let mut entries = Vec::new();
-        for pair in got.get(2).into_iter().flat_map(GetResponse::kvs) {
+        for pair in results.get(2).into_iter().flat_map(GetResponse::kvs) {
             entries.push((self.index_of(pair)?, Bytes::copy_from_slice(pair.value())));
         }
-        Ok(Page { head: head_of(got.first())?, base: base_of(got.get(1))?, entries, revision })
+        Ok(Page { head: parse_head(results.first())?, base: parse_base(results.get(1))?, entries, revision })
     }
 
     /// The bytes of one entry, if it is still in the log.
-    pub(crate) async fn one(&self, index: u64, by: Instant) -> Result<Option<Bytes>, Fault> {
-        let answer = self.read(vec![TxnOp::get(self.entry(index), None)], by).await?;
-        Ok(first(gets(&answer).first()).map(|pair| Bytes::copy_from_slice(pair.value())))
+    pub(crate) async fn read_entry(&self, index: u64, deadline: Instant) -> Result<Option<Bytes>, EtcdError> {
+        let response = self.read(vec![TxnOp::get(self.entry_key(index), None)], deadline).await?;
+        Ok(first_pair(get_responses(&response).first()).map(|pair| Bytes::copy_from_slice(pair.value())))
     }
 
     /// The number of an entry that was read or watched.
-    pub(crate) fn index_of(&self, pair: &KeyValue) -> Result<u64, Fault> {
+    pub(crate) fn index_of(&self, pair: &KeyValue) -> Result<u64, EtcdError> {
         let key = String::from_utf8_lossy(pair.key());
         let number = key.rsplit('/').next().and_then(|number| number.parse().ok());
-        number.ok_or_else(|| Fault::Foreign(format!("{key} is not the key of an entry")))
+        number.ok_or_else(|| EtcdError::Foreign(format!("{key} is not the key of an entry")))
     }
 
     /// Writes `bytes` as the entry `index`, directly after the last one.
@@ -212,8 +213,8 @@ impl Log {
         index: u64,
         bytes: &Bytes,
         deadline: Instant,
-    ) -> Result<Appended, Fault> {
-        let (head, entry) = (self.at("head"), self.entry(index));
+    ) -> Result<AppendResult, EtcdError> {
+        let (head, entry) = (self.key("head"), self.entry_key(index));
         let last = match index.checked_sub(1) {
             None | Some(0) => Compare::create_revision(head.as_str(), CompareOp::Equal, 0),
             Some(last) => Compare::value(head.as_str(), CompareOp::Equal, last.to_string()),
@@ -225,71 +226,71 @@ impl Log {
                 TxnOp::put(head, index.to_string(), None),
             ])
             .or_else(vec![TxnOp::get(entry, None)]);
-        let mut doubt = None;
+        let mut uncertain = None;
         loop {
             let left = deadline.saturating_duration_since(sys::now());
-            let limit = left.min((self.patience / 2).max(PAUSE));
-            let why = match self.once(txn.clone(), limit).await {
-                Ok(answer) if answer.succeeded() => return Ok(Appended::Done),
-                Ok(answer) => {
-                    let there = gets(&answer);
-                    return match first(there.first()) {
-                        // An earlier attempt succeeded, but its answer was lost.
-                        Some(pair) if pair.value() == &bytes[..] => Ok(Appended::Done),
-                        Some(_) => Ok(Appended::Taken),
+            let limit = left.min((self.timeout / 2).max(RETRY_DELAY));
+            let why = match self.run_txn(txn.clone(), limit).await {
+                Ok(response) if response.succeeded() => return Ok(AppendResult::Done),
+                Ok(response) => {
+                    let results = get_responses(&response);
+                    return match first_pair(results.first()) {
+                        // An earlier attempt succeeded, but its response was lost.
+                        Some(pair) if pair.value() == &bytes[..] => Ok(AppendResult::Done),
+                        Some(_) => Ok(AppendResult::Conflict),
                         // A snapshot has replaced it, so its content is unknown.
-                        None => match doubt {
-                            Some(why) => Err(Fault::Unknown(why)),
-                            None => Ok(Appended::Taken),
+                        None => match uncertain {
+                            Some(why) => Err(EtcdError::Unknown(why)),
+                            None => Ok(AppendResult::Conflict),
                         },
                     };
                 }
-                Err(Fault::Unknown(why)) => {
-                    doubt = Some(why.clone());
+                Err(EtcdError::Unknown(why)) => {
+                    uncertain = Some(why.clone());
                     why
                 }
-                Err(Fault::Nothing(why)) => why,
+                Err(EtcdError::NoEffect(why)) => why,
                 Err(other) => return Err(other),
             };
-            if deadline.saturating_duration_since(sys::now()) <= PAUSE {
-                return Err(doubt.map_or(Fault::Nothing(why), Fault::Unknown));
+            if deadline.saturating_duration_since(sys::now()) <= RETRY_DELAY {
+                return Err(uncertain.map_or(EtcdError::NoEffect(why), EtcdError::Unknown));
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 
     /// Watches entries from `revision` on.
-    pub(crate) async fn tail(&self, revision: i64) -> Result<WatchStream, Fault> {
+    pub(crate) async fn watch_entries(&self, revision: i64) -> Result<WatchStream, EtcdError> {
         let options = WatchOptions::new()
-            .with_range(self.entry(u64::MAX))
+            .with_range(self.entry_key(u64::MAX))
             .with_start_revision(revision)
             .with_fragment();
         let watch = async {
             let client = self.client().await?.watch_client();
-            let mut client = client.max_decoding_message_size(self.longest);
-            client.watch(self.entry(0), Some(options)).await.map_err(|error| fault(&error))
+            let mut client = client.max_decoding_message_size(self.max_message_size);
+            client.watch(self.entry_key(0), Some(options)).await.map_err(|error| classify_error(&error))
         };
-        match tokio::time::timeout(self.patience, watch).await {
+        match tokio::time::timeout(self.timeout, watch).await {
             Ok(stream) => stream,
-            Err(_elapsed) => Err(Fault::Nothing("could not start a watch in time".to_owned())),
+            Err(_elapsed) => Err(EtcdError::NoEffect("could not start a watch in time".to_owned())),
         }
     }
 
-    /// Writes a piece of a snapshot. Replicas read it only after [`Log::rebase`].
-    pub(crate) async fn put_piece(&self, base: &Base, n: u32, piece: &[u8]) -> Result<(), Fault> {
-        let put = TxnOp::put(self.piece(&base.name, n), piece, None);
-        self.once(Txn::new().and_then(vec![put]), self.patience * 4).await.map(drop)
+    /// Writes a chunk of a snapshot. Replicas read it only after [`Log::rebase`].
+    pub(crate) async fn put_chunk(&self, base: &SnapshotRef, n: u32, chunk: &[u8]) -> Result<(), EtcdError> {
+        let put = TxnOp::put(self.chunk_key(&base.name, n), chunk, None);
+        self.run_txn(Txn::new().and_then(vec![put]), self.timeout * 4).await.map(drop)
     }
 
-    /// Reads a piece of a snapshot; `None` if another snapshot has replaced it.
-    pub(crate) async fn piece_of(&self, base: &Base, n: u32) -> Result<Option<Bytes>, Fault> {
-        let deadline = sys::now() + self.patience * 4;
-        let read = vec![TxnOp::get(self.piece(&base.name, n), None)];
-        let answer = self.read(read, deadline).await?;
-        Ok(first(gets(&answer).first()).map(|pair| Bytes::copy_from_slice(pair.value())))
+    /// Reads a chunk of a snapshot; `None` if another snapshot has replaced it.
+    pub(crate) async fn read_chunk(&self, base: &SnapshotRef, n: u32) -> Result<Option<Bytes>, EtcdError> {
+        let deadline = sys::now() + self.timeout * 4;
+        let read = vec![TxnOp::get(self.chunk_key(&base.name, n), None)];
+        let response = self.read(read, deadline).await?;
+        Ok(first_pair(get_responses(&response).first()).map(|pair| Bytes::copy_from_slice(pair.value())))
     }
 
-    fn piece(&self, name: &str, n: u32) -> String {
+    fn chunk_key(&self, name: &str, n: u32) -> String {
         format!("{}/snapshot/{name}/{n:08}", self.prefix)
     }
 
@@ -297,90 +298,91 @@ impl Log {
     /// that did it; `None`, and does nothing, if the base has changed.
     pub(crate) async fn rebase(
         &self,
-        old: Option<&Base>,
-        new: &Base,
+        old: Option<&SnapshotRef>,
+        new: &SnapshotRef,
         upto: u64,
-    ) -> Result<Option<i64>, Fault> {
-        let base = self.at("base");
-        let text = |base: &Base| serde_json::to_vec(base).unwrap_or_default();
+    ) -> Result<Option<i64>, EtcdError> {
+        let base = self.key("base");
+        let text = |base: &SnapshotRef| serde_json::to_vec(base).unwrap_or_default();
         let same = match old {
             None => Compare::create_revision(base.as_str(), CompareOp::Equal, 0),
             Some(old) => Compare::value(base.as_str(), CompareOp::Equal, text(old)),
         };
-        let entries = DeleteOptions::new().with_range(self.entry(upto.saturating_add(1)));
-        let older = DeleteOptions::new().with_range(self.at(&format!("snapshot/{}/", new.name)));
+        let entries = DeleteOptions::new().with_range(self.entry_key(upto.saturating_add(1)));
+        let older = DeleteOptions::new().with_range(self.key(&format!("snapshot/{}/", new.name)));
         let txn = Txn::new().when(vec![same]).and_then(vec![
             TxnOp::put(base, text(new), None),
-            TxnOp::delete(self.entry(0), Some(entries)),
-            TxnOp::delete(self.at("snapshot/"), Some(older)),
+            TxnOp::delete(self.entry_key(0), Some(entries)),
+            TxnOp::delete(self.key("snapshot/"), Some(older)),
         ]);
         // No client waits for it, and deleting many keys takes time.
-        let answer = self.once(txn, self.patience * 10).await?;
-        let revision = answer.header().map(etcd_client::ResponseHeader::revision);
-        Ok(revision.filter(|_| answer.succeeded()))
+        let response = self.run_txn(txn, self.timeout * 10).await?;
+        let revision = response.header().map(etcd_client::ResponseHeader::revision);
+        Ok(revision.filter(|_| response.succeeded()))
     }
 
-    /// Lets etcd forget what its keys were before `revision`: deleting a key alone makes no room.
-    /// Watches that are up to date go on; others read the log.
-    pub(crate) async fn compact(&self, revision: i64) -> Result<(), Fault> {
-        let asked = async {
-            let compacted = self.keys().await?.compact(revision, None).await;
-            compacted.map(drop).map_err(|error| fault(&error))
+    /// Compacts etcd's revision history before `revision`: deleting a key alone frees no space.
+    /// Watches that are up to date continue; others read the log.
+    pub(crate) async fn compact(&self, revision: i64) -> Result<(), EtcdError> {
+        let request = async {
+            let compacted = self.kv_client().await?.compact(revision, None).await;
+            compacted.map(drop).map_err(|error| classify_error(&error))
         };
-        self.in_time(asked).await
+        self.with_timeout(request).await
     }
 
-    /// Grants a lease. It counts from the time of the request.
-    pub(crate) async fn grant(&self, seconds: i64) -> Result<(i64, Duration), Fault> {
-        let asked = async {
+    /// Grants a lease. Its TTL runs from the time of the request.
+    pub(crate) async fn grant_lease(&self, seconds: i64) -> Result<(i64, Duration), EtcdError> {
+        let request = async {
             let mut client = self.client().await?;
             let granted = client.lease_grant(seconds, None).await;
-            granted.map_err(|error| fault(&error))
+            granted.map_err(|error| classify_error(&error))
         };
-        let granted = self.in_time(asked).await?;
-        let held = Duration::from_secs(u64::try_from(granted.ttl()).unwrap_or(0));
-        Ok((granted.id(), held))
+        let granted = self.with_timeout(request).await?;
+        let ttl = Duration::from_secs(u64::try_from(granted.ttl()).unwrap_or(0));
+        Ok((granted.id(), ttl))
     }
 
     /// Renews a lease; `false` if it has expired.
-    pub(crate) async fn prolong(&self, lease: i64) -> Result<bool, Fault> {
-        let asked = async {
+    pub(crate) async fn renew_lease(&self, lease: i64) -> Result<bool, EtcdError> {
+        let request = async {
             let mut client = self.client().await?;
-            // Opening the stream renews the lease once; later answers are not needed.
+            // Opening the stream renews the lease once; later responses are not needed.
             match client.lease_keep_alive(lease).await {
                 Ok(_stream) => Ok(true),
                 Err(Error::LeaseKeepAliveError(_)) => Ok(false),
-                Err(error) => Err(fault(&error)),
+                Err(error) => Err(classify_error(&error)),
             }
         };
-        self.in_time(asked).await
+        self.with_timeout(request).await
     }
 
-    pub(crate) async fn revoke(&self, lease: i64) -> Result<(), Fault> {
-        let asked = async {
+    pub(crate) async fn revoke_lease(&self, lease: i64) -> Result<(), EtcdError> {
+        let request = async {
             let revoked = self.client().await?.lease_revoke(lease).await;
-            revoked.map(drop).map_err(|error| fault(&error))
+            revoked.map(drop).map_err(|error| classify_error(&error))
         };
-        self.in_time(asked).await
+        self.with_timeout(request).await
     }
 
-    async fn in_time<T>(&self, asked: impl Future<Output = Result<T, Fault>>) -> Result<T, Fault> {
-        match tokio::time::timeout(self.patience, asked).await {
-            Ok(done) => done,
-            Err(_elapsed) => Err(Fault::Unknown(format!("no answer within {:?}", self.patience))),
+    async fn with_timeout<T>(&self, request: impl Future<Output = Result<T, EtcdError>>) -> Result<T, EtcdError> {
+        match tokio::time::timeout(self.timeout, request).await {
+            Ok(result) => result,
+            Err(_elapsed) => Err(EtcdError::Unknown(format!("no answer within {:?}", self.timeout))),
         }
     }
 
-    /// Makes `me` the observer while `lease` lasts, if there is none, or only the run `instead_of`.
+    /// Makes `me` the observer while `lease` lasts, if there is none or the current one has the
+    /// revision `replaces`.
     pub(crate) async fn claim_observer(
         &self,
         me: &Observer,
         lease: i64,
-        instead_of: Option<i64>,
-    ) -> Result<Observing, Fault> {
-        let key = self.at("hearer");
+        replaces: Option<i64>,
+    ) -> Result<ObserverClaim, EtcdError> {
+        let key = self.key("hearer");
         let text = serde_json::to_vec(me).unwrap_or_default();
-        let free = match instead_of {
+        let free = match replaces {
             None => Compare::create_revision(key.as_str(), CompareOp::Equal, 0),
             Some(revision) => Compare::mod_revision(key.as_str(), CompareOp::Equal, revision),
         };
@@ -389,64 +391,64 @@ impl Log {
             .when(vec![free])
             .and_then(vec![TxnOp::put(key.as_str(), text, Some(options))])
             .or_else(vec![TxnOp::get(key, None)]);
-        let answer = self.once(txn, self.patience).await?;
-        if answer.succeeded() {
-            let revision = answer.header().map_or(0, etcd_client::ResponseHeader::revision);
-            return Ok(Observing::Mine(revision));
+        let response = self.run_txn(txn, self.timeout).await?;
+        if response.succeeded() {
+            let revision = response.header().map_or(0, etcd_client::ResponseHeader::revision);
+            return Ok(ObserverClaim::Won(revision));
         }
-        let gone = || Fault::Nothing("the observer has just left".to_owned());
-        let (other, revision) = observer_of(gets(&answer).first())?.ok_or_else(gone)?;
+        let gone = || EtcdError::NoEffect("the observer has just left".to_owned());
+        let (other, revision) = parse_observer(get_responses(&response).first())?.ok_or_else(gone)?;
         Ok(if other == *me {
-            Observing::Mine(revision)
+            ObserverClaim::Won(revision)
         } else {
-            Observing::Others(other, revision)
+            ObserverClaim::HeldBy(other, revision)
         })
     }
 
     /// The current observer.
-    pub(crate) async fn observer(&self, deadline: Instant) -> Result<Option<Observer>, Fault> {
-        let answer = self.read(vec![TxnOp::get(self.at("hearer"), None)], deadline).await?;
-        Ok(observer_of(gets(&answer).first())?.map(|(observer, _)| observer))
+    pub(crate) async fn observer(&self, deadline: Instant) -> Result<Option<Observer>, EtcdError> {
+        let response = self.read(vec![TxnOp::get(self.key("hearer"), None)], deadline).await?;
+        Ok(parse_observer(get_responses(&response).first())?.map(|(observer, _)| observer))
     }
 }
 
 /// The results of the reads in a transaction.
-fn gets(answer: &TxnResponse) -> Vec<GetResponse> {
-    let found = answer.op_responses().into_iter().filter_map(|one| match one {
+fn get_responses(response: &TxnResponse) -> Vec<GetResponse> {
+    let found = response.op_responses().into_iter().filter_map(|one| match one {
         TxnOpResponse::Get(found) => Some(found),
         TxnOpResponse::Put(_) | TxnOpResponse::Delete(_) | TxnOpResponse::Txn(_) => None,
     });
     found.collect()
 }
 
-fn first(found: Option<&GetResponse>) -> Option<&KeyValue> {
+fn first_pair(found: Option<&GetResponse>) -> Option<&KeyValue> {
     found.and_then(|found| found.kvs().first())
 }
 
-fn head_of(found: Option<&GetResponse>) -> Result<u64, Fault> {
-    let Some(pair) = first(found) else { return Ok(0) };
+fn parse_head(found: Option<&GetResponse>) -> Result<u64, EtcdError> {
+    let Some(pair) = first_pair(found) else { return Ok(0) };
     let index = pair.value_str().ok().and_then(|text| text.parse().ok());
-    index.ok_or_else(|| Fault::Foreign("the head in etcd is not a number".to_owned()))
+    index.ok_or_else(|| EtcdError::Foreign("the head in etcd is not a number".to_owned()))
 }
 
-fn base_of(found: Option<&GetResponse>) -> Result<Option<Base>, Fault> {
-    let Some(pair) = first(found) else { return Ok(None) };
+fn parse_base(found: Option<&GetResponse>) -> Result<Option<SnapshotRef>, EtcdError> {
+    let Some(pair) = first_pair(found) else { return Ok(None) };
     let base = serde_json::from_slice(pair.value());
-    base.map(Some).map_err(|why| Fault::Foreign(format!("the base in etcd: {why}")))
+    base.map(Some).map_err(|why| EtcdError::Foreign(format!("the base in etcd: {why}")))
 }
 
-fn observer_of(found: Option<&GetResponse>) -> Result<Option<(Observer, i64)>, Fault> {
-    let Some(pair) = first(found) else { return Ok(None) };
+fn parse_observer(found: Option<&GetResponse>) -> Result<Option<(Observer, i64)>, EtcdError> {
+    let Some(pair) = first_pair(found) else { return Ok(None) };
     let observer = serde_json::from_slice(pair.value());
     let observer =
-        observer.map_err(|why| Fault::Foreign(format!("the observer in etcd: {why}")))?;
+        observer.map_err(|why| EtcdError::Foreign(format!("the observer in etcd: {why}")))?;
     Ok(Some((observer, pair.mod_revision())))
 }
 
 /// Whether a failed request had an effect. Only errors that etcd reports before it proposes
 /// anything, or after undoing it, are certain.
-fn fault(error: &Error) -> Fault {
-    const CERTAIN: [&str; 7] = [
+fn classify_error(error: &Error) -> EtcdError {
+    const NO_EFFECT_ERRORS: [&str; 7] = [
         "etcdserver: no leader",
         "etcdserver: too many requests",
         "etcdserver: mvcc: database space exceeded",
@@ -457,18 +459,18 @@ fn fault(error: &Error) -> Fault {
     ];
     match error {
         Error::GRpcStatus(status) => {
-            let reported = status.message();
-            if reported.contains("request is too large") || reported.contains("larger than max") {
-                return Fault::TooLarge;
+            let message = status.message();
+            if message.contains("request is too large") || message.contains("larger than max") {
+                return EtcdError::TooLarge;
             }
-            if CERTAIN.iter().any(|certain| reported.contains(certain)) {
-                return Fault::Nothing(reported.to_owned());
+            if NO_EFFECT_ERRORS.iter().any(|certain| message.contains(certain)) {
+                return EtcdError::NoEffect(message.to_owned());
             }
-            Fault::Unknown(status.to_string())
+            EtcdError::Unknown(status.to_string())
         }
         Error::InvalidArgs(_) | Error::InvalidUri(_) | Error::InvalidMetadataValue(_) => {
-            Fault::Nothing(error.to_string())
+            EtcdError::NoEffect(error.to_string())
         }
-        _ => Fault::Unknown(error.to_string()),
+        _ => EtcdError::Unknown(error.to_string()),
     }
 }

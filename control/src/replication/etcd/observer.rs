@@ -1,8 +1,8 @@
 //! Elects the observer, the replica that receives heartbeats of edges, by a key with an etcd lease.
 //!
 //! Heartbeats, edge leases and applied positions are kept in the observer's memory, as in the
-//! leader's memory with other engines. The order of changes does not depend on it: two observers at
-//! once would still share one log.
+//! leader's memory with other engines. The order of changes does not depend on it: two concurrent
+//! observers would still share one log.
 //!
 //! # Invariants
 //! - A replica stops acting as observer before etcd can grant the lease to another one, if clocks
@@ -16,14 +16,14 @@ use meridian_control_node::sys;
 use tokio_util::sync::CancellationToken;
 
 use crate::replication::etcd::entry::Observer;
-use crate::replication::etcd::log::{Fault, Log, Observing};
+use crate::replication::etcd::log::{EtcdError, Log, ObserverClaim};
 use crate::replication::etcd::shared::Shared;
 
 /// Number of checks within one lease.
-const LOOKS: u32 = 8;
+const CHECKS_PER_LEASE: u32 = 8;
 
 /// Part of the lease for which the replica acts as observer.
-const BELIEVED: f64 = 0.75;
+const SAFE_LEASE_FRACTION: f64 = 0.75;
 
 /// Tries to become and remain the observer.
 #[derive(Debug)]
@@ -39,13 +39,13 @@ pub(crate) struct Candidate {
 #[derive(Debug, Clone, Copy)]
 struct Lease {
     id: i64,
-    time: Duration,
+    ttl: Duration,
 }
 
 impl Candidate {
     /// Time between two checks.
     pub(crate) fn period(lease: Duration) -> Duration {
-        lease / LOOKS
+        lease / CHECKS_PER_LEASE
     }
 
     /// Becomes the observer whenever there is none, until `stop`.
@@ -57,8 +57,8 @@ impl Candidate {
             if self.shared.is_broken() {
                 break; // a replica with another history cannot serve the edges
             }
-            let looked = self.look(&me, &mut lease).await;
-            if let Err(fault) = looked {
+            let result = self.campaign(&me, &mut lease).await;
+            if let Err(fault) = result {
                 tracing::debug!(%fault, "observer unknown");
             }
             let pause = tokio::time::sleep(period);
@@ -66,60 +66,60 @@ impl Candidate {
                 break;
             }
         }
-        // Another replica can take over at once.
+        // Another replica can take over immediately.
         self.shared.set_observing(None);
         if let Some(lease) = lease
-            && let Err(fault) = self.log.revoke(lease.id).await
+            && let Err(fault) = self.log.revoke_lease(lease.id).await
         {
             tracing::debug!(%fault, "could not revoke the lease; it will expire");
         }
     }
 
-    async fn look(&self, me: &Observer, lease: &mut Option<Lease>) -> Result<(), Fault> {
-        let asked = sys::now();
-        let held = match *lease {
-            Some(held) => {
-                if !self.log.prolong(held.id).await? {
+    async fn campaign(&self, me: &Observer, lease: &mut Option<Lease>) -> Result<(), EtcdError> {
+        let started_at = sys::now();
+        let current = match *lease {
+            Some(current) => {
+                if !self.log.renew_lease(current.id).await? {
                     *lease = None;
-                    self.lost();
+                    self.on_lease_lost();
                     return Ok(());
                 }
-                held
+                current
             }
             None => {
                 let seconds = self.lease.as_secs_f64().ceil();
                 #[expect(clippy::cast_possible_truncation, reason = "a minute at most")]
-                let (id, time) = self.log.grant(seconds as i64).await?;
-                *lease.insert(Lease { id, time })
+                let (id, ttl) = self.log.grant_lease(seconds as i64).await?;
+                *lease.insert(Lease { id, ttl })
             }
         };
-        let mut received = self.log.claim_observer(me, held.id, None).await?;
-        if let Observing::Others(other, revision) = &received
+        let mut claim = self.log.claim_observer(me, current.id, None).await?;
+        if let ObserverClaim::HeldBy(other, revision) = &claim
             && other.name == me.name
         {
             // Held by an earlier run of this replica.
-            received = self.log.claim_observer(me, held.id, Some(*revision)).await?;
+            claim = self.log.claim_observer(me, current.id, Some(*revision)).await?;
         }
-        match received {
-            Observing::Mine(revision) => self.won(revision, asked + held.time.mul_f64(BELIEVED)),
-            Observing::Others(other, _) => {
+        match claim {
+            ObserverClaim::Won(revision) => self.on_elected(revision, started_at + current.ttl.mul_f64(SAFE_LEASE_FRACTION)),
+            ObserverClaim::HeldBy(other, _) => {
                 self.shared.set_observing(None);
-                self.shared.note_observer(other.name, asked);
+                self.shared.record_observer(other.name, started_at);
             }
         }
         Ok(())
     }
 
-    fn won(&self, revision: i64, until: Instant) {
+    fn on_elected(&self, revision: i64, until: Instant) {
         let term = u64::try_from(revision).unwrap_or(0);
         if self.shared.observer_term(sys::now()) != Some(term) {
             tracing::info!(term, "this replica became the observer of the edges");
         }
         self.shared.set_observing(Some((term, until)));
-        self.shared.note_observer(self.name.clone(), sys::now());
+        self.shared.record_observer(self.name.clone(), sys::now());
     }
 
-    fn lost(&self) {
+    fn on_lease_lost(&self) {
         tracing::warn!("observer lease expired");
         self.shared.set_observing(None);
     }

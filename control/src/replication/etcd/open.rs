@@ -10,13 +10,13 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use crate::error::RunError;
-use crate::replication::disk::Folder;
-use crate::replication::disk::room::Room;
+use crate::replication::disk::FsDisk;
+use crate::replication::disk::space::DiskSpace;
 use crate::replication::edge_observer::EdgeWatcher;
-use crate::replication::etcd::applied::At;
+use crate::replication::etcd::applied::AppliedPosition;
 use crate::replication::etcd::driver::Driver;
 use crate::replication::etcd::history::History;
-use crate::replication::etcd::inbox::inbox;
+use crate::replication::etcd::queue::command_channel;
 use crate::replication::etcd::log::Log;
 use crate::replication::etcd::observer::Candidate;
 use crate::replication::etcd::shared::Shared;
@@ -26,64 +26,64 @@ use crate::replication::machine::engine::Engine;
 use crate::replication::single;
 use crate::replication::steady_clock::SteadyClock;
 
-/// Folder for temporary snapshot files, within `data`.
+/// Directory for temporary snapshot files, within `data`.
 const SNAPSHOTS: &str = "snapshots";
 
-/// Tasks that must run.
+/// The tasks that the caller must run.
 #[derive(Debug)]
-pub(crate) struct Runners {
+pub(crate) struct EtcdTasks {
     driver: Driver,
     candidate: Candidate,
 }
 
-/// Opens the store. It contacts etcd only after [`Runners::run`].
+/// Opens the store. It contacts etcd only after [`EtcdTasks::run`].
 pub(crate) async fn open(
     config: &Control,
     watcher: Arc<dyn EdgeWatcher>,
-) -> Result<(Arc<EtcdStore>, Runners), RunError> {
+) -> Result<(Arc<EtcdStore>, EtcdTasks), RunError> {
     let limits = config.etcd.clone();
-    let folder = Folder::new(config.data.clone(), &config.journal);
-    let (password, room) = (limits.password.clone(), Room::of(&folder));
+    let disk = FsDisk::new(config.data.clone(), &config.journal);
+    let (password, space) = (limits.password.clone(), DiskSpace::new(&disk));
     let opened = sys::blocking(move || {
         let password = password.map(|file| {
-            let broken = |why| RunError::Password { file: file.clone(), why };
-            secret_in(&file).and_then(Secret::new).map_err(broken)
+            let password_error = |reason| RunError::Password { file: file.clone(), reason };
+            secret_in(&file).and_then(Secret::new).map_err(password_error)
         });
         let password: Option<Secret> = password.transpose()?;
-        let machine = Machine::open(&folder, Engine::Etcd, watcher)?;
-        let at = At::noted(&machine);
-        Ok::<_, RunError>((password, Arc::new(machine), at))
+        let machine = Machine::open(&disk, Engine::Etcd, watcher)?;
+        let position = AppliedPosition::load(&machine);
+        Ok::<_, RunError>((password, Arc::new(machine), position))
     });
-    let (password, machine, at) = opened.await??;
+    let (password, machine, position) = opened.await??;
     let log = Arc::new(Log::new(&limits, limits.user.clone().zip(password)));
-    let shared = Arc::new(Shared::new(at.index, room.clone()));
-    let most = usize::try_from(config.journal.max_queue.get()).unwrap_or(usize::MAX);
-    let patience = limits.quorum_timeout.get();
-    let (inbox, outlet) = inbox(most, limits.request_size.to_usize(), patience, room);
+    let shared = Arc::new(Shared::new(position.index, space.clone()));
+    let capacity = usize::try_from(config.journal.max_queue.get()).unwrap_or(usize::MAX);
+    let timeout = limits.quorum_timeout.get();
+    let (queue, commands) = command_channel(capacity, limits.request_size.to_usize(), timeout, space);
     let history = History {
         log: Arc::clone(&log),
         machine: Arc::clone(&machine),
         shared: Arc::clone(&shared),
-        folder: config.data.join(SNAPSHOTS),
-        at,
+        dir: config.data.join(SNAPSHOTS),
+        position,
         base: None,
         bytes: 0,
-        synced: at.index,
+        synced: position.index,
     };
-    let bounds = single::bounds(config);
-    let (known_ms, date_ms) = (machine.clock_ms(), machine.date_ms());
-    let clock = SteadyClock::after(known_ms, date_ms, bounds.key_expiry_ms, sys::now());
+    let bounds = single::state_limits(config);
+    let (state_ms, date_ms) = (machine.clock_ms(), machine.date_ms());
+    let clock = SteadyClock::resume(state_ms, date_ms, bounds.key_expiry_ms, sys::now());
     let driver = Driver {
         name: config.name.clone(),
         history,
-        outlet,
+        commands,
         limits: limits.clone(),
         bounds,
         clock,
-        begun: None,
-        confirmed: None,
-        making: JoinSet::new(),
-        rest_until: None,
+        incarnation_term: None,
+        confirmed_at: None,
+        snapshot_task: JoinSet::new(),
+        next_snapshot_at: None,
     };
     let candidate = Candidate {
         log: Arc::clone(&log),
@@ -97,13 +97,13 @@ pub(crate) async fn open(
         log,
         machine,
         shared,
-        inbox,
+        queue,
         limits,
     };
-    Ok((Arc::new(store), Runners { driver, candidate }))
+    Ok((Arc::new(store), EtcdTasks { driver, candidate }))
 }
 
-impl Runners {
+impl EtcdTasks {
     /// Follows etcd until `stop`. When it returns, all applied entries are on disk.
     pub(crate) async fn run(self, stop: CancellationToken) {
         let mut tasks = JoinSet::new();

@@ -2,7 +2,7 @@
 //! replica has applied what they must see.
 //!
 //! # Invariants
-//! - A linearizable read is answered after a majority of etcd confirmed the head, or refused. It
+//! - A linearizable read is served after a majority of etcd confirmed the head, or rejected. It
 //!   never uses possibly outdated local data.
 //! - An unknown cursor is checked again after such a read.
 
@@ -18,17 +18,17 @@ use serde_json::Value;
 use tokio::sync::watch;
 
 use crate::replication::command::{
-    Accepted, Change, Command, EdgeChange, Outcome, PurgeRequest, Revision,
+    AcceptedPurge, RegisterChange, Command, EdgeChange, Outcome, PurgeRequest, Revision,
 };
-use crate::replication::etcd::inbox::Inbox;
+use crate::replication::etcd::queue::CommandQueue;
 use crate::replication::etcd::log::Log;
 use crate::replication::etcd::observer::Candidate;
 use crate::replication::etcd::shared::Shared;
 use crate::replication::machine::Machine;
-use crate::replication::quorum_status::{AgreementView, PeerView};
-use crate::replication::raft::store::{judge, unexpected};
+use crate::replication::quorum_status::{ReplicationView, PeerView};
+use crate::replication::raft::store::{check_cursor_with_retry, unexpected_outcome};
 use crate::replication::store::{
-    Barrier, ControlStore, CursorState, Denied, Entry, Lead, ONE_ORDER, Promise, ReadLevel, Recent,
+    Barrier, ControlStore, CursorState, OperationError, Entry, LeaderLocation, AP_LEVELS_ONLY, StoreFuture, ReadLevel, RecentFrames,
     Snapshot, StoreState,
 };
 
@@ -43,7 +43,7 @@ pub(crate) struct EtcdStore {
     pub(crate) log: Arc<Log>,
     pub(crate) machine: Arc<Machine>,
     pub(crate) shared: Arc<Shared>,
-    pub(crate) inbox: Inbox,
+    pub(crate) queue: CommandQueue,
     pub(crate) limits: Limits,
 }
 
@@ -53,89 +53,89 @@ impl EtcdStore {
     }
 
     /// Waits until everything in the log at the time of the call is applied here.
-    async fn fresh(&self) -> Result<(), Denied> {
-        let (begun, deadline) = (sys::now(), self.deadline());
+    async fn wait_until_current(&self) -> Result<(), OperationError> {
+        let (started_at, deadline) = (sys::now(), self.deadline());
         if self.shared.is_broken() {
-            return Err(Denied::NoQuorum);
+            return Err(OperationError::NoQuorum);
         }
         let head = self.log.head(deadline).await.map_err(|fault| {
             tracing::debug!(%fault, "no majority for a read");
-            Denied::NoQuorum
+            OperationError::NoQuorum
         })?;
-        self.shared.want(head);
+        self.shared.advance_head(head);
         let mut applied = self.shared.applied.subscribe();
         let left = deadline.saturating_duration_since(sys::now());
         match tokio::time::timeout(left, applied.wait_for(|applied| *applied >= head)).await {
             Ok(Ok(_applied)) => {}
-            Ok(Err(_)) | Err(_) => return Err(Denied::NoQuorum),
+            Ok(Err(_)) | Err(_) => return Err(OperationError::NoQuorum),
         }
-        self.shared.note_seen(begun);
+        self.shared.record_confirmed_read(started_at);
         Ok(())
     }
 
-    async fn barred(&self, level: ReadLevel) -> Result<Barrier, Denied> {
+    async fn read_barrier(&self, level: ReadLevel) -> Result<Barrier, OperationError> {
         let (basis, staleness) = match level {
             ReadLevel::Linearizable => {
-                self.fresh().await?;
+                self.wait_until_current().await?;
                 ("range", Some(Duration::ZERO))
             }
             ReadLevel::Lease | ReadLevel::Bounded(_) => {
-                return Err(Denied::NotOffered(
+                return Err(OperationError::Unsupported(
                     "this consistency level is not available with etcd",
                 ));
             }
             ReadLevel::Local if !self.limits.allow_local_reads => {
-                return Err(Denied::NotOffered(
+                return Err(OperationError::Unsupported(
                     "Consistency: local requires etcd.allow_local_reads = true",
                 ));
             }
-            ReadLevel::Local if !self.has_caught_up() => return Err(Denied::NoQuorum),
+            ReadLevel::Local if !self.has_caught_up() => return Err(OperationError::NoQuorum),
             ReadLevel::Local => ("this-replica", self.shared.staleness(sys::now())),
-            ReadLevel::One | ReadLevel::Quorum => return Err(Denied::NotOffered(ONE_ORDER)),
+            ReadLevel::One | ReadLevel::Quorum => return Err(OperationError::Unsupported(AP_LEVELS_ONLY)),
         };
         let seq = self.machine.state().last;
-        Ok(Barrier { seq, basis, term: self.leads(), staleness })
+        Ok(Barrier { seq, basis, term: self.leader_term(), staleness })
     }
 
     fn has_caught_up(&self) -> bool {
         self.shared.caught_up.load(Ordering::Relaxed)
     }
 
-    async fn judged(&self, cursor: &Cursor) -> Result<CursorState, Denied> {
+    async fn check_cursor(&self, cursor: &Cursor) -> Result<CursorState, OperationError> {
         if !self.has_caught_up() {
-            self.fresh().await?;
+            self.wait_until_current().await?;
         }
-        judge(|| self.machine.cursor_state(cursor), || self.fresh()).await
+        check_cursor_with_retry(|| self.machine.cursor_state(cursor), || self.wait_until_current()).await
     }
 
     /// The observer, confirmed by a majority of etcd.
-    async fn led(&self) -> Result<Lead, Denied> {
-        let (deadline, fresh) = (self.deadline(), Candidate::period(self.limits.lease.get()) * 2);
+    async fn find_leader(&self) -> Result<LeaderLocation, OperationError> {
+        let (deadline, max_age) = (self.deadline(), Candidate::period(self.limits.lease.get()) * 2);
         loop {
             let now = sys::now();
-            if self.leads().is_some() {
-                return Ok(Lead::Here);
+            if self.leader_term().is_some() {
+                return Ok(LeaderLocation::Local);
             }
             match self.shared.observer() {
                 Some((name, at))
-                    if name != self.name && now.saturating_duration_since(at) < fresh =>
+                    if name != self.name && now.saturating_duration_since(at) < max_age =>
                 {
-                    return Ok(Lead::There(name));
+                    return Ok(LeaderLocation::Remote(name));
                 }
                 Some(_) | None => {}
             }
             if now >= deadline {
-                return Err(Denied::NoQuorum);
+                return Err(OperationError::NoQuorum);
             }
             match self.log.observer(deadline).await {
                 Ok(Some(observer)) if observer.name != self.name => {
-                    return Ok(Lead::There(observer.name));
+                    return Ok(LeaderLocation::Remote(observer.name));
                 }
                 // There is none, or it is an earlier run of this replica: an election will follow.
                 Ok(_) => {}
                 Err(fault) => {
                     tracing::debug!(%fault, "observer unknown");
-                    return Err(Denied::NoQuorum);
+                    return Err(OperationError::NoQuorum);
                 }
             }
             tokio::time::sleep(PAUSE).await;
@@ -144,54 +144,54 @@ impl EtcdStore {
 }
 
 impl ControlStore for EtcdStore {
-    fn purge(&self, request: PurgeRequest) -> Promise<'_, Accepted> {
+    fn purge(&self, request: PurgeRequest) -> StoreFuture<'_, AcceptedPurge> {
         Box::pin(async move {
-            let order = Command::Purge { request, nonce: sys::random_u64() };
-            match self.inbox.order(order).await? {
+            let command = Command::Purge { request, nonce: sys::random_u64() };
+            match self.queue.submit(command).await? {
                 Outcome::Purged(accepted) => Ok(accepted),
-                other => Err(unexpected(&other)),
+                other => Err(unexpected_outcome(&other)),
             }
         })
     }
 
-    fn change(&self, change: Change) -> Promise<'_, Arc<Revision>> {
+    fn change_register(&self, change: RegisterChange) -> StoreFuture<'_, Arc<Revision>> {
         Box::pin(async move {
-            match self.inbox.order(Command::Change(change)).await? {
+            match self.queue.submit(Command::Change(change)).await? {
                 Outcome::Changed(revision) => Ok(revision),
-                other => Err(unexpected(&other)),
+                other => Err(unexpected_outcome(&other)),
             }
         })
     }
 
-    fn edge(&self, change: EdgeChange) -> Promise<'_, Outcome> {
-        Box::pin(self.inbox.order(Command::Edge(change)))
+    fn change_edges(&self, change: EdgeChange) -> StoreFuture<'_, Outcome> {
+        Box::pin(self.queue.submit(Command::Edge(change)))
     }
 
-    fn register(&self, key: &str) -> Promise<'_, Option<Arc<Revision>>> {
+    fn register(&self, key: &str) -> StoreFuture<'_, Option<Arc<Revision>>> {
         Box::pin(std::future::ready(Ok(self.machine.register(key))))
     }
 
-    fn barrier(&self, level: ReadLevel) -> Promise<'_, Barrier> {
-        Box::pin(self.barred(level))
+    fn barrier(&self, level: ReadLevel) -> StoreFuture<'_, Barrier> {
+        Box::pin(self.read_barrier(level))
     }
 
-    fn lead(&self) -> Promise<'_, Lead> {
-        Box::pin(self.led())
+    fn locate_leader(&self) -> StoreFuture<'_, LeaderLocation> {
+        Box::pin(self.find_leader())
     }
 
-    fn leads(&self) -> Option<u64> {
+    fn leader_term(&self) -> Option<u64> {
         self.shared.observer_term(sys::now())
     }
 
-    fn basis(&self) -> &'static str {
+    fn durability_basis(&self) -> &'static str {
         "etcd"
     }
 
-    fn entries(&self, after: u64, most: usize) -> Promise<'_, Vec<Entry>> {
-        Box::pin(self.machine.entries(after, most))
+    fn entries(&self, after: u64, max: usize) -> StoreFuture<'_, Vec<Entry>> {
+        Box::pin(self.machine.entries(after, max))
     }
 
-    fn recent(&self, after: u64) -> Recent {
+    fn recent(&self, after: u64) -> RecentFrames {
         self.machine.recent(after)
     }
 
@@ -207,8 +207,8 @@ impl ControlStore for EtcdStore {
         self.machine.registers(prefix)
     }
 
-    fn cursor_state<'s>(&'s self, cursor: &'s Cursor) -> Promise<'s, CursorState> {
-        Box::pin(self.judged(cursor))
+    fn cursor_state<'s>(&'s self, cursor: &'s Cursor) -> StoreFuture<'s, CursorState> {
+        Box::pin(self.check_cursor(cursor))
     }
 
     fn cursor(&self, seq: u64) -> Cursor {
@@ -217,22 +217,22 @@ impl ControlStore for EtcdStore {
 
     fn state(&self) -> StoreState {
         let state = self.machine.state();
-        let is_sound = state.sound && !self.shared.is_broken() && !self.shared.room.is_refusing();
-        StoreState { sound: is_sound, ..state }
+        let is_healthy = state.is_healthy && !self.shared.is_broken() && !self.shared.space.is_rejecting();
+        StoreState { is_healthy, ..state }
     }
 
-    fn look_at_disk(&self, now: Instant) {
-        self.shared.room.is_full(now);
+    fn check_disk_space(&self, now: Instant) {
+        self.shared.space.is_full(now);
     }
 
-    fn last(&self) -> watch::Receiver<u64> {
-        self.machine.last()
+    fn watch_last(&self) -> watch::Receiver<u64> {
+        self.machine.watch_last()
     }
 
-    fn agreement(&self) -> Option<AgreementView> {
+    fn replication_view(&self) -> Option<ReplicationView> {
         let observer = self.shared.observer().map(|(name, _)| name);
         let applied = *self.shared.applied.borrow();
-        let committed = (*self.shared.wanted.borrow()).max(applied);
+        let committed = (*self.shared.known_head.borrow()).max(applied);
         let role =
             |name: &NodeName| if observer.as_ref() == Some(name) { "leader" } else { "follower" };
         let peer = |name: &NodeName| {
@@ -250,15 +250,15 @@ impl ControlStore for EtcdStore {
         if peers.is_empty() {
             peers.push(peer(&self.name));
         }
-        Some(AgreementView {
-            role: if self.leads().is_some() { "leader" } else { "follower" },
-            term: self.leads().unwrap_or(0),
+        Some(ReplicationView {
+            role: if self.leader_term().is_some() { "leader" } else { "follower" },
+            term: self.leader_term().unwrap_or(0),
             leader: observer.clone(),
             peers,
             committed,
             applied,
             snapshot: self.shared.base.load(Ordering::Relaxed),
-            sound: !self.shared.is_broken(),
+            is_healthy: !self.shared.is_broken(),
         })
     }
 }

@@ -12,18 +12,18 @@ pub(crate) enum Engine {
     Etcd = 3,
     /// AP replicas: see `ap/rows.rs`.
     Ap = 4,
-    /// AP for purges; the other classes are agreed upon.
+    /// AP for purges; the other classes use consensus.
     ApPurges = 5,
     /// AP for purges and registers.
     ApConfig = 6,
     /// AP for purges and registered edges.
     ApHealth = 7,
     /// AP for registers.
-    ApConfigAlone = 8,
+    ApConfigOnly = 8,
     /// AP for registered edges.
-    ApHealthAlone = 9,
+    ApHealthOnly = 9,
     /// AP for registers and registered edges.
-    ApBesidePurges = 10,
+    ApExceptPurges = 10,
 }
 
 impl Engine {

@@ -8,8 +8,9 @@
 //!   a crash may undo the latest calls, in order.
 //! - Calls with `None` share one transaction until the next read, because a commit costs as much as
 //!   a dozen writes.
-//! - After a crash, a file whose last sync was quick to repair opens at once; any other one is read
-//!   completely. Such a sync takes more than twice as long, so changes do not wait for it.
+//! - After a crash, a file whose last commit used redb's quick repair opens immediately; any other
+//!   file is scanned completely. Such a commit takes more than twice as long, so changes do not
+//!   wait for it.
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -27,13 +28,13 @@ use serde::de::DeserializeOwned;
 use crate::error::StoreError;
 use crate::replication::command::Revision;
 use crate::replication::disk::Disk;
-use crate::replication::disk::reopening::Reopening;
+use crate::replication::disk::reopenable::ReopenableDb;
 use crate::replication::edge_observer::EdgeRow;
-use crate::replication::folded_purges::Edit;
+use crate::replication::folded_purges::FoldEdit;
 use crate::replication::incarnations::Incarnations;
 use crate::replication::machine::engine::Engine;
-use crate::replication::machine::marks::{Marks, NEEDED};
-use crate::replication::store::{Entry, Row};
+use crate::replication::machine::watermarks::{Watermarks, NEEDED};
+use crate::replication::store::{Entry, LogRow};
 use crate::replication::version::VERSION;
 
 const FILE: &str = "journal.redb";
@@ -51,7 +52,7 @@ pub(crate) const KEYS: TableDefinition<'_, &[u8], (&[u8], u64, u64, &str)> =
 /// Keys by time and entry.
 pub(crate) const KEY_TIMES: TableDefinition<'_, (u64, u64), &[u8]> =
     TableDefinition::new("key_times");
-pub(crate) const LIVES: TableDefinition<'_, u64, u64> = TableDefinition::new("lives");
+pub(crate) const INCARNATIONS: TableDefinition<'_, u64, u64> = TableDefinition::new("lives");
 pub(crate) const CLUSTER: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("cluster");
 pub(crate) const META: TableDefinition<'_, &str, u64> = TableDefinition::new("meta");
 pub(crate) const EDGES: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("edges");
@@ -61,7 +62,7 @@ pub(crate) const NOTES: TableDefinition<'_, &str, &[u8]> = TableDefinition::new(
 /// Format and engine of this file.
 pub(crate) const FILE_META: TableDefinition<'_, &str, u64> = TableDefinition::new("file");
 
-/// A used key.
+/// A used idempotency key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct KeyRow {
     pub(crate) fingerprint: Vec<u8>,
@@ -77,19 +78,19 @@ impl From<(&[u8], u64, u64, &str)> for KeyRow {
 }
 
 /// Names and values that the engine stores.
-pub(crate) type Notes = Vec<(String, Vec<u8>)>;
+pub(crate) type EngineNotes = Vec<(String, Vec<u8>)>;
 
 /// The open file.
 pub(crate) struct Tables {
     /// A transaction that is not committed yet.
-    open: Mutex<Option<WriteTransaction>>,
-    database: Reopening,
+    pending: Mutex<Option<WriteTransaction>>,
+    database: ReopenableDb,
     file: PathBuf,
-    /// Makes every sync quick to repair: only for rare ones.
-    repairs_quickly: bool,
-    /// Whether the last sync was not.
-    unsettled: AtomicBool,
-    /// An error occurred: until [`Self::reopen`], redb may refuse everything.
+    /// Enables quick repair for every commit: only for engines that sync rarely.
+    always_quick_repair: bool,
+    /// Whether the last commit was made without quick repair.
+    needs_checkpoint: AtomicBool,
+    /// An error occurred: until [`Self::reopen`], redb may reject everything.
     broken: AtomicBool,
 }
 
@@ -102,17 +103,17 @@ impl fmt::Debug for Tables {
 impl Tables {
     /// Opens or creates the file on `disk`.
     pub(crate) fn open(disk: &dyn Disk, engine: Engine) -> Result<Self, StoreError> {
-        let database = Reopening::open(disk, FILE)?;
+        let database = ReopenableDb::open(disk, FILE)?;
         let file = database.file().to_owned();
-        let repairs_quickly = engine.has_own_log();
-        let (unsettled, broken) = (AtomicBool::new(false), AtomicBool::new(false));
-        let open = Mutex::default();
-        let tables = Self { open, database, file, repairs_quickly, unsettled, broken };
+        let always_quick_repair = engine.has_own_log();
+        let (needs_checkpoint, broken) = (AtomicBool::new(false), AtomicBool::new(false));
+        let pending = Mutex::default();
+        let tables = Self { pending, database, file, always_quick_repair, needs_checkpoint, broken };
         tables.prepare(engine)?;
         Ok(tables)
     }
 
-    /// Creates the tables, so that reads always find them. Refuses another format or engine.
+    /// Creates the tables, so that reads always find them. Rejects another format or engine.
     fn prepare(&self, engine: Engine) -> Result<(), StoreError> {
         let prepared = || {
             let mut transaction = self.database.begin_write()?;
@@ -131,7 +132,7 @@ impl Tables {
                 }
                 (format.or(first).unwrap_or(FORMAT), owner.unwrap_or(engine as u64), needed)
             };
-            make(&transaction)?;
+            create_tables(&transaction)?;
             let (format, owner, needed) = found;
             if (format, owner) == (FORMAT, engine as u64) && needed <= VERSION {
                 transaction.commit()?;
@@ -140,24 +141,24 @@ impl Tables {
             }
             Ok(found)
         };
-        let (format, owner, needed) = prepared().map_err(|fault| self.store_error(fault))?;
+        let (format, owner, needed) = prepared().map_err(|error| self.store_error(error))?;
         let file = self.file.clone();
         if format != FORMAT {
             return Err(StoreError::Format { file, found: format, known: FORMAT });
         }
         if owner != engine as u64 {
-            return Err(StoreError::Engine { file });
+            return Err(StoreError::EngineMismatch { file });
         }
         if needed > VERSION {
-            return Err(StoreError::Newer { file, found: needed, known: VERSION });
+            return Err(StoreError::NewerVersion { file, found: needed, known: VERSION });
         }
         Ok(())
     }
 
     /// The engine's notes.
-    pub(crate) fn notes(&self) -> Result<Notes, StoreError> {
-        self.reading(|transaction| {
-            let mut notes = Notes::new();
+    pub(crate) fn notes(&self) -> Result<EngineNotes, StoreError> {
+        self.read(|transaction| {
+            let mut notes = EngineNotes::new();
             for row in transaction.open_table(NOTES)?.iter()? {
                 let (name, value) = row?;
                 notes.push((name.value().to_owned(), value.value().to_owned()));
@@ -166,38 +167,38 @@ impl Tables {
         })
     }
 
-    /// At most `most` entries after `after`; fewer if they are large.
-    pub(crate) fn entries(&self, after: u64, most: usize) -> Result<Vec<Entry>, StoreError> {
-        self.reading(|transaction| {
+    /// At most `max` entries after `after`; fewer if they are large.
+    pub(crate) fn entries(&self, after: u64, max: usize) -> Result<Vec<Entry>, StoreError> {
+        self.read(|transaction| {
             let log = transaction.open_table(LOG)?;
             let (mut entries, mut size) = (Vec::new(), 0);
-            for row in log.range(after.saturating_add(1)..)?.take(most) {
+            for row in log.range(after.saturating_add(1)..)?.take(max) {
                 if size > PAGE_BYTES {
                     break;
                 }
                 let (seq, row) = row?;
                 size += row.value().len();
                 let seq = seq.value();
-                entries.push(Entry { seq, row: parsed("log", &seq, row.value())? });
+                entries.push(Entry { seq, row: parse_row("log", &seq, row.value())? });
             }
             Ok(entries)
         })
     }
 
     /// A snapshot of the tables.
-    pub(crate) fn view(&self) -> Result<ReadTransaction, StoreError> {
-        self.seen().map_err(|fault| self.store_error(fault))
+    pub(crate) fn snapshot(&self) -> Result<ReadTransaction, StoreError> {
+        self.begin_read().map_err(|error| self.store_error(error))
     }
 
-    fn open_one(&self) -> MutexGuard<'_, Option<WriteTransaction>> {
+    fn lock_pending(&self) -> MutexGuard<'_, Option<WriteTransaction>> {
         // After a panic this is still a transaction or `None`.
-        self.open.lock()
+        self.pending.lock()
     }
 
     /// A read transaction that includes everything written so far.
-    fn seen(&self) -> Result<ReadTransaction, Fault> {
-        let mut open = self.open_one(); // held until the commit, so that no reader misses it
-        if let Some(mut transaction) = open.take() {
+    fn begin_read(&self) -> Result<ReadTransaction, TxnError> {
+        let mut pending = self.lock_pending(); // held until the commit, so that no reader misses it
+        if let Some(mut transaction) = pending.take() {
             transaction.set_durability(Durability::None)?;
             transaction.commit()?;
         }
@@ -205,11 +206,11 @@ impl Tables {
     }
 
     /// The open transaction, or a new one.
-    fn begun(
+    fn resume_or_begin(
         &self,
-        open: &mut Option<WriteTransaction>,
+        pending: &mut Option<WriteTransaction>,
     ) -> Result<WriteTransaction, redb::TransactionError> {
-        open.take().map_or_else(|| self.database.begin_write(), Ok)
+        pending.take().map_or_else(|| self.database.begin_write(), Ok)
     }
 
     /// Runs `job` in one transaction. It is on disk when this returns, or had no effect.
@@ -218,19 +219,19 @@ impl Tables {
         job: impl FnOnce(&WriteTransaction) -> io::Result<()>,
     ) -> Result<(), StoreError> {
         let replaced = || {
-            drop(self.seen()?); // keeps earlier writes if this fails
+            drop(self.begin_read()?); // keeps earlier writes if this fails
             let mut transaction = self.database.begin_write()?;
             transaction.set_quick_repair(true);
-            let done = job(&transaction);
-            if done.is_ok() {
+            let result = job(&transaction);
+            if result.is_ok() {
                 transaction.commit()?;
             } else {
                 transaction.abort()?;
             }
-            Ok(done)
+            Ok(result)
         };
-        let done = replaced().map_err(|fault| self.store_error(fault))?;
-        done.map_err(|source| StoreError::File { file: self.file.clone(), source })
+        let result = replaced().map_err(|error| self.store_error(error))?;
+        result.map_err(|source| StoreError::File { file: self.file.clone(), source })
     }
 
     /// Runs `job` in one transaction, which is committed if `job` reports a change. An error may
@@ -238,31 +239,31 @@ impl Tables {
     pub(crate) fn write<T>(
         &self,
         durability: Durability,
-        job: impl FnOnce(&mut Writing<'_>) -> Result<(T, bool), Fault>,
+        job: impl FnOnce(&mut WriteTables<'_>) -> Result<(T, bool), TxnError>,
     ) -> Result<T, StoreError> {
         let written = || {
-            let mut open = self.open_one();
-            let went_on = open.is_some();
-            let transaction = self.begun(&mut open)?;
-            let (done, changed) = job(&mut Writing::of(&transaction)?)?;
+            let mut pending = self.lock_pending();
+            let had_pending = pending.is_some();
+            let transaction = self.resume_or_begin(&mut pending)?;
+            let (result, changed) = job(&mut WriteTables::new(&transaction)?)?;
             match durability {
-                Durability::None if changed || went_on => *open = Some(transaction),
-                _ if changed || went_on => self.commit(transaction, self.repairs_quickly)?,
+                Durability::None if changed || had_pending => *pending = Some(transaction),
+                _ if changed || had_pending => self.commit(transaction, self.always_quick_repair)?,
                 _ => transaction.abort()?,
             }
-            Ok(done)
+            Ok(result)
         };
-        written().map_err(|fault| self.store_error(fault))
+        written().map_err(|error| self.store_error(error))
     }
 
     /// Waits until everything written is on disk.
     pub(crate) fn sync(&self) -> Result<(), StoreError> {
         let synced = || {
-            let mut open = self.open_one();
-            let transaction = self.begun(&mut open)?;
+            let mut pending = self.lock_pending();
+            let transaction = self.resume_or_begin(&mut pending)?;
             self.commit(transaction, true) // immediate: includes everything before it
         };
-        synced().map_err(|fault| self.store_error(fault))
+        synced().map_err(|error| self.store_error(error))
     }
 
     /// Whether an error occurred since the file was opened.
@@ -270,68 +271,68 @@ impl Tables {
         self.broken.load(Ordering::Relaxed)
     }
 
-    /// Notes that the file lacks changes, as after an error.
+    /// Marks the file as missing changes, as after an error.
     pub(crate) fn set_broken(&self) {
         self.broken.store(true, Ordering::Relaxed);
     }
 
-    /// Opens the file anew. Writes that were not on disk are lost.
+    /// Reopens the file. Writes that were not on disk are lost.
     pub(crate) fn reopen(&self) -> Result<(), StoreError> {
-        let mut open = self.open_one();
-        drop(open.take());
+        let mut pending = self.lock_pending();
+        drop(pending.take());
         self.database.reopen()?;
-        self.unsettled.store(true, Ordering::Relaxed);
+        self.needs_checkpoint.store(true, Ordering::Relaxed);
         self.broken.store(false, Ordering::Relaxed);
         Ok(())
     }
 
-    /// Whether this file would be read completely after a crash now: [`Self::sync`] changes that.
-    pub(crate) fn is_unsettled(&self) -> bool {
-        self.unsettled.load(Ordering::Relaxed)
+    /// Whether this file would be scanned completely after a crash now. [`Self::sync`] clears that.
+    pub(crate) fn needs_checkpoint(&self) -> bool {
+        self.needs_checkpoint.load(Ordering::Relaxed)
     }
 
     /// Commits `transaction`, which is on disk then.
-    fn commit(&self, mut transaction: WriteTransaction, quick: bool) -> Result<(), Fault> {
+    fn commit(&self, mut transaction: WriteTransaction, quick: bool) -> Result<(), TxnError> {
         transaction.set_quick_repair(quick);
         transaction.commit()?;
-        self.unsettled.store(!quick, Ordering::Relaxed);
+        self.needs_checkpoint.store(!quick, Ordering::Relaxed);
         Ok(())
     }
 
     /// Runs `job` on the current tables.
-    pub(crate) fn reading<T>(
+    pub(crate) fn read<T>(
         &self,
-        job: impl FnOnce(&ReadTransaction) -> Result<T, Fault>,
+        job: impl FnOnce(&ReadTransaction) -> Result<T, TxnError>,
     ) -> Result<T, StoreError> {
-        let read = || job(&self.seen()?);
-        read().map_err(|fault| self.store_error(fault))
+        let read = || job(&self.begin_read()?);
+        read().map_err(|error| self.store_error(error))
     }
 
-    fn store_error(&self, fault: Fault) -> StoreError {
+    fn store_error(&self, error: TxnError) -> StoreError {
         let file = self.file.clone();
-        match fault {
-            Fault::Database(source) => {
+        match error {
+            TxnError::Database(source) => {
                 self.broken.store(true, Ordering::Relaxed);
                 match *source {
-                    redb::Error::Corrupted(why) => StoreError::Damaged { file, why },
+                    redb::Error::Corrupted(reason) => StoreError::Corrupt { file, reason },
                     source => StoreError::Database { file, source: Box::new(source) },
                 }
             }
-            Fault::Row { table, row, why } => StoreError::Row { file, table, row, why },
+            TxnError::Row { table, row, why: reason } => StoreError::InvalidRow { file, table, row, reason },
         }
     }
 }
 
 /// An error within a transaction.
 #[derive(Debug)]
-pub(crate) enum Fault {
+pub(crate) enum TxnError {
     Database(Box<redb::Error>),
     Row { table: &'static str, row: String, why: String },
 }
 
 macro_rules! faults {
     ($($error:ident),*) => {$(
-        impl From<redb::$error> for Fault {
+        impl From<redb::$error> for TxnError {
             fn from(error: redb::$error) -> Self {
                 Self::Database(Box::new(error.into()))
             }
@@ -341,25 +342,25 @@ macro_rules! faults {
 
 faults!(TransactionError, TableError, StorageError, CommitError, SetDurabilityError);
 
-pub(crate) fn parsed<T: DeserializeOwned>(
+pub(crate) fn parse_row<T: DeserializeOwned>(
     table: &'static str,
     row: &impl ToString,
     bytes: &[u8],
-) -> Result<T, Fault> {
-    serde_json::from_slice(bytes).map_err(|why| nonsense(table, row, &why))
+) -> Result<T, TxnError> {
+    serde_json::from_slice(bytes).map_err(|why| invalid_row(table, row, &why))
 }
 
-pub(crate) fn nonsense(table: &'static str, row: &impl ToString, why: &impl ToString) -> Fault {
-    Fault::Row { table, row: row.to_string(), why: why.to_string() }
+pub(crate) fn invalid_row(table: &'static str, row: &impl ToString, why: &impl ToString) -> TxnError {
+    TxnError::Row { table, row: row.to_string(), why: why.to_string() }
 }
 
-fn make(transaction: &WriteTransaction) -> Result<(), Fault> {
+fn create_tables(transaction: &WriteTransaction) -> Result<(), TxnError> {
     transaction.open_table(LOG)?;
     transaction.open_table(FOLDED)?;
     transaction.open_table(REGISTERS)?;
     transaction.open_table(KEYS)?;
     transaction.open_table(KEY_TIMES)?;
-    transaction.open_table(LIVES)?;
+    transaction.open_table(INCARNATIONS)?;
     transaction.open_table(CLUSTER)?;
     transaction.open_table(META)?;
     transaction.open_table(EDGES)?;
@@ -369,15 +370,15 @@ fn make(transaction: &WriteTransaction) -> Result<(), Fault> {
 }
 
 /// The tables within one transaction. Rarely used ones are opened on demand.
-pub(crate) struct Writing<'t> {
+pub(crate) struct WriteTables<'t> {
     pub(crate) transaction: &'t WriteTransaction,
     pub(crate) log: Table<'t, u64, &'static [u8]>,
     pub(crate) keys: Table<'t, &'static [u8], (&'static [u8], u64, u64, &'static str)>,
     key_times: Table<'t, (u64, u64), &'static [u8]>,
 }
 
-impl<'t> Writing<'t> {
-    fn of(transaction: &'t WriteTransaction) -> Result<Self, Fault> {
+impl<'t> WriteTables<'t> {
+    fn new(transaction: &'t WriteTransaction) -> Result<Self, TxnError> {
         Ok(Self {
             transaction,
             log: transaction.open_table(LOG)?,
@@ -386,70 +387,70 @@ impl<'t> Writing<'t> {
         })
     }
 
-    /// Appends an entry, and returns its bytes.
-    pub(crate) fn append(&mut self, seq: u64, row: &Row) -> Result<u64, Fault> {
-        let row = json(row);
+    /// Appends an entry, and returns its size.
+    pub(crate) fn append(&mut self, seq: u64, row: &LogRow) -> Result<u64, TxnError> {
+        let row = to_json(row);
         self.log.insert(seq, row.as_slice())?;
-        Ok(length(&row))
+        Ok(row_size(&row))
     }
 
-    /// Removes the oldest entry, and returns its bytes. An unreadable one is returned as `None`:
-    /// readers that miss it must not rely on the folded purges.
-    pub(crate) fn take_oldest(&mut self) -> Result<Option<(u64, u64, Option<Row>)>, Fault> {
+    /// Removes the oldest entry, and returns it with its number and size. An unreadable one is
+    /// returned as `None`: readers that miss it must not rely on the folded purges.
+    pub(crate) fn take_oldest(&mut self) -> Result<Option<(u64, u64, Option<LogRow>)>, TxnError> {
         let Some((seq, row)) = self.log.pop_first()? else { return Ok(None) };
         let (seq, row) = (seq.value(), row.value());
-        Ok(Some((seq, length(row), serde_json::from_slice(row).ok())))
+        Ok(Some((seq, row_size(row), serde_json::from_slice(row).ok())))
     }
 
-    pub(crate) fn edit_folded(&mut self, edits: &[Edit]) -> Result<(), Fault> {
+    pub(crate) fn edit_folded(&mut self, edits: &[FoldEdit]) -> Result<(), TxnError> {
         let mut folded = self.transaction.open_table(FOLDED)?;
         for edit in edits {
             match edit {
-                Edit::Put(target, seq) => drop(folded.insert(json(&**target).as_slice(), seq)?),
-                Edit::Remove(target) => drop(folded.remove(json(&**target).as_slice())?),
+                FoldEdit::Put(target, seq) => drop(folded.insert(to_json(&**target).as_slice(), seq)?),
+                FoldEdit::Remove(target) => drop(folded.remove(to_json(&**target).as_slice())?),
             }
         }
         Ok(())
     }
 
-    pub(crate) fn put_register(&mut self, key: &str, to: &Revision) -> Result<(), Fault> {
-        self.transaction.open_table(REGISTERS)?.insert(key, json(to).as_slice())?;
+    pub(crate) fn put_register(&mut self, key: &str, revision: &Revision) -> Result<(), TxnError> {
+        self.transaction.open_table(REGISTERS)?.insert(key, to_json(revision).as_slice())?;
         Ok(())
     }
 
-    pub(crate) fn forget_register(&mut self, key: &str) -> Result<(), Fault> {
+    pub(crate) fn remove_register(&mut self, key: &str) -> Result<(), TxnError> {
         self.transaction.open_table(REGISTERS)?.remove(key)?;
         Ok(())
     }
 
-    pub(crate) fn key(&self, key: &[u8]) -> Result<Option<KeyRow>, Fault> {
+    pub(crate) fn get_key(&self, key: &[u8]) -> Result<Option<KeyRow>, TxnError> {
         Ok(self.keys.get(key)?.map(|row| KeyRow::from(row.value())))
     }
 
-    pub(crate) fn remember(&mut self, key: &[u8], row: &KeyRow) -> Result<(), Fault> {
+    pub(crate) fn put_key(&mut self, key: &[u8], row: &KeyRow) -> Result<(), TxnError> {
         self.keys.insert(key, (row.fingerprint.as_slice(), row.seq, row.at_ms, row.id.as_str()))?;
         self.key_times.insert((row.at_ms, row.seq), key)?;
         Ok(())
     }
 
-    /// Forgets keys from before `since_ms` and those beyond `most`, the oldest first, but at most
+    /// Removes keys from before `since_ms` and those beyond `max`, the oldest first, but at most
     /// `steps`. Returns whether there were any.
-    pub(crate) fn forget_keys(
+    pub(crate) fn expire_keys(
         &mut self,
         since_ms: u64,
-        most: u64,
+        max: u64,
         steps: usize,
-    ) -> Result<bool, Fault> {
+    ) -> Result<bool, TxnError> {
         for step in 0..steps {
-            let surplus = self.key_times.len()? > most;
+            let is_over_limit = self.key_times.len()? > max;
             let oldest = self.key_times.first()?.map(|(at, _)| at.value());
-            let Some((at_ms, seq)) = oldest.filter(|(at_ms, _)| surplus || *at_ms < since_ms)
+            let Some((at_ms, seq)) = oldest.filter(|(at_ms, _)| is_over_limit || *at_ms < since_ms)
             else {
                 return Ok(step > 0);
             };
             let key = self.key_times.remove((at_ms, seq))?.map(|key| key.value().to_owned());
             if let Some(key) = key
-                && self.key(&key)?.is_some_and(|row| row.seq == seq)
+                && self.get_key(&key)?.is_some_and(|row| row.seq == seq)
             {
                 self.keys.remove(key.as_slice())?;
             }
@@ -458,32 +459,32 @@ impl<'t> Writing<'t> {
     }
 
     /// Number of edges.
-    pub(crate) fn edge_count(&self) -> Result<u64, Fault> {
+    pub(crate) fn edge_count(&self) -> Result<u64, TxnError> {
         Ok(self.transaction.open_table(EDGES)?.len()?)
     }
 
-    pub(crate) fn edge(&self, name: &str) -> Result<Option<EdgeRow>, Fault> {
+    pub(crate) fn get_edge(&self, name: &str) -> Result<Option<EdgeRow>, TxnError> {
         let edges = self.transaction.open_table(EDGES)?;
         let Some(row) = edges.get(name)? else { return Ok(None) };
-        Ok(Some(parsed("edges", &name, row.value())?))
+        Ok(Some(parse_row("edges", &name, row.value())?))
     }
 
-    pub(crate) fn put_edge(&mut self, row: &EdgeRow) -> Result<(), Fault> {
+    pub(crate) fn put_edge(&mut self, row: &EdgeRow) -> Result<(), TxnError> {
         let mut edges = self.transaction.open_table(EDGES)?;
-        edges.insert(row.registration.name.as_str(), json(row).as_slice())?;
+        edges.insert(row.registration.name.as_str(), to_json(row).as_slice())?;
         Ok(())
     }
 
-    pub(crate) fn remove_edge(&mut self, name: &str) -> Result<(), Fault> {
+    pub(crate) fn remove_edge(&mut self, name: &str) -> Result<(), TxnError> {
         self.transaction.open_table(EDGES)?.remove(name)?;
         Ok(())
     }
 
     /// Whether `region` has a registered edge.
-    pub(crate) fn has_edge_of(&self, region: &Region) -> Result<bool, Fault> {
+    pub(crate) fn has_edge_in(&self, region: &Region) -> Result<bool, TxnError> {
         for row in self.transaction.open_table(EDGES)?.iter()? {
             let (name, row) = row?;
-            let row: EdgeRow = parsed("edges", &name.value(), row.value())?;
+            let row: EdgeRow = parse_row("edges", &name.value(), row.value())?;
             if row.registration.region == *region {
                 return Ok(true);
             }
@@ -491,12 +492,12 @@ impl<'t> Writing<'t> {
         Ok(false)
     }
 
-    pub(crate) fn intent(&self, region: &Region) -> Result<Intent, Fault> {
+    pub(crate) fn intent(&self, region: &Region) -> Result<Intent, TxnError> {
         let found = self.transaction.open_table(INTENTS)?.get(region.as_str())?.is_some();
         Ok(if found { Intent::Drained } else { Intent::Active })
     }
 
-    pub(crate) fn intend(&mut self, region: &Region, intent: Intent) -> Result<(), Fault> {
+    pub(crate) fn put_intent(&mut self, region: &Region, intent: Intent) -> Result<(), TxnError> {
         let mut intents = self.transaction.open_table(INTENTS)?;
         match intent {
             Intent::Drained => drop(intents.insert(region.as_str(), intent.token())?),
@@ -506,19 +507,19 @@ impl<'t> Writing<'t> {
     }
 
     /// Stores the incarnations and the cluster's id.
-    pub(crate) fn put_lives(&mut self, lives: &Incarnations) -> Result<(), Fault> {
-        let mut table = self.transaction.open_table(LIVES)?;
+    pub(crate) fn put_incarnations(&mut self, incarnations: &Incarnations) -> Result<(), TxnError> {
+        let mut table = self.transaction.open_table(INCARNATIONS)?;
         table.retain(|_, _| false)?;
-        for life in lives.all() {
-            table.insert(life.id, life.start)?;
+        for incarnation in incarnations.iter() {
+            table.insert(incarnation.id, incarnation.start)?;
         }
-        if let Some(cluster) = lives.cluster() {
+        if let Some(cluster) = incarnations.cluster() {
             self.transaction.open_table(CLUSTER)?.insert("id", &cluster[..])?;
         }
         Ok(())
     }
 
-    pub(crate) fn note(&mut self, notes: &Notes) -> Result<(), Fault> {
+    pub(crate) fn put_notes(&mut self, notes: &EngineNotes) -> Result<(), TxnError> {
         let mut table = self.transaction.open_table(NOTES)?;
         for (name, value) in notes {
             table.insert(name.as_str(), value.as_slice())?;
@@ -526,17 +527,17 @@ impl<'t> Writing<'t> {
         Ok(())
     }
 
-    pub(crate) fn mark(&mut self, marks: Marks) -> Result<(), Fault> {
+    pub(crate) fn put_marks(&mut self, marks: Watermarks) -> Result<(), TxnError> {
         Ok(marks.write(&mut self.transaction.open_table(META)?)?)
     }
 }
 
 /// `value` as JSON, for a row.
-pub(crate) fn json(value: &impl serde::Serialize) -> Vec<u8> {
+pub(crate) fn to_json(value: &impl serde::Serialize) -> Vec<u8> {
     serde_json::to_vec(value).expect("cannot fail: keys are strings")
 }
 
-/// The bytes of a row.
-pub(crate) fn length(row: &[u8]) -> u64 {
+/// The size of a row.
+pub(crate) fn row_size(row: &[u8]) -> u64 {
     u64::try_from(row.len()).unwrap_or(u64::MAX)
 }

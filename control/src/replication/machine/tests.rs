@@ -17,17 +17,17 @@ use redb::{Database, DatabaseError, Durability};
 use super::Machine;
 use crate::error::StoreError;
 use crate::replication::command::{
-    Accepted, Batch, Bounds, Change, Command, Condition, EdgeChange, EdgeRecord, Outcome,
-    PurgeRequest, Refused, RepeatKey,
+    AcceptedPurge, Batch, StateLimits, RegisterChange, Command, Condition, EdgeChange, EdgeRecord, Outcome,
+    PurgeRequest, CommandRejection, IdempotencyKey,
 };
-use crate::replication::disk::Folder;
-use crate::replication::disk::lying::LyingDisk;
-use crate::replication::edge_observer::{EdgeEvent, EdgeWatcher, EdgesSaved, Unwatched};
+use crate::replication::disk::FsDisk;
+use crate::replication::disk::faulty::FaultyDisk;
+use crate::replication::edge_observer::{EdgeEvent, EdgeWatcher, EdgesSnapshot, Unwatched};
 use crate::replication::machine::engine::Engine;
-use crate::replication::machine::tables::{EDGES, FILE_META, META, Notes};
-use crate::replication::store::{Denied, What};
+use crate::replication::machine::tables::{EDGES, FILE_META, META, EngineNotes};
+use crate::replication::store::{OperationError, EntryChange};
 
-pub(crate) const BOUNDS: Bounds = Bounds {
+pub(crate) const BOUNDS: StateLimits = StateLimits {
     keep: 16,
     keep_size: u64::MAX,
     folded: 5,
@@ -40,23 +40,23 @@ pub(crate) const BOUNDS: Bounds = Bounds {
 /// Events as text; a restored state replaces earlier ones.
 #[derive(Debug, Default)]
 struct EventLog {
-    restored: Mutex<EdgesSaved>,
+    restored: Mutex<EdgesSnapshot>,
     happened: Mutex<Vec<EdgeEvent>>,
 }
 
 impl EdgeWatcher for EventLog {
-    fn restored(&self, saved: EdgesSaved) {
+    fn on_restore(&self, saved: EdgesSnapshot) {
         *self.restored.lock().unwrap() = saved;
     }
 
-    fn happened(&self, events: Vec<EdgeEvent>, _position: u64) {
+    fn on_events(&self, events: Vec<EdgeEvent>, _position: u64) {
         self.happened.lock().unwrap().extend(events);
     }
 }
 
 fn open(folder: &Path) -> Result<Machine, StoreError> {
     Machine::open(
-        &Folder::new(folder.to_owned(), &Journal::default()),
+        &FsDisk::new(folder.to_owned(), &Journal::default()),
         Engine::Single,
         Arc::new(Unwatched),
     )
@@ -88,7 +88,7 @@ fn purge(tag: &str, key: Option<u8>) -> Command {
     let order = PurgeOrder::new(vec![Selector::Tag(tag.to_owned())], false);
     let mut fingerprint = [0; 32];
     fingerprint[..tag.len()].copy_from_slice(tag.as_bytes());
-    let key = key.map(|key| RepeatKey { key: [key; 32], fingerprint });
+    let key = key.map(|key| IdempotencyKey { key: [key; 32], fingerprint });
     Command::Purge { request: PurgeRequest { order, by: "ci".to_owned(), key }, nonce: 7 }
 }
 
@@ -105,7 +105,7 @@ fn edges_survive_reopening() {
     apply(&machine, 6, vec![remove, Command::Edge(keep)]);
     drop(machine);
     let reported = Arc::new(EventLog::default());
-    let disk = Folder::new(data, &Journal::default());
+    let disk = FsDisk::new(data, &Journal::default());
     let _machine = Machine::open(&disk, Engine::Single, Arc::clone(&reported) as _).unwrap();
     let saved = reported.restored.lock().unwrap();
     let edge = &saved.edges[0];
@@ -119,7 +119,7 @@ fn edges_survive_reopening() {
 fn old_commands_do_not_affect_reregistered_edges() {
     let folder = tempfile::tempdir().unwrap();
     let reported = Arc::new(EventLog::default());
-    let disk = Folder::new(folder.path().to_owned(), &Journal::default());
+    let disk = FsDisk::new(folder.path().to_owned(), &Journal::default());
     let machine = Machine::open(&disk, Engine::Single, Arc::clone(&reported) as _).unwrap();
     let expire = |secret: &str| {
         let expired = vec![("a".parse().unwrap(), Fingerprint::of(secret))];
@@ -138,8 +138,8 @@ fn old_commands_do_not_affect_reregistered_edges() {
 fn edges_are_limited_and_intents_need_a_known_region() {
     let folder = tempfile::tempdir().unwrap();
     let machine = open(folder.path()).unwrap();
-    let full = Outcome::Refused(Refused::EdgesFull);
-    let unknown = Outcome::Refused(Refused::UnknownRegion);
+    let full = Outcome::Refused(CommandRejection::EdgesFull);
+    let unknown = Outcome::Refused(CommandRejection::UnknownRegion);
     let known = |known| Outcome::Enrolled { known };
     let orders = vec![intend("fra", Intent::Drained), enrol("a", "x"), enrol("b", "x")];
     assert_eq!(apply(&machine, 1, orders), [unknown.clone(), known(false), known(false)]);
@@ -164,7 +164,7 @@ fn keys_expire_by_batch_time() {
     };
     assert_eq!(seq(order(10_000, "a")), (1, false));
     assert_eq!(seq(order(11_000, "a")), (1, true)); // at the limit
-    assert_eq!(order(11_000, "b"), Outcome::Refused(Refused::Mismatch));
+    assert_eq!(order(11_000, "b"), Outcome::Refused(CommandRejection::Mismatch));
     assert_eq!(seq(order(11_001, "b")), (2, false)); // one past the limit
     assert_eq!(seq(order(0, "b")), (2, true)); // a clock that stepped back
     drop(machine);
@@ -189,13 +189,13 @@ pub(crate) fn needs_repair(file: &Path) -> bool {
 fn a_synced_file_opens_at_once_after_a_crash() {
     for (engine, has_own_log) in [(Engine::Single, false), (Engine::Raft, true)] {
         let folder = tempfile::tempdir().unwrap();
-        let disk = Folder::new(folder.path().to_owned(), &Journal::default());
+        let disk = FsDisk::new(folder.path().to_owned(), &Journal::default());
         let machine = Machine::open(&disk, engine, Arc::new(Unwatched)).unwrap();
         let needs_repair = || needs_repair(&folder.path().join("journal.redb"));
         apply(&machine, 5, vec![purge("a", None)]);
-        assert_eq!((needs_repair(), machine.is_unsettled()), (!has_own_log, !has_own_log));
+        assert_eq!((needs_repair(), machine.needs_checkpoint()), (!has_own_log, !has_own_log));
         machine.sync().unwrap();
-        assert!(!needs_repair() && !machine.is_unsettled());
+        assert!(!needs_repair() && !machine.needs_checkpoint());
     }
 }
 
@@ -207,7 +207,7 @@ fn dates_recover_from_a_clock_that_was_ahead() {
     let purged = |at_ms, date_ms, tag| {
         let batch = Batch { date_ms, ..batch(at_ms, vec![purge(tag, Some(1))]) };
         match machine.apply(vec![batch], &Vec::new(), Durability::Immediate).unwrap()[0][0] {
-            Outcome::Purged(Accepted { replayed, .. }) => replayed,
+            Outcome::Purged(AcceptedPurge { replayed, .. }) => replayed,
             ref other => panic!("{other:?}"),
         }
     };
@@ -219,7 +219,7 @@ fn dates_recover_from_a_clock_that_was_ahead() {
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
     let entries = runtime.block_on(machine.entries(0, 9)).unwrap();
     let dates = entries.into_iter().map(|entry| match entry.row.what {
-        What::Purge(operation) => operation.at_ms / DAY,
+        EntryChange::Purge(operation) => operation.at_ms / DAY,
         other => panic!("{other:?}"),
     });
     assert_eq!(dates.collect::<Vec<_>>(), [900, 500, 500]);
@@ -238,7 +238,7 @@ fn the_date_of_the_last_change_survives_reopening() {
 
 fn stream_of(machine: &Machine) -> Vec<u8> {
     let mut bytes = Vec::new();
-    machine.copy(&mut bytes).unwrap();
+    machine.write_copy(&mut bytes).unwrap();
     bytes
 }
 
@@ -246,7 +246,7 @@ fn any_order() -> impl Strategy<Value = Command> {
     prop_oneof![
         6 => (0..4_u8, proptest::option::of(0..9_u8))
             .prop_map(|(tag, key)| purge(&format!("t{tag}"), key)),
-        3 => (0..5_u8, any::<bool>()).prop_map(|(key, there)| Command::Change(Change {
+        3 => (0..5_u8, any::<bool>()).prop_map(|(key, there)| Command::Change(RegisterChange {
             key: format!("site/k{key}"),
             value: there.then(|| key.into()),
             condition: Condition::Any,
@@ -293,7 +293,7 @@ proptest! {
         // The same holds for one that installed a copy.
         let third = tempfile::tempdir().unwrap();
         let third = open(third.path()).unwrap();
-        third.install(&stream_of(&one)[..]).unwrap();
+        third.install_copy(&stream_of(&one)[..]).unwrap();
         assert!(stream_of(&third) == stream_of(&one));
         assert_eq!(third.state(), one.state());
     }
@@ -317,7 +317,7 @@ fn batches_without_changes_write_nothing() {
 fn engine_notes_are_stored_with_their_rows() {
     let folder = tempfile::tempdir().unwrap();
     let machine = open(folder.path()).unwrap();
-    assert_eq!((machine.cluster(), machine.note("applied")), (None, None));
+    assert_eq!((machine.cluster(), machine.get_note("applied")), (None, None));
     let begin = Command::Begin { life: 3, cluster: [9; 16] };
     let notes = vec![("applied".to_owned(), b"7".to_vec())];
     machine.apply(vec![batch(1, vec![begin])], &notes, Durability::None).unwrap();
@@ -325,7 +325,7 @@ fn engine_notes_are_stored_with_their_rows() {
     drop(machine);
     let machine = open(folder.path()).unwrap();
     assert_eq!((machine.cluster(), machine.state().incarnation), (Some([9; 16]), 3));
-    assert_eq!(machine.note("applied"), Some(b"7".to_vec()));
+    assert_eq!(machine.get_note("applied"), Some(b"7".to_vec()));
 }
 
 #[test]
@@ -354,7 +354,7 @@ fn refuses_a_file_that_is_open_elsewhere() {
     let folder = tempfile::tempdir().unwrap();
     let _open = open(folder.path()).unwrap();
     let error = open(folder.path()).unwrap_err();
-    assert!(matches!(error, StoreError::Taken { .. }), "{error}");
+    assert!(matches!(error, StoreError::Locked { .. }), "{error}");
 }
 
 #[test]
@@ -407,7 +407,7 @@ proptest! {
     fn full_disks_lose_and_repeat_nothing(
         steps in proptest::collection::vec((any::<bool>(), 0..200_000_usize), 1..30),
     ) {
-        let disk = LyingDisk::default();
+        let disk = FaultyDisk::default();
         let machine = Machine::open(&disk, Engine::Single, Arc::new(Unwatched)).unwrap();
         let mut kept = Vec::new();
         for (number, (is_full, size)) in steps.iter().enumerate() {
@@ -423,20 +423,20 @@ proptest! {
                     assert!(matches!(outcomes.as_slice(), [Outcome::Purged(_)]));
                     kept.push(number);
                 }
-                Err(unwritten) => assert_eq!((is_full, unwritten.denied()), (&true, Denied::DiskFull)),
+                Err(unwritten) => assert_eq!((is_full, unwritten.to_operation_error()), (&true, OperationError::DiskFull)),
             }
             assert_eq!(machine.state().last, kept.len() as u64);
         }
         drop(machine);
         disk.set_full(false, false);
-        let machine = Machine::open(&disk.after_the_crash(0), Engine::Single, Arc::new(Unwatched));
+        let machine = Machine::open(&disk.after_crash(0), Engine::Single, Arc::new(Unwatched));
         assert_eq!(machine.unwrap().state().last, kept.len() as u64);
     }
 }
 
 #[test]
 fn what_an_error_lost_is_repeated_until_that_succeeds() {
-    let disk = LyingDisk::default();
+    let disk = FaultyDisk::default();
     let machine = Machine::open(&disk, Engine::Raft, Arc::new(Unwatched)).unwrap();
     let notes = |number: u8| vec![("applied".to_owned(), vec![number])];
     let large = || {
@@ -450,7 +450,7 @@ fn what_an_error_lost_is_repeated_until_that_succeeds() {
     disk.set_full(true, false);
     assert!(machine.sync().is_err() && machine.is_broken());
     disk.set_full(false, false);
-    let unreadable: io::Result<(Vec<Batch>, Notes)> = Err(io::Error::other("the log is broken"));
+    let unreadable: io::Result<(Vec<Batch>, EngineNotes)> = Err(io::Error::other("the log is broken"));
     assert!(machine.restore(|_, _| Ok([unreadable])).is_err());
     assert!(machine.is_broken(), "it goes on without what it has lost");
     let repeated = machine.restore(|on_disk, last| {
@@ -462,18 +462,18 @@ fn what_an_error_lost_is_repeated_until_that_succeeds() {
     drop(machine);
     let machine = Machine::open(&disk, Engine::Raft, Arc::new(Unwatched)).unwrap();
     assert_eq!(machine.state().last, 2);
-    assert!(machine.state_of().log_bytes > 600_000, "both are in the file");
+    assert!(machine.lock_state().log_bytes > 600_000, "both are in the file");
 }
 
 #[test]
 fn the_log_is_limited_by_bytes() {
     let folder = tempfile::tempdir().unwrap();
     let machine = open(folder.path()).unwrap();
-    let bounds = Bounds { keep: 1_000, keep_size: 10_000, ..BOUNDS };
+    let bounds = StateLimits { keep: 1_000, keep_size: 10_000, ..BOUNDS };
     for n in 0..100 {
         let value = serde_json::Value::from("x".repeat(1_000));
         let (key, condition) = (format!("a{}", n % 2), Condition::Any);
-        let change = Change { key, value: Some(value), condition, by: "ci".to_owned() };
+        let change = RegisterChange { key, value: Some(value), condition, by: "ci".to_owned() };
         let batch = Batch { bounds, ..batch(1, vec![Command::Change(change)]) };
         machine.commit(batch).unwrap();
     }

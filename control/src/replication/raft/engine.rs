@@ -1,8 +1,8 @@
 //! The Raft engine of this replica: start, stop, membership changes and status.
 //!
 //! # Invariants
-//! - It contacts other replicas only when it is ready to answer them.
-//! - When [`Replication::end`] returns, all applied entries are on disk.
+//! - It contacts other replicas only when it is ready to handle their messages.
+//! - When [`Replication::shutdown`] returns, all applied entries are on disk.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -20,32 +20,32 @@ use openraft::{Config, SnapshotPolicy};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::replication::quorum_status::{AgreementView, PeerView};
-use crate::replication::raft::listener::Listener;
-use crate::replication::raft::log::{Entries, RaftLog};
+use crate::replication::quorum_status::{ReplicationView, PeerView};
+use crate::replication::raft::listener::RaftListener;
+use crate::replication::raft::log::{EntryReader, RaftLog};
 use crate::replication::raft::log_limit;
-use crate::replication::raft::members::{self, Unchanged};
+use crate::replication::raft::members::{self, MembershipError};
 use crate::replication::raft::network::PeerClient;
 use crate::replication::raft::proposer::Proposer;
-use crate::replication::raft::recall;
+use crate::replication::raft::recovery;
 use crate::replication::raft::state::Raft;
 use crate::replication::raft::store::RaftStore;
 
 /// Limit of entries in a message, in addition to the byte limit.
-const ENTRIES_AT_ONCE: u64 = 16;
+const MAX_PAYLOAD_ENTRIES: u64 = 16;
 
 /// A new member gets a vote when it lags by at most this many entries.
-const CLOSE: u64 = 1_000;
+const MAX_LEARNER_LAG: u64 = 1_000;
 
 /// The Raft engine of this replica.
 #[derive(Debug)]
 pub(crate) struct Replication {
     pub(crate) raft: Raft,
-    pub(crate) speaker: Arc<PeerClient>,
-    pub(crate) listener: Arc<Listener>,
+    pub(crate) client: Arc<PeerClient>,
+    pub(crate) listener: Arc<RaftListener>,
     pub(crate) store: Arc<RaftStore>,
     /// The log, to limit it.
-    pub(crate) entries: Entries,
+    pub(crate) entries: EntryReader,
     /// The configured replicas.
     pub(crate) replicas: Vec<NodeName>,
     /// Membership changes, which continue after the client has left.
@@ -53,7 +53,7 @@ pub(crate) struct Replication {
 }
 
 /// Settings for openraft.
-pub(crate) fn settings(limits: &Limits, replicas: usize) -> Config {
+pub(crate) fn raft_config(limits: &Limits, replicas: usize) -> Config {
     let lease = millis(limits.election_max.get());
     Config {
         cluster_name: "meridian".to_owned(),
@@ -68,18 +68,18 @@ pub(crate) fn settings(limits: &Limits, replicas: usize) -> Config {
         // electing another.
         quorum_loss_probe_interval: (replicas >= 5).then(|| lease.saturating_mul(2) + 100),
         install_snapshot_timeout: millis(limits.snapshot_timeout.get()),
-        max_payload_entries: ENTRIES_AT_ONCE,
-        replication_lag_threshold: CLOSE,
+        max_payload_entries: MAX_PAYLOAD_ENTRIES,
+        replication_lag_threshold: MAX_LEARNER_LAG,
         snapshot_policy: SnapshotPolicy::LogsSinceLast(limits.snapshot_every.get().into()),
         max_in_snapshot_log_to_keep: limits.keep_entries.get().into(),
-        // A replica that was put back from an older copy gets again what it lacks.
+        // A replica that was restored from an older copy receives its missing entries again.
         allow_log_reversion: Some(true),
         ..Config::default()
     }
 }
 
 impl Replication {
-    pub(crate) fn listener(&self) -> &Listener {
+    pub(crate) fn listener(&self) -> &RaftListener {
         &self.listener
     }
 
@@ -93,37 +93,37 @@ impl Replication {
         self.raft.run();
         let mut tasks = Tasks::new();
         tasks.spawn(proposer.run(stop.clone()));
-        let (raft, speaker, stopped) = (self.raft.clone(), Arc::clone(&self.speaker), stop.clone());
+        let (raft, client, stopped) = (self.raft.clone(), Arc::clone(&self.client), stop.clone());
         tasks.spawn(async move {
-            stopped.run_until_cancelled(recall::recall(raft, &speaker, log)).await;
+            stopped.run_until_cancelled(recovery::recover(raft, &client, log)).await;
         });
-        let (raft, speaker) = (self.raft.clone(), Arc::clone(&self.speaker));
-        tasks.spawn(members::renew(raft, speaker, stop.clone()));
-        let (raft, speaker, stopped) = (self.raft.clone(), Arc::clone(&self.speaker), stop.clone());
+        let (raft, client) = (self.raft.clone(), Arc::clone(&self.client));
+        tasks.spawn(members::readd_wiped_members(raft, client, stop.clone()));
+        let (raft, client, stopped) = (self.raft.clone(), Arc::clone(&self.client), stop.clone());
         tasks.spawn(async move {
-            stopped.run_until_cancelled(speaker.stalls.run(&raft)).await;
+            stopped.run_until_cancelled(client.stalls.run(&raft)).await;
         });
         if self.replicas.first() == Some(&self.listener.name) {
-            let (raft, speaker) = (self.raft.clone(), Arc::clone(&self.speaker));
-            tasks.spawn(members::found(raft, speaker, self.replicas.clone(), stop.clone()));
+            let (raft, client) = (self.raft.clone(), Arc::clone(&self.client));
+            tasks.spawn(members::bootstrap(raft, client, self.replicas.clone(), stop.clone()));
         }
         let (raft, entries, limit) =
-            (self.raft.clone(), self.entries.clone(), self.speaker.limits.log_size.get());
+            (self.raft.clone(), self.entries.clone(), self.client.limits.log_size.get());
         let stopped = stop.clone();
         tasks.spawn(async move {
-            stopped.run_until_cancelled(log_limit::hold(&raft, &entries, limit)).await;
+            stopped.run_until_cancelled(log_limit::enforce_limit(&raft, &entries, limit)).await;
         });
         let (replication, stopped) = (Arc::clone(&self), stop.clone());
         tasks.spawn(async move {
             let recovery = replication.raft.wait_for_recovery(None);
             if let Some(Ok(_)) = stopped.run_until_cancelled(recovery).await {
-                replication.listener.recovered();
+                replication.listener.set_recovered();
                 tracing::info!("caught up with the log from before the restart");
             }
         });
         let (replication, stopped) = (Arc::clone(&self), stop.clone());
         tasks.spawn(async move {
-            stopped.run_until_cancelled(replication.tell_turns()).await;
+            stopped.run_until_cancelled(replication.log_leader_changes()).await;
         });
         while let Some(ended) = tasks.join_next().await {
             if let Err(error) = ended {
@@ -133,24 +133,24 @@ impl Replication {
     }
 
     /// Logs every change of the leader.
-    async fn tell_turns(&self) {
+    async fn log_leader_changes(&self) {
         let mut changes = self.raft.server_metrics();
-        let (mut term, mut leader, mut is_missed) = (0, None, false);
+        let (mut term, mut leader, mut was_leaderless) = (0, None, false);
         loop {
             let view = self.view();
             if view.term > term {
-                self.speaker.metrics.elections.inc();
+                self.client.metrics.elections.inc();
                 term = view.term;
             }
             if view.leader != leader {
                 match &view.leader {
-                    Some(name) if is_missed => {
+                    Some(name) if was_leaderless => {
                         tracing::info!(target: "event", leader = %name, term, "leader elected");
                     }
                     Some(name) => tracing::info!(leader = %name, term, "leader elected"),
                     None => tracing::warn!(term, "no leader known"),
                 }
-                is_missed = view.leader.is_none();
+                was_leaderless = view.leader.is_none();
                 leader = view.leader;
             }
             if changes.changed().await.is_err() {
@@ -160,17 +160,17 @@ impl Replication {
     }
 
     /// Stops the engine, after transferring leadership to another replica.
-    pub(crate) async fn end(&self) {
-        self.listener.ending.cancel();
-        self.store.room.end(); // what waits for room would keep the engine from stopping
+    pub(crate) async fn shutdown(&self) {
+        self.listener.shutdown.cancel();
+        self.store.space.shutdown(); // writes that wait for disk space would keep the engine from stopping
         self.tasks.close();
         self.tasks.wait().await;
         self.hand_over().await;
-        self.listener.ended.store(true, Ordering::Relaxed);
+        self.listener.is_stopped.store(true, Ordering::Relaxed);
         if let Err(error) = self.raft.shutdown().await {
             tracing::error!(%error, "raft shutdown failed");
         }
-        let machine = Arc::clone(&self.speaker.machine);
+        let machine = Arc::clone(&self.client.machine);
         match sys::blocking(move || machine.sync()).await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => tracing::error!(%error, "final sync failed"),
@@ -179,61 +179,61 @@ impl Replication {
     }
 
     async fn hand_over(&self) {
-        let heir = {
+        let successor = {
             let metrics = self.raft.metrics();
             let metrics = metrics.borrow_watched();
             let voters: BTreeSet<u64> = metrics.membership_config.voter_ids().collect();
-            let copied = metrics.replication.iter().flatten();
+            let replicated = metrics.replication.iter().flatten();
             let others =
-                copied.filter(|(node, _)| **node != self.speaker.node && voters.contains(node));
+                replicated.filter(|(node, _)| **node != self.client.node && voters.contains(node));
             others.max_by_key(|(_, log)| log.map(|log| log.index)).map(|(node, _)| *node)
         };
-        let Some(heir) = heir else { return };
-        if self.raft.trigger().transfer_leader(heir).await.is_err() {
+        let Some(successor) = successor else { return };
+        if self.raft.trigger().transfer_leader(successor).await.is_err() {
             return;
         }
-        let patience = self.speaker.limits.election_min.get();
-        let given = async {
+        let timeout = self.client.limits.election_min.get();
+        let transferred = async {
             let mut changes = self.raft.server_metrics();
-            while self.store.leads_now() && changes.changed().await.is_ok() {}
+            while self.store.is_leader() && changes.changed().await.is_ok() {}
         };
-        drop(tokio::time::timeout(patience, given).await);
+        drop(tokio::time::timeout(timeout, transferred).await);
     }
 
     /// The members by name.
     pub(crate) fn members(&self) -> Vec<Member> {
-        members::members(&self.raft)
+        members::list_members(&self.raft)
     }
 
-    /// Changes the members. `None` if it takes longer than `patience`; it then continues in the
+    /// Changes the members. `None` if it takes longer than `timeout`; it then continues in the
     /// background.
-    pub(crate) async fn change(
+    pub(crate) async fn change_members(
         &self,
         change: MemberChange,
-        patience: Duration,
-    ) -> Option<Result<(), Unchanged>> {
-        let (raft, speaker) = (self.raft.clone(), Arc::clone(&self.speaker));
-        let ending = self.listener.ending.clone();
+        timeout: Duration,
+    ) -> Option<Result<(), MembershipError>> {
+        let (raft, client) = (self.raft.clone(), Arc::clone(&self.client));
+        let shutdown = self.listener.shutdown.clone();
         let task = self.tasks.spawn(async move {
-            let changing = members::change(&raft, &speaker, &change);
-            let changed = ending.run_until_cancelled(changing).await;
-            let changed = changed.unwrap_or(Err(Unchanged::NotLeader));
+            let changing = members::apply_change(&raft, &client, &change);
+            let changed = shutdown.run_until_cancelled(changing).await;
+            let changed = changed.unwrap_or(Err(MembershipError::NotLeader));
             match &changed {
                 Ok(()) => tracing::info!(?change, "membership changed"),
                 Err(error) => tracing::warn!(?change, %error, "membership change failed"),
             }
             changed
         });
-        match tokio::time::timeout(patience, task).await {
+        match tokio::time::timeout(timeout, task).await {
             Ok(changed) => {
-                Some(changed.unwrap_or_else(|error| Err(Unchanged::Failed(error.to_string()))))
+                Some(changed.unwrap_or_else(|error| Err(MembershipError::Failed(error.to_string()))))
             }
             Err(_elapsed) => None,
         }
     }
 
     /// Transfers leadership to `to`.
-    pub(crate) async fn transfer(&self, to: &NodeName) -> Result<(), Unchanged> {
+    pub(crate) async fn transfer_leadership(&self, to: &NodeName) -> Result<(), MembershipError> {
         let node = {
             let metrics = self.raft.metrics();
             let membership = metrics.borrow_watched().membership_config.clone();
@@ -242,19 +242,19 @@ impl Replication {
                 membership.nodes().filter(|(node, one)| one.name == *to && voters.contains(node));
             named.next().map(|(node, _)| *node)
         };
-        let node = node.ok_or_else(|| Unchanged::Stranger(to.clone()))?;
-        let asked = self.raft.trigger().transfer_leader(node).await;
-        asked.map_err(|error| Unchanged::Failed(error.to_string()))
+        let node = node.ok_or_else(|| MembershipError::NotMember(to.clone()))?;
+        let triggered = self.raft.trigger().transfer_leader(node).await;
+        triggered.map_err(|error| MembershipError::Failed(error.to_string()))
     }
 
     /// Starts a snapshot.
-    pub(crate) async fn snapshot(&self) -> Result<(), Unchanged> {
-        let asked = self.raft.trigger().snapshot().await;
-        asked.map_err(|error| Unchanged::Failed(error.to_string()))
+    pub(crate) async fn trigger_snapshot(&self) -> Result<(), MembershipError> {
+        let triggered = self.raft.trigger().snapshot().await;
+        triggered.map_err(|error| MembershipError::Failed(error.to_string()))
     }
 
     /// The current status.
-    pub(crate) fn view(&self) -> AgreementView {
+    pub(crate) fn view(&self) -> ReplicationView {
         let role = self.store.role();
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched().clone();
@@ -263,35 +263,35 @@ impl Replication {
         let index = |log: &Option<_>| -> u64 { openraft::LogIdOptionExt::index(log).unwrap_or(0) };
         let last = metrics.last_log_index.unwrap_or(0);
         let now = sys::now();
-        let patience = self.speaker.limits.election_min.get();
+        let timeout = self.client.limits.election_min.get();
         let peer = |(node, replica): (&u64, &crate::replication::raft::types::Replica)| {
-            let me = *node == self.speaker.node;
-            let leads = metrics.current_leader == Some(*node);
-            let role = match (leads, voters.contains(node)) {
+            let me = *node == self.client.node;
+            let is_leader = metrics.current_leader == Some(*node);
+            let role = match (is_leader, voters.contains(node)) {
                 (true, _) => "leader",
                 (false, true) => "follower",
                 (false, false) => "learner",
             };
-            let beaten = metrics.heartbeat.as_ref().and_then(|beats| beats.get(node));
-            let reachable = match (me, role == "leader", beaten) {
+            let heartbeat = metrics.heartbeat.as_ref().and_then(|beats| beats.get(node));
+            let reachable = match (me, role == "leader", heartbeat) {
                 (true, _, _) => Some(true),
                 (_, _, Some(beat)) => {
-                    Some(beat.is_some_and(|at| openraft::Instant::elapsed(&*at) < patience))
+                    Some(beat.is_some_and(|at| openraft::Instant::elapsed(&*at) < timeout))
                 }
                 (_, true, None) => {
-                    Some(self.listener.heard_ago(*node, now).is_some_and(|ago| ago < patience))
+                    Some(self.listener.leader_contact_age(*node, now).is_some_and(|ago| ago < timeout))
                 }
                 (_, false, None) => None,
             };
-            let copied = metrics.replication.as_ref().and_then(|copied| copied.get(node));
-            let lag = match (me, copied) {
+            let replicated = metrics.replication.as_ref().and_then(|replicated| replicated.get(node));
+            let lag = match (me, replicated) {
                 (true, _) => Some(last.saturating_sub(index(&metrics.last_applied))),
                 (false, Some(log)) => Some(last.saturating_sub(index(log))),
                 (false, None) => None,
             };
             PeerView {
                 name: replica.name.clone(),
-                node: Some(members::shown(*node)),
+                node: Some(members::format_node_id(*node)),
                 role,
                 reachable,
                 lag,
@@ -301,7 +301,7 @@ impl Replication {
         let mut peers: Vec<PeerView> = membership.nodes().map(peer).collect();
         peers.sort_by(|a, b| a.name.cmp(&b.name));
         let leader = metrics.current_leader.and_then(|leader| membership.get_node(&leader));
-        AgreementView {
+        ReplicationView {
             role,
             term: metrics.current_term,
             leader: leader.map(|replica| replica.name.clone()),
@@ -309,7 +309,7 @@ impl Replication {
             committed: index(&metrics.cluster_committed),
             applied: index(&metrics.last_applied),
             snapshot: index(&metrics.snapshot),
-            sound: metrics.running_state.is_ok(),
+            is_healthy: metrics.running_state.is_ok(),
         }
     }
 }

@@ -5,9 +5,10 @@ use openraft::raft::Leader;
 use crate::replication::raft::state::{Raft, StateMachine};
 use crate::replication::raft::types::TypeConfig;
 
-/// The present leadership of this replica.
+/// The current leadership of this replica.
 ///
-/// `as_leader` alone goes by the vote on disk, which names a restarted leader until the next election.
+/// `as_leader` alone relies on the vote on disk, which names a restarted leader until the next
+/// election.
 pub(super) fn leadership(raft: &Raft) -> Option<Leader<TypeConfig, StateMachine>> {
     if raft.is_leader() { raft.as_leader().ok() } else { None }
 }
@@ -30,8 +31,8 @@ mod tests {
     use openraft::{Membership, OptionalSend, RaftNetworkFactory, RaftNetworkV2};
 
     use super::*;
-    use crate::replication::disk::Memory;
-    use crate::replication::raft::engine::settings;
+    use crate::replication::disk::MemoryDisk;
+    use crate::replication::raft::engine::raft_config;
     use crate::replication::raft::snapshot::SnapshotFile;
     use crate::replication::raft::tests::{append, id, log_on, state_in};
     use crate::replication::raft::types::Replica;
@@ -79,7 +80,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_restarted_leader_does_not_lead() {
-        let (mut log, _writer) = log_on(&Memory::default()).unwrap();
+        let (mut log, _writer) = log_on(&MemoryDisk::default()).unwrap();
         let (node, folder) = (log.node(), tempfile::tempdir().unwrap());
         let nodes = BTreeMap::from([1, 2, node].map(|one| (one, Replica::default())));
         let members = Membership::new(vec![BTreeSet::from([1, 2, node])], nodes).unwrap();
@@ -87,7 +88,7 @@ mod tests {
         log.save_vote(&vote).await.unwrap();
         append(&mut log, vec![EntryOf::<TypeConfig>::new_membership(id(1, 0), members)]).await;
 
-        let settings = Arc::new(settings(&Limits::default(), 3).validate().unwrap());
+        let settings = Arc::new(raft_config(&Limits::default(), 3).validate().unwrap());
         let raft = Raft::build(node, settings, Mute, log, state_in(folder.path())).await.unwrap();
         raft.run();
         raft.wait(Some(Duration::from_secs(20))).vote(vote, "it has started").await.unwrap();

@@ -35,12 +35,12 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio_util::sync::CancellationToken;
 
-use crate::net::replica_secret::of_replica;
-use crate::replication::disk::room::Room;
-use crate::replication::raft::doubt::{Held, Reluctance};
-use crate::replication::raft::network::{PeerClient, Promised};
+use crate::net::replica_secret::authenticate_replica;
+use crate::replication::disk::space::DiskSpace;
+use crate::replication::raft::vote_guard::{LogReport, VoteRejection};
+use crate::replication::raft::network::{PeerClient, LeaseOutstanding};
 use crate::replication::raft::rpc::{
-    self, Freshness, Identity, Install, ReadAnswer, ReadQuestion, Rpc, node_in,
+    self, Freshness, Identity, InstallRequest, ReadIndexResponse, ReadIndexRequest, Rpc, parse_node_header,
 };
 use crate::replication::raft::snapshot::SnapshotFile;
 use crate::replication::raft::state::{Raft, is_initialized, read_raft_state};
@@ -48,127 +48,127 @@ use crate::replication::raft::types::TypeConfig;
 use crate::replication::version;
 
 /// Messages up to this size are heartbeats, votes and the like, without entries.
-const SMALL: usize = 4 << 10;
+const MAX_CONTROL_MESSAGE: usize = 4 << 10;
 
 /// Handles messages for this replica.
 #[derive(Debug)]
-pub(crate) struct Listener {
+pub(crate) struct RaftListener {
     pub(crate) raft: Raft,
     pub(crate) name: NodeName,
-    pub(crate) speaker: Arc<PeerClient>,
+    pub(crate) client: Arc<PeerClient>,
     /// The secret of the replicas; without one, peers must be on this machine.
     pub(crate) secret: Option<Fingerprint>,
-    /// Folder for received snapshots.
-    pub(crate) folder: PathBuf,
+    /// Directory for received snapshots.
+    pub(crate) dir: PathBuf,
     /// Limit of a body.
     pub(crate) body_size: usize,
-    /// The leader heard last, and when.
-    pub(crate) leader_seen: Mutex<Option<(u64, Instant)>>,
-    pub(crate) receiving: tokio::sync::Mutex<Option<Receiving>>,
-    pub(crate) room: Room,
+    /// The leader that last sent a message, and when.
+    pub(crate) last_leader_contact: Mutex<Option<(u64, Instant)>>,
+    pub(crate) receiving: tokio::sync::Mutex<Option<IncomingSnapshot>>,
+    pub(crate) space: DiskSpace,
     /// Entries committed before the restart are applied again.
     pub(crate) recovered: AtomicBool,
     /// Cancelled when this replica shuts down.
-    pub(crate) ending: CancellationToken,
+    pub(crate) shutdown: CancellationToken,
     /// Its engine has stopped.
-    pub(crate) ended: AtomicBool,
+    pub(crate) is_stopped: AtomicBool,
 }
 
 /// A snapshot that is being received.
 #[derive(Debug)]
-pub(crate) struct Receiving {
+pub(crate) struct IncomingSnapshot {
     transfer: u64,
     file: SnapshotFile,
     length: u64,
 }
 
-impl Listener {
+impl RaftListener {
     /// Time since the last message of the leader `node`.
-    pub(crate) fn heard_ago(&self, node: u64, now: Instant) -> Option<Duration> {
-        let received = *self.leader_seen.lock();
+    pub(crate) fn leader_contact_age(&self, node: u64, now: Instant) -> Option<Duration> {
+        let received = *self.last_leader_contact.lock();
         let (_, at) = received.filter(|(leader, _)| *leader == node)?;
         Some(now.saturating_duration_since(at))
     }
 
     /// Handles a message. Installing a snapshot may take `snapshot_timeout`, anything else as long
     /// as the sender waits.
-    pub(crate) async fn answer(
+    pub(crate) async fn handle_rpc(
         &self,
         rpc: Rpc,
         request: Request<ClientBody>,
         from: IpAddr,
     ) -> Result<Answer, Refusal> {
-        self.check(rpc, request.headers(), from)?;
-        self.takes_part(rpc)?;
-        let sender = node_in(request.headers(), &rpc::FROM).unwrap_or_default();
+        self.check_envelope(rpc, request.headers(), from)?;
+        self.check_participation(rpc)?;
+        let sender = parse_node_header(request.headers(), &rpc::FROM).unwrap_or_default();
         let query = request.uri().query().unwrap_or_default().to_owned();
-        let patience = match rpc {
-            Rpc::Snapshot => self.speaker.limits.snapshot_timeout.get(),
-            _ => self.speaker.limits.rpc_timeout.get().saturating_mul(2),
+        let timeout = match rpc {
+            Rpc::Snapshot => self.client.limits.snapshot_timeout.get(),
+            _ => self.client.limits.rpc_timeout.get().saturating_mul(2),
         };
         let body = Limited::new(request.into_body(), self.body_size).collect();
-        let body = tokio::time::timeout(patience, body).await.map_err(|_elapsed| {
-            Refusal::new(ErrorCode::RequestTimeout, format!("incomplete body after {patience:?}"))
+        let body = tokio::time::timeout(timeout, body).await.map_err(|_elapsed| {
+            Refusal::new(ErrorCode::RequestTimeout, format!("incomplete body after {timeout:?}"))
         })?;
         let body = body
             .map_err(|error| Refusal::new(ErrorCode::BadRequest, format!("the body: {error}")))?
             .to_bytes();
-        if body.len() > SMALL && rpc != Rpc::Transfer && self.room.is_stuck(sys::now()) {
-            // openraft would keep it in memory, and the sender repeats it.
+        if body.len() > MAX_CONTROL_MESSAGE && rpc != Rpc::Transfer && self.space.is_write_blocked(sys::now()) {
+            // openraft would keep it in memory, and the sender retries it.
             return Err(Refusal::new(ErrorCode::DiskFull, "the disk of this replica is full"));
         }
-        let answered = match rpc {
-            Rpc::Append => self.append(sender, &body).await,
-            Rpc::Vote => said(self.raft.vote(self.supported(&body)?).await),
-            Rpc::PreVote => said(self.raft.pre_vote(self.supported(&body)?).await),
-            Rpc::Snapshot => self.take_piece(&query, body).await,
-            Rpc::Install => self.install(read(&body)?).await,
-            Rpc::Transfer if self.ending.is_cancelled() => {
-                // Refuses leadership while shutting down, as when all replicas stop together.
-                let offer: TransferLeaderRequest<TypeConfig> = read(&body)?;
+        let result = match rpc {
+            Rpc::Append => self.handle_append(sender, &body).await,
+            Rpc::Vote => json_response(self.raft.vote(self.parse_vote_request(&body)?).await),
+            Rpc::PreVote => json_response(self.raft.pre_vote(self.parse_vote_request(&body)?).await),
+            Rpc::Snapshot => self.receive_chunk(&query, body).await,
+            Rpc::Install => self.handle_install(parse_body(&body)?).await,
+            Rpc::Transfer if self.shutdown.is_cancelled() => {
+                // Declines leadership while shutting down, as when all replicas stop together.
+                let offer: TransferLeaderRequest<TypeConfig> = parse_body(&body)?;
                 let expected = offer.last_log_id().cloned();
-                let refused = TransferLeaderError::LogNotFlushed { expected, actual: None };
-                Ok(json(StatusCode::OK, &TransferLeaderResponse::<TypeConfig>::Err(refused)))
+                let rejection = TransferLeaderError::LogNotFlushed { expected, actual: None };
+                Ok(json(StatusCode::OK, &TransferLeaderResponse::<TypeConfig>::Err(rejection)))
             }
             Rpc::Transfer => {
-                let moved = self.raft.handle_transfer_leader(read(&body)?).await;
-                moved.map_err(fatal).map(|moved| json(StatusCode::OK, &moved))
+                let transferred = self.raft.handle_transfer_leader(parse_body(&body)?).await;
+                transferred.map_err(fatal_error).map(|transferred| json(StatusCode::OK, &transferred))
             }
-            Rpc::ReadIndex => self.read_index(&read(&body)?).await,
-            Rpc::Identity => self.identity().await,
+            Rpc::ReadIndex => self.handle_read_index(&parse_body(&body)?).await,
+            Rpc::Identity => self.handle_identity().await,
         };
-        answered.map(|mut answer| {
-            answer.headers_mut().insert(version::READS, version::VERSION.into());
-            answer
+        result.map(|mut response| {
+            response.headers_mut().insert(version::READS, version::VERSION.into());
+            response
         })
     }
 
-    fn check(&self, rpc: Rpc, fields: &HeaderMap, from: IpAddr) -> Result<(), Refusal> {
-        of_replica(self.secret.as_ref(), fields, from)?;
+    fn check_envelope(&self, rpc: Rpc, headers: &HeaderMap, from: IpAddr) -> Result<(), Refusal> {
+        authenticate_replica(self.secret.as_ref(), headers, from)?;
         let misdirected = |detail: String| Err(Refusal::new(ErrorCode::Misdirected, detail));
-        let node = self.speaker.node;
-        let to = node_in(fields, &rpc::TO);
+        let node = self.client.node;
+        let to = parse_node_header(headers, &rpc::TO);
         if to != Some(node) && (rpc != Rpc::Identity || to.is_some()) {
             return misdirected(format!("this is node {node}, not {to:?}"));
         }
-        let ours = self.speaker.machine.cluster();
-        let theirs = fields.get(rpc::CLUSTER);
+        let ours = self.client.machine.cluster();
+        let theirs = headers.get(rpc::CLUSTER);
         if let (Some(ours), Some(theirs)) = (ours, theirs)
             && theirs.as_bytes() != hex::encode(&ours).as_bytes()
         {
             return misdirected(format!("this node belongs to the cluster {}", hex::encode(&ours)));
         }
-        if node_in(fields, &rpc::FROM).is_none() {
+        if parse_node_header(headers, &rpc::FROM).is_none() {
             return Err(Refusal::new(ErrorCode::BadRequest, "sender missing"));
         }
-        static TOLD: Once = Once::new(); // the leader repeats its messages
-        let (holds, reads) = (version::stated(fields, &version::HOLDS), version::VERSION);
+        static LOGGED: Once = Once::new(); // the leader repeats its messages
+        let (holds, reads) = (version::parse_header(headers, &version::HOLDS), version::VERSION);
         if holds > reads {
             let detail = format!(
                 "the cluster has changes of a newer Meridian (version {holds}, this replica reads \
                  {reads}): upgrade this replica"
             );
-            TOLD.call_once(|| {
+            LOGGED.call_once(|| {
                 tracing::error!(
                     holds,
                     reads,
@@ -180,50 +180,50 @@ impl Listener {
         Ok(())
     }
 
-    /// Refuses messages that this replica does not answer now.
-    fn takes_part(&self, rpc: Rpc) -> Result<(), Refusal> {
+    /// Rejects messages that this replica does not handle now.
+    fn check_participation(&self, rpc: Rpc) -> Result<(), Refusal> {
         let not_ready = |why: String| Err(Refusal::new(ErrorCode::NotReady, why));
-        if self.ended.load(Ordering::Relaxed) && rpc != Rpc::Transfer {
+        if self.is_stopped.load(Ordering::Relaxed) && rpc != Rpc::Transfer {
             return not_ready("this replica is shutting down".to_owned());
         }
         match rpc {
             Rpc::Identity | Rpc::ReadIndex => return Ok(()),
-            Rpc::Vote | Rpc::PreVote if self.speaker.is_promised() => {
-                return not_ready(Promised.to_string());
+            Rpc::Vote | Rpc::PreVote if self.client.has_outstanding_lease() => {
+                return not_ready(LeaseOutstanding.to_string());
             }
             Rpc::PreVote => {
-                let allowed = self.speaker.stalls.check_pre_vote(sys::now());
+                let allowed = self.client.stalls.check_pre_vote(sys::now());
                 allowed.or_else(|stalled| not_ready(stalled.to_string()))?;
             }
             _ => {}
         }
-        self.speaker.doubts.takes_part().or_else(|reluctance| not_ready(reluctance.to_string()))
+        self.client.vote_guard.check_participation().or_else(|error| not_ready(error.to_string()))
     }
 
-    /// The request of a candidate that this replica may vote for.
-    fn supported(&self, body: &Bytes) -> Result<VoteRequest<TypeConfig>, Refusal> {
-        let request: VoteRequest<TypeConfig> = read(body)?;
-        let refused =
-            |reluctance: Reluctance| Refusal::new(ErrorCode::NotReady, reluctance.to_string());
-        self.speaker.doubts.may_vote(request.last_log_id).map_err(refused)?;
+    /// Parses a vote request, and checks that this replica may vote for the candidate.
+    fn parse_vote_request(&self, body: &Bytes) -> Result<VoteRequest<TypeConfig>, Refusal> {
+        let request: VoteRequest<TypeConfig> = parse_body(body)?;
+        let rejection =
+            |error: VoteRejection| Refusal::new(ErrorCode::NotReady, error.to_string());
+        self.client.vote_guard.check_vote(request.last_log_id).map_err(rejection)?;
         Ok(request)
     }
 
-    async fn append(&self, sender: u64, body: &Bytes) -> Result<Answer, Refusal> {
-        let request: AppendEntriesRequest<TypeConfig> = read(body)?;
+    async fn handle_append(&self, sender: u64, body: &Bytes) -> Result<Answer, Refusal> {
+        let request: AppendEntriesRequest<TypeConfig> = parse_body(body)?;
         let appended = self.raft.append_entries(request).await;
         if let Ok(appended) = &appended
             && !matches!(appended, AppendEntriesResponse::HigherVote(_))
         {
             let received = Some((sender, sys::now()));
-            *self.leader_seen.lock() = received;
-            self.speaker.stalls.record_contact();
+            *self.last_leader_contact.lock() = received;
+            self.client.stalls.record_contact();
         }
-        said(appended)
+        json_response(appended)
     }
 
     /// Marks that all entries committed before the restart are applied.
-    pub(crate) fn recovered(&self) {
+    pub(crate) fn set_recovered(&self) {
         self.recovered.store(true, Ordering::Relaxed);
     }
 
@@ -234,20 +234,20 @@ impl Listener {
         self.recovered.load(Ordering::Relaxed)
     }
 
-    async fn read_index(&self, question: &ReadQuestion) -> Result<Answer, Refusal> {
+    async fn handle_read_index(&self, query: &ReadIndexRequest) -> Result<Answer, Refusal> {
         if !self.has_recovered() {
-            return Ok(json(StatusCode::OK, &ReadAnswer::No));
+            return Ok(json(StatusCode::OK, &ReadIndexResponse::No));
         }
-        let patience = Duration::from_millis(question.patience_ms);
-        let option = option(question.freshness, patience);
-        let answer = match self.raft.get_read_linearizer(option).await {
+        let timeout = Duration::from_millis(query.patience_ms);
+        let option = linearizer_option(query.freshness, timeout);
+        let response = match self.raft.get_read_linearizer(option).await {
             Ok(linearizer) => {
-                ReadAnswer::At { log: *linearizer.read_log_id().log_id(), term: self.term() }
+                ReadIndexResponse::At { log: *linearizer.read_log_id().log_id(), term: self.term() }
             }
-            Err(RaftError::APIError(_)) => ReadAnswer::No,
-            Err(RaftError::Fatal(error)) => return Err(fatal(error)),
+            Err(RaftError::APIError(_)) => ReadIndexResponse::No,
+            Err(RaftError::Fatal(error)) => return Err(fatal_error(error)),
         };
-        Ok(json(StatusCode::OK, &answer))
+        Ok(json(StatusCode::OK, &response))
     }
 
     fn term(&self) -> u64 {
@@ -255,23 +255,23 @@ impl Listener {
         self.raft.metrics().borrow_watched().current_term
     }
 
-    async fn identity(&self) -> Result<Answer, Refusal> {
-        let pristine = !is_initialized(&self.raft).await.map_err(fatal)?;
+    async fn handle_identity(&self) -> Result<Answer, Refusal> {
+        let pristine = !is_initialized(&self.raft).await.map_err(fatal_error)?;
         let leader = self.raft.current_leader().await;
-        let forgetful = self.speaker.doubts.is_forgetful();
-        let held = read_raft_state(&self.raft, move |state| Held {
+        let forgetful = self.client.vote_guard.may_have_lost_entries();
+        let held = read_raft_state(&self.raft, move |state| LogReport {
             vote: *state.vote_ref(),
             last: state.log_ids.last().copied(),
             committed: state.cluster_committed().max(state.local_committed()).copied(),
             forgetful,
         });
-        let held = Some(held.await.map_err(fatal)?);
-        let (name, node) = (self.name.clone(), self.speaker.node);
+        let held = Some(held.await.map_err(fatal_error)?);
+        let (name, node) = (self.name.clone(), self.client.node);
         let reads = version::VERSION;
         Ok(json(StatusCode::OK, &Identity { name, node, pristine, leader, reads, held }))
     }
 
-    async fn take_piece(&self, query: &str, bytes: Bytes) -> Result<Answer, Refusal> {
+    async fn receive_chunk(&self, query: &str, bytes: Bytes) -> Result<Answer, Refusal> {
         let number = |name: &str| find_params(query, name).next()?.value?.parse::<u64>().ok();
         let bad = |detail: &str| Refusal::new(ErrorCode::BadRequest, detail);
         let (transfer, offset) = number("transfer")
@@ -282,82 +282,82 @@ impl Listener {
             if offset != 0 {
                 return Err(bad("earlier chunks missing: start again"));
             }
-            let folder = self.folder.clone();
-            let made = blocking(move || SnapshotFile::create(&folder, "received")).await?;
-            *receiving = Some(Receiving { transfer, file: made, length: 0 });
+            let dir = self.dir.clone();
+            let created = run_blocking(move || SnapshotFile::create(&dir, "received")).await?;
+            *receiving = Some(IncomingSnapshot { transfer, file: created, length: 0 });
         }
         let Some(current) = receiving.as_mut() else { return Err(bad("no transfer in progress")) };
         if offset != current.length {
             return Err(bad("unexpected chunk: start again"));
         }
-        let (file, taken) = (current.file.clone(), bytes.len());
-        blocking(move || file.write(offset, &bytes)).await?;
-        current.length = offset.saturating_add(u64::try_from(taken).unwrap_or(u64::MAX));
+        let (file, len) = (current.file.clone(), bytes.len());
+        run_blocking(move || file.write(offset, &bytes)).await?;
+        current.length = offset.saturating_add(u64::try_from(len).unwrap_or(u64::MAX));
         Ok(json(StatusCode::OK, &()))
     }
 
-    async fn install(&self, order: Install) -> Result<Answer, Refusal> {
+    async fn handle_install(&self, request: InstallRequest) -> Result<Answer, Refusal> {
         let received = {
             let mut receiving = self.receiving.lock().await;
             receiving.take_if(|received| {
-                received.transfer == order.transfer && received.length == order.length
+                received.transfer == request.transfer && received.length == request.length
             })
         };
-        let Some(Receiving { file, .. }) = received else {
+        let Some(IncomingSnapshot { file, .. }) = received else {
             let detail = "snapshot incomplete: start again";
             return Err(Refusal::new(ErrorCode::BadRequest, detail));
         };
-        let bytes = order.length;
+        let bytes = request.length;
         tracing::info!(file = %file.path().display(), bytes, "snapshot received");
-        self.speaker.metrics.snapshots.inc();
+        self.client.metrics.snapshots.inc();
         let synced = file.clone();
-        blocking(move || synced.sync()).await?;
-        let snapshot = SnapshotOf::<TypeConfig, _> { meta: order.meta, snapshot: file };
-        let installed = self.raft.install_full_snapshot(order.vote, snapshot).await;
-        installed.map_err(fatal).map(|answer| json(StatusCode::OK, &answer))
+        run_blocking(move || synced.sync()).await?;
+        let snapshot = SnapshotOf::<TypeConfig, _> { meta: request.meta, snapshot: file };
+        let installed = self.raft.install_full_snapshot(request.vote, snapshot).await;
+        installed.map_err(fatal_error).map(|response| json(StatusCode::OK, &response))
     }
 }
 
 /// The read option of openraft for this freshness.
-pub(crate) fn option(freshness: Freshness, patience: Duration) -> LinearizerOption {
+pub(crate) fn linearizer_option(freshness: Freshness, timeout: Duration) -> LinearizerOption {
     match freshness {
         Freshness::ReadIndex => {
-            LinearizerOption::from(ReadPolicy::ReadIndex).with_wait_timeout(patience)
+            LinearizerOption::from(ReadPolicy::ReadIndex).with_wait_timeout(timeout)
         }
         Freshness::Lease => LinearizerOption::from(ReadPolicy::LeaseRead),
         Freshness::Bounded(ms) => {
-            LinearizerOption::new(Some(Duration::from_millis(ms)), true).with_wait_timeout(patience)
+            LinearizerOption::new(Some(Duration::from_millis(ms)), true).with_wait_timeout(timeout)
         }
     }
 }
 
 /// Runs disk work outside the async threads.
-async fn blocking<T: Send + 'static>(
+async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> std::io::Result<T> + Send + 'static,
 ) -> Result<T, Refusal> {
-    let broken = |error: std::io::Error| {
+    let write_error = |error: std::io::Error| {
         tracing::error!(%error, "could not receive a snapshot");
         Refusal::new(ErrorCode::Internal, "could not write the snapshot")
     };
-    let done = sys::blocking(work).await;
-    done.unwrap_or_else(|error| Err(std::io::Error::other(error))).map_err(broken)
+    let result = sys::blocking(work).await;
+    result.unwrap_or_else(|error| Err(std::io::Error::other(error))).map_err(write_error)
 }
 
-fn read<T: DeserializeOwned>(body: &Bytes) -> Result<T, Refusal> {
-    rpc::read(body)
+fn parse_body<T: DeserializeOwned>(body: &Bytes) -> Result<T, Refusal> {
+    rpc::decode_body(body)
         .map_err(|error| Refusal::new(ErrorCode::BadRequest, format!("the body: {error}")))
 }
 
-fn said<T: Serialize>(said: Result<T, RaftError<TypeConfig>>) -> Result<Answer, Refusal> {
-    match said {
-        Ok(said) => Ok(json(StatusCode::OK, &said)),
-        Err(RaftError::Fatal(error)) => Err(fatal(error)),
+fn json_response<T: Serialize>(result: Result<T, RaftError<TypeConfig>>) -> Result<Answer, Refusal> {
+    match result {
+        Ok(result) => Ok(json(StatusCode::OK, &result)),
+        Err(RaftError::Fatal(error)) => Err(fatal_error(error)),
         Err(RaftError::APIError(never)) => match never {},
     }
 }
 
 /// The engine stopped, or its disk failed.
-fn fatal(error: Fatal<TypeConfig>) -> Refusal {
+fn fatal_error(error: Fatal<TypeConfig>) -> Refusal {
     if !matches!(error, Fatal::Stopped) {
         tracing::warn!(%error, "raft stopped on this replica");
     }

@@ -2,14 +2,14 @@
 //! which makes appends cheaper.
 //!
 //! # Invariants
-//! - One task writes, in order: no later write is on disk before an earlier one. All waiting writes
+//! - One task writes, in order: no later write is on disk before an earlier one. All queued writes
 //!   share one sync.
 //! - Votes are on disk before they are sent, and entries before they are acknowledged.
-//! - Each transaction is complete before it counts, so damage is an error and never brings back an
-//!   older state. After a crash the file opens at once.
+//! - Each transaction is complete on disk before it takes effect, so damage is an error and never
+//!   brings back an older state. After a crash the file opens immediately.
 //! - Entries can be read from memory as soon as they are handed over.
-//! - While the disk is full, a write is repeated until there is room, and later ones wait: openraft
-//!   would stop for good at an error. Each write can be repeated, whatever has reached the disk.
+//! - While the disk is full, a write is retried until there is space, and later ones wait: openraft
+//!   would stop permanently at an error. Each write can be retried, whatever has reached the disk.
 
 use std::fmt::Debug;
 use std::io;
@@ -31,27 +31,27 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::error::StoreError;
 use crate::replication::disk::Disk;
-use crate::replication::disk::reopening::Reopening;
-use crate::replication::disk::room::{AGAIN, Room};
-use crate::replication::raft::log_jobs::{Job, Work};
-use crate::replication::raft::log_memory::{Known, LOG, META, known_of, make_tables};
-use crate::replication::raft::log_numbers::{Numbers, begin_epoch, broken, put_mark};
-use crate::replication::raft::mark::Mark;
+use crate::replication::disk::reopenable::ReopenableDb;
+use crate::replication::disk::space::{RETRY_DELAY, DiskSpace};
+use crate::replication::raft::log_jobs::{Job, WriteBatch};
+use crate::replication::raft::log_memory::{MemoryState, LOG, META, load_state, create_tables};
+use crate::replication::raft::log_meta::{LogMeta, begin_epoch, db_error, put_marker};
+use crate::replication::raft::copy_marker::CopyMarker;
 use crate::replication::raft::types::TypeConfig;
-use crate::replication::raft::wal::{Row, Wal};
+use crate::replication::raft::wal::{WalRow, Wal};
 
 const FILE: &str = "raft.redb";
-const AHEAD: &str = "raft.wal";
+const WAL_FILE: &str = "raft.wal";
 const FORMAT: u64 = 5;
 
 /// Limit of waiting writes.
-const QUEUE: usize = 1_024;
+const QUEUE_SIZE: usize = 1_024;
 
 /// Limit of entries in one sync.
-const MAX_AT_ONCE: usize = 1_024;
+const MAX_BATCH: usize = 1_024;
 
 /// Limit of entries that are only in the write-ahead log, which bounds the wait of the next one.
-const MAX_AHEAD: usize = 1_024;
+const MAX_WAL_ENTRIES: usize = 1_024;
 
 type Entry = EntryOf<TypeConfig>;
 type LogId = LogIdOf<TypeConfig>;
@@ -71,95 +71,97 @@ pub(crate) struct LogWriter {
     jobs: mpsc::Receiver<Job>,
     wal: Wal,
     /// Entries that are not in the database yet.
-    ahead: Vec<Row>,
-    room: Room,
-    /// The last transaction failed: the database has to be opened anew, and the valid epoch is
-    /// known only after the next one.
+    wal_rows: Vec<WalRow>,
+    space: DiskSpace,
+    /// The last transaction failed: the database must be reopened, and the valid epoch is known
+    /// only after the next one.
     broken: bool,
-    /// The mark of this start.
-    mark: u64,
+    /// The creation time of this start's copy marker.
+    marker: u64,
 }
 
 /// Reads entries. Unlike the log, it does not keep the writer running.
 #[derive(Debug, Clone)]
-pub(crate) struct Entries(Arc<Shared>);
+pub(crate) struct EntryReader(Arc<Shared>);
 
-impl Entries {
+impl EntryReader {
     /// The entries from `from` to before `to`.
     pub(crate) fn read(&self, from: u64, to: u64) -> io::Result<Vec<Entry>> {
         self.0.entries(from, to)
     }
 
-    /// The last entry to remove, so that the others have at most `bytes`; `None` if they do.
-    pub(crate) fn surplus(&self, bytes: u64) -> Option<u64> {
-        self.0.known().sizes.surplus(bytes)
+    /// The last entry to remove, so that the rest take at most `bytes`; `None` if the log is
+    /// already within that.
+    pub(crate) fn purge_point(&self, bytes: u64) -> Option<u64> {
+        self.0.lock_state().sizes.purge_point(bytes)
     }
 }
 
 #[derive(Debug)]
 struct Shared {
-    database: Reopening,
+    database: ReopenableDb,
     file: PathBuf,
     node: u64,
-    /// The folder is a copy that was put back: see `recall`.
+    /// The directory was restored from a copy: see `recovery`.
     is_copy: bool,
-    /// A write is running or waits for room. After it has failed, redb refuses reads until it succeeds.
+    /// A write is running or waits for disk space. After it has failed, redb rejects reads until it
+    /// succeeds.
     is_writing: AtomicBool,
-    known: Mutex<Known>,
+    state: Mutex<MemoryState>,
 }
 
-fn json(value: &impl Serialize) -> io::Result<Vec<u8>> {
+fn to_json(value: &impl Serialize) -> io::Result<Vec<u8>> {
     Ok(serde_json::to_vec(value)?)
 }
 
 impl RaftLog {
     /// Opens or creates the log on `disk`. A new one belongs to the member `node`. Blocks.
     pub(crate) fn open(disk: &dyn Disk, node: u64) -> Result<(Self, LogWriter), StoreError> {
-        let database = Reopening::open(disk, FILE)?;
+        let database = ReopenableDb::open(disk, FILE)?;
         let file = database.file().to_owned();
-        let broken = |source| StoreError::File { file: file.clone(), source };
-        let ahead_file = file.with_file_name(AHEAD);
+        let file_error = |source| StoreError::File { file: file.clone(), source };
+        let wal_file = file.with_file_name(WAL_FILE);
         // Made before the first transaction: later it can only be missing if it was removed.
-        let (was_there, wal) = (disk.facts(AHEAD).is_some(), disk.bytes(AHEAD)?);
-        let numbers = Numbers::read(&database, FORMAT, node, make_tables).map_err(broken)?;
-        let Numbers { format, node, epoch, mark } = numbers;
+        let (wal_existed, wal) = (disk.metadata(WAL_FILE).is_some(), disk.open_raw(WAL_FILE)?);
+        let meta = LogMeta::read(&database, FORMAT, node, create_tables).map_err(file_error)?;
+        let LogMeta { format, node, epoch, marker } = meta;
         if format.unwrap_or(FORMAT) != FORMAT {
             let found = format.unwrap_or_default();
             return Err(StoreError::Format { file, found, known: FORMAT });
         }
-        if format.is_some() && !was_there {
-            return Err(StoreError::Damaged { file: ahead_file, why: "missing".to_owned() });
+        if format.is_some() && !wal_existed {
+            return Err(StoreError::Corrupt { file: wal_file, reason: "missing".to_owned() });
         }
-        let damaged = |source| StoreError::File { file: ahead_file, source };
-        let (wal, ahead) = Wal::open(wal, epoch).map_err(damaged)?;
-        let mark = Mark::make(disk, mark).map_err(broken)?;
-        let is_copy = mark.is_copy;
+        let damaged = |source| StoreError::File { file: wal_file, source };
+        let (wal, wal_rows) = Wal::open(wal, epoch).map_err(damaged)?;
+        let marker = CopyMarker::create(disk, marker).map_err(file_error)?;
+        let is_copy = marker.is_copy;
         #[cfg(feature = "simulation")]
         let is_copy = is_copy
-            && !crate::replication::fault_injection::is(
-                crate::replication::fault_injection::Broken::VoteAtOnce,
+            && !crate::replication::fault_injection::is_active(
+                crate::replication::fault_injection::InjectedFault::VoteWithoutRecovery,
             );
-        let (known, is_writing) = Default::default();
+        let (state, is_writing) = Default::default();
         let shared =
-            Arc::new(Shared { database, file: file.clone(), node, is_copy, is_writing, known });
-        let (inbox, jobs) = mpsc::channel(QUEUE);
-        let (to, room) = (Arc::clone(&shared), Room::of(disk));
-        let made = mark.made;
+            Arc::new(Shared { database, file: file.clone(), node, is_copy, is_writing, state });
+        let (sender, jobs) = mpsc::channel(QUEUE_SIZE);
+        let (writer_shared, space) = (Arc::clone(&shared), DiskSpace::new(disk));
+        let created_ns = marker.created_ns;
         let mut writer =
-            LogWriter { shared: to, jobs, wal, ahead, room, broken: false, mark: made };
+            LogWriter { shared: writer_shared, jobs, wal, wal_rows, space, broken: false, marker: created_ns };
         if is_copy {
-            writer.write(|_| Ok(())).map_err(broken)?;
+            writer.write(|_| Ok(())).map_err(file_error)?;
         } else {
-            writer.settle().map_err(broken)?;
-            mark.replace_last(disk).map_err(broken)?;
+            writer.mark_recovered().map_err(file_error)?;
+            marker.remove_previous(disk).map_err(file_error)?;
         }
-        *shared.known() = known_of(&shared.database).map_err(broken)?;
-        Ok((Self { shared, jobs: inbox }, writer))
+        *shared.lock_state() = load_state(&shared.database).map_err(file_error)?;
+        Ok((Self { shared, jobs: sender }, writer))
     }
 
     /// A reader of its entries.
-    pub(crate) fn reader(&self) -> Entries {
-        Entries(Arc::clone(&self.shared))
+    pub(crate) fn reader(&self) -> EntryReader {
+        EntryReader(Arc::clone(&self.shared))
     }
 
     /// The member that owns the log.
@@ -169,42 +171,43 @@ impl RaftLog {
 
     /// Whether this member has ever voted or followed a leader.
     pub(crate) fn has_voted(&self) -> bool {
-        self.shared.known().vote.is_some()
+        self.shared.lock_state().vote.is_some()
     }
 
-    /// Whether its folder is a copy that was put back, and may lack what this member acknowledged.
+    /// Whether its directory was restored from a copy, and may be missing entries that this member
+    /// acknowledged.
     pub(crate) fn is_copy(&self) -> bool {
         self.shared.is_copy
     }
 
     /// The last entry.
     pub(crate) fn last(&self) -> Option<LogId> {
-        self.shared.known().last
+        self.shared.lock_state().last
     }
 
-    /// Notes that the folder has again all that was acknowledged.
-    pub(crate) async fn settle(&self) -> io::Result<()> {
-        self.run(Job::Settle).await
+    /// Records that the directory again has all acknowledged entries.
+    pub(crate) async fn mark_recovered(&self) -> io::Result<()> {
+        self.submit(Job::MarkRecovered).await
     }
 
-    async fn run(
+    async fn submit(
         &self,
         job: impl FnOnce(oneshot::Sender<io::Result<()>>) -> Job,
     ) -> io::Result<()> {
-        let (to, done) = oneshot::channel();
-        self.jobs.send(job(to)).await.map_err(ended)?;
-        done.await.map_err(ended)?
+        let (reply, result) = oneshot::channel();
+        self.jobs.send(job(reply)).await.map_err(closed_error)?;
+        result.await.map_err(closed_error)?
     }
 }
 
-fn ended<E: std::error::Error + Send + Sync + 'static>(error: E) -> io::Error {
+fn closed_error<E: std::error::Error + Send + Sync + 'static>(error: E) -> io::Error {
     io::Error::new(io::ErrorKind::BrokenPipe, error)
 }
 
 impl Shared {
-    fn known(&self) -> MutexGuard<'_, Known> {
+    fn lock_state(&self) -> MutexGuard<'_, MemoryState> {
         // Each change is complete before the lock is released, so a panic leaves it consistent.
-        self.known.lock()
+        self.state.lock()
     }
 
     fn entries(&self, from: u64, to: u64) -> io::Result<Vec<Entry>> {
@@ -212,19 +215,19 @@ impl Shared {
             return Ok(Vec::new());
         }
         let (transaction, newest, from_memory) = {
-            let known = self.known();
+            let state = self.lock_state();
             // Begun under the lock, so that no entry leaves memory between the two reads.
-            let transaction = self.database.begin_read().map_err(broken)?;
-            let first = known.cached.keys().next().copied().unwrap_or(u64::MAX);
+            let transaction = self.database.begin_read().map_err(db_error)?;
+            let first = state.cached.keys().next().copied().unwrap_or(u64::MAX);
             let newest: Vec<Entry> =
-                known.cached.range(from..to).map(|(_, (entry, _))| entry.clone()).collect();
+                state.cached.range(from..to).map(|(_, (entry, _))| entry.clone()).collect();
             (transaction, newest, first)
         };
         let mut entries = Vec::new();
         if from < from_memory {
-            let log = transaction.open_table(LOG).map_err(broken)?;
-            for row in log.range(from..to.min(from_memory)).map_err(broken)? {
-                let (_, row) = row.map_err(broken)?;
+            let log = transaction.open_table(LOG).map_err(db_error)?;
+            for row in log.range(from..to.min(from_memory)).map_err(db_error)? {
+                let (_, row) = row.map_err(db_error)?;
                 entries.push(serde_json::from_slice(row.value().1)?);
             }
         }
@@ -239,13 +242,13 @@ impl LogWriter {
     pub(crate) fn run(mut self) {
         let mut next = None;
         while let Some(job) = next.take().or_else(|| self.jobs.blocking_recv()) {
-            let (work, following) = self.gather(job);
-            let mut done = self.perform(&work);
-            while self.repeats(&done) {
-                std::thread::sleep(self.pause());
-                done = self.perform(&work);
+            let (work, following) = self.gather_batch(job);
+            let mut result = self.perform(&work);
+            while self.should_retry(&result) {
+                std::thread::sleep(self.retry_delay());
+                result = self.perform(&work);
             }
-            work.answer(done);
+            work.complete(result);
             next = following;
         }
         tracing::debug!(file = %self.shared.file.display(), "raft log closed");
@@ -261,32 +264,32 @@ impl LogWriter {
                 None => self.jobs.recv().await,
             };
             let Some(job) = job else { break };
-            let (work, following) = self.gather(job);
-            let mut done = self.perform(&work);
-            while self.repeats(&done) {
-                tokio::time::sleep(self.pause()).await;
-                done = self.perform(&work);
+            let (work, following) = self.gather_batch(job);
+            let mut result = self.perform(&work);
+            while self.should_retry(&result) {
+                tokio::time::sleep(self.retry_delay()).await;
+                result = self.perform(&work);
             }
-            work.answer(done);
+            work.complete(result);
             next = following;
         }
         tracing::debug!(file = %self.shared.file.display(), "raft log closed");
     }
 
-    /// Whether a write that ended like this found no room, and is repeated.
-    fn repeats(&self, done: &io::Result<()>) -> bool {
-        let Err(error) = done else {
-            self.room.found();
+    /// Whether a write with this result failed for lack of space, and should be retried.
+    fn should_retry(&self, result: &io::Result<()>) -> bool {
+        let Err(error) = result else {
+            self.space.record_success();
             return false;
         };
-        let repeats = self.room.repeats(error, sys::now());
-        self.shared.is_writing.fetch_and(repeats, Ordering::SeqCst);
-        repeats
+        let should_retry = self.space.should_retry(error, sys::now());
+        self.shared.is_writing.fetch_and(should_retry, Ordering::SeqCst);
+        should_retry
     }
 
-    /// How long it waits for room. Opening a database anew may mean to read all of it.
-    fn pause(&self) -> Duration {
-        if self.broken { AGAIN * 4 } else { AGAIN }
+    /// How long to wait for disk space. Reopening a database may mean reading all of it.
+    fn retry_delay(&self) -> Duration {
+        if self.broken { RETRY_DELAY * 4 } else { RETRY_DELAY }
     }
 
     /// Runs `job` in one transaction, together with the entries that only the write-ahead log had.
@@ -308,40 +311,40 @@ impl LogWriter {
         job: impl FnOnce(&WriteTransaction) -> io::Result<()>,
     ) -> io::Result<()> {
         let epoch = self.wal.epoch().wrapping_add(1);
-        let mut transaction = self.shared.database.begin_write().map_err(broken)?;
+        let mut transaction = self.shared.database.begin_write().map_err(db_error)?;
         transaction.set_quick_repair(true);
         {
-            let mut log = transaction.open_table(LOG).map_err(broken)?;
-            for Row { index, agreed, bytes } in &self.ahead {
-                log.insert(index, (*agreed, bytes.as_slice())).map_err(broken)?;
+            let mut log = transaction.open_table(LOG).map_err(db_error)?;
+            for WalRow { index, commit_end, bytes } in &self.wal_rows {
+                log.insert(index, (*commit_end, bytes.as_slice())).map_err(db_error)?;
             }
         }
         begin_epoch(&transaction, epoch)?;
         job(&transaction)?;
-        transaction.commit().map_err(broken)?;
+        transaction.commit().map_err(db_error)?;
         self.wal.restart(epoch);
-        let last = self.ahead.drain(..).next_back();
-        let mut known = self.shared.known();
-        known.stored = last.map(|row| row.index).or(known.stored);
-        known.evict();
+        let last = self.wal_rows.drain(..).next_back();
+        let mut state = self.shared.lock_state();
+        state.stored = last.map(|row| row.index).or(state.stored);
+        state.evict();
         Ok(())
     }
 
-    /// Adds `rows` to those that the database does not have yet. Returns the place of the first.
-    fn add(&mut self, rows: Vec<(u64, Vec<u8>)>) -> usize {
-        let agreed = self.shared.known().committed.map_or(0, |id| id.index.saturating_add(1));
-        let before = self.ahead.len();
-        self.ahead.extend(rows.into_iter().map(|(index, bytes)| {
+    /// Adds `rows` to those that the database does not have yet. Returns the offset of the first.
+    fn buffer_rows(&mut self, rows: Vec<(u64, Vec<u8>)>) -> usize {
+        let commit_end = self.shared.lock_state().committed.map_or(0, |id| id.index.saturating_add(1));
+        let before = self.wal_rows.len();
+        self.wal_rows.extend(rows.into_iter().map(|(index, bytes)| {
             // The committed index must not exceed the entries that survive a crash.
-            Row { index, agreed: agreed.min(index.saturating_add(1)), bytes }
+            WalRow { index, commit_end: commit_end.min(index.saturating_add(1)), bytes }
         }));
         before
     }
 
-    /// Writes the rows from the place `new` on.
+    /// Writes the buffered rows from the offset `new` on.
     fn append(&mut self, new: usize) -> io::Result<()> {
-        let rows = self.ahead.get(new..).unwrap_or_default();
-        if !self.broken && self.ahead.len() <= MAX_AHEAD && self.wal.append(rows)? {
+        let rows = self.wal_rows.get(new..).unwrap_or_default();
+        if !self.broken && self.wal_rows.len() <= MAX_WAL_ENTRIES && self.wal.append(rows)? {
             return Ok(());
         }
         self.write(|_| Ok(()))
@@ -349,69 +352,71 @@ impl LogWriter {
 
     fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
         #[cfg(feature = "simulation")]
-        if crate::replication::fault_injection::is(
-            crate::replication::fault_injection::Broken::VoteInMemory,
+        if crate::replication::fault_injection::is_active(
+            crate::replication::fault_injection::InjectedFault::VoteInMemory,
         ) {
-            self.shared.known().vote = Some(*vote);
+            self.shared.lock_state().vote = Some(*vote);
             return Ok(());
         }
-        let bytes = json(vote)?;
+        let bytes = to_json(vote)?;
         self.write(|transaction| {
-            let mut meta = transaction.open_table(META).map_err(broken)?;
-            meta.insert("vote", bytes.as_slice()).map_err(broken)?;
+            let mut meta = transaction.open_table(META).map_err(db_error)?;
+            meta.insert("vote", bytes.as_slice()).map_err(db_error)?;
             Ok(())
         })?;
-        self.shared.known().vote = Some(*vote);
+        self.shared.lock_state().vote = Some(*vote);
         Ok(())
     }
 
-    /// Makes this folder known as the one that has all that was acknowledged.
-    fn settle(&mut self) -> io::Result<()> {
-        let mark = self.mark;
-        self.write(|transaction| put_mark(transaction, mark))
+    /// Stores this start's marker, so that the directory is recognised as having all acknowledged
+    /// entries.
+    fn mark_recovered(&mut self) -> io::Result<()> {
+        let marker = self.marker;
+        self.write(|transaction| put_marker(transaction, marker))
     }
 
     /// Drops all entries, and begins after `upto`, which the state machine has. Only before
     /// [`Self::run`].
     pub(crate) fn skip_to(&mut self, upto: LogId) -> io::Result<()> {
         self.purge(&upto)?;
-        *self.shared.known() = known_of(&self.shared.database)?;
+        *self.shared.lock_state() = load_state(&self.shared.database)?;
         Ok(())
     }
 
     fn truncate(&mut self, after: Option<u64>) -> io::Result<()> {
         let from = after.map_or(0, |last| last.saturating_add(1));
         self.write(|transaction| {
-            let mut log = transaction.open_table(LOG).map_err(broken)?;
-            log.retain_in(from.., |_, _| false).map_err(broken)
+            let mut log = transaction.open_table(LOG).map_err(db_error)?;
+            log.retain_in(from.., |_, _| false).map_err(db_error)
         })
     }
 
     fn purge(&mut self, upto: &LogId) -> io::Result<()> {
-        let bytes = json(upto)?;
+        let bytes = to_json(upto)?;
         self.write(|transaction| {
-            let mut meta = transaction.open_table(META).map_err(broken)?;
-            meta.insert("purged", bytes.as_slice()).map_err(broken)?;
-            let mut log = transaction.open_table(LOG).map_err(broken)?;
-            log.retain_in(..=upto.index, |_, _| false).map_err(broken)
+            let mut meta = transaction.open_table(META).map_err(db_error)?;
+            meta.insert("purged", bytes.as_slice()).map_err(db_error)?;
+            let mut log = transaction.open_table(LOG).map_err(db_error)?;
+            log.retain_in(..=upto.index, |_, _| false).map_err(db_error)
         })
     }
 
-    /// The work of `job`, together with waiting jobs that fit; and the next job, if it took one.
-    fn gather(&mut self, job: Job) -> (Work, Option<Job>) {
+    /// Batches `job` with the queued jobs that fit. Also returns the next job, if it took one from
+    /// the queue.
+    fn gather_batch(&mut self, job: Job) -> (WriteBatch, Option<Job>) {
         let (mut rows, flushed) = match job {
             Job::Append(rows, flushed) => (rows, flushed),
-            Job::Vote(vote, to) => return (Work::Vote(vote, to), None),
-            Job::Truncate(after, to) => return (Work::Truncate(after, to), None),
-            Job::Purge(upto, to) => return (Work::Purge(upto, to), None),
-            Job::Settle(to) => return (Work::Settle(to), None),
+            Job::Vote(vote, reply) => return (WriteBatch::Vote(vote, reply), None),
+            Job::Truncate(after, reply) => return (WriteBatch::Truncate(after, reply), None),
+            Job::Purge(upto, reply) => return (WriteBatch::Purge(upto, reply), None),
+            Job::MarkRecovered(reply) => return (WriteBatch::MarkRecovered(reply), None),
         };
-        let (mut waiting, mut next) = (vec![flushed], None);
-        while rows.len() < MAX_AT_ONCE {
+        let (mut callbacks, mut next) = (vec![flushed], None);
+        while rows.len() < MAX_BATCH {
             match self.jobs.try_recv() {
                 Ok(Job::Append(more, flushed)) => {
                     rows.extend(more);
-                    waiting.push(flushed);
+                    callbacks.push(flushed);
                 }
                 Ok(other) => {
                     next = Some(other);
@@ -420,17 +425,17 @@ impl LogWriter {
                 Err(_empty) => break,
             }
         }
-        (Work::Append(self.add(rows), waiting), next)
+        (WriteBatch::Append(self.buffer_rows(rows), callbacks), next)
     }
 
     /// Does `work`, possibly again after an error.
-    fn perform(&mut self, work: &Work) -> io::Result<()> {
+    fn perform(&mut self, work: &WriteBatch) -> io::Result<()> {
         match work {
-            Work::Append(new, _) => self.append(*new),
-            Work::Vote(vote, _) => self.save_vote(vote),
-            Work::Truncate(after, _) => self.truncate(*after),
-            Work::Purge(upto, _) => self.purge(upto),
-            Work::Settle(_) => self.settle(),
+            WriteBatch::Append(new, _) => self.append(*new),
+            WriteBatch::Vote(vote, _) => self.save_vote(vote),
+            WriteBatch::Truncate(after, _) => self.truncate(*after),
+            WriteBatch::Purge(upto, _) => self.purge(upto),
+            WriteBatch::MarkRecovered(_) => self.mark_recovered(),
         }
     }
 }
@@ -450,12 +455,12 @@ impl RaftLogReader<TypeConfig> for RaftLog {
             Bound::Excluded(end) => *end,
             Bound::Unbounded => u64::MAX,
         };
-        // An error would stop raft for good, so a read waits for room like the write.
+        // An error would stop raft permanently, so a read waits for disk space like the write.
         let is_writing = || self.shared.is_writing.load(Ordering::SeqCst) && !self.jobs.is_closed();
         loop {
             match (is_writing(), self.shared.entries(from, to)) {
                 (was_writing, Err(_)) if was_writing || is_writing() => {
-                    tokio::time::sleep(AGAIN).await
+                    tokio::time::sleep(RETRY_DELAY).await
                 }
                 (_, read) => return read,
             }
@@ -463,7 +468,7 @@ impl RaftLogReader<TypeConfig> for RaftLog {
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
-        Ok(self.shared.known().vote)
+        Ok(self.shared.lock_state().vote)
     }
 }
 
@@ -471,8 +476,8 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
     type LogReader = Self;
 
     async fn get_log_state(&mut self) -> io::Result<LogState<TypeConfig>> {
-        let known = self.shared.known();
-        Ok(LogState { last_log_id: known.last, last_purged_log_id: known.purged })
+        let state = self.shared.lock_state();
+        Ok(LogState { last_log_id: state.last, last_purged_log_id: state.purged })
     }
 
     async fn get_log_reader(&mut self) -> Self {
@@ -481,17 +486,17 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
         let vote = *vote;
-        self.run(|to| Job::Vote(vote, to)).await
+        self.submit(|reply| Job::Vote(vote, reply)).await
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
         // It is stored with the next entries.
-        self.shared.known().committed = committed;
+        self.shared.lock_state().committed = committed;
         Ok(())
     }
 
     async fn read_committed(&mut self) -> io::Result<Option<LogId>> {
-        Ok(self.shared.known().committed)
+        Ok(self.shared.lock_state().committed)
     }
 
     async fn append<I>(&mut self, entries: I, flushed: IOFlushed<TypeConfig>) -> io::Result<()>
@@ -501,35 +506,35 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
     {
         let mut rows = Vec::new();
         {
-            let mut known = self.shared.known();
+            let mut state = self.shared.lock_state();
             for entry in entries {
-                let bytes = json(&entry)?;
-                known.last = Some(entry.log_id());
-                known.sizes.add(entry.index(), bytes.len());
+                let bytes = to_json(&entry)?;
+                state.last = Some(entry.log_id());
+                state.sizes.push(entry.index(), bytes.len());
                 rows.push((entry.index(), bytes));
-                known.cache(entry, rows.last().map_or(0, |(_, bytes)| bytes.len()));
+                state.cache(entry, rows.last().map_or(0, |(_, bytes)| bytes.len()));
             }
         }
-        self.jobs.send(Job::Append(rows, flushed)).await.map_err(ended)
+        self.jobs.send(Job::Append(rows, flushed)).await.map_err(closed_error)
     }
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
-        self.run(|to| Job::Truncate(last.map(|last| last.index), to)).await?;
-        let mut known = self.shared.known();
+        self.submit(|reply| Job::Truncate(last.map(|last| last.index), reply)).await?;
+        let mut state = self.shared.lock_state();
         let from = last.map_or(0, |last| last.index.saturating_add(1));
-        known.keep(..from);
-        known.last = known.last.min(last);
-        known.stored = known.stored.min(last.map(|last| last.index));
+        state.retain(..from);
+        state.last = state.last.min(last);
+        state.stored = state.stored.min(last.map(|last| last.index));
         Ok(())
     }
 
     async fn purge(&mut self, upto: LogId) -> io::Result<()> {
         {
-            let mut known = self.shared.known();
-            known.keep(upto.index.saturating_add(1)..);
-            known.purged = Some(upto);
-            known.last = known.last.max(Some(upto));
+            let mut state = self.shared.lock_state();
+            state.retain(upto.index.saturating_add(1)..);
+            state.purged = Some(upto);
+            state.last = state.last.max(Some(upto));
         }
-        self.run(|to| Job::Purge(upto, to)).await
+        self.submit(|reply| Job::Purge(upto, reply)).await
     }
 }

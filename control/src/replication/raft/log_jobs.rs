@@ -1,4 +1,4 @@
-//! What the writer of the Raft log has to do, and who waits for it.
+//! The jobs of the Raft log writer, with their completion callbacks.
 
 use std::fmt::{self, Debug};
 use std::io;
@@ -20,18 +20,18 @@ pub(crate) enum Job {
     Truncate(Option<u64>, oneshot::Sender<io::Result<()>>),
     /// Removes the entries up to this one.
     Purge(LogId, oneshot::Sender<io::Result<()>>),
-    /// The folder has again all that was acknowledged, and is no longer taken for a copy.
-    Settle(oneshot::Sender<io::Result<()>>),
+    /// The directory again has all acknowledged entries, and is no longer treated as a copy.
+    MarkRecovered(oneshot::Sender<io::Result<()>>),
 }
 
-/// What one sync covers, and who waits for it.
-pub(crate) enum Work {
-    /// The rows from this place on.
+/// The jobs that share one sync, with their completion callbacks.
+pub(crate) enum WriteBatch {
+    /// The buffered rows from this offset on.
     Append(usize, Vec<IOFlushed<TypeConfig>>),
     Vote(Vote, oneshot::Sender<io::Result<()>>),
     Truncate(Option<u64>, oneshot::Sender<io::Result<()>>),
     Purge(LogId, oneshot::Sender<io::Result<()>>),
-    Settle(oneshot::Sender<io::Result<()>>),
+    MarkRecovered(oneshot::Sender<io::Result<()>>),
 }
 
 impl Debug for Job {
@@ -41,25 +41,25 @@ impl Debug for Job {
             Self::Vote(..) => "Vote",
             Self::Truncate(..) => "Truncate",
             Self::Purge(..) => "Purge",
-            Self::Settle(..) => "Settle",
+            Self::MarkRecovered(..) => "Settle",
         })
     }
 }
 
-impl Work {
-    /// Tells those who wait how it ended.
-    pub(crate) fn answer(self, done: io::Result<()>) {
+impl WriteBatch {
+    /// Reports the result to all waiters.
+    pub(crate) fn complete(self, result: io::Result<()>) {
         match self {
-            Self::Append(_, waiting) => {
-                for flushed in waiting {
-                    flushed.io_completed(match &done {
+            Self::Append(_, callbacks) => {
+                for flushed in callbacks {
+                    flushed.io_completed(match &result {
                         Ok(()) => Ok(()),
                         Err(error) => Err(io::Error::new(error.kind(), error.to_string())),
                     });
                 }
             }
-            Self::Vote(_, to) | Self::Truncate(_, to) | Self::Purge(_, to) | Self::Settle(to) => {
-                drop(to.send(done))
+            Self::Vote(_, reply) | Self::Truncate(_, reply) | Self::Purge(_, reply) | Self::MarkRecovered(reply) => {
+                drop(reply.send(result))
             }
         }
     }

@@ -5,10 +5,10 @@
 
 use openraft::async_runtime::watch::WatchReceiver;
 
-use crate::replication::raft::log::Entries;
+use crate::replication::raft::log::EntryReader;
 use crate::replication::raft::state::Raft;
 
-/// What makes the log shorter.
+/// An action that shortens the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Step {
     /// Remove the entries up to this one, which a snapshot covers.
@@ -17,50 +17,50 @@ enum Step {
     Snapshot(u64),
 }
 
-/// The next step for a log whose entries up to `surplus` are too much. Indexes, `None` if there is
-/// nothing yet.
-fn step(
-    surplus: Option<u64>,
+/// The next step for a log that should drop its entries up to `purge_point`. All arguments are
+/// indexes, `None` if there is none yet.
+fn next_step(
+    purge_point: Option<u64>,
     applied: Option<u64>,
     snapshot: Option<u64>,
     purged: Option<u64>,
 ) -> Option<Step> {
-    let covered = surplus?.min(snapshot.unwrap_or(0));
+    let covered = purge_point?.min(snapshot.unwrap_or(0));
     if snapshot.is_some() && Some(covered) > purged {
         return Some(Step::Purge(covered));
     }
     applied.filter(|_| applied > snapshot).map(Step::Snapshot)
 }
 
-/// Holds the log of `raft` within `limit` bytes.
-pub(crate) async fn hold(raft: &Raft, log: &Entries, limit: u64) {
-    let (mut metrics, mut asked) = (raft.metrics(), None);
+/// Keeps the log of `raft` within `limit` bytes.
+pub(crate) async fn enforce_limit(raft: &Raft, log: &EntryReader, limit: u64) {
+    let (mut metrics, mut requested) = (raft.metrics(), None);
     while metrics.changed().await.is_ok() {
         // Half of it stays, for replicas that were down for a short time.
-        let Some(surplus) = log.surplus(limit).and_then(|_| log.surplus(limit / 2)) else {
-            asked = None;
+        let Some(purge_point) = log.purge_point(limit).and_then(|_| log.purge_point(limit / 2)) else {
+            requested = None;
             continue;
         };
         let next = {
             let now = metrics.borrow_watched();
             let index = |log: &Option<_>| openraft::LogIdOptionExt::index(log);
-            step(Some(surplus), index(&now.last_applied), index(&now.snapshot), index(&now.purged))
+            next_step(Some(purge_point), index(&now.last_applied), index(&now.snapshot), index(&now.purged))
         };
-        // openraft may take its time, and a snapshot covers more than was asked for.
-        let is_asked = match (next, asked) {
+        // openraft may take a while, and a snapshot covers more than was requested.
+        let is_requested = match (next, requested) {
             (Some(Step::Snapshot(_)), Some(Step::Snapshot(_))) => true,
-            (next, asked) => next == asked,
+            (next, requested) => next == requested,
         };
-        if is_asked {
+        if is_requested {
             continue;
         }
-        asked = next;
-        let told = match next {
+        requested = next;
+        let triggered = match next {
             Some(Step::Purge(upto)) => raft.trigger().purge_log(upto).await,
             Some(Step::Snapshot(_)) => raft.trigger().snapshot().await,
             None => Ok(()),
         };
-        if told.is_err() {
+        if triggered.is_err() {
             return; // the engine has stopped
         }
     }
@@ -68,7 +68,7 @@ pub(crate) async fn hold(raft: &Raft, log: &Entries, limit: u64) {
 
 #[cfg(test)]
 mod tests {
-    use super::{Step, step};
+    use super::{Step, next_step};
 
     #[test]
     fn a_snapshot_comes_before_entries_are_removed() {
@@ -81,7 +81,7 @@ mod tests {
             ((Some(5), Some(3), Some(3), Some(3)), None), // nothing else is applied yet
         ];
         for ((surplus, applied, snapshot, purged), want) in rows {
-            assert_eq!(step(surplus, applied, snapshot, purged), want, "{surplus:?} {snapshot:?}");
+            assert_eq!(next_step(surplus, applied, snapshot, purged), want, "{surplus:?} {snapshot:?}");
         }
     }
 }

@@ -3,23 +3,22 @@
 use std::collections::VecDeque;
 use std::ops::RangeBounds;
 
-/// See the module.
 #[derive(Debug, Default)]
-pub(crate) struct Sizes {
-    /// The index of the first one.
+pub(crate) struct EntrySizes {
+    /// The index of the first entry.
     first: u64,
     sizes: VecDeque<u32>,
     bytes: u64,
 }
 
-impl Sizes {
+impl EntrySizes {
     fn end(&self) -> u64 {
         self.first.saturating_add(u64::try_from(self.sizes.len()).unwrap_or(u64::MAX))
     }
 
-    /// Adds the next entry. After a gap, as a snapshot leaves it, only this one counts.
-    pub(crate) fn add(&mut self, index: u64, size: usize) {
-        self.keep(&(..index));
+    /// Adds the next entry. After a gap, which a snapshot leaves, the earlier entries are dropped.
+    pub(crate) fn push(&mut self, index: u64, size: usize) {
+        self.retain(&(..index));
         if self.end() != index || self.sizes.is_empty() {
             *self = Self { first: index, ..Self::default() };
         }
@@ -28,20 +27,21 @@ impl Sizes {
         self.bytes = self.bytes.saturating_add(size.into());
     }
 
-    /// Keeps the entries within `range`, which has no end in their midst or no beginning.
-    pub(crate) fn keep(&mut self, range: &impl RangeBounds<u64>) {
+    /// Keeps the entries within `range`, by dropping entries at both ends.
+    pub(crate) fn retain(&mut self, range: &impl RangeBounds<u64>) {
         while !self.sizes.is_empty() && !range.contains(&self.first) {
-            let gone = self.sizes.pop_front().unwrap_or_default();
-            (self.first, self.bytes) = (self.first + 1, self.bytes.saturating_sub(gone.into()));
+            let removed = self.sizes.pop_front().unwrap_or_default();
+            (self.first, self.bytes) = (self.first + 1, self.bytes.saturating_sub(removed.into()));
         }
         while !self.sizes.is_empty() && !range.contains(&(self.end() - 1)) {
-            let gone = self.sizes.pop_back().unwrap_or_default();
-            self.bytes = self.bytes.saturating_sub(gone.into());
+            let removed = self.sizes.pop_back().unwrap_or_default();
+            self.bytes = self.bytes.saturating_sub(removed.into());
         }
     }
 
-    /// The last entry to remove, so that the others have at most `bytes`; `None` if they do.
-    pub(crate) fn surplus(&self, bytes: u64) -> Option<u64> {
+    /// The last entry to remove, so that the rest take at most `bytes`; `None` if the log is
+    /// already within that.
+    pub(crate) fn purge_point(&self, bytes: u64) -> Option<u64> {
         let (mut left, mut last) = (self.bytes, None);
         for (index, size) in (self.first..).zip(&self.sizes) {
             if left <= bytes {
@@ -60,7 +60,7 @@ mod tests {
 
     use proptest::prelude::{prop, proptest};
 
-    use super::Sizes;
+    use super::EntrySizes;
 
     proptest! {
         /// Compared with a map.
@@ -69,26 +69,26 @@ mod tests {
             steps in prop::collection::vec((0..10_u8, 0..30_u64, 0..50_usize), 1..80),
             limit in 0..300_u64,
         ) {
-            let (mut sizes, mut map) = (Sizes::default(), BTreeMap::new());
+            let (mut sizes, mut map) = (EntrySizes::default(), BTreeMap::new());
             let mut next = 1_u64;
             for (kind, at, size) in steps {
                 match kind {
                     0 => {
-                        sizes.keep(&(at..)); // purged
+                        sizes.retain(&(at..)); // purged
                         map.retain(|index, _| *index >= at);
                     }
                     1 if at < next => {
-                        sizes.keep(&(..at)); // truncated
+                        sizes.retain(&(..at)); // truncated
                         map.retain(|index, _| *index < at);
                         next = at;
                     }
                     2 => {
                         next += 5; // after a snapshot
-                        sizes.keep(&(next..));
+                        sizes.retain(&(next..));
                         map.clear();
                     }
                     _ => {
-                        sizes.add(next, size);
+                        sizes.push(next, size);
                         map.insert(next, size as u64);
                         next += 1;
                     }
@@ -97,7 +97,7 @@ mod tests {
                 assert_eq!((sizes.bytes, sizes.sizes.len()), (all, map.len()));
                 let over = |from: u64| map.range(from..).map(|(_, size)| size).sum::<u64>() > limit;
                 let want = map.keys().copied().take_while(|index| over(*index)).last();
-                assert_eq!(sizes.surplus(limit), want);
+                assert_eq!(sizes.purge_point(limit), want);
             }
         }
     }

@@ -1,10 +1,10 @@
 //! Sends messages to other replicas: the network layer of openraft, over HTTP to `[peers]`.
 //!
 //! # Invariants
-//! - Every message has a deadline. Votes, pre-votes and acknowledgements count only if the other
-//!   replica confirmed them.
+//! - Every message has a deadline. Votes, pre-votes and acknowledgements are valid only if the
+//!   other replica confirmed them.
 //! - The size of a message is limited; longer content is split.
-//! - The committed index is sent with the next entries, or alone after [`NEWS_PAUSE`].
+//! - The committed index is sent with the next entries, or alone after [`COMMIT_NOTICE_DELAY`].
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -32,22 +32,22 @@ use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 
 use crate::metrics::raft::RaftMetrics;
-use crate::net::replica_client::{CallError, Peers};
+use crate::net::replica_client::{CallError, ReplicaClient};
 use crate::replication::machine::Machine;
-use crate::replication::raft::doubt::Doubts;
-use crate::replication::raft::rpc::{self, Envelope, Install, Rpc};
+use crate::replication::raft::vote_guard::VoteGuard;
+use crate::replication::raft::rpc::{self, Envelope, InstallRequest, Rpc};
 use crate::replication::raft::snapshot::SnapshotFile;
 use crate::replication::raft::stalls::Stalls;
 use crate::replication::raft::types::{Replica, TypeConfig};
-use crate::replication::version::{self, Stated};
+use crate::replication::version::{self, PeerVersions};
 
-/// Limit of an answer.
-const ANSWER_SIZE: usize = 64 << 10;
+/// Max size of a response.
+const MAX_RESPONSE_SIZE: usize = 64 << 10;
 
 /// How long a new committed index waits for further entries. A separate message would cost both
 /// sides as much as another purge, and a client that sends one purge after the other sends the next
 /// within this time.
-const NEWS_PAUSE: Duration = Duration::from_millis(1);
+const COMMIT_NOTICE_DELAY: Duration = Duration::from_millis(1);
 
 /// How long a call may continue on a busy machine after its caller has given up.
 const LATE_CALL_TIMEOUT: Duration = Duration::from_secs(3);
@@ -59,18 +59,18 @@ const MAX_LATE_CALLS: usize = 32;
 #[derive(Debug)]
 pub(crate) struct PeerClient {
     pub(crate) node: u64,
-    pub(crate) peers: Arc<Peers>,
+    pub(crate) peers: Arc<ReplicaClient>,
     pub(crate) machine: Arc<Machine>,
     pub(crate) limits: Limits,
     pub(crate) bearer: Option<HeaderValue>,
     pub(crate) metrics: Arc<RaftMetrics>,
     /// End of the time in which a leader may still hold a lease that this replica granted before
     /// its restart. Until then it neither votes nor becomes a candidate. `None` if it never voted.
-    pub(crate) promised: Option<Instant>,
-    /// The versions that other members read.
-    pub(crate) stated: Stated,
-    /// What this replica may have forgotten.
-    pub(crate) doubts: Doubts,
+    pub(crate) lease_until: Option<Instant>,
+    /// The versions that other members can read.
+    pub(crate) peer_versions: PeerVersions,
+    /// Restricts voting while this replica may have lost log entries.
+    pub(crate) vote_guard: VoteGuard,
     pub(crate) stalls: Stalls,
     /// Calls that may outlast their callers: see [`PeerClient::exchange`].
     pub(crate) late_calls: Mutex<JoinSet<()>>,
@@ -79,9 +79,9 @@ pub(crate) struct PeerClient {
 /// This replica does not vote yet.
 #[derive(Debug, thiserror::Error)]
 #[error("not voting yet: a leader may still hold a lease granted before this restart")]
-pub(crate) struct Promised;
+pub(crate) struct LeaseOutstanding;
 
-/// Why a message got no valid answer.
+/// Why a message got no valid response.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RpcError {
     #[error(transparent)]
@@ -89,22 +89,22 @@ pub(crate) enum RpcError {
     #[error("{name} answered {status}: {what}")]
     Status { name: NodeName, status: StatusCode, what: String },
     #[error("{name} sent an invalid answer: {source}")]
-    Nonsense { name: NodeName, source: serde_json::Error },
+    InvalidResponse { name: NodeName, source: serde_json::Error },
 }
 
 impl PeerClient {
     /// Whether a leader may still hold a lease from before the restart.
-    pub(crate) fn is_promised(&self) -> bool {
+    pub(crate) fn has_outstanding_lease(&self) -> bool {
         #[cfg(feature = "simulation")]
-        if crate::replication::fault_injection::is(
-            crate::replication::fault_injection::Broken::PromiseForgotten,
+        if crate::replication::fault_injection::is_active(
+            crate::replication::fault_injection::InjectedFault::LeaseIgnored,
         ) {
             return false;
         }
-        self.promised.is_some_and(|until| sys::now() < until)
+        self.lease_until.is_some_and(|until| sys::now() < until)
     }
 
-    /// Sends `body` to the replica `name`, which must be the node `to`, and returns its answer
+    /// Sends `body` to the replica `name`, which must be the node `to`, and returns its response
     /// within `limit`.
     pub(crate) async fn send_rpc<T: DeserializeOwned>(
         &self,
@@ -115,12 +115,12 @@ impl PeerClient {
         body: Bytes,
         limit: Duration,
     ) -> Result<T, RpcError> {
-        let said = self.call(name, to, rpc, query, body, limit).await;
-        if let Err(error) = &said {
-            self.metrics.failed(name);
-            tracing::debug!(%error, peer = %name, rpc = rpc.token(), "no answer from replica");
+        let result = self.call(name, to, rpc, query, body, limit).await;
+        if let Err(error) = &result {
+            self.metrics.count_failure(name);
+            tracing::debug!(%error, peer = %name, rpc = rpc.path_segment(), "no answer from replica");
         }
-        said
+        result
     }
 
     /// Sends a request, and waits for the response for `limit`.
@@ -136,17 +136,17 @@ impl PeerClient {
     ) -> Result<Response<Bytes>, CallError> {
         let may_be_late = limit < LATE_CALL_TIMEOUT && self.stalls.is_busy(sys::now());
         if !may_be_late || self.count_late_calls() >= MAX_LATE_CALLS {
-            return self.peers.call(name, request, ANSWER_SIZE, limit).await;
+            return self.peers.call(name, request, MAX_RESPONSE_SIZE, limit).await;
         }
         let (sender, response) = oneshot::channel();
         let (peers, peer) = (Arc::clone(&self.peers), name.clone());
         self.late_calls.lock().spawn(async move {
-            drop(sender.send(peers.call(&peer, request, ANSWER_SIZE, LATE_CALL_TIMEOUT).await));
+            drop(sender.send(peers.call(&peer, request, MAX_RESPONSE_SIZE, LATE_CALL_TIMEOUT).await));
         });
         match tokio::time::timeout(limit, response).await {
             Ok(Ok(response)) => response,
             Ok(Err(_)) | Err(_) => {
-                Err(CallError::Overdue { name: name.clone(), sent: true, limit })
+                Err(CallError::TimedOut { name: name.clone(), sent: true, limit })
             }
         }
     }
@@ -167,125 +167,125 @@ impl PeerClient {
         limit: Duration,
     ) -> Result<T, RpcError> {
         let (from, bearer) = (self.node, self.bearer.as_ref());
-        let (_, holds) = self.machine.versions();
-        let envelope = Envelope { to, from, cluster: self.machine.cluster(), holds, bearer };
-        let request = rpc::message(rpc, query, envelope, body);
-        let answer = self.exchange(name, request, limit).await?;
-        if answer.status() != StatusCode::OK {
-            let (status, what) = (answer.status(), String::from_utf8_lossy(answer.body()));
+        let (_, required_version) = self.machine.versions();
+        let envelope = Envelope { to, from, cluster: self.machine.cluster(), required_version, bearer };
+        let request = rpc::build_request(rpc, query, envelope, body);
+        let response = self.exchange(name, request, limit).await?;
+        if response.status() != StatusCode::OK {
+            let (status, what) = (response.status(), String::from_utf8_lossy(response.body()));
             let (name, what) = (name.clone(), what.chars().take(200).collect());
             return Err(RpcError::Status { name, status, what });
         }
         if let Some(node) = to {
-            self.stated.record(node, version::stated(answer.headers(), &version::READS));
+            self.peer_versions.record(node, version::parse_header(response.headers(), &version::READS));
         }
-        rpc::read(answer.body()).map_err(|source| RpcError::Nonsense { name: name.clone(), source })
+        rpc::decode_body(response.body()).map_err(|source| RpcError::InvalidResponse { name: name.clone(), source })
     }
 }
 
 /// Creates the connections to other members.
 #[derive(Debug)]
-pub(crate) struct Links(pub(crate) Arc<PeerClient>);
+pub(crate) struct ConnectionFactory(pub(crate) Arc<PeerClient>);
 
-impl RaftNetworkFactory<TypeConfig> for Links {
-    type Network = Link;
+impl RaftNetworkFactory<TypeConfig> for ConnectionFactory {
+    type Network = PeerConnection;
 
-    async fn new_client(&mut self, target: u64, node: &Replica) -> Link {
-        Link { speaker: Arc::clone(&self.0), target, name: node.name.clone() }
+    async fn new_client(&mut self, target: u64, node: &Replica) -> PeerConnection {
+        PeerConnection { client: Arc::clone(&self.0), target, name: node.name.clone() }
     }
 }
 
 /// The connection to one member.
 #[derive(Debug)]
-pub(crate) struct Link {
-    speaker: Arc<PeerClient>,
+pub(crate) struct PeerConnection {
+    client: Arc<PeerClient>,
     target: u64,
     name: NodeName,
 }
 
-type Failed = RPCError<TypeConfig>;
+type RaftRpcError = RPCError<TypeConfig>;
 
-impl Link {
+impl PeerConnection {
     async fn request<T: DeserializeOwned>(
         &self,
         rpc: Rpc,
         body: Bytes,
         action: RPCTypes,
         limit: Duration,
-    ) -> Result<T, Failed> {
-        let said = self.speaker.send_rpc(&self.name, Some(self.target), rpc, "", body, limit).await;
-        said.map_err(|error| self.failed(error, action))
+    ) -> Result<T, RaftRpcError> {
+        let result = self.client.send_rpc(&self.name, Some(self.target), rpc, "", body, limit).await;
+        result.map_err(|error| self.map_error(error, action))
     }
 
     /// Reports an error to openraft, which then pauses for this member.
-    fn failed(&self, error: RpcError, action: RPCTypes) -> Failed {
+    fn map_error(&self, error: RpcError, action: RPCTypes) -> RaftRpcError {
         match error {
-            RpcError::Call(CallError::Overdue { limit, .. }) => {
-                let (id, target) = (self.speaker.node, self.target);
+            RpcError::Call(CallError::TimedOut { limit, .. }) => {
+                let (id, target) = (self.client.node, self.target);
                 RPCError::Timeout(Timeout { action, id, target, timeout: limit })
             }
-            RpcError::Call(error @ (CallError::Unnamed { .. } | CallError::Connect { .. })) => {
+            RpcError::Call(error @ (CallError::NoAddress { .. } | CallError::Connect { .. })) => {
                 RPCError::Unreachable(Unreachable::new(&error))
             }
-            RpcError::Call(error @ (CallError::Broken { .. } | CallError::TooLarge { .. })) => {
+            RpcError::Call(error @ (CallError::ConnectionLost { .. } | CallError::TooLarge { .. })) => {
                 RPCError::Network(NetworkError::new(&error))
             }
-            error @ (RpcError::Status { .. } | RpcError::Nonsense { .. }) => {
+            error @ (RpcError::Status { .. } | RpcError::InvalidResponse { .. }) => {
                 RPCError::Unreachable(Unreachable::new(&error))
             }
         }
     }
 
     /// Sends a vote or pre-vote request.
-    async fn canvass(
+    async fn request_vote(
         &self,
         rpc: Rpc,
         request: &VoteRequest<TypeConfig>,
         limit: Duration,
-    ) -> Result<VoteResponse<TypeConfig>, Failed> {
-        if self.speaker.is_promised() {
-            return Err(RPCError::Unreachable(Unreachable::new(&Promised)));
+    ) -> Result<VoteResponse<TypeConfig>, RaftRpcError> {
+        if self.client.has_outstanding_lease() {
+            return Err(RPCError::Unreachable(Unreachable::new(&LeaseOutstanding)));
         }
-        if let Err(reluctance) = self.speaker.doubts.may_vote(request.last_log_id) {
-            return Err(RPCError::Unreachable(Unreachable::new(&reluctance)));
+        if let Err(rejection) = self.client.vote_guard.check_vote(request.last_log_id) {
+            return Err(RPCError::Unreachable(Unreachable::new(&rejection)));
         }
-        self.request(rpc, rpc::body_of(request), RPCTypes::Vote, limit).await
+        self.request(rpc, rpc::encode_body(request), RPCTypes::Vote, limit).await
     }
 
-    /// Sends a snapshot in pieces, and then asks to install it.
+    /// Sends a snapshot in chunks, and then requests its installation.
     async fn send_snapshot(
         &self,
         vote: VoteOf<TypeConfig>,
         snapshot: SnapshotOf<TypeConfig, SnapshotFile>,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        let limits = &self.speaker.limits;
-        let (transfer, piece) = (sys::random_u64(), limits.message_size.to_usize());
+        let limits = &self.client.limits;
+        let (transfer, chunk_size) = (sys::random_u64(), limits.message_size.to_usize());
         let file = snapshot.snapshot;
-        let broken = |error: std::io::Error| StreamingError::Network(NetworkError::new(&error));
-        let length = file.len().map_err(broken)?;
+        let io_error = |error: std::io::Error| StreamingError::Network(NetworkError::new(&error));
+        let length = file.len().map_err(io_error)?;
         let mut offset = 0;
         while offset < length {
             let from = file.clone();
-            let read = sys::blocking(move || from.read(offset, piece)).await;
+            let read = sys::blocking(move || from.read(offset, chunk_size)).await;
             let bytes = read.unwrap_or_else(|error| Err(std::io::Error::other(error)));
-            let bytes = bytes.map_err(broken)?;
+            let bytes = bytes.map_err(io_error)?;
             if bytes.is_empty() {
                 break;
             }
-            let taken = u64::try_from(bytes.len()).unwrap_or(u64::MAX);
+            let len = u64::try_from(bytes.len()).unwrap_or(u64::MAX);
             let query = format!("?transfer={transfer}&offset={offset}");
             let part = Bytes::from(bytes);
             let limit = limits.rpc_timeout.get().max(limits.snapshot_timeout.get() / 10);
-            let said = self
-                .speaker
+            let result = self
+                .client
                 .send_rpc::<()>(&self.name, Some(self.target), Rpc::Snapshot, &query, part, limit)
                 .await;
-            said.map_err(|error| self.failed(error, RPCTypes::InstallSnapshot))?;
-            offset += taken;
+            result.map_err(|error| self.map_error(error, RPCTypes::InstallSnapshot))?;
+            offset += len;
         }
-        let install = Install { transfer, length, vote, meta: snapshot.meta };
+        let install = InstallRequest { transfer, length, vote, meta: snapshot.meta };
         let limit = limits.snapshot_timeout.get();
-        let body = rpc::body_of(&install);
+        let body = rpc::encode_body(&install);
         Ok(self.request(Rpc::Install, body, RPCTypes::InstallSnapshot, limit).await?)
     }
 }
@@ -293,14 +293,14 @@ impl Link {
 type Append = AppendEntriesRequest<TypeConfig>;
 
 /// The results of a stream of append messages.
-type Appended<'s> = BoxStream<'s, Result<StreamAppendResult<TypeConfig>, Failed>>;
+type AppendResults<'s> = BoxStream<'s, Result<StreamAppendResult<TypeConfig>, RaftRpcError>>;
 
-/// Drops messages without entries if a later one within [`NEWS_PAUSE`] includes their content.
+/// Drops messages without entries if a later one within [`COMMIT_NOTICE_DELAY`] includes their content.
 fn coalesce_appends(input: impl Stream<Item = Append> + Unpin) -> impl Stream<Item = Append> {
     stream::unfold(input.fuse(), async |mut input| {
         let mut message = input.next().await?;
         if message.entries.is_empty() {
-            let until = (sys::now() + NEWS_PAUSE).into();
+            let until = (sys::now() + COMMIT_NOTICE_DELAY).into();
             // Cancel safe: an unfinished message stays in the stream.
             while message.entries.is_empty()
                 && let Ok(Some(later)) = tokio::time::timeout_at(until, input.next()).await
@@ -312,14 +312,14 @@ fn coalesce_appends(input: impl Stream<Item = Append> + Unpin) -> impl Stream<It
     })
 }
 
-impl RaftNetworkV2<TypeConfig> for Link {
+impl RaftNetworkV2<TypeConfig> for PeerConnection {
     type SnapshotData = SnapshotFile;
 
     fn stream_append<'s, S>(
         &'s mut self,
         input: S,
         option: RPCOption,
-    ) -> BoxFuture<'s, Result<Appended<'s>, Failed>>
+    ) -> BoxFuture<'s, Result<AppendResults<'s>, RaftRpcError>>
     where
         S: Stream<Item = Append> + OptionalSend + Unpin + 'static,
     {
@@ -330,25 +330,25 @@ impl RaftNetworkV2<TypeConfig> for Link {
         &mut self,
         mut request: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, Failed> {
-        let limits = &self.speaker.limits;
+    ) -> Result<AppendEntriesResponse<TypeConfig>, RaftRpcError> {
+        let limits = &self.client.limits;
         // A late heartbeat is useless, but entries may wait for the other disk.
         let limit =
             if request.entries.is_empty() { option.soft_ttl() } else { limits.rpc_timeout.get() };
-        let most = limits.message_size.to_usize();
-        let mut cut: Option<LogIdOf<TypeConfig>> = None;
-        let mut body = rpc::body_of(&request);
-        while body.len() > most && request.entries.len() > 1 {
+        let max_size = limits.message_size.to_usize();
+        let mut truncated_at: Option<LogIdOf<TypeConfig>> = None;
+        let mut body = rpc::encode_body(&request);
+        while body.len() > max_size && request.entries.len() > 1 {
             request.entries.truncate(request.entries.len() / 2);
-            cut = request.entries.last().map(|entry| entry.log_id);
-            body = rpc::body_of(&request);
+            truncated_at = request.entries.last().map(|entry| entry.log_id);
+            body = rpc::encode_body(&request);
         }
-        let answer = self.request(Rpc::Append, body, RPCTypes::AppendEntries, limit).await?;
-        Ok(match (answer, cut) {
+        let response = self.request(Rpc::Append, body, RPCTypes::AppendEntries, limit).await?;
+        Ok(match (response, truncated_at) {
             (AppendEntriesResponse::Success, Some(last)) => {
                 AppendEntriesResponse::PartialSuccess(Some(last))
             }
-            (answer, _) => answer,
+            (response, _) => response,
         })
     }
 
@@ -356,19 +356,19 @@ impl RaftNetworkV2<TypeConfig> for Link {
         &mut self,
         request: VoteRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Result<VoteResponse<TypeConfig>, Failed> {
-        self.canvass(Rpc::Vote, &request, option.soft_ttl()).await
+    ) -> Result<VoteResponse<TypeConfig>, RaftRpcError> {
+        self.request_vote(Rpc::Vote, &request, option.soft_ttl()).await
     }
 
     async fn pre_vote(
         &mut self,
         request: VoteRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Result<VoteResponse<TypeConfig>, Failed> {
-        if let Err(stalled) = self.speaker.stalls.check_pre_vote(sys::now()) {
+    ) -> Result<VoteResponse<TypeConfig>, RaftRpcError> {
+        if let Err(stalled) = self.client.stalls.check_pre_vote(sys::now()) {
             return Err(RPCError::Unreachable(Unreachable::new(&stalled)));
         }
-        self.canvass(Rpc::PreVote, &request, option.soft_ttl()).await
+        self.request_vote(Rpc::PreVote, &request, option.soft_ttl()).await
     }
 
     async fn full_snapshot(
@@ -378,12 +378,12 @@ impl RaftNetworkV2<TypeConfig> for Link {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        let limit = self.speaker.limits.snapshot_timeout.get();
+        let limit = self.client.limits.snapshot_timeout.get();
         // The other replica drops an unfinished transfer when the next one begins.
         tokio::select! {
             sent = tokio::time::timeout(limit, self.send_snapshot(vote, snapshot)) => {
                 sent.unwrap_or_else(|_elapsed| {
-                    let (id, target) = (self.speaker.node, self.target);
+                    let (id, target) = (self.client.node, self.target);
                     let action = RPCTypes::InstallSnapshot;
                     Err(StreamingError::Timeout(Timeout { action, id, target, timeout: limit }))
                 })
@@ -396,8 +396,8 @@ impl RaftNetworkV2<TypeConfig> for Link {
         &mut self,
         request: TransferLeaderRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Result<TransferLeaderResponse<TypeConfig>, Failed> {
-        let body = rpc::body_of(&request);
+    ) -> Result<TransferLeaderResponse<TypeConfig>, RaftRpcError> {
+        let body = rpc::encode_body(&request);
         self.request(Rpc::Transfer, body, RPCTypes::TransferLeader, option.soft_ttl()).await
     }
 }

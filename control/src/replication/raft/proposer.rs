@@ -3,12 +3,12 @@
 //! # Invariants
 //! - Each leadership begins a new incarnation with its first command, so that no cursor can belong
 //!   to a lost history. A batch is proposed only within the leadership that it was made for.
-//! - A command is answered after it was applied, or refused without effect, or reported as unknown,
-//!   each within 1.25 times `quorum_timeout`.
+//! - A command gets its result after it was applied, or is rejected without effect, or is reported
+//!   as unknown, each within 1.25 times `quorum_timeout`.
 //! - The number and the bytes of commands in a batch are limited.
 //! - No command is proposed that a member cannot read: see `version`.
-//! - While the leader's disk is full, commands are refused before they are proposed: whether a
-//!   proposal takes effect would be known only when there is room.
+//! - While the leader's disk is full, commands are rejected before they are proposed: whether a
+//!   proposal takes effect would be known only when there is space.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -24,88 +24,88 @@ use openraft::{Instant as _, LinearizerOption};
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 
-use crate::replication::command::{Batch, Bounds, Command, Outcome};
-use crate::replication::disk::room::Room;
+use crate::replication::command::{Batch, StateLimits, Command, Outcome};
+use crate::replication::disk::space::DiskSpace;
 use crate::replication::raft::leadership::leadership;
 use crate::replication::raft::network::PeerClient;
 use crate::replication::raft::state::Raft;
 use crate::replication::raft::types::TypeConfig;
-use crate::replication::single::begin;
+use crate::replication::single::begin_command;
 use crate::replication::steady_clock::SteadyClock;
-use crate::replication::store::Denied;
-use crate::replication::version::{FIRST, Readers, VERSION};
+use crate::replication::store::OperationError;
+use crate::replication::version::{FIRST_VERSION, MemberVersions, VERSION};
 
 /// Limit of commands in a batch, which bounds the wait of the first.
-const MAX_AT_ONCE: usize = 1_024;
+const MAX_BATCH: usize = 1_024;
 
-/// How often a leader looks whether all members read a later version.
-const LOOK: Duration = Duration::from_secs(1);
+/// How often a leader checks whether all members can read a later version.
+const VERSION_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// openraft may exceed a time limit by this.
-const LATE: Duration = Duration::from_millis(100);
+const TIMEOUT_SLACK: Duration = Duration::from_millis(100);
 
 /// A waiting command, and where to send its result.
 #[derive(Debug)]
-pub(crate) struct Waiting {
-    order: Command,
+pub(crate) struct PendingCommand {
+    command: Command,
     size: usize,
     deadline: Instant,
-    to: oneshot::Sender<Result<Outcome, Denied>>,
+    reply: oneshot::Sender<Result<Outcome, OperationError>>,
 }
 
 /// The queue of commands.
 #[derive(Debug, Clone)]
-pub(crate) struct Inbox {
-    waiting: mpsc::Sender<Waiting>,
-    patience: Duration,
+pub(crate) struct CommandQueue {
+    sender: mpsc::Sender<PendingCommand>,
+    timeout: Duration,
 }
 
 /// The proposing task.
 #[derive(Debug)]
 pub(crate) struct Proposer {
     raft: Raft,
-    inbox: mpsc::Receiver<Waiting>,
-    speaker: Arc<PeerClient>,
-    room: Room,
-    bounds: Bounds,
+    receiver: mpsc::Receiver<PendingCommand>,
+    client: Arc<PeerClient>,
+    space: DiskSpace,
+    bounds: StateLimits,
     clock: SteadyClock,
     /// The leadership for which an incarnation was begun.
-    begun: Option<CommittedLeaderIdOf<TypeConfig>>,
+    incarnation_leader: Option<CommittedLeaderIdOf<TypeConfig>>,
 }
 
 /// Creates the queue and its task.
-pub(crate) fn proposer(
+pub(crate) fn new_proposer(
     raft: Raft,
-    speaker: Arc<PeerClient>,
-    room: Room,
-    bounds: Bounds,
-    most_waiting: usize,
-) -> (Inbox, Proposer) {
-    let (waiting, inbox) = mpsc::channel(most_waiting);
-    let patience = speaker.limits.quorum_timeout.get();
-    let (known_ms, date_ms) = (speaker.machine.clock_ms(), speaker.machine.date_ms());
-    let clock = SteadyClock::after(known_ms, date_ms, bounds.key_expiry_ms, sys::now());
-    let proposer = Proposer { raft, inbox, speaker, room, bounds, clock, begun: None };
-    (Inbox { waiting, patience }, proposer)
+    client: Arc<PeerClient>,
+    space: DiskSpace,
+    bounds: StateLimits,
+    capacity: usize,
+) -> (CommandQueue, Proposer) {
+    let (sender, receiver) = mpsc::channel(capacity);
+    let timeout = client.limits.quorum_timeout.get();
+    let (state_ms, date_ms) = (client.machine.clock_ms(), client.machine.date_ms());
+    let clock = SteadyClock::resume(state_ms, date_ms, bounds.key_expiry_ms, sys::now());
+    let proposer = Proposer { raft, receiver, client, space, bounds, clock, incarnation_leader: None };
+    (CommandQueue { sender, timeout }, proposer)
 }
 
-impl Inbox {
-    /// Executes `order`. Dropping the future does not cancel it.
-    pub(crate) async fn order(&self, order: Command) -> Result<Outcome, Denied> {
-        let (to, answer) = oneshot::channel();
-        let deadline = sys::now() + self.patience;
-        let waiting = Waiting { size: size_of(&order), order, deadline, to };
-        match tokio::time::timeout(self.patience, self.waiting.send(waiting)).await {
+impl CommandQueue {
+    /// Executes `command`. Dropping the future does not cancel it.
+    pub(crate) async fn submit(&self, command: Command) -> Result<Outcome, OperationError> {
+        let (reply, response) = oneshot::channel();
+        let deadline = sys::now() + self.timeout;
+        let sender = PendingCommand { size: encoded_size(&command), command, deadline, reply };
+        match tokio::time::timeout(self.timeout, self.sender.send(sender)).await {
             Ok(Ok(())) => {}
-            Ok(Err(_closed)) => return Err(Denied::Ending),
-            Err(_elapsed) => return Err(Denied::Busy),
+            Ok(Err(_closed)) => return Err(OperationError::ShuttingDown),
+            Err(_elapsed) => return Err(OperationError::Busy),
         }
-        answer.await.unwrap_or(Err(Denied::Unknown))
+        response.await.unwrap_or(Err(OperationError::Unknown))
     }
 }
 
 /// Size of a command in the log.
-fn size_of(order: &Command) -> usize {
+fn encoded_size(command: &Command) -> usize {
     struct Counter(usize);
     impl std::io::Write for Counter {
         fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
@@ -119,30 +119,30 @@ fn size_of(order: &Command) -> usize {
     }
     let mut counter = Counter(0);
     // A command that cannot be serialised fails when it is proposed.
-    drop(serde_json::to_writer(&mut counter, order));
+    drop(serde_json::to_writer(&mut counter, command));
     counter.0
 }
 
 impl Proposer {
-    /// Proposes until `stop`, or until all senders are gone; then refuses waiting commands.
+    /// Proposes until `stop`, or until all senders are gone; then rejects the queued commands.
     pub(crate) async fn run(mut self, stop: CancellationToken) {
         let mut changes = self.raft.server_metrics();
         let mut batch = Vec::new();
         loop {
             // Cancel safe: commands stay in the queue until they are taken.
-            let looks = leadership(&self.raft).is_some() && self.agreed_version() < VERSION;
+            let awaits_upgrade = leadership(&self.raft).is_some() && self.agreed_version() < VERSION;
             let first = tokio::select! {
                 () = stop.cancelled() => break,
-                first = self.inbox.recv() => first,
+                first = self.receiver.recv() => first,
                 changed = changes.changed() => {
                     if changed.is_err() {
                         break;
                     }
-                    self.begin().await;
+                    self.begin_incarnation().await;
                     continue;
                 }
-                () = tokio::time::sleep(LOOK), if looks => {
-                    if self.readers().news().is_some() {
+                () = tokio::time::sleep(VERSION_CHECK_INTERVAL), if awaits_upgrade => {
+                    if self.member_versions().newly_agreed().is_some() {
                         self.propose(Vec::new()).await;
                     }
                     continue;
@@ -151,140 +151,140 @@ impl Proposer {
             let Some(first) = first else { break };
             let mut size = first.size;
             batch.push(first);
-            while batch.len() < MAX_AT_ONCE
-                && size < self.speaker.limits.batch_size.to_usize()
-                && let Ok(next) = self.inbox.try_recv()
+            while batch.len() < MAX_BATCH
+                && size < self.client.limits.batch_size.to_usize()
+                && let Ok(next) = self.receiver.try_recv()
             {
                 size = size.saturating_add(next.size);
                 batch.push(next);
             }
             self.propose(std::mem::take(&mut batch)).await;
         }
-        self.inbox.close();
-        while let Ok(waiting) = self.inbox.try_recv() {
-            drop(waiting.to.send(Err(Denied::Ending)));
+        self.receiver.close();
+        while let Ok(pending) = self.receiver.try_recv() {
+            drop(pending.reply.send(Err(OperationError::ShuttingDown)));
         }
     }
 
     /// Begins an incarnation after this replica has won an election.
-    async fn begin(&mut self) {
+    async fn begin_incarnation(&mut self) {
         if let Some(leader) = leadership(&self.raft)
-            && self.begun != Some(leader.to_committed_leader_id())
+            && self.incarnation_leader != Some(leader.to_committed_leader_id())
         {
             self.propose(Vec::new()).await;
         }
     }
 
-    /// What the members read.
-    fn readers(&self) -> Readers {
+    /// The versions that the members can read.
+    fn member_versions(&self) -> MemberVersions {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let members = metrics.membership_config.nodes().map(|(node, replica)| {
-            let is_here = *node == self.speaker.node;
-            let stated = if is_here { Some(VERSION) } else { self.speaker.stated.of(*node) };
-            (replica.name.clone(), stated)
+            let is_local = *node == self.client.node;
+            let version = if is_local { Some(VERSION) } else { self.client.peer_versions.get(*node) };
+            (replica.name.clone(), version)
         });
-        Readers::new(members, self.agreed_version())
+        MemberVersions::new(members, self.agreed_version())
     }
 
     fn agreed_version(&self) -> u64 {
-        self.speaker.machine.versions().0
+        self.client.machine.versions().0
     }
 
-    /// Refuses the commands that a member cannot read, and returns the others.
-    fn readable(&self, batch: Vec<Waiting>) -> Vec<Waiting> {
-        if batch.iter().all(|waiting| waiting.order.needs() <= FIRST) {
+    /// Rejects the commands that a member cannot read, and returns the others.
+    fn filter_readable(&self, batch: Vec<PendingCommand>) -> Vec<PendingCommand> {
+        if batch.iter().all(|pending| pending.command.required_version() <= FIRST_VERSION) {
             return batch;
         }
-        let readers = self.readers();
-        let check = |waiting: Waiting| match readers.check(waiting.order.needs()) {
-            Ok(()) => Some(waiting),
-            Err(lacking) => {
-                refuse(vec![waiting], &lacking.into());
+        let versions = self.member_versions();
+        let check = |pending: PendingCommand| match versions.check(pending.command.required_version()) {
+            Ok(()) => Some(pending),
+            Err(error) => {
+                reject_all(vec![pending], &error.into());
                 None
             }
         };
         batch.into_iter().filter_map(check).collect()
     }
 
-    async fn propose(&mut self, batch: Vec<Waiting>) {
-        if self.room.is_full(sys::now()) {
-            return refuse(batch, &Denied::DiskFull);
+    async fn propose(&mut self, batch: Vec<PendingCommand>) {
+        if self.space.is_full(sys::now()) {
+            return reject_all(batch, &OperationError::DiskFull);
         }
-        let is_asked = !batch.is_empty();
-        let batch = self.readable(batch);
-        if is_asked && batch.is_empty() {
+        let had_commands = !batch.is_empty();
+        let batch = self.filter_readable(batch);
+        if had_commands && batch.is_empty() {
             return;
         }
         let now = sys::now();
-        let (in_time, late): (Vec<_>, Vec<_>) =
-            batch.into_iter().partition(|waiting| waiting.deadline > now);
-        refuse(late, &Denied::NoQuorum);
-        let patience = self.speaker.limits.quorum_timeout.get();
-        let deadline = in_time.iter().map(|waiting| waiting.deadline).min();
-        let deadline = deadline.unwrap_or(now + patience);
-        let (orders, answers): (Vec<_>, Vec<_>) =
-            in_time.into_iter().map(|waiting| (waiting.order, waiting.to)).unzip();
-        let outcome = self.agreed(orders, deadline).await;
+        let (live, expired): (Vec<_>, Vec<_>) =
+            batch.into_iter().partition(|pending| pending.deadline > now);
+        reject_all(expired, &OperationError::NoQuorum);
+        let timeout = self.client.limits.quorum_timeout.get();
+        let deadline = live.iter().map(|pending| pending.deadline).min();
+        let deadline = deadline.unwrap_or(now + timeout);
+        let (commands, replies): (Vec<_>, Vec<_>) =
+            live.into_iter().map(|pending| (pending.command, pending.reply)).unzip();
+        let outcome = self.commit_batch(commands, deadline).await;
         match outcome {
             Ok(outcomes) => {
-                for (outcome, to) in outcomes.into_iter().zip(answers) {
-                    drop(to.send(refused(outcome))); // the client may have left
+                for (outcome, reply) in outcomes.into_iter().zip(replies) {
+                    drop(reply.send(into_result(outcome))); // the client may have left
                 }
             }
             Err(denied) => {
-                tracing::debug!(%denied, orders = answers.len(), "batch failed");
-                for to in answers {
-                    drop(to.send(Err(denied.clone())));
+                tracing::debug!(%denied, orders = replies.len(), "batch failed");
+                for reply in replies {
+                    drop(reply.send(Err(denied.clone())));
                 }
             }
         }
     }
 
-    /// The result of each command.
-    async fn agreed(
+    /// Commits the commands as one log entry, and returns the result of each.
+    async fn commit_batch(
         &mut self,
-        mut orders: Vec<Command>,
+        mut commands: Vec<Command>,
         deadline: Instant,
-    ) -> Result<Vec<Outcome>, Denied> {
-        let leader = leadership(&self.raft).ok_or(Denied::NotLeader)?;
+    ) -> Result<Vec<Outcome>, OperationError> {
+        let leader = leadership(&self.raft).ok_or(OperationError::NotLeader)?;
         let leadership = leader.to_committed_leader_id();
-        self.confirm(leader.last_quorum_acked().map(|at| at.elapsed()), deadline).await?;
-        let begins = self.begun != Some(leadership);
-        if begins {
-            orders.insert(0, begin(self.speaker.machine.state().incarnation));
+        self.confirm_quorum(leader.last_quorum_acked().map(|at| at.elapsed()), deadline).await?;
+        let is_new_term = self.incarnation_leader != Some(leadership);
+        if is_new_term {
+            commands.insert(0, begin_command(self.client.machine.state().incarnation));
         }
-        let (count, begun) = (orders.len(), sys::now());
+        let (count, incarnation_leader) = (commands.len(), sys::now());
         let agreed = match self.agreed_version() {
             VERSION.. => 0,
-            _ => self.readers().news().unwrap_or_default(),
+            _ => self.member_versions().newly_agreed().unwrap_or_default(),
         };
         let wall_ms = millis(sys::wall());
-        let at_ms = self.clock.read(self.speaker.machine.clock_ms(), wall_ms, begun);
-        let batch = Batch { at_ms, date_ms: Some(wall_ms), bounds: self.bounds, orders, agreed };
-        let (responder, answer) = ProgressResponder::complete_only();
-        self.speaker.metrics.proposals.inc();
+        let at_ms = self.clock.read(self.client.machine.clock_ms(), wall_ms, incarnation_leader);
+        let batch = Batch { at_ms, date_ms: Some(wall_ms), bounds: self.bounds, orders: commands, agreed };
+        let (responder, response) = ProgressResponder::complete_only();
+        self.client.metrics.proposals.inc();
         let proposed = self.raft.write(batch).with_leader(leadership).responder(responder).await;
         proposed.map_err(|error| {
             tracing::error!(%error, "raft stopped on this replica");
-            Denied::Ending
+            OperationError::ShuttingDown
         })?;
-        let least = self.speaker.limits.quorum_timeout.get() / 4;
-        let patience = deadline.saturating_duration_since(begun).max(least);
+        let min_timeout = self.client.limits.quorum_timeout.get() / 4;
+        let timeout = deadline.saturating_duration_since(incarnation_leader).max(min_timeout);
         // Dropped at the timeout: it may still take effect, so the result is unknown.
-        let answer = tokio::time::timeout(patience, answer).await;
-        let mut outcomes = match answer {
+        let response = tokio::time::timeout(timeout, response).await;
+        let mut outcomes = match response {
             Ok(Ok(Ok(applied))) => applied.data,
-            Ok(Ok(Err(ClientWriteError::ForwardToLeader(_)))) => return Err(Denied::NotLeader),
+            Ok(Ok(Err(ClientWriteError::ForwardToLeader(_)))) => return Err(OperationError::NotLeader),
             Ok(Ok(Err(error))) => {
                 tracing::warn!(%error, "result of a batch unknown");
-                return Err(Denied::Unknown);
+                return Err(OperationError::Unknown);
             }
-            Ok(Err(_)) | Err(_) => return Err(Denied::Unknown),
+            Ok(Err(_)) | Err(_) => return Err(OperationError::Unknown),
         };
-        self.speaker.metrics.committed(count, sys::now().saturating_duration_since(begun));
-        if begins {
-            self.begun = Some(leadership);
+        self.client.metrics.record_commit(count, sys::now().saturating_duration_since(incarnation_leader));
+        if is_new_term {
+            self.incarnation_leader = Some(leadership);
             outcomes.drain(..1.min(outcomes.len()));
         }
         Ok(outcomes)
@@ -292,32 +292,32 @@ impl Proposer {
 
     /// Checks that a majority follows this replica. Otherwise a proposal would probably end with an
     /// unknown result.
-    async fn confirm(&self, acked: Option<Duration>, deadline: Instant) -> Result<(), Denied> {
-        if acked.is_some_and(|ago| ago < self.speaker.limits.heartbeat.get() / 4) {
+    async fn confirm_quorum(&self, acked: Option<Duration>, deadline: Instant) -> Result<(), OperationError> {
+        if acked.is_some_and(|ago| ago < self.client.limits.heartbeat.get() / 4) {
             return Ok(());
         }
-        let patience = deadline.saturating_duration_since(sys::now());
-        let option = LinearizerOption::from(ReadPolicy::ReadIndex).with_wait_timeout(patience);
-        // openraft does not answer at all while it waits for the disk.
+        let timeout = deadline.saturating_duration_since(sys::now());
+        let option = LinearizerOption::from(ReadPolicy::ReadIndex).with_wait_timeout(timeout);
+        // openraft does not respond at all while it waits for the disk.
         let confirmed = self.raft.get_read_linearizer(option);
-        match tokio::time::timeout(patience + LATE, confirmed).await {
+        match tokio::time::timeout(timeout + TIMEOUT_SLACK, confirmed).await {
             Ok(Ok(_confirmed)) => Ok(()),
-            Ok(Err(RaftError::APIError(_))) | Err(_) => Err(Denied::NoQuorum),
-            Ok(Err(RaftError::Fatal(_))) => Err(Denied::Ending),
+            Ok(Err(RaftError::APIError(_))) | Err(_) => Err(OperationError::NoQuorum),
+            Ok(Err(RaftError::Fatal(_))) => Err(OperationError::ShuttingDown),
         }
     }
 }
 
-fn refuse(batch: Vec<Waiting>, denied: &Denied) {
-    for waiting in batch {
-        drop(waiting.to.send(Err(denied.clone())));
+fn reject_all(batch: Vec<PendingCommand>, error: &OperationError) {
+    for pending in batch {
+        drop(pending.reply.send(Err(error.clone())));
     }
 }
 
-/// Converts a refusal of the state machine to an error.
-fn refused(outcome: Outcome) -> Result<Outcome, Denied> {
+/// Converts a rejection by the state machine to an error.
+fn into_result(outcome: Outcome) -> Result<Outcome, OperationError> {
     match outcome {
-        Outcome::Refused(refused) => Err(Denied::Refused(refused)),
+        Outcome::Refused(rejection) => Err(OperationError::Rejected(rejection)),
         outcome => Ok(outcome),
     }
 }

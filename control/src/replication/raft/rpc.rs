@@ -13,7 +13,7 @@ use openraft::alias::{LogIdOf, SnapshotMetaOf, VoteOf};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::replication::raft::doubt::Held;
+use crate::replication::raft::vote_guard::LogReport;
 use crate::replication::raft::types::TypeConfig;
 use crate::replication::version;
 
@@ -33,7 +33,7 @@ pub(crate) enum Rpc {
     Append,
     Vote,
     PreVote,
-    /// A piece of a snapshot.
+    /// A chunk of a snapshot.
     Snapshot,
     /// Install the received snapshot.
     Install,
@@ -58,7 +58,7 @@ impl Rpc {
     ];
 
     /// Path segment after `/raft/`.
-    pub(crate) const fn token(self) -> &'static str {
+    pub(crate) const fn path_segment(self) -> &'static str {
         match self {
             Self::Append => "append",
             Self::Vote => "vote",
@@ -72,8 +72,8 @@ impl Rpc {
     }
 
     /// The request with this path segment.
-    pub(crate) fn named(token: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|rpc| rpc.token() == token)
+    pub(crate) fn from_path_segment(token: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|rpc| rpc.path_segment() == token)
     }
 }
 
@@ -84,14 +84,14 @@ pub(crate) struct Envelope<'s> {
     pub(crate) to: Option<u64>,
     pub(crate) from: u64,
     pub(crate) cluster: Option<[u8; 16]>,
-    /// The version that the sender's rows need.
-    pub(crate) holds: u64,
+    /// The version required to read the sender's rows.
+    pub(crate) required_version: u64,
     /// The replicas' secret.
     pub(crate) bearer: Option<&'s HeaderValue>,
 }
 
 /// A message with the body `bytes`.
-pub(crate) fn message(
+pub(crate) fn build_request(
     rpc: Rpc,
     query: &str,
     envelope: Envelope<'_>,
@@ -99,46 +99,46 @@ pub(crate) fn message(
 ) -> Request<Bytes> {
     let mut request = Request::new(bytes);
     *request.method_mut() = http::Method::POST;
-    if let Ok(target) = format!("/raft/{}{query}", rpc.token()).try_into() {
+    if let Ok(target) = format!("/raft/{}{query}", rpc.path_segment()).try_into() {
         *request.uri_mut() = target;
     }
-    let fields = request.headers_mut();
-    fields.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
-    fields.insert(FROM, HeaderValue::from(envelope.from));
-    fields.insert(version::READS, HeaderValue::from(version::VERSION));
-    fields.insert(version::HOLDS, HeaderValue::from(envelope.holds.max(version::FIRST)));
+    let headers = request.headers_mut();
+    headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    headers.insert(FROM, HeaderValue::from(envelope.from));
+    headers.insert(version::READS, HeaderValue::from(version::VERSION));
+    headers.insert(version::HOLDS, HeaderValue::from(envelope.required_version.max(version::FIRST_VERSION)));
     if let Some(to) = envelope.to {
-        fields.insert(TO, HeaderValue::from(to));
+        headers.insert(TO, HeaderValue::from(to));
     }
     if let Some(cluster) = envelope.cluster
         && let Ok(value) = HeaderValue::try_from(hex::encode(&cluster))
     {
-        fields.insert(CLUSTER, value);
+        headers.insert(CLUSTER, value);
     }
     if let Some(bearer) = envelope.bearer {
-        fields.insert(AUTHORIZATION, bearer.clone());
+        headers.insert(AUTHORIZATION, bearer.clone());
     }
     request
 }
 
-/// The node number in the header `name`.
-pub(crate) fn node_in(fields: &HeaderMap, name: &HeaderName) -> Option<u64> {
-    fields.get(name)?.to_str().ok()?.parse().ok()
+/// The node ID in the header `name`.
+pub(crate) fn parse_node_header(headers: &HeaderMap, name: &HeaderName) -> Option<u64> {
+    headers.get(name)?.to_str().ok()?.parse().ok()
 }
 
 /// `value` as JSON. Serialising messages cannot fail.
-pub(crate) fn body_of(value: &impl Serialize) -> Bytes {
+pub(crate) fn encode_body(value: &impl Serialize) -> Bytes {
     serde_json::to_vec(value).expect("cannot fail: keys are strings or numbers").into()
 }
 
 /// Parses a body.
-pub(crate) fn read<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, serde_json::Error> {
+pub(crate) fn decode_body<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, serde_json::Error> {
     serde_json::from_slice(bytes)
 }
 
-/// Asks to install a received snapshot.
+/// A request to install a received snapshot.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Install {
+pub(crate) struct InstallRequest {
     /// Number of the transfer.
     pub(crate) transfer: u64,
     /// Its size.
@@ -153,15 +153,15 @@ pub(crate) struct Install {
 pub(crate) enum Freshness {
     /// Sees everything acknowledged before.
     ReadIndex,
-    /// The same, assuming limited clock drift.
+    /// Like `ReadIndex`, assuming limited clock drift.
     Lease,
     /// Sees everything acknowledged more than this many milliseconds ago.
     Bounded(u64),
 }
 
-/// Asks for a read index.
+/// A request for a read index.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct ReadQuestion {
+pub(crate) struct ReadIndexRequest {
     pub(crate) freshness: Freshness,
     /// How long the leader may take.
     pub(crate) patience_ms: u64,
@@ -169,7 +169,7 @@ pub(crate) struct ReadQuestion {
 
 /// The index that a read must see.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) enum ReadAnswer {
+pub(crate) enum ReadIndexResponse {
     At {
         log: LogIdOf<TypeConfig>,
         term: u64,
@@ -179,7 +179,7 @@ pub(crate) enum ReadAnswer {
 }
 
 fn first() -> u64 {
-    version::FIRST
+    version::FIRST_VERSION
 }
 
 /// The identity of a replica.
@@ -191,12 +191,12 @@ pub(crate) struct Identity {
     pub(crate) pristine: bool,
     /// The leader that it knows.
     pub(crate) leader: Option<u64>,
-    /// The newest version that it reads: see `version`.
+    /// The newest version that it can read: see `version`.
     #[serde(default = "first")]
     pub(crate) reads: u64,
-    /// `None` from an earlier version.
+    /// Its vote and log position; `None` from an earlier version.
     #[serde(default)]
-    pub(crate) held: Option<Held>,
+    pub(crate) held: Option<LogReport>,
 }
 
 #[cfg(test)]
@@ -206,8 +206,8 @@ mod tests {
     #[test]
     fn every_message_has_its_own_path() {
         for rpc in Rpc::ALL {
-            assert_eq!(Rpc::named(rpc.token()), Some(rpc));
+            assert_eq!(Rpc::from_path_segment(rpc.path_segment()), Some(rpc));
         }
-        assert_eq!(Rpc::named("other"), None);
+        assert_eq!(Rpc::from_path_segment("other"), None);
     }
 }

@@ -1,7 +1,7 @@
-//! Snapshot files, read and written in pieces.
+//! Snapshot files, read and written in chunks.
 //!
 //! # Invariants
-//! - An open snapshot stays readable after its file was removed from the folder.
+//! - An open snapshot stays readable after its file was removed from the directory.
 //! - A file that is being received has a name that is ignored at startup.
 
 use std::fs::File;
@@ -26,9 +26,9 @@ impl SnapshotFile {
         Ok(Self { file: Arc::new(File::open(path)?), path: Arc::new(path.to_owned()) })
     }
 
-    /// Creates an empty file `name` in `folder`, and replaces an existing one.
-    pub(crate) fn create(folder: &Path, name: &str) -> io::Result<Self> {
-        let path = folder.join(name).with_extension(PARTIAL);
+    /// Creates an empty file `name` in `dir`, and replaces an existing one.
+    pub(crate) fn create(dir: &Path, name: &str) -> io::Result<Self> {
+        let path = dir.join(name).with_extension(PARTIAL);
         let file =
             File::options().read(true).write(true).create(true).truncate(true).open(&path)?;
         Ok(Self { file: Arc::new(file), path: Arc::new(path) })
@@ -44,10 +44,10 @@ impl SnapshotFile {
         Ok(self.file.metadata()?.len())
     }
 
-    /// At most `most` bytes from `offset` on; none at the end.
-    pub(crate) fn read(&self, offset: u64, most: usize) -> io::Result<Vec<u8>> {
+    /// At most `max` bytes from `offset` on; none at the end.
+    pub(crate) fn read(&self, offset: u64, max: usize) -> io::Result<Vec<u8>> {
         let left = usize::try_from(self.len()?.saturating_sub(offset)).unwrap_or(usize::MAX);
-        let mut bytes = vec![0; most.min(left)];
+        let mut bytes = vec![0; max.min(left)];
         self.file.read_exact_at(&mut bytes, offset)?;
         Ok(bytes)
     }
@@ -59,12 +59,12 @@ impl SnapshotFile {
 
     /// Reads from the beginning.
     pub(crate) fn reader(&self) -> impl Read + use<> {
-        BufReader::with_capacity(256 << 10, FilePosition { file: Arc::clone(&self.file), at: 0 })
+        BufReader::with_capacity(256 << 10, FilePosition { file: Arc::clone(&self.file), offset: 0 })
     }
 
     /// Writes from the beginning.
     pub(crate) fn writer(&self) -> impl Write + use<> {
-        FilePosition { file: Arc::clone(&self.file), at: 0 }
+        FilePosition { file: Arc::clone(&self.file), offset: 0 }
     }
 
     /// Waits until the file is on disk.
@@ -76,27 +76,27 @@ impl SnapshotFile {
 /// A position in the file for one reader or writer.
 struct FilePosition {
     file: Arc<File>,
-    at: u64,
+    offset: u64,
 }
 
 impl FilePosition {
-    fn moved(&mut self, by: usize) -> usize {
-        self.at = self.at.saturating_add(u64::try_from(by).unwrap_or(u64::MAX));
-        by
+    fn advance(&mut self, len: usize) -> usize {
+        self.offset = self.offset.saturating_add(u64::try_from(len).unwrap_or(u64::MAX));
+        len
     }
 }
 
 impl Read for FilePosition {
     fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
-        let read = self.file.read_at(bytes, self.at)?;
-        Ok(self.moved(read))
+        let read = self.file.read_at(bytes, self.offset)?;
+        Ok(self.advance(read))
     }
 }
 
 impl Write for FilePosition {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let written = self.file.write_at(bytes, self.at)?;
-        Ok(self.moved(written))
+        let written = self.file.write_at(bytes, self.offset)?;
+        Ok(self.advance(written))
     }
 
     fn flush(&mut self) -> io::Result<()> {

@@ -4,10 +4,10 @@
 //! - The last applied index and the members are stored together with the changed rows. After a
 //!   crash the machine is in the state after some entry, and the log replays the rest.
 //! - Effects of an entry are on disk before the log may drop it.
-//! - A snapshot file gets its name when it is completely on disk. It is installed in one
+//! - A snapshot file gets its final name when it is completely on disk. It is installed in one
 //!   transaction, after its checksum was verified.
-//! - While the disk is full, work is repeated until there is room: openraft would stop for good at
-//!   an error. What the machine loses with an error is applied again from the log.
+//! - While the disk is full, work is retried until there is space: openraft would stop permanently
+//!   at an error. What the machine loses in an error is replayed from the log.
 
 use std::fs;
 use std::io::{self, BufWriter, Write};
@@ -27,10 +27,10 @@ use tokio::sync::oneshot;
 
 use crate::error::StoreError;
 use crate::replication::command::{Batch, Outcome};
-use crate::replication::disk::room::{Room, is_passing};
+use crate::replication::disk::space::{DiskSpace, is_transient};
 use crate::replication::machine::Machine;
-use crate::replication::machine::tables::Notes;
-use crate::replication::raft::log::Entries;
+use crate::replication::machine::tables::EngineNotes;
+use crate::replication::raft::log::EntryReader;
 use crate::replication::raft::snapshot::SnapshotFile;
 use crate::replication::raft::types::TypeConfig;
 
@@ -61,13 +61,13 @@ type Membership = StoredMembershipOf<TypeConfig>;
 type Meta = SnapshotMetaOf<TypeConfig>;
 
 /// Limit of entries in one transaction.
-const AT_ONCE: usize = 64;
+const MAX_BATCH: usize = 64;
 
 /// Entries between two syncs, which limits the replay after a restart.
 const SYNC_AFTER: usize = 4_096;
 
 /// Up to this many commands are applied on the async thread, as each takes about ten microseconds.
-const QUICK: usize = 8;
+const MAX_INLINE_COMMANDS: usize = 8;
 
 /// Name of the snapshot file.
 const SNAPSHOT: &str = "snapshot";
@@ -77,31 +77,31 @@ const APPLIED: &str = "applied";
 
 /// Position of the state machine.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-struct Applied {
+struct AppliedState {
     last: Option<LogId>,
     membership: Membership,
 }
 
-impl Applied {
+impl AppliedState {
     fn meta(&self) -> Meta {
         Meta { last_log_id: self.last, last_membership: self.membership.clone() }
     }
 
     /// The index of the next entry.
-    fn next(&self) -> u64 {
+    fn next_index(&self) -> u64 {
         self.last.map_or(0, |last| last.index.saturating_add(1))
     }
 
-    /// Moves on by `step`, and returns its batch.
-    fn follow(&mut self, step: Step) -> Option<Batch> {
-        self.last = Some(step.id);
-        if let Some(membership) = step.membership {
+    /// Advances past an entry, and returns its batch.
+    fn advance(&mut self, content: EntryContent) -> Option<Batch> {
+        self.last = Some(content.id);
+        if let Some(membership) = content.membership {
             self.membership = membership;
         }
-        step.batch
+        content.batch
     }
 
-    fn notes(&self) -> io::Result<Notes> {
+    fn to_notes(&self) -> io::Result<EngineNotes> {
         Ok(vec![(APPLIED.to_owned(), serde_json::to_vec(self)?)])
     }
 }
@@ -113,59 +113,59 @@ pub(crate) struct StateMachine(Arc<Shared>);
 #[derive(Debug)]
 struct Shared {
     machine: Arc<Machine>,
-    log: Entries,
-    room: Room,
-    folder: PathBuf,
+    log: EntryReader,
+    space: DiskSpace,
+    dir: PathBuf,
     state: Mutex<State>,
 }
 
 #[derive(Debug)]
 struct State {
-    applied: Applied,
+    applied: AppliedState,
     /// Entries since the last sync.
     unsynced: usize,
     snapshot: Option<(Meta, SnapshotFile)>,
 }
 
-fn failed(error: StoreError) -> io::Error {
+fn to_io_error(error: StoreError) -> io::Error {
     io::Error::other(error)
 }
 
 impl StateMachine {
-    /// Opens the machine, which follows `log`, with its snapshots in `folder`. Blocks.
+    /// Opens the machine, which follows `log`, with its snapshots in `dir`. Blocks.
     pub(crate) fn open(
         machine: Arc<Machine>,
-        log: Entries,
-        room: Room,
-        folder: &Path,
+        log: EntryReader,
+        space: DiskSpace,
+        dir: &Path,
     ) -> io::Result<Self> {
-        fs::create_dir_all(folder)?;
-        let applied = match machine.note(APPLIED) {
+        fs::create_dir_all(dir)?;
+        let applied = match machine.get_note(APPLIED) {
             Some(bytes) => serde_json::from_slice(&bytes)?,
-            None => Applied::default(),
+            None => AppliedState::default(),
         };
         let state = State { applied, unsynced: 0, snapshot: None };
-        let folder = folder.to_owned();
-        let shared = Shared { machine, log, room, folder, state: Mutex::new(state) };
-        let found = shared.found()?;
+        let dir = dir.to_owned();
+        let shared = Shared { machine, log, space, dir, state: Mutex::new(state) };
+        let found = shared.load_snapshot()?;
         shared.state().snapshot = found;
         Ok(Self(Arc::new(shared)))
     }
 
-    /// Runs `work` on another thread, again and again as long as the disk is full.
-    async fn patiently<T: Send + 'static>(
+    /// Runs `work` on another thread, and retries it as long as the disk is full.
+    async fn retry_while_full<T: Send + 'static>(
         &self,
         work: impl Fn(&Shared) -> io::Result<T> + Clone + Send + 'static,
     ) -> io::Result<T> {
         loop {
             let (shared, work) = (Arc::clone(&self.0), work.clone());
-            let done = blocking(move || {
+            let result = run_blocking(move || {
                 shared.restore()?;
                 work(&shared)
             });
-            match done.await {
-                Err(error) if self.0.room.repeats(&error, sys::now()) => self.0.room.wait().await,
-                done => return done,
+            match result.await {
+                Err(error) if self.0.space.should_retry(&error, sys::now()) => self.0.space.wait_for_space().await,
+                result => return result,
             }
         }
     }
@@ -187,22 +187,22 @@ impl Shared {
     }
 
     fn path(&self) -> PathBuf {
-        self.folder.join(SNAPSHOT)
+        self.dir.join(SNAPSHOT)
     }
 
     /// The snapshot of an earlier run, if it is valid.
-    fn found(&self) -> io::Result<Option<(Meta, SnapshotFile)>> {
+    fn load_snapshot(&self) -> io::Result<Option<(Meta, SnapshotFile)>> {
         let path = self.path();
         if !path.try_exists()? {
             return Ok(None);
         }
         let file = SnapshotFile::open(&path)?;
-        match Machine::check(file.reader()) {
-            Ok(notes) => Ok(applied_of(&notes)?.map(|applied| (applied.meta(), file))),
+        match Machine::verify_copy(file.reader()) {
+            Ok(notes) => Ok(parse_applied(&notes)?.map(|applied| (applied.meta(), file))),
             Err(error) if error.kind() == io::ErrorKind::Unsupported => {
-                let kept = self.put_aside()?;
+                let saved = self.quarantine_snapshot()?;
                 tracing::error!(
-                    file = %path.display(), %error, kept = %kept.display(),
+                    file = %path.display(), %error, kept = %saved.display(),
                     "cannot read a snapshot; kept it under another name"
                 );
                 Ok(None)
@@ -217,10 +217,10 @@ impl Shared {
     }
 
     /// Renames the snapshot, so that the next one does not replace it. Returns its new path.
-    fn put_aside(&self) -> io::Result<PathBuf> {
+    fn quarantine_snapshot(&self) -> io::Result<PathBuf> {
         let mut number = 1_u32;
         loop {
-            let path = self.folder.join(format!("{SNAPSHOT}.unread-{number}"));
+            let path = self.dir.join(format!("{SNAPSHOT}.unread-{number}"));
             if !path.try_exists()? {
                 fs::rename(self.path(), &path)?;
                 return Ok(path);
@@ -230,11 +230,11 @@ impl Shared {
     }
 
     /// Whether applying `run` needs no disk access and is quicker than switching threads.
-    fn is_quick(&self, run: &[Applying]) -> bool {
-        let orders = run.iter().filter_map(|(step, _)| step.batch.as_ref());
-        let orders: usize = orders.map(|batch| batch.orders.len()).sum();
+    fn can_apply_inline(&self, run: &[PendingEntry]) -> bool {
+        let commands = run.iter().filter_map(|(content, _)| content.batch.as_ref());
+        let commands: usize = commands.map(|batch| batch.orders.len()).sum();
         let synced = self.state().unsynced + run.len() >= SYNC_AFTER;
-        orders <= QUICK && !synced && self.machine.is_idle()
+        commands <= MAX_INLINE_COMMANDS && !synced && self.machine.is_idle()
     }
 
     /// Applies `batches` in one transaction, after `entries` of the log. Then the position is
@@ -243,12 +243,12 @@ impl Shared {
         &self,
         batches: Vec<Batch>,
         entries: usize,
-        after: Applied,
+        after: AppliedState,
     ) -> io::Result<Vec<Vec<Outcome>>> {
         let unsynced = self.state().unsynced.saturating_add(entries);
-        let synced = unsynced >= SYNC_AFTER && !self.room.is_full(sys::now());
+        let synced = unsynced >= SYNC_AFTER && !self.space.is_full(sys::now());
         let durability = if synced { Durability::Immediate } else { Durability::None };
-        let outcomes = self.machine.apply(batches, &after.notes()?, durability).map_err(failed)?;
+        let outcomes = self.machine.apply(batches, &after.to_notes()?, durability).map_err(to_io_error)?;
         let mut state = self.state();
         (state.applied, state.unsynced) = (after, if synced { 0 } else { unsynced });
         Ok(outcomes)
@@ -256,127 +256,127 @@ impl Shared {
 
     /// Applies the entries of the log from `first` on, after which the position is `after`. An
     /// earlier try failed.
-    fn apply_logged(&self, first: u64, after: &Applied) -> io::Result<Vec<Vec<Outcome>>> {
-        if noted(&self.machine)?.next() >= after.next() {
+    fn apply_logged(&self, first: u64, after: &AppliedState) -> io::Result<Vec<Vec<Outcome>>> {
+        if load_applied(&self.machine)?.next_index() >= after.next_index() {
             self.state().applied = after.clone();
             return Ok(Vec::new()); // it had succeeded, and the results are lost
         }
-        let steps = self.steps(first, after.next())?;
-        let entries = steps.len();
+        let contents = self.read_entries(first, after.next_index())?;
+        let entries = contents.len();
         self.apply(
-            steps.into_iter().filter_map(|step| step.batch).collect(),
+            contents.into_iter().filter_map(|content| content.batch).collect(),
             entries,
             after.clone(),
         )
     }
 
     /// The entries from `first` to before `end`.
-    fn steps(&self, first: u64, end: u64) -> io::Result<Vec<Step>> {
+    fn read_entries(&self, first: u64, end: u64) -> io::Result<Vec<EntryContent>> {
         let entries = self.log.read(first, end)?;
         if u64::try_from(entries.len()).ok() != end.checked_sub(first) {
             let text = format!("the log lacks entries from {first} to {end}");
             return Err(io::Error::new(io::ErrorKind::InvalidData, text));
         }
-        Ok(entries.into_iter().map(Step::of).collect())
+        Ok(entries.into_iter().map(EntryContent::from_entry).collect())
     }
 
-    /// After an error of the machine's disk, applies again what it has lost since its last sync.
+    /// After an error of the machine's disk, replays the entries lost since its last sync.
     fn restore(&self) -> io::Result<()> {
         if !self.machine.is_broken() {
             return Ok(());
         }
         self.machine.restore(|on_disk, last| {
-            let mut at = applied_of(on_disk)?.unwrap_or_default();
-            let end = applied_of(last)?.unwrap_or_default().next();
-            tracing::info!(from = at.next(), end, "applying entries again after a disk error");
-            let firsts = (at.next()..end).step_by(AT_ONCE);
+            let mut at = parse_applied(on_disk)?.unwrap_or_default();
+            let end = parse_applied(last)?.unwrap_or_default().next_index();
+            tracing::info!(from = at.next_index(), end, "applying entries again after a disk error");
+            let firsts = (at.next_index()..end).step_by(MAX_BATCH);
             Ok(firsts.map(move |first| {
-                let most = u64::try_from(AT_ONCE).unwrap_or(u64::MAX);
-                let steps = self.steps(first, first.saturating_add(most).min(end))?;
-                let batches = steps.into_iter().filter_map(|step| at.follow(step)).collect();
-                Ok((batches, at.notes()?))
+                let max = u64::try_from(MAX_BATCH).unwrap_or(u64::MAX);
+                let contents = self.read_entries(first, first.saturating_add(max).min(end))?;
+                let batches = contents.into_iter().filter_map(|content| at.advance(content)).collect();
+                Ok((batches, at.to_notes()?))
             }))
         })
     }
 
     /// Makes a snapshot of the current state. Blocks.
-    fn build(&self) -> io::Result<(Meta, SnapshotFile)> {
-        self.machine.sync().map_err(failed)?; // the log may drop the entries that the snapshot covers
-        let file = SnapshotFile::create(&self.folder, "building")?;
-        let built = self.fill(&file);
+    fn create_snapshot(&self) -> io::Result<(Meta, SnapshotFile)> {
+        self.machine.sync().map_err(to_io_error)?; // the log may drop the entries that the snapshot covers
+        let file = SnapshotFile::create(&self.dir, "building")?;
+        let built = self.write_snapshot(&file);
         if built.is_err() {
-            drop(fs::remove_file(file.path())); // it takes the room that others wait for
+            drop(fs::remove_file(file.path())); // frees the space that other writes wait for
         }
         built
     }
 
     /// Writes the current state to `file`.
-    fn fill(&self, file: &SnapshotFile) -> io::Result<(Meta, SnapshotFile)> {
+    fn write_snapshot(&self, file: &SnapshotFile) -> io::Result<(Meta, SnapshotFile)> {
         let mut out = BufWriter::with_capacity(256 << 10, file.writer());
-        let notes = self.machine.copy(&mut out)?;
+        let notes = self.machine.write_copy(&mut out)?;
         out.flush()?;
         drop(out);
-        let applied = applied_of(&notes)?.unwrap_or_default();
-        let file = self.named(file)?;
-        Ok(self.kept(applied.meta(), file))
+        let applied = parse_applied(&notes)?.unwrap_or_default();
+        let file = self.persist_snapshot(file)?;
+        Ok(self.set_snapshot(applied.meta(), file))
     }
 
-    /// Gives `file` the name of the snapshot, after syncing it.
-    fn named(&self, file: &SnapshotFile) -> io::Result<SnapshotFile> {
+    /// Syncs `file`, and renames it to the snapshot's final name.
+    fn persist_snapshot(&self, file: &SnapshotFile) -> io::Result<SnapshotFile> {
         file.sync()?;
         let path = self.path();
         fs::rename(file.path(), &path)?;
-        fs::File::open(&self.folder)?.sync_all()?;
+        fs::File::open(&self.dir)?.sync_all()?;
         SnapshotFile::open(&path)
     }
 
-    fn kept(&self, meta: Meta, file: SnapshotFile) -> (Meta, SnapshotFile) {
+    fn set_snapshot(&self, meta: Meta, file: SnapshotFile) -> (Meta, SnapshotFile) {
         self.state().snapshot = Some((meta.clone(), file.clone()));
         (meta, file)
     }
 
-    /// Verifies `file`, and gives it the name of the snapshot. Blocks.
-    fn checked(&self, file: &SnapshotFile) -> io::Result<(Applied, SnapshotFile)> {
-        let notes = Machine::check(file.reader())?;
-        let applied = applied_of(&notes)?.unwrap_or_default();
-        // Named before installing: a crash in between repeats the installation.
-        let kept = if file.path() == self.path() { file.clone() } else { self.named(file)? };
-        Ok((applied, kept))
+    /// Verifies `file`, and renames it to the snapshot's final name. Blocks.
+    fn verify_snapshot(&self, file: &SnapshotFile) -> io::Result<(AppliedState, SnapshotFile)> {
+        let notes = Machine::verify_copy(file.reader())?;
+        let applied = parse_applied(&notes)?.unwrap_or_default();
+        // Renamed before installing: after a crash in between, the installation is repeated.
+        let saved = if file.path() == self.path() { file.clone() } else { self.persist_snapshot(file)? };
+        Ok((applied, saved))
     }
 
     /// Installs a verified snapshot. Blocks.
-    fn install(&self, applied: &Applied, kept: &SnapshotFile) -> io::Result<()> {
-        self.machine.install(kept.reader()).map_err(failed)?;
+    fn install(&self, applied: &AppliedState, saved: &SnapshotFile) -> io::Result<()> {
+        self.machine.install_copy(saved.reader()).map_err(to_io_error)?;
         let mut state = self.state();
-        state.snapshot = Some((applied.meta(), kept.clone()));
+        state.snapshot = Some((applied.meta(), saved.clone()));
         (state.applied, state.unsynced) = (applied.clone(), 0);
         Ok(())
     }
 }
 
-fn applied_of(notes: &[(String, Vec<u8>)]) -> io::Result<Option<Applied>> {
+fn parse_applied(notes: &[(String, Vec<u8>)]) -> io::Result<Option<AppliedState>> {
     let note = notes.iter().find(|(name, _)| name == APPLIED);
     Ok(note.map(|(_, bytes)| serde_json::from_slice(bytes)).transpose()?)
 }
 
 /// The position of the machine.
-fn noted(machine: &Machine) -> io::Result<Applied> {
-    let note = machine.note(APPLIED);
+fn load_applied(machine: &Machine) -> io::Result<AppliedState> {
+    let note = machine.get_note(APPLIED);
     Ok(note.map(|note| serde_json::from_slice(&note)).transpose()?.unwrap_or_default())
 }
 
-/// An entry, and who waits for its result.
-type Applying = (Step, Option<ApplyResponder<TypeConfig>>);
+/// An entry, and the responder for its result.
+type PendingEntry = (EntryContent, Option<ApplyResponder<TypeConfig>>);
 
 /// The content of an entry.
-struct Step {
+struct EntryContent {
     id: LogId,
     batch: Option<Batch>,
     membership: Option<Membership>,
 }
 
-impl Step {
-    fn of(entry: EntryOf<TypeConfig>) -> Self {
+impl EntryContent {
+    fn from_entry(entry: EntryOf<TypeConfig>) -> Self {
         let id = entry.log_id;
         let (batch, membership) = match entry.payload {
             EntryPayload::Blank => (None, None),
@@ -387,23 +387,23 @@ impl Step {
     }
 }
 
-fn applying(next: EntryResponder<TypeConfig>) -> Applying {
+fn to_pending(next: EntryResponder<TypeConfig>) -> PendingEntry {
     let (entry, responder) = next;
-    (Step::of(entry), responder)
+    (EntryContent::from_entry(entry), responder)
 }
 
 /// Reports the result of each batch.
-fn answer(answers: Vec<(bool, Option<ApplyResponder<TypeConfig>>)>, outcomes: Vec<Vec<Outcome>>) {
+fn send_results(responders: Vec<(bool, Option<ApplyResponder<TypeConfig>>)>, outcomes: Vec<Vec<Outcome>>) {
     let mut outcomes = outcomes.into_iter();
-    for (there, responder) in answers {
-        let outcome = if there { outcomes.next().unwrap_or_default() } else { Vec::new() };
+    for (has_batch, responder) in responders {
+        let outcome = if has_batch { outcomes.next().unwrap_or_default() } else { Vec::new() };
         if let Some(responder) = responder {
             responder.send(outcome); // always, or the proposer would wait forever
         }
     }
 }
 
-async fn blocking<T: Send + 'static>(
+async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
     sys::blocking(work).await.map_err(io::Error::other)?
@@ -411,24 +411,24 @@ async fn blocking<T: Send + 'static>(
 
 impl StateMachine {
     /// Applies `run` in one transaction, and reports the results.
-    async fn apply_run(&self, run: Vec<Applying>) -> io::Result<()> {
-        let (is_quick, entries) = (self.0.is_quick(&run), run.len());
+    async fn apply_run(&self, run: Vec<PendingEntry>) -> io::Result<()> {
+        let (is_quick, entries) = (self.0.can_apply_inline(&run), run.len());
         let mut after = self.0.state().applied.clone();
-        let (first, mut batches, mut answers) = (after.next(), Vec::new(), Vec::new());
-        for (step, responder) in run {
-            answers.push((step.batch.is_some(), responder));
-            batches.extend(after.follow(step));
+        let (first, mut batches, mut responders) = (after.next_index(), Vec::new(), Vec::new());
+        for (content, responder) in run {
+            responders.push((content.batch.is_some(), responder));
+            batches.extend(after.advance(content));
         }
         let (shared, position) = (Arc::clone(&self.0), after.clone());
         let apply = move || shared.apply(batches, entries, position);
-        let outcomes = match if is_quick { apply() } else { blocking(apply).await } {
-            Err(error) if is_passing(&error) => {
+        let outcomes = match if is_quick { apply() } else { run_blocking(apply).await } {
+            Err(error) if is_transient(&error) => {
                 tracing::warn!(%error, "could not apply entries; retrying");
-                self.patiently(move |shared| shared.apply_logged(first, &after)).await?
+                self.retry_while_full(move |shared| shared.apply_logged(first, &after)).await?
             }
             outcomes => outcomes?,
         };
-        answer(answers, outcomes);
+        send_results(responders, outcomes);
         Ok(())
     }
 }
@@ -437,7 +437,7 @@ impl RaftSnapshotBuilder<TypeConfig> for StateMachine {
     type SnapshotData = SnapshotFile;
 
     async fn build_snapshot(&mut self) -> io::Result<SnapshotOf<TypeConfig, SnapshotFile>> {
-        let (meta, snapshot) = self.patiently(Shared::build).await?;
+        let (meta, snapshot) = self.retry_while_full(Shared::create_snapshot).await?;
         Ok(SnapshotOf::<TypeConfig, SnapshotFile> { meta, snapshot })
     }
 }
@@ -456,11 +456,11 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         S: Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin + OptionalSend,
     {
         while let Some(first) = entries.next().await {
-            let mut run = vec![applying(first?)];
-            while run.len() < AT_ONCE
+            let mut run = vec![to_pending(first?)];
+            while run.len() < MAX_BATCH
                 && let Some(Some(next)) = entries.next().now_or_never()
             {
-                run.push(applying(next?));
+                run.push(to_pending(next?));
             }
             self.apply_run(run).await?;
         }
@@ -472,8 +472,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 
     async fn install_snapshot(&mut self, _meta: &Meta, snapshot: SnapshotFile) -> io::Result<()> {
-        let (applied, kept) = self.patiently(move |shared| shared.checked(&snapshot)).await?;
-        self.patiently(move |shared| shared.install(&applied, &kept)).await
+        let (applied, saved) = self.retry_while_full(move |shared| shared.verify_snapshot(&snapshot)).await?;
+        self.retry_while_full(move |shared| shared.install(&applied, &saved)).await
     }
 
     async fn get_current_snapshot(

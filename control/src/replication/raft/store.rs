@@ -2,11 +2,11 @@
 //! replica has applied what they must see.
 //!
 //! # Invariants
-//! - A linearizable read is answered after a majority confirmed the leader, or refused. It never
+//! - A linearizable read is served after a majority confirmed the leader, or rejected. It never
 //!   uses possibly outdated local data.
 //! - An unknown cursor is checked again after such a read, so that a lagging replica does not
 //!   reject a valid one.
-//! - After a restart, nothing is answered before all earlier entries are applied again.
+//! - After a restart, no read is served before all earlier entries are applied again.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -25,32 +25,33 @@ use serde_json::Value;
 use tokio::sync::watch;
 
 use crate::replication::command::{
-    Accepted, Change, Command, EdgeChange, Outcome, PurgeRequest, Revision,
+    AcceptedPurge, RegisterChange, Command, EdgeChange, Outcome, PurgeRequest, Revision,
 };
-use crate::replication::disk::room::Room;
+use crate::replication::disk::space::DiskSpace;
 use crate::replication::machine::Machine;
 use crate::replication::raft::leadership::leadership;
-use crate::replication::raft::listener::{Listener, option};
+use crate::replication::raft::listener::{RaftListener, linearizer_option};
 use crate::replication::raft::network::PeerClient;
-use crate::replication::raft::proposer::Inbox;
-use crate::replication::raft::rpc::{self, Freshness, ReadAnswer, ReadQuestion, Rpc};
+use crate::replication::raft::proposer::CommandQueue;
+use crate::replication::raft::rpc::{self, Freshness, ReadIndexResponse, ReadIndexRequest, Rpc};
 use crate::replication::raft::state::Raft;
 use crate::replication::raft::types::TypeConfig;
 use crate::replication::store::{
-    Barrier, ControlStore, CursorState, Denied, Entry, Lead, ONE_ORDER, Promise, ReadLevel, Recent,
+    Barrier, ControlStore, CursorState, OperationError, Entry, LeaderLocation, AP_LEVELS_ONLY, StoreFuture, ReadLevel, RecentFrames,
     Snapshot, StoreState,
 };
 
 /// Pause before looking for the leader again.
 const PAUSE: Duration = Duration::from_millis(15);
 
-/// Waits at most `pause`. Once raft has stopped, `changed` fails at once, and a retry would spin.
+/// Waits at most `pause`. Once raft has stopped, `changed` fails immediately, and a retry would
+/// spin.
 async fn wait_for_change<E>(
     pause: Duration,
     changed: impl Future<Output = Result<(), E>>,
-) -> Result<(), Denied> {
+) -> Result<(), OperationError> {
     match tokio::time::timeout(pause, changed).await {
-        Ok(Err(_stopped)) => Err(Denied::Ending),
+        Ok(Err(_stopped)) => Err(OperationError::ShuttingDown),
         Ok(Ok(())) | Err(_) => Ok(()),
     }
 }
@@ -60,18 +61,18 @@ async fn wait_for_change<E>(
 pub(crate) struct RaftStore {
     pub(crate) raft: Raft,
     pub(crate) machine: Arc<Machine>,
-    pub(crate) speaker: Arc<PeerClient>,
-    pub(crate) listener: Arc<Listener>,
-    pub(crate) inbox: Inbox,
+    pub(crate) client: Arc<PeerClient>,
+    pub(crate) listener: Arc<RaftListener>,
+    pub(crate) queue: CommandQueue,
     pub(crate) limits: Limits,
-    pub(crate) room: Room,
+    pub(crate) space: DiskSpace,
     /// Start of the last confirmed read: everything before it is applied here.
-    pub(crate) seen: Mutex<Option<Instant>>,
+    pub(crate) confirmed_at: Mutex<Option<Instant>>,
 }
 
 impl RaftStore {
     /// Whether this replica believes that it is the leader.
-    pub(crate) fn leads_now(&self) -> bool {
+    pub(crate) fn is_leader(&self) -> bool {
         leadership(&self.raft).is_some()
     }
 
@@ -93,26 +94,26 @@ impl RaftStore {
         &self,
         freshness: Freshness,
         deadline: Instant,
-    ) -> Result<LogIdOf<TypeConfig>, Denied> {
+    ) -> Result<LogIdOf<TypeConfig>, OperationError> {
         loop {
             let timeout = deadline.saturating_duration_since(sys::now());
             if timeout.is_zero() {
-                return Err(Denied::NoQuorum);
+                return Err(OperationError::NoQuorum);
             }
             let mut leadership = self.raft.server_metrics();
             tokio::select! { // ignore the current value
                 biased;
-                _told = leadership.changed() => {}
+                _changed = leadership.changed() => {}
                 () = std::future::ready(()) => {}
             }
-            let asked = self.ask_leader(freshness, timeout);
-            // Gives up a question when the leader changes, or when openraft waits for the disk.
-            let answer = tokio::select! {
-                answer = asked => answer?,
+            let request = self.query_leader(freshness, timeout);
+            // Abandons the query when the leader changes, or when openraft waits for the disk.
+            let response = tokio::select! {
+                response = request => response?,
                 _changed = leadership.changed() => None,
                 () = tokio::time::sleep(timeout) => None,
             };
-            if let Some(log) = answer {
+            if let Some(log) = response {
                 return Ok(log);
             }
             let pause = PAUSE.min(deadline.saturating_duration_since(sys::now()));
@@ -120,49 +121,50 @@ impl RaftStore {
         }
     }
 
-    /// `None` if the asked replica does not lead, or there is no leader.
-    async fn ask_leader(
+    /// Requests the read index. `None` if the queried replica is not the leader, or there is no
+    /// leader.
+    async fn query_leader(
         &self,
         freshness: Freshness,
         timeout: Duration,
-    ) -> Result<Option<LogIdOf<TypeConfig>>, Denied> {
+    ) -> Result<Option<LogIdOf<TypeConfig>>, OperationError> {
         let Some((node, name)) = self.leader() else { return Ok(None) };
-        if node == self.speaker.node {
+        if node == self.client.node {
             if !self.listener.has_recovered() {
                 return Ok(None);
             }
-            return match self.raft.get_read_linearizer(option(freshness, timeout)).await {
+            return match self.raft.get_read_linearizer(linearizer_option(freshness, timeout)).await {
                 Ok(confirmed) => Ok(Some(*confirmed.read_log_id().log_id())),
                 Err(RaftError::APIError(_)) => Ok(None),
-                Err(RaftError::Fatal(_)) => Err(Denied::Ending),
+                Err(RaftError::Fatal(_)) => Err(OperationError::ShuttingDown),
             };
         }
-        let question = ReadQuestion { freshness, patience_ms: millis(timeout) };
-        let question = rpc::body_of(&question);
-        let asked = self.speaker.send_rpc(&name, Some(node), Rpc::ReadIndex, "", question, timeout);
-        match asked.await {
-            Ok(ReadAnswer::At { log, .. }) => Ok(Some(log)),
-            Ok(ReadAnswer::No) | Err(_) => Ok(None),
+        let query = ReadIndexRequest { freshness, patience_ms: millis(timeout) };
+        let query = rpc::encode_body(&query);
+        let request = self.client.send_rpc(&name, Some(node), Rpc::ReadIndex, "", query, timeout);
+        match request.await {
+            Ok(ReadIndexResponse::At { log, .. }) => Ok(Some(log)),
+            Ok(ReadIndexResponse::No) | Err(_) => Ok(None),
         }
     }
 
     /// Waits until everything up to `log` is applied here.
-    async fn applied(&self, log: LogIdOf<TypeConfig>, deadline: Instant) -> Result<(), Denied> {
+    async fn wait_for_applied(&self, log: LogIdOf<TypeConfig>, deadline: Instant) -> Result<(), OperationError> {
         let timeout = deadline.saturating_duration_since(sys::now());
         let wait = self.raft.wait(Some(timeout));
         match wait.applied_index_at_least(Some(log.index), "a read").await {
             Ok(_applied) => Ok(()),
-            Err(_late) => Err(Denied::NoQuorum),
+            Err(_late) => Err(OperationError::NoQuorum),
         }
     }
 
-    async fn fresh(&self, freshness: Freshness) -> Result<(), Denied> {
-        let (begun, deadline) = (sys::now(), self.deadline());
+    async fn wait_until_current(&self, freshness: Freshness) -> Result<(), OperationError> {
+        let (started_at, deadline) = (sys::now(), self.deadline());
         let log = self.read_index(freshness, deadline).await?;
-        self.applied(log, deadline).await?;
+        self.wait_for_applied(log, deadline).await?;
         if freshness == Freshness::ReadIndex {
-            let mut seen = self.seen.lock();
-            *seen = (*seen).max(Some(begun));
+            let mut confirmed_at = self.confirmed_at.lock();
+            *confirmed_at = (*confirmed_at).max(Some(started_at));
         }
         Ok(())
     }
@@ -170,14 +172,14 @@ impl RaftStore {
     /// Upper bound for the age of changes that may be missing here.
     fn staleness(&self) -> Option<Duration> {
         let now = sys::now();
-        let seen = *self.seen.lock();
-        let seen = seen.map(|at| now.saturating_duration_since(at));
+        let read_age = *self.confirmed_at.lock();
+        let read_age = read_age.map(|at| now.saturating_duration_since(at));
         // A leader has all entries up to the last time when a majority followed it.
-        let led = leadership(&self.raft).and_then(|leader| leader.last_quorum_acked());
-        let led = led.map(|at| at.elapsed());
-        match (seen, led) {
-            (Some(seen), Some(led)) => Some(seen.min(led)),
-            (seen, led) => seen.or(led),
+        let quorum_age = leadership(&self.raft).and_then(|leader| leader.last_quorum_acked());
+        let quorum_age = quorum_age.map(|at| at.elapsed());
+        match (read_age, quorum_age) {
+            (Some(read_age), Some(quorum_age)) => Some(read_age.min(quorum_age)),
+            (read_age, quorum_age) => read_age.or(quorum_age),
         }
     }
 
@@ -196,75 +198,75 @@ impl RaftStore {
         }
     }
 
-    async fn judged(&self, cursor: &Cursor) -> Result<CursorState, Denied> {
+    async fn check_cursor(&self, cursor: &Cursor) -> Result<CursorState, OperationError> {
         if !self.listener.has_recovered() {
-            self.fresh(Freshness::ReadIndex).await?;
+            self.wait_until_current(Freshness::ReadIndex).await?;
         }
-        judge(|| self.machine.cursor_state(cursor), || self.fresh(Freshness::ReadIndex)).await
+        check_cursor_with_retry(|| self.machine.cursor_state(cursor), || self.wait_until_current(Freshness::ReadIndex)).await
     }
 
-    async fn barred(&self, level: ReadLevel) -> Result<Barrier, Denied> {
+    async fn read_barrier(&self, level: ReadLevel) -> Result<Barrier, OperationError> {
         let (basis, staleness) = match level {
             ReadLevel::Linearizable => {
-                self.fresh(Freshness::ReadIndex).await?;
+                self.wait_until_current(Freshness::ReadIndex).await?;
                 ("read-index", Some(Duration::ZERO))
             }
             ReadLevel::Lease => {
-                self.fresh(Freshness::Lease).await?;
+                self.wait_until_current(Freshness::Lease).await?;
                 ("lease", Some(Duration::ZERO))
             }
             ReadLevel::Bounded(bound) => {
-                self.fresh(Freshness::Bounded(millis(bound))).await?;
+                self.wait_until_current(Freshness::Bounded(millis(bound))).await?;
                 ("quorum-ack", Some(bound))
             }
             ReadLevel::Local if !self.limits.allow_local_reads => {
-                return Err(Denied::NotOffered(
+                return Err(OperationError::Unsupported(
                     "Consistency: local requires raft.allow_local_reads = true",
                 ));
             }
             ReadLevel::Local if !self.listener.has_recovered() => {
-                return Err(Denied::NoQuorum);
+                return Err(OperationError::NoQuorum);
             }
             ReadLevel::Local => ("this-replica", self.staleness()),
-            ReadLevel::One | ReadLevel::Quorum => return Err(Denied::NotOffered(ONE_ORDER)),
+            ReadLevel::One | ReadLevel::Quorum => return Err(OperationError::Unsupported(AP_LEVELS_ONLY)),
         };
         let seq = self.machine.state().last;
         Ok(Barrier { seq, basis, term: Some(self.term()), staleness })
     }
 
-    async fn purged(&self, request: PurgeRequest) -> Result<Accepted, Denied> {
-        let order = Command::Purge { request, nonce: sys::random_u64() };
-        match self.inbox.order(order).await? {
+    async fn submit_purge(&self, request: PurgeRequest) -> Result<AcceptedPurge, OperationError> {
+        let command = Command::Purge { request, nonce: sys::random_u64() };
+        match self.queue.submit(command).await? {
             Outcome::Purged(accepted) => Ok(accepted),
-            other => Err(unexpected(&other)),
+            other => Err(unexpected_outcome(&other)),
         }
     }
 
     /// The leader, after it confirmed that it reaches this replica and a majority.
-    async fn led(&self) -> Result<Lead, Denied> {
+    async fn find_leader(&self) -> Result<LeaderLocation, OperationError> {
         let deadline = self.deadline();
         // One receiver for the whole wait: a new one would report the old value as a change.
         let mut leadership = self.raft.server_metrics();
         loop {
-            let fresh = self.limits.heartbeat.get() / 4;
+            let max_age = self.limits.heartbeat.get() / 4;
             match self.leader() {
-                Some((node, _)) if node == self.speaker.node => return Ok(Lead::Here),
+                Some((node, _)) if node == self.client.node => return Ok(LeaderLocation::Local),
                 Some((node, name)) => {
-                    let received = self.listener.heard_ago(node, sys::now());
-                    if received.is_some_and(|ago| ago < fresh) {
-                        return Ok(Lead::There(name));
+                    let contact_age = self.listener.leader_contact_age(node, sys::now());
+                    if contact_age.is_some_and(|ago| ago < max_age) {
+                        return Ok(LeaderLocation::Remote(name));
                     }
                     // Changes sent to an isolated leader would end with an unknown result.
-                    self.read_index(Freshness::Bounded(millis(fresh)), deadline).await?;
+                    self.read_index(Freshness::Bounded(millis(max_age)), deadline).await?;
                     if self.leader() == Some((node, name.clone())) {
-                        return Ok(Lead::There(name));
+                        return Ok(LeaderLocation::Remote(name));
                     }
                 }
                 None => {
                     let timeout = deadline.saturating_duration_since(sys::now());
                     if timeout.is_zero() {
-                        let is_full = self.room.is_refusing();
-                        return Err(if is_full { Denied::DiskFull } else { Denied::NoQuorum });
+                        let is_full = self.space.is_rejecting();
+                        return Err(if is_full { OperationError::DiskFull } else { OperationError::NoQuorum });
                     }
                     wait_for_change(timeout.min(PAUSE), leadership.changed()).await?;
                 }
@@ -275,64 +277,64 @@ impl RaftStore {
 
 impl ControlStore for RaftStore {
     #[cfg(not(feature = "simulation"))]
-    fn purge(&self, request: PurgeRequest) -> Promise<'_, Accepted> {
-        Box::pin(self.purged(request))
+    fn purge(&self, request: PurgeRequest) -> StoreFuture<'_, AcceptedPurge> {
+        Box::pin(self.submit_purge(request))
     }
 
     #[cfg(feature = "simulation")]
-    fn purge(&self, request: PurgeRequest) -> Promise<'_, Accepted> {
-        let order = async |request| self.purged(request).await;
-        Box::pin(crate::replication::fault_injection::with_keys_beside(
-            self.speaker.node,
+    fn purge(&self, request: PurgeRequest) -> StoreFuture<'_, AcceptedPurge> {
+        let command = async |request| self.submit_purge(request).await;
+        Box::pin(crate::replication::fault_injection::purge_with_local_keys(
+            self.client.node,
             request,
-            order,
+            command,
         ))
     }
 
-    fn change(&self, change: Change) -> Promise<'_, Arc<Revision>> {
+    fn change_register(&self, change: RegisterChange) -> StoreFuture<'_, Arc<Revision>> {
         Box::pin(async move {
-            match self.inbox.order(Command::Change(change)).await? {
+            match self.queue.submit(Command::Change(change)).await? {
                 Outcome::Changed(revision) => Ok(revision),
-                other => Err(unexpected(&other)),
+                other => Err(unexpected_outcome(&other)),
             }
         })
     }
 
-    fn edge(&self, change: EdgeChange) -> Promise<'_, Outcome> {
-        Box::pin(self.inbox.order(Command::Edge(change)))
+    fn change_edges(&self, change: EdgeChange) -> StoreFuture<'_, Outcome> {
+        Box::pin(self.queue.submit(Command::Edge(change)))
     }
 
-    fn register(&self, key: &str) -> Promise<'_, Option<Arc<Revision>>> {
+    fn register(&self, key: &str) -> StoreFuture<'_, Option<Arc<Revision>>> {
         Box::pin(std::future::ready(Ok(self.machine.register(key))))
     }
 
-    fn barrier(&self, level: ReadLevel) -> Promise<'_, Barrier> {
-        Box::pin(self.barred(level))
+    fn barrier(&self, level: ReadLevel) -> StoreFuture<'_, Barrier> {
+        Box::pin(self.read_barrier(level))
     }
 
-    fn lead(&self) -> Promise<'_, Lead> {
-        Box::pin(self.led())
+    fn locate_leader(&self) -> StoreFuture<'_, LeaderLocation> {
+        Box::pin(self.find_leader())
     }
 
     fn has_recovered(&self) -> bool {
         self.listener.has_recovered()
     }
 
-    fn basis(&self) -> &'static str {
+    fn durability_basis(&self) -> &'static str {
         "quorum"
     }
 
-    fn leads(&self) -> Option<u64> {
+    fn leader_term(&self) -> Option<u64> {
         let leader = leadership(&self.raft)?;
         Some(leader.to_committed_leader_id().term)
     }
 
-    fn entries(&self, after: u64, most: usize) -> Promise<'_, Vec<Entry>> {
+    fn entries(&self, after: u64, max: usize) -> StoreFuture<'_, Vec<Entry>> {
         let machine = Arc::clone(&self.machine);
-        Box::pin(async move { machine.entries(after, most).await })
+        Box::pin(async move { machine.entries(after, max).await })
     }
 
-    fn recent(&self, after: u64) -> Recent {
+    fn recent(&self, after: u64) -> RecentFrames {
         self.machine.recent(after)
     }
 
@@ -348,8 +350,8 @@ impl ControlStore for RaftStore {
         self.machine.registers(prefix)
     }
 
-    fn cursor_state<'s>(&'s self, cursor: &'s Cursor) -> Promise<'s, CursorState> {
-        Box::pin(self.judged(cursor))
+    fn cursor_state<'s>(&'s self, cursor: &'s Cursor) -> StoreFuture<'s, CursorState> {
+        Box::pin(self.check_cursor(cursor))
     }
 
     fn cursor(&self, seq: u64) -> Cursor {
@@ -358,45 +360,45 @@ impl ControlStore for RaftStore {
 
     fn state(&self) -> StoreState {
         let state = self.machine.state();
-        StoreState { sound: state.sound && !self.room.is_refusing(), ..state }
+        StoreState { is_healthy: state.is_healthy && !self.space.is_rejecting(), ..state }
     }
 
-    fn look_at_disk(&self, now: Instant) {
-        self.room.is_full(now);
+    fn check_disk_space(&self, now: Instant) {
+        self.space.is_full(now);
     }
 
-    fn last(&self) -> watch::Receiver<u64> {
-        self.machine.last()
+    fn watch_last(&self) -> watch::Receiver<u64> {
+        self.machine.watch_last()
     }
 }
 
-/// Judges a cursor with `look`, and repeats an unknown one after `catch_up`.
-pub(crate) async fn judge(
-    look: impl Fn() -> CursorState,
-    catch_up: impl AsyncFnOnce() -> Result<(), Denied>,
-) -> Result<CursorState, Denied> {
-    match look() {
+/// Checks a cursor, and checks a foreign one again after `catch_up`.
+pub(crate) async fn check_cursor_with_retry(
+    check: impl Fn() -> CursorState,
+    catch_up: impl AsyncFnOnce() -> Result<(), OperationError>,
+) -> Result<CursorState, OperationError> {
+    match check() {
         known @ CursorState::Known(_) => Ok(known),
         CursorState::Foreign => {
             catch_up().await?;
-            Ok(look())
+            Ok(check())
         }
     }
 }
 
 /// The state machine returned a result of the wrong type.
-pub(crate) fn unexpected(outcome: &Outcome) -> Denied {
+pub(crate) fn unexpected_outcome(outcome: &Outcome) -> OperationError {
     tracing::error!(?outcome, "internal error: command returned a result of the wrong type");
-    Denied::Unknown
+    OperationError::Unknown
 }
 
 #[cfg(test)]
 mod tests {
     use std::cell::Cell;
 
-    use super::judge;
+    use super::check_cursor_with_retry;
     use crate::replication::incarnations::Incarnations;
-    use crate::replication::store::{CursorState, Denied};
+    use crate::replication::store::{CursorState, OperationError};
 
     #[tokio::test]
     async fn cursors_are_foreign_only_after_catching_up() {
@@ -408,15 +410,15 @@ mod tests {
         let look = |cursor: &_| lives.cursor_state(cursor, last.get());
         // Negative control: without catching up, a valid cursor counts as foreign, and its edge
         // drops all stored responses.
-        let hasty = judge(|| look(&mine), async || Ok(())).await;
+        let hasty = check_cursor_with_retry(|| look(&mine), async || Ok(())).await;
         assert_eq!(hasty, Ok(CursorState::Foreign));
-        let alone = judge(|| look(&mine), async || Err(Denied::NoQuorum)).await;
-        assert_eq!(alone, Err(Denied::NoQuorum));
+        let alone = check_cursor_with_retry(|| look(&mine), async || Err(OperationError::NoQuorum)).await;
+        assert_eq!(alone, Err(OperationError::NoQuorum));
         let caught_up = async || {
             last.set(9);
             Ok(())
         };
-        assert_eq!(judge(|| look(&mine), caught_up).await, Ok(CursorState::Known(9)));
-        assert_eq!(judge(|| look(&other), caught_up).await, Ok(CursorState::Foreign));
+        assert_eq!(check_cursor_with_retry(|| look(&mine), caught_up).await, Ok(CursorState::Known(9)));
+        assert_eq!(check_cursor_with_retry(|| look(&other), caught_up).await, Ok(CursorState::Foreign));
     }
 }

@@ -21,9 +21,9 @@ use super::state::StateMachine;
 use super::types::{Replica, TypeConfig};
 use crate::error::StoreError;
 use crate::replication::command::{Batch, Command};
-use crate::replication::disk::lying::{LyingDisk, Power};
-use crate::replication::disk::room::Room;
-use crate::replication::disk::{Disk, Folder, Memory};
+use crate::replication::disk::faulty::{FaultyDisk, FaultState};
+use crate::replication::disk::space::DiskSpace;
+use crate::replication::disk::{Disk, FsDisk, MemoryDisk};
 use crate::replication::edge_observer::Unwatched;
 use crate::replication::machine::Machine;
 use crate::replication::machine::engine::Engine;
@@ -45,11 +45,11 @@ pub(super) fn log_on(disk: &dyn Disk) -> Option<(RaftLog, JoinHandle<()>)> {
 }
 
 pub(super) fn state_in(folder: &Path) -> StateMachine {
-    let disk = Folder::new(folder.to_owned(), &Journal::default());
+    let disk = FsDisk::new(folder.to_owned(), &Journal::default());
     let machine = Machine::open(&disk, Engine::Raft, Arc::new(Unwatched)).unwrap();
-    let (log, _writer) = RaftLog::open(&Memory::default(), 7).unwrap();
+    let (log, _writer) = RaftLog::open(&MemoryDisk::default(), 7).unwrap();
     let snapshots = folder.join("snapshots");
-    StateMachine::open(Arc::new(machine), log.reader(), Room::of(&disk), &snapshots).unwrap()
+    StateMachine::open(Arc::new(machine), log.reader(), DiskSpace::new(&disk), &snapshots).unwrap()
 }
 
 struct Stores;
@@ -58,7 +58,7 @@ impl StoreBuilder<TypeConfig, RaftLog, StateMachine, TempDir> for Stores {
     async fn build(&self) -> Result<(TempDir, RaftLog, StateMachine), StorageError<TypeConfig>> {
         let folder = tempfile::tempdir().unwrap();
         let (log, _writer) =
-            log_on(&Folder::new(folder.path().to_owned(), &Journal::default())).unwrap();
+            log_on(&FsDisk::new(folder.path().to_owned(), &Journal::default())).unwrap();
         let state = state_in(folder.path());
         Ok((folder, log, state))
     }
@@ -82,7 +82,7 @@ fn entry(term: u64, index: u64) -> Entry {
 
 #[tokio::test]
 async fn a_log_keeps_its_member() {
-    let disk = LyingDisk::default();
+    let disk = FaultyDisk::default();
     let (log, writer) = log_on(&disk).unwrap();
     drop(log);
     writer.join().unwrap();
@@ -98,7 +98,7 @@ pub(super) async fn append(log: &mut RaftLog, entries: Vec<Entry>) {
 
 #[tokio::test]
 async fn recovers_the_committed_index_up_to_the_last_write() {
-    let disk = LyingDisk::default();
+    let disk = FaultyDisk::default();
     let rows = [
         // Committed before the next write; found after reopening.
         (None, None),
@@ -158,7 +158,7 @@ async fn script(log: &mut RaftLog, reported: &mut Acknowledged) -> bool {
 }
 
 /// Acknowledged data that was lost.
-async fn lost(disk: &LyingDisk, reported: &Acknowledged) -> Option<String> {
+async fn lost(disk: &FaultyDisk, reported: &Acknowledged) -> Option<String> {
     let (mut log, _writer) = match RaftLog::open(disk, 7) {
         Ok(opened) => opened,
         // An unfinished file is still empty.
@@ -176,11 +176,11 @@ async fn lost(disk: &LyingDisk, reported: &Acknowledged) -> Option<String> {
 }
 
 /// Runs the script with a crash at each sync in turn, and returns all losses.
-async fn crashes(lies: bool) -> Vec<String> {
+async fn crashes(ignores_syncs: bool) -> Vec<String> {
     let mut losses = Vec::new();
     for syncs in 0..u32::MAX {
         let disk =
-            LyingDisk::with(Power { syncs_left: Some(syncs.into()), lies, ..Power::default() });
+            FaultyDisk::with(FaultState { syncs_left: Some(syncs.into()), ignores_syncs, ..FaultState::default() });
         let (mut reported, mut broke) = (Acknowledged::default(), true);
         if let Some((mut log, writer)) = log_on(&disk) {
             broke = script(&mut log, &mut reported).await;
@@ -188,7 +188,7 @@ async fn crashes(lies: bool) -> Vec<String> {
             writer.join().unwrap();
         }
         for luck in [0, u64::MAX, 0xA5A5_5A5A_F00F_1234_u64.rotate_left(syncs)] {
-            losses.extend(lost(&disk.after_the_crash(luck), &reported).await);
+            losses.extend(lost(&disk.after_crash(luck), &reported).await);
         }
         if !broke {
             assert!(syncs > 15, "{syncs} syncs: what has been tried?");
@@ -274,10 +274,10 @@ async fn keeps_snapshots_that_it_cannot_read() {
 
 #[tokio::test]
 async fn the_log_waits_until_a_full_disk_has_room() {
-    let disk = LyingDisk::default();
+    let disk = FaultyDisk::default();
     let (mut log, writer) = log_on(&disk).unwrap();
     log.save_vote(&Vote::new(1, 1)).await.unwrap();
-    let room = Room::of(&disk);
+    let room = DiskSpace::new(&disk);
     let mut looks = tokio::time::interval(std::time::Duration::from_millis(5));
     let mut waited = 0;
     for round in 0..4_u64 {
@@ -291,7 +291,7 @@ async fn the_log_waits_until_a_full_disk_has_room() {
         let early = loop {
             tokio::select! {
                 ended = &mut done => break Some(ended), // old blocks were enough
-                _ = looks.tick() => if room.is_stuck(sys::now()) { break None },
+                _ = looks.tick() => if room.is_write_blocked(sys::now()) { break None },
             }
         };
         disk.set_full(false, false);
@@ -305,21 +305,21 @@ async fn the_log_waits_until_a_full_disk_has_room() {
     assert!(waited > 0, "the disk was never full");
     drop(log);
     writer.join().unwrap();
-    let (mut log, _writer) = log_on(&disk.after_the_crash(0)).unwrap();
+    let (mut log, _writer) = log_on(&disk.after_crash(0)).unwrap();
     assert_eq!(log.read_vote().await.unwrap(), Some(Vote::new(1, 1)));
     assert_eq!(log.try_get_log_entries(0..).await.unwrap().len(), 8_000);
 }
 
 #[tokio::test]
 async fn the_machine_repeats_what_it_lost_with_an_error() {
-    let (folder, disk) = (tempfile::tempdir().unwrap(), LyingDisk::default());
+    let (folder, disk) = (tempfile::tempdir().unwrap(), FaultyDisk::default());
     let (mut log, _writer) = log_on(&disk).unwrap();
     let (flushed, done) = TypeConfig::oneshot();
     let all = |range: std::ops::Range<u64>| range.map(|index| entry(1, index)).collect::<Vec<_>>();
     log.append(all(0..90), IOFlushed::signal(flushed)).await.unwrap();
     assert!(matches!(done.await, Ok(Ok(()))));
     let machine = Arc::new(Machine::open(&disk, Engine::Raft, Arc::new(Unwatched)).unwrap());
-    let (room, snapshots) = (Room::of(&disk), folder.path().join("snapshots"));
+    let (room, snapshots) = (DiskSpace::new(&disk), folder.path().join("snapshots"));
     let mut state =
         StateMachine::open(Arc::clone(&machine), log.reader(), room, &snapshots).unwrap();
     apply(&mut state, all(0..10)).await;
@@ -340,7 +340,7 @@ async fn the_machine_repeats_what_it_lost_with_an_error() {
 }
 
 /// The vote and the entries of the log on `disk`.
-async fn content(disk: &LyingDisk) -> Result<(Option<Vote>, Vec<Entry>), StoreError> {
+async fn content(disk: &FaultyDisk) -> Result<(Option<Vote>, Vec<Entry>), StoreError> {
     let (mut log, _writer) = RaftLog::open(disk, 7)?;
     let vote = log.read_vote().await.unwrap();
     Ok((vote, log.try_get_log_entries(0..).await.unwrap()))
@@ -348,23 +348,23 @@ async fn content(disk: &LyingDisk) -> Result<(Option<Vote>, Vec<Entry>), StoreEr
 
 #[tokio::test]
 async fn a_damaged_log_never_goes_back_to_an_older_state() {
-    let disk = LyingDisk::default();
+    let disk = FaultyDisk::default();
     let (mut log, writer) = log_on(&disk).unwrap();
     assert!(!script(&mut log, &mut Acknowledged::default()).await);
     drop(log);
     writer.join().unwrap();
-    let whole = content(&disk.after_the_crash(0)).await.unwrap();
-    let size = disk.facts("raft.redb").unwrap().size;
+    let whole = content(&disk.after_crash(0)).await.unwrap();
+    let size = disk.metadata("raft.redb").unwrap().size;
     let mut refused = 0;
     for at in (0..size).step_by(331) {
-        let bent = disk.after_the_crash(0);
-        let file = bent.bytes("raft.redb").unwrap();
+        let bent = disk.after_crash(0);
+        let file = bent.open_raw("raft.redb").unwrap();
         let mut byte = [0];
         file.read(at, &mut byte).unwrap();
         file.write(at, &[byte[0] ^ 8]).unwrap();
         match content(&bent).await {
             Ok(content) => assert!(content == whole, "byte {at}: {content:?}"),
-            Err(StoreError::Damaged { .. }) => refused += 1,
+            Err(StoreError::Corrupt { .. }) => refused += 1,
             Err(error) => panic!("byte {at}: {error}"),
         }
     }
@@ -373,11 +373,11 @@ async fn a_damaged_log_never_goes_back_to_an_older_state() {
 
 #[tokio::test]
 async fn a_log_without_its_newest_entries_is_refused() {
-    let disk = LyingDisk::default();
+    let disk = FaultyDisk::default();
     let (mut log, _writer) = log_on(&disk).unwrap();
     append(&mut log, vec![entry(1, 1)]).await;
-    let crashed = disk.after_the_crash(0);
-    assert!(RaftLog::open(&crashed.after_the_crash(0), 7).is_ok());
+    let crashed = disk.after_crash(0);
+    assert!(RaftLog::open(&crashed.after_crash(0), 7).is_ok());
     crashed.remove("raft.wal").unwrap();
     let error = RaftLog::open(&crashed, 7).unwrap_err().to_string();
     assert!(error.contains("remove the folder `data`"), "{error}");
@@ -385,18 +385,18 @@ async fn a_log_without_its_newest_entries_is_refused() {
 
 #[tokio::test]
 async fn a_copy_is_taken_for_one_until_it_is_complete_again() {
-    let disk = LyingDisk::default();
+    let disk = FaultyDisk::default();
     let (mut log, writer) = log_on(&disk).unwrap();
     log.save_vote(&Vote::new(1, 1)).await.unwrap();
     drop(log);
     writer.join().unwrap();
-    let old = disk.copied();
+    let old = disk.duplicate();
     for (disk, is_copy) in [(&disk, false), (&old, true), (&old, true)] {
         let (log, _writer) = RaftLog::open(disk, 7).unwrap();
         assert_eq!(log.is_copy(), is_copy);
     }
     let (log, writer) = log_on(&old).unwrap();
-    log.settle().await.unwrap();
+    log.mark_recovered().await.unwrap();
     drop(log);
     writer.join().unwrap();
     let (log, _writer) = RaftLog::open(&old, 7).unwrap();

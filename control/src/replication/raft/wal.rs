@@ -21,17 +21,17 @@ use sha2::{Digest, Sha256};
 const MAX_BYTES: usize = 4 << 20;
 
 /// Step by which the file grows.
-const STEP: usize = 256 << 10;
+const GROWTH_STEP: usize = 256 << 10;
 
 /// Size of a row's header: checksum, epoch, length, start of its append, index, committed index.
-const HEAD: usize = 8 + 8 + 4 + 4 + 8 + 8;
+const HEADER_LEN: usize = 8 + 8 + 4 + 4 + 8 + 8;
 
 /// An entry of the log.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Row {
+pub(crate) struct WalRow {
     pub(crate) index: u64,
     /// All entries before this one were committed when the row was written.
-    pub(crate) agreed: u64,
+    pub(crate) commit_end: u64,
     /// The serialised entry.
     pub(crate) bytes: Vec<u8>,
 }
@@ -47,19 +47,19 @@ pub(crate) struct Wal {
 
 impl Wal {
     /// Opens the file. Returns its rows if `epoch` is still valid.
-    pub(crate) fn open(file: Box<dyn StorageBackend>, epoch: u64) -> io::Result<(Self, Vec<Row>)> {
+    pub(crate) fn open(file: Box<dyn StorageBackend>, epoch: u64) -> io::Result<(Self, Vec<WalRow>)> {
         let length = usize::try_from(file.len()?).unwrap_or(usize::MAX);
         let mut bytes = vec![0; length.min(MAX_BYTES)];
         file.read(0, &mut bytes)?;
-        if begun_in(&bytes).is_some_and(|begun| begun > epoch) {
+        if first_epoch(&bytes).is_some_and(|file_epoch| file_epoch > epoch) {
             let text = "newer than raft.redb: that is damaged, or was put back from an older copy. \
                         Remove the folder `data` of this replica: it then copies everything from \
                         the others";
             return Err(io::Error::new(io::ErrorKind::InvalidData, text));
         }
-        let rows = rows(&bytes, epoch);
-        let end = rows.iter().map(|row| HEAD + row.bytes.len()).sum();
-        if !length.is_multiple_of(STEP) || was_more(&bytes, end, epoch) {
+        let rows = decode_rows(&bytes, epoch);
+        let end = rows.iter().map(|row| HEADER_LEN + row.bytes.len()).sum();
+        if !length.is_multiple_of(GROWTH_STEP) || has_later_append(&bytes, end, epoch) {
             let text = "damaged: log entries are missing that other replicas rely on. Remove the \
                         folder `data` of this replica: it then copies everything from the others";
             return Err(io::Error::new(io::ErrorKind::InvalidData, text));
@@ -80,21 +80,21 @@ impl Wal {
 
     /// Appends `rows`. They are on disk when this returns; `false` if they do not fit, and then
     /// none is written.
-    pub(crate) fn append(&mut self, rows: &[Row]) -> io::Result<bool> {
-        let size = rows.iter().map(|row| HEAD + row.bytes.len()).sum::<usize>();
+    pub(crate) fn append(&mut self, rows: &[WalRow]) -> io::Result<bool> {
+        let size = rows.iter().map(|row| HEADER_LEN + row.bytes.len()).sum::<usize>();
         let end = self.end.saturating_add(size);
         if end > MAX_BYTES {
             return Ok(false);
         }
         let mut bytes = Vec::with_capacity(size);
         for row in rows {
-            put(&mut bytes, row, self.epoch, self.end);
+            encode_row(&mut bytes, row, self.epoch, self.end);
         }
         if end > self.length {
-            let length = end.next_multiple_of(STEP);
+            let length = end.next_multiple_of(GROWTH_STEP);
             self.file.set_len(length as u64)?;
             self.file.sync_data()?; // a crash must not leave the rows without the length
-            self.length = length; // only now: after an error this is repeated
+            self.length = length; // only now, so that it is retried after an error
         }
         self.file.write(self.end as u64, &bytes)?;
         self.file.sync_data()?;
@@ -103,20 +103,20 @@ impl Wal {
     }
 }
 
-fn put(out: &mut Vec<u8>, row: &Row, epoch: u64, began: usize) {
+fn encode_row(out: &mut Vec<u8>, row: &WalRow, epoch: u64, append_start: usize) {
     let start = out.len() + 8;
-    let small = |size| u32::try_from(size).expect("sizes are limited by the file size");
-    let length = small(row.bytes.len());
+    let to_u32 = |size| u32::try_from(size).expect("sizes are limited by the file size");
+    let length = to_u32(row.bytes.len());
     out.extend([0; 8]);
     out.extend(epoch.to_le_bytes());
     out.extend(length.to_le_bytes());
-    out.extend(small(began).to_le_bytes());
+    out.extend(to_u32(append_start).to_le_bytes());
     out.extend(row.index.to_le_bytes());
-    out.extend(row.agreed.to_le_bytes());
+    out.extend(row.commit_end.to_le_bytes());
     out.extend(&row.bytes);
     let (before, row) = out.split_at_mut(start);
-    if let Some(place) = before.last_chunk_mut() {
-        *place = checksum(row);
+    if let Some(slot) = before.last_chunk_mut() {
+        *slot = checksum(row);
     }
 }
 
@@ -126,15 +126,15 @@ fn checksum(bytes: &[u8]) -> [u8; 8] {
 }
 
 /// The epoch of the first row, if it is complete.
-fn begun_in(bytes: &[u8]) -> Option<u64> {
+fn first_epoch(bytes: &[u8]) -> Option<u64> {
     let epoch = u64::from_le_bytes(*bytes.get(8..)?.first_chunk()?);
-    first_row(bytes, epoch).map(|_| epoch)
+    decode_row(bytes, epoch).map(|_| epoch)
 }
 
 /// The valid rows of `epoch` at the beginning of `bytes`.
-fn rows(mut bytes: &[u8], epoch: u64) -> Vec<Row> {
+fn decode_rows(mut bytes: &[u8], epoch: u64) -> Vec<WalRow> {
     let mut rows = Vec::new();
-    while let Some((row, _, rest)) = first_row(bytes, epoch) {
+    while let Some((row, _, rest)) = decode_row(bytes, epoch) {
         rows.push(row);
         bytes = rest;
     }
@@ -143,35 +143,35 @@ fn rows(mut bytes: &[u8], epoch: u64) -> Vec<Row> {
 
 /// Whether a later append exists after the damaged position `end`. An append starts only after
 /// everything before it was synced.
-fn was_more(bytes: &[u8], end: usize, epoch: u64) -> bool {
-    let behind = bytes.get(end..).unwrap_or_default();
-    let mut places = behind.windows(HEAD).enumerate().skip(1);
-    places.any(|(at, head)| {
+fn has_later_append(bytes: &[u8], end: usize, epoch: u64) -> bool {
+    let tail = bytes.get(end..).unwrap_or_default();
+    let mut windows = tail.windows(HEADER_LEN).enumerate().skip(1);
+    windows.any(|(at, head)| {
         // A cheap check first: most of the file is zeros or old epochs.
-        let is_like =
+        let is_candidate =
             head.get(..8) != Some(&[0; 8]) && head.get(8..16) == Some(&epoch.to_le_bytes());
-        let row = is_like.then(|| first_row(behind.get(at..)?, epoch)).flatten();
-        row.is_some_and(|(_, began, _)| began > end)
+        let row = is_candidate.then(|| decode_row(tail.get(at..)?, epoch)).flatten();
+        row.is_some_and(|(_, append_start, _)| append_start > end)
     })
 }
 
 /// The first row, the start of its append, and the remaining bytes.
-fn first_row(bytes: &[u8], epoch: u64) -> Option<(Row, usize, &[u8])> {
-    let (sum, summed) = bytes.split_first_chunk::<8>()?;
-    let (of, rest) = summed.split_first_chunk::<8>()?;
+fn decode_row(bytes: &[u8], epoch: u64) -> Option<(WalRow, usize, &[u8])> {
+    let (sum, covered) = bytes.split_first_chunk::<8>()?;
+    let (row_epoch, rest) = covered.split_first_chunk::<8>()?;
     let (length, rest) = rest.split_first_chunk::<4>()?;
-    let (began, rest) = rest.split_first_chunk::<4>()?;
+    let (append_start, rest) = rest.split_first_chunk::<4>()?;
     let (index, rest) = rest.split_first_chunk::<8>()?;
-    let (agreed, rest) = rest.split_first_chunk::<8>()?;
+    let (commit_end, rest) = rest.split_first_chunk::<8>()?;
     let length = usize::try_from(u32::from_le_bytes(*length)).ok()?;
     let (row, rest) = rest.split_at_checked(length)?;
-    let summed = summed.get(..HEAD - 8 + length)?;
-    if u64::from_le_bytes(*of) != epoch || checksum(summed) != *sum {
+    let covered = covered.get(..HEADER_LEN - 8 + length)?;
+    if u64::from_le_bytes(*row_epoch) != epoch || checksum(covered) != *sum {
         return None;
     }
-    let (index, agreed) = (u64::from_le_bytes(*index), u64::from_le_bytes(*agreed));
-    let began = usize::try_from(u32::from_le_bytes(*began)).ok()?;
-    Some((Row { index, agreed, bytes: row.to_vec() }, began, rest))
+    let (index, commit_end) = (u64::from_le_bytes(*index), u64::from_le_bytes(*commit_end));
+    let append_start = usize::try_from(u32::from_le_bytes(*append_start)).ok()?;
+    Some((WalRow { index, commit_end, bytes: row.to_vec() }, append_start, rest))
 }
 
 #[cfg(test)]
@@ -180,15 +180,15 @@ mod tests {
     use redb::StorageBackend;
     use redb::backends::InMemoryBackend;
 
-    use super::{HEAD, MAX_BYTES, Row, STEP, Wal, put, rows};
+    use super::{HEADER_LEN, MAX_BYTES, WalRow, GROWTH_STEP, Wal, encode_row, decode_rows};
 
-    fn row(index: u64, length: usize) -> Row {
-        Row { index, agreed: index / 2, bytes: vec![b'x'; length] }
+    fn row(index: u64, length: usize) -> WalRow {
+        WalRow { index, commit_end: index / 2, bytes: vec![b'x'; length] }
     }
 
-    fn written(all: &[Row], epoch: u64) -> Vec<u8> {
+    fn written(all: &[WalRow], epoch: u64) -> Vec<u8> {
         let mut bytes = Vec::new();
-        all.iter().for_each(|row| put(&mut bytes, row, epoch, 0));
+        all.iter().for_each(|row| encode_row(&mut bytes, row, epoch, 0));
         bytes
     }
 
@@ -199,13 +199,13 @@ mod tests {
             at in any::<prop::sample::Index>(),
             flip in 1_u8..,
         ) {
-            let all: Vec<Row> = (1..).zip(lengths).map(|(index, length)| row(index, length)).collect();
+            let all: Vec<WalRow> = (1..).zip(lengths).map(|(index, length)| row(index, length)).collect();
             let mut bytes = written(&all, 3);
             let at = at.index(bytes.len());
-            let cut = rows(&bytes[..at], 3);
+            let cut = decode_rows(&bytes[..at], 3);
             prop_assert!(all.starts_with(&cut));
             bytes[at] ^= flip;
-            let bent = rows(&bytes, 3);
+            let bent = decode_rows(&bytes, 3);
             prop_assert_eq!(&bent, &cut, "up to the row that holds byte {}", at);
         }
 
@@ -214,7 +214,7 @@ mod tests {
             bytes in prop::collection::vec(any::<u8>(), 0..200),
             epoch in 0_u64..2,
         ) {
-            prop_assert_eq!(rows(&bytes, epoch), []);
+            prop_assert_eq!(decode_rows(&bytes, epoch), []);
         }
     }
 
@@ -225,10 +225,10 @@ mod tests {
             let began = bytes.len();
             for index in [first, first + 1] {
                 places.push(bytes.len());
-                put(&mut bytes, &row(index, 20), 3, began);
+                encode_row(&mut bytes, &row(index, 20), 3, began);
             }
         }
-        bytes.resize(STEP, 0);
+        bytes.resize(GROWTH_STEP, 0);
         (bytes, places)
     }
 
@@ -244,7 +244,7 @@ mod tests {
         let (bytes, places) = appends();
         assert_eq!(opened(&bytes).unwrap(), 6);
         for (number, place) in places.into_iter().enumerate() {
-            for at in [place, place + 9, place + HEAD + 3] {
+            for at in [place, place + 9, place + HEADER_LEN + 3] {
                 let mut bent = bytes.clone();
                 bent[at] ^= 4;
                 let found = opened(&bent);
@@ -252,7 +252,7 @@ mod tests {
                 assert_eq!(found.ok(), (number >= 4).then_some(number), "row {number}, byte {at}");
             }
         }
-        assert!(opened(&bytes[..STEP - 1]).is_err(), "cut short");
+        assert!(opened(&bytes[..GROWTH_STEP - 1]).is_err(), "cut short");
         assert_eq!(opened(&[]).unwrap(), 0);
     }
 
@@ -261,17 +261,17 @@ mod tests {
         let long = written(&[row(1, 9), row(2, 9), row(3, 9)], 1);
         let mut file = written(&[row(1, 9)], 2);
         file.extend(&long[file.len()..]); // which begins with a complete row
-        assert_eq!(rows(&file, 2), [row(1, 9)]);
-        assert_eq!(rows(&file, 1), []);
+        assert_eq!(decode_rows(&file, 2), [row(1, 9)]);
+        assert_eq!(decode_rows(&file, 1), []);
     }
 
     #[test]
     fn detects_a_database_that_is_older() {
         let mut bytes = written(&[row(1, 9), row(2, 9)], 3);
-        bytes.resize(STEP, 0);
+        bytes.resize(GROWTH_STEP, 0);
         for (epoch, rows) in [(2, None), (3, Some(2)), (4, Some(0))] {
             let file = InMemoryBackend::new();
-            file.set_len(STEP as u64).unwrap();
+            file.set_len(GROWTH_STEP as u64).unwrap();
             file.write(0, &bytes).unwrap();
             let opened = Wal::open(Box::new(file), epoch);
             assert_eq!(opened.ok().map(|(_, rows)| rows.len()), rows, "epoch {epoch}");
@@ -282,7 +282,7 @@ mod tests {
     fn appends_everything_or_nothing() {
         let (mut wal, found) = Wal::open(Box::new(InMemoryBackend::new()), 0).unwrap();
         assert_eq!(found, []);
-        let most = MAX_BYTES - 2 * HEAD - 5;
+        let most = MAX_BYTES - 2 * HEADER_LEN - 5;
         assert!(wal.append(&[row(1, 5)]).unwrap());
         assert!(!wal.append(&[row(2, 0), row(3, most)]).unwrap());
         assert!(wal.append(&[row(2, most)]).unwrap());

@@ -16,11 +16,11 @@ use proptest::strategy::{Just, Strategy};
 use proptest::{prop_oneof, test_runner::Config};
 use serde_json::json;
 
-use super::{Single, Writer, life_after, open};
-use crate::replication::command::{Change, Condition, PurgeRequest, Refused, RepeatKey};
+use super::{SingleStore, Writer, next_incarnation, open};
+use crate::replication::command::{RegisterChange, Condition, PurgeRequest, CommandRejection, IdempotencyKey};
 use crate::replication::edge_observer::Unwatched;
 use crate::replication::machine::tests::needs_repair;
-use crate::replication::store::{ControlStore, Denied, What, seq_of};
+use crate::replication::store::{ControlStore, OperationError, EntryChange, parse_purge_seq};
 
 fn config(data: &Path, keep: u32) -> Control {
     let data = data.display();
@@ -35,26 +35,26 @@ fn request(tag: &str, key: Option<u8>) -> PurgeRequest {
     let selectors = vec![Selector::Tag(tag.to_owned())];
     let mut fingerprint = [0; 32];
     fingerprint[..tag.len()].copy_from_slice(tag.as_bytes());
-    let key = key.map(|key| RepeatKey { key: [key; 32], fingerprint });
+    let key = key.map(|key| IdempotencyKey { key: [key; 32], fingerprint });
     PurgeRequest { order: PurgeOrder::new(selectors, false), by: "ci".to_owned(), key }
 }
 
 /// Runs `work` with a running store, and then stops it.
-async fn with_store<T>(config: &Control, work: impl AsyncFnOnce(&Single) -> T) -> T {
-    let (single, writer): (Single, Writer) = open(config, Arc::new(Unwatched)).unwrap();
+async fn with_store<T>(config: &Control, work: impl AsyncFnOnce(&SingleStore) -> T) -> T {
+    let (single, writer): (SingleStore, Writer) = open(config, Arc::new(Unwatched)).unwrap();
     let writer = tokio::task::spawn_blocking(move || writer.run());
     let done = work(&single).await;
-    single.end().await;
+    single.shutdown().await;
     writer.await.unwrap();
     done
 }
 
 #[test]
 fn an_older_copy_begins_another_incarnation() {
-    let last = life_after(0, 900, 7);
-    assert!(life_after(last, 901, 0) > last);
+    let last = next_incarnation(0, 900, 7);
+    assert!(next_incarnation(last, 901, 0) > last);
     // The clock was ahead: both go on from the same number, and must not meet again.
-    let [one, other] = [3, 4].map(|salt| life_after(last, 500, salt));
+    let [one, other] = [3, 4].map(|salt| next_incarnation(last, 500, salt));
     assert!(one > last && other > last && one != other);
 }
 
@@ -65,7 +65,7 @@ async fn a_pause_prepares_the_file_for_a_crash() {
         single.purge(request("a", None)).await.unwrap();
         let mut looks = tokio::time::interval(Duration::from_millis(10));
         let settled = async {
-            while single.machine.is_unsettled() {
+            while single.machine.needs_checkpoint() {
                 looks.tick().await;
             }
         };
@@ -91,13 +91,13 @@ async fn waiting_commands_share_one_write() {
     let mut ids = BTreeSet::new();
     for order in orders {
         let accepted = order.await.unwrap();
-        assert_eq!(seq_of(&accepted.id), Some(accepted.seq));
+        assert_eq!(parse_purge_seq(&accepted.id), Some(accepted.seq));
         ids.insert(accepted.id);
     }
     assert_eq!(ids.len(), 50);
-    single.end().await;
+    single.shutdown().await;
     writer.await.unwrap();
-    assert_eq!(single.purge(request("late", None)).await, Err(Denied::Ending));
+    assert_eq!(single.purge(request("late", None)).await, Err(OperationError::ShuttingDown));
     drop(single);
     let kept = with_store(&config, async |store| store.entries(0, 1_000).await.unwrap()).await;
     assert_eq!(kept.len(), 50);
@@ -123,14 +123,14 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 /// The expected state.
 #[derive(Debug, Default)]
 struct Model {
-    log: Vec<What>,
+    log: Vec<EntryChange>,
     /// Keys in the order of their first use, with tag and entry.
     keys: Vec<(u8, u8, u64)>,
     registers: BTreeMap<String, (Option<serde_json::Value>, u64)>,
 }
 
 impl Model {
-    async fn purge(&mut self, store: &Single, tag: u8, key: Option<u8>) {
+    async fn purge(&mut self, store: &SingleStore, tag: u8, key: Option<u8>) {
         let known = key.and_then(|key| self.keys.iter().find(|known| known.0 == key).copied());
         let done = store.purge(request(&format!("t{tag}"), key)).await;
         match known {
@@ -139,7 +139,7 @@ impl Model {
                 assert!(done.replayed && done.seq == seq);
                 return;
             }
-            Some(_) => return assert_eq!(done, Err(Denied::Refused(Refused::Mismatch))),
+            Some(_) => return assert_eq!(done, Err(OperationError::Rejected(CommandRejection::Mismatch))),
             None => {}
         }
         let done = done.unwrap();
@@ -152,47 +152,47 @@ impl Model {
         }
     }
 
-    async fn set(&mut self, store: &Single, key: u8, there: bool) {
+    async fn set(&mut self, store: &SingleStore, key: u8, there: bool) {
         let key = format!("site/k{key}");
         let value = there.then(|| json!(self.log.len()));
-        let change = Change {
+        let change = RegisterChange {
             key: key.clone(),
             value: value.clone(),
             condition: Condition::Any,
             by: "ops".to_owned(),
         };
-        let done = store.change(change).await;
+        let done = store.change_register(change).await;
         let live = self.registers.get(&key).is_some_and(|(value, _)| value.is_some());
         if !self.registers.contains_key(&key) && self.registers.len() >= 3 {
             let gone = self.registers.iter().filter(|(_, (value, _))| value.is_none());
             let oldest = gone.min_by_key(|(_, (_, seq))| *seq).map(|(key, _)| key.clone());
             let Some(oldest) = oldest else {
-                return assert_eq!(done, Err(Denied::Refused(Refused::Full)));
+                return assert_eq!(done, Err(OperationError::Rejected(CommandRejection::Full)));
             };
             if there {
                 self.registers.remove(&oldest);
             }
         }
         if !there && !live {
-            return assert_eq!(done, Err(Denied::Refused(Refused::Absent)));
+            return assert_eq!(done, Err(OperationError::Rejected(CommandRejection::Absent)));
         }
         let seq = u64::try_from(self.log.len()).unwrap() + 1;
         assert_eq!(done.unwrap().seq, seq);
-        self.log.push(What::Config { key: key.clone(), value: value.clone() });
+        self.log.push(EntryChange::Config { key: key.clone(), value: value.clone() });
         self.registers.insert(key, (value, seq));
     }
 
     /// Checks that the store equals the model, except for removed entries.
-    async fn hold(&self, store: &Single) {
+    async fn hold(&self, store: &SingleStore) {
         let state = store.state();
         assert_eq!(state.last, u64::try_from(self.log.len()).unwrap());
-        assert!(state.last - state.low_water <= 8 && state.sound);
+        assert!(state.last - state.low_water <= 8 && state.is_healthy);
         let kept = store.entries(state.low_water, 100).await.unwrap();
-        let kept: Vec<What> = kept.into_iter().map(|entry| entry.row.what).collect();
+        let kept: Vec<EntryChange> = kept.into_iter().map(|entry| entry.row.what).collect();
         assert_eq!(kept, self.log[usize::try_from(state.low_water).unwrap()..]);
         if let Some(older) = state.low_water.checked_sub(1) {
             let low_water = state.low_water;
-            assert_eq!(store.entries(older, 1).await, Err(Denied::Compacted { low_water }));
+            assert_eq!(store.entries(older, 1).await, Err(OperationError::Compacted { low_water }));
         }
         let sites: BTreeMap<_, _> = store.sites(state.last).into_iter().collect();
         let want: BTreeMap<_, _> =

@@ -1,8 +1,10 @@
-//! Moves staged rollouts on. Their state is in `site_rollout/<name>`, so a new leader continues them.
+//! Advances staged rollouts. Their state is in `site_rollout/<name>`, so a new leader continues
+//! them.
 //!
 //! # Invariants
 //! - Each write is conditional, and happens under the lock of the site.
-//! - `site/<name>` is written last, and only if it has not changed since the start. Any other write ends the rollout.
+//! - `site/<name>` is written last, and only if it has not changed since the start. Any other write
+//!   ends the rollout.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,19 +18,19 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
-use crate::api::checks::check_code_exists;
-use crate::api::config::site_recorder::Recorder;
-use crate::api::levels::denied;
+use crate::api::validation::check_code_exists;
+use crate::api::config::site_recorder::SiteRecorder;
+use crate::api::consistency::store_error;
 use crate::api::site_secrets::parse_site;
 use crate::context::Context;
-use crate::replication::command::{Change, Condition, Revision};
+use crate::replication::command::{RegisterChange, Condition, Revision};
 use crate::rollout_plan::Decision;
-use crate::sealing::SITE;
+use crate::reencryption::SITE;
 
 const INTERVAL: Duration = Duration::from_millis(200);
 
 /// The running or last rollout of a site.
-pub(in crate::api) struct Driver<'c> {
+pub(in crate::api) struct RolloutDriver<'c> {
     pub(super) context: &'c Context,
     pub(super) site: &'c str,
     pub(super) stored: StoredRollout,
@@ -43,15 +45,15 @@ pub(crate) async fn run(context: Arc<Context>, stop: CancellationToken) {
             tokio::time::sleep(INTERVAL).await;
             let sites = context
                 .store(DataClass::Config)
-                .leads()
+                .leader_term()
                 .map(|_| list_running(&context))
                 .unwrap_or_default();
             context.stages.lock().retain(|site, _| sites.contains(site));
             for site in sites {
-                if let Err(refusal) = drive_site(&context, &site).await {
+                if let Err(error) = drive_site(&context, &site).await {
                     tracing::warn!(
                         site,
-                        error = refusal.problem.detail,
+                        error = error.problem.detail,
                         "cannot continue a rollout; retrying"
                     );
                     tokio::time::sleep(INTERVAL * 5).await;
@@ -65,14 +67,14 @@ pub(crate) async fn run(context: Arc<Context>, stop: CancellationToken) {
 /// The names of the sites with a running rollout.
 pub(super) fn list_running(context: &Context) -> Vec<String> {
     let all = context.store(DataClass::Config).registers(ROLLOUT_PREFIX).into_iter();
-    let running = all.filter(|(_, one)| {
-        one.value.as_ref().and_then(|stored| stored.get("value")).is_some_and(Value::is_object)
+    let running = all.filter(|(_, revision)| {
+        revision.value.as_ref().and_then(|stored| stored.get("value")).is_some_and(Value::is_object)
     });
     running.filter_map(|(key, _)| Some(key.strip_prefix(ROLLOUT_PREFIX)?.to_owned())).collect()
 }
 
 async fn drive_site(context: &Context, site: &str) -> Result<(), Refusal> {
-    let Some(mut driver) = Driver::read_running(context, site).await? else { return Ok(()) };
+    let Some(mut driver) = RolloutDriver::read_running(context, site).await? else { return Ok(()) };
     let decision = driver.decide();
     if matches!(decision, Decision::Wait(_))
         && !driver.stored.is_finishing
@@ -80,15 +82,15 @@ async fn drive_site(context: &Context, site: &str) -> Result<(), Refusal> {
     {
         return Ok(());
     }
-    let mut recorder = Recorder::open(context, site).await?;
-    if Driver::read(context, site).await?.is_none_or(|now| now.seq != driver.seq) {
-        return Ok(()); // an operator was faster
+    let mut recorder = SiteRecorder::open(context, site).await?;
+    if RolloutDriver::read(context, site).await?.is_none_or(|current| current.seq != driver.seq) {
+        return Ok(()); // an operator changed the rollout meanwhile
     }
-    driver.settle(&mut recorder).await?;
+    driver.reconcile(&mut recorder).await?;
     match decision {
         Decision::Advance if driver.is_running() => driver.advance(&mut recorder, false).await,
-        Decision::RollBack(why) if driver.is_running() => {
-            driver.end(RolloutState::RolledBack, why).await
+        Decision::RollBack(reason) if driver.is_running() => {
+            driver.end(RolloutState::RolledBack, reason).await
         }
         _ => Ok(()),
     }
@@ -98,10 +100,10 @@ fn require_position(seq: Option<u64>) -> Condition {
     seq.map_or(Condition::Absent, |seq| Condition::Revisions(vec![seq]))
 }
 
-impl<'c> Driver<'c> {
+impl<'c> RolloutDriver<'c> {
     pub(super) async fn read(context: &'c Context, site: &'c str) -> Result<Option<Self>, Refusal> {
         let found = context.store(DataClass::Config).register(&format!("{ROLLOUT_PREFIX}{site}")).await;
-        Ok(found.map_err(denied)?.and_then(|found| {
+        Ok(found.map_err(store_error)?.and_then(|found| {
             let stored = StoredRollout::deserialize(found.value.as_ref()?).ok()?;
             Some(Self { context, site, stored, seq: Some(found.seq) })
         }))
@@ -120,7 +122,7 @@ impl<'c> Driver<'c> {
 
     pub(super) fn decide(&self) -> Decision {
         let (context, now) = (self.context, sys::now());
-        let edges = context.ledger.register().list_rollout_edges(self.site, now);
+        let edges = context.registry.table().list_rollout_edges(self.site, now);
         context.stages.lock().entry(self.site.to_owned()).or_default().decide(
             &self.stored.rollout,
             &edges,
@@ -133,12 +135,12 @@ impl<'c> Driver<'c> {
             .store(DataClass::Config)
             .register(&format!("{SITE}{}", self.site))
             .await
-            .map_err(denied)
+            .map_err(store_error)
     }
 
     /// Why the rollout cannot continue, whatever edges report.
     async fn find_interruption(&self) -> Result<Option<&'static str>, Refusal> {
-        let secrets = self.context.seals.as_ref().zip(self.stored.value.as_ref());
+        let secrets = self.context.keyring.as_ref().zip(self.stored.value.as_ref());
         if secrets
             .is_some_and(|(seals, value)| !matches!(reseal(seals, self.site, value), Ok(None)))
         {
@@ -149,23 +151,23 @@ impl<'c> Driver<'c> {
     }
 
     /// Ends a rollout whose site has changed, and finishes one that has passed its last stage.
-    pub(in crate::api) async fn settle(
+    pub(in crate::api) async fn reconcile(
         &mut self,
-        recorder: &mut Recorder<'_>,
+        recorder: &mut SiteRecorder<'_>,
     ) -> Result<(), Refusal> {
         let Some(value) = self.stored.value.clone() else { return Ok(()) };
         let (context, current) = (self.context, self.read_site().await?);
         if !recorder.is_same(current.as_ref().and_then(|site| site.value.as_ref()), Some(&value)) {
-            if let Some(why) = self.find_interruption().await? {
-                return self.end(RolloutState::Aborted, why.to_owned()).await;
+            if let Some(reason) = self.find_interruption().await? {
+                return self.end(RolloutState::Aborted, reason.to_owned()).await;
             } else if !self.stored.is_finishing {
                 return Ok(());
             }
             recorder.save_current().await;
             let (key, by) = (format!("{SITE}{}", self.site), &self.stored.rollout.by);
             let condition = require_position(self.stored.base);
-            let change = Change { key, value: Some(value.clone()), condition, by: by.clone() };
-            context.store(DataClass::Config).change(change).await.map_err(denied)?;
+            let change = RegisterChange { key, value: Some(value.clone()), condition, by: by.clone() };
+            context.store(DataClass::Config).change_register(change).await.map_err(store_error)?;
             recorder.record(Some(&value), by, None).await;
         }
         self.stored.rollout.stage = self.stored.rollout.last_stage();
@@ -176,13 +178,13 @@ impl<'c> Driver<'c> {
     /// Begins the next stage. Finishes the rollout after the last one, or with `skips_all`.
     pub(super) async fn advance(
         &mut self,
-        recorder: &mut Recorder<'_>,
+        recorder: &mut SiteRecorder<'_>,
         skips_all: bool,
     ) -> Result<(), Refusal> {
         let Some(value) = &self.stored.value else { return Ok(()) };
         match check_code_exists(self.context, &parse_site(self.context, self.site, value)?).await {
-            Err(gone) if gone.code().status() < 500 => {
-                return self.end(RolloutState::Aborted, gone.problem.detail).await;
+            Err(error) if error.code().status() < 500 => {
+                return self.end(RolloutState::Aborted, error.problem.detail).await;
             }
             checked => checked?,
         }
@@ -193,7 +195,7 @@ impl<'c> Driver<'c> {
             self.stored.rollout.stage += 1;
         }
         self.save().await?;
-        self.settle(recorder).await
+        self.reconcile(recorder).await
     }
 
     pub(in crate::api) async fn end(
@@ -208,16 +210,16 @@ impl<'c> Driver<'c> {
 
     pub(super) async fn save(&mut self) -> Result<(), Refusal> {
         let (context, site, rollout) = (self.context, self.site, &self.stored.rollout);
-        let edges = context.ledger.register().list_rollout_edges(site, sys::now());
+        let edges = context.registry.table().list_rollout_edges(site, sys::now());
         self.stored.uses_shields =
             rollout.stage == rollout.last_stage() && !edges.iter().any(|edge| edge.is_old);
-        let change = Change {
+        let change = RegisterChange {
             key: format!("{ROLLOUT_PREFIX}{site}"),
             value: Some(json!(self.stored)),
             condition: require_position(self.seq),
             by: rollout.by.clone(),
         };
-        self.seq = Some(context.store(DataClass::Config).change(change).await.map_err(denied)?.seq);
+        self.seq = Some(context.store(DataClass::Config).change_register(change).await.map_err(store_error)?.seq);
         let (stage, reason) = (rollout.stage, &rollout.reason);
         match rollout.state {
             RolloutState::RolledBack => tracing::warn!(site, stage, reason, "rollout rolled back"),

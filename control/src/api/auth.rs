@@ -1,0 +1,101 @@
+//! Authorizes callers by their client certificate, or its absence. Handlers check tokens and
+//! secrets, except for the read tokens that `require_read_token` demands.
+//!
+//! # Invariants
+//! - The replica that receives a read checks it, and so does the leader if it is forwarded. The
+//!   certificate of the forwarding replica does not authorize its client.
+
+pub(super) mod site_tokens;
+
+use http::HeaderMap;
+use meridian_config::shared::Scope;
+use meridian_control_front::refusal::Refusal;
+use meridian_control_node::identity::{IN_CLEAR_TEXT, Identity};
+use meridian_control_node::listener::connection::Connection;
+use meridian_control_node::tokens::{Fingerprint, bearer};
+use meridian_control_tls::node_role::NodeRole;
+use meridian_control_wire::endpoint::{Access, Endpoint};
+use meridian_control_wire::problem::ErrorCode;
+
+use crate::api::forward::FORWARDED;
+use crate::api::route::Route;
+use crate::context::Context;
+
+/// Rejects a caller whose certificate has a role that may not use this endpoint. A strict replica
+/// also rejects nodes without a certificate, and tokens sent in clear text from other machines.
+pub(super) fn check_certificate(
+    identity: &Identity,
+    endpoint: &Endpoint,
+    connection: &Connection,
+) -> Result<(), Refusal> {
+    let forbidden = |detail: String| Err(Refusal::new(ErrorCode::Forbidden, detail));
+    match allowed_roles(endpoint.access) {
+        Some(roles) => identity
+            .admit(connection.handshake(), roles)
+            .or_else(|error| forbidden(error.to_string())),
+        None if endpoint.access.is_empty() => Ok(()),
+        None if identity.takes_tokens(connection.handshake(), connection.from()) => Ok(()),
+        None => forbidden(IN_CLEAR_TEXT.to_owned()),
+    }
+}
+
+/// The node roles that may use an endpoint. `None`: operators and their tools use it, too.
+fn allowed_roles(access: &[Access]) -> Option<&'static [NodeRole]> {
+    match access {
+        [Access::Replica] => Some(&[NodeRole::Control]),
+        [Access::Seal | Access::Front] => Some(&[NodeRole::Front]),
+        // Replicas forward requests from edges.
+        [Access::Edge | Access::Token(Scope::Edge)] => Some(&[NodeRole::Edge, NodeRole::Control]),
+        _ => None,
+    }
+}
+
+/// Rejects a read without the token that the configuration requires.
+pub(super) fn authorize_read(
+    context: &Context,
+    route: &Route,
+    headers: &HeaderMap,
+    connection: &Connection,
+) -> Result<(), Refusal> {
+    if !context.config.require_read_token
+        || !route.endpoint.is_plain_read()
+        || is_node_read(context, route, headers, connection)
+    {
+        return Ok(());
+    }
+    if !context.identity.takes_tokens(connection.handshake(), connection.from()) {
+        return Err(Refusal::new(ErrorCode::Forbidden, IN_CLEAR_TEXT));
+    }
+    // A token may follow up on its own kind of change, as `meridian purge --wait` does.
+    let write_scope = match route.resource {
+        "purge" => Some(Scope::Purge),
+        "seed" => Some(Scope::Publish),
+        "config" => Some(Scope::Config),
+        _ => None,
+    };
+    if write_scope.is_none_or(|scope| context.tokens.grant(headers, scope).is_err()) {
+        context.tokens.authorize(headers, Scope::Read)?;
+    }
+    Ok(())
+}
+
+/// Whether this is an internal read by a front door or another replica, which needs no read token.
+fn is_node_read(
+    context: &Context,
+    route: &Route,
+    headers: &HeaderMap,
+    connection: &Connection,
+) -> bool {
+    let role = connection.handshake().and_then(|handshake| NodeRole::of(&handshake.peer_names));
+    let has_secret = || {
+        let secrets = context.replica_secret.as_ref().zip(bearer(headers).ok());
+        secrets.is_some_and(|(secret, presented)| Fingerprint::of(secret.expose()).fits(presented))
+    };
+    match route.resource {
+        "edges" | "tls_hosts" => role == Some(NodeRole::Front),
+        "observations" | "status" => {
+            !headers.contains_key(FORWARDED) && (role == Some(NodeRole::Control) || has_secret())
+        }
+        _ => false,
+    }
+}

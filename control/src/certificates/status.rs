@@ -1,0 +1,63 @@
+//! The certificate status for operators, in the status and metrics of a replica. Any replica with
+//! the encryption key reports it.
+
+use std::time::Duration;
+
+use meridian_config::control::consistency::DataClass;
+use meridian_control_tls::site_tls::PREFIX;
+use meridian_control_wire::replica_status::CertificateStatus;
+use meridian_control_wire::seed::Moment;
+
+use crate::certificates::plan::renewal_time;
+use crate::certificates::records::{Seconds, SiteState, RecordError, directory_in_use, read_sites};
+use crate::certificates::validation::Validation;
+use crate::context::Context;
+
+/// The certificates of all sites that have or want one from the CA.
+pub(crate) fn list_certificates(context: &Context) -> Vec<CertificateStatus> {
+    let (Some(keyring), Some(acme)) = (&context.keyring, &context.config.acme) else {
+        return Vec::new();
+    };
+    let store = context.store(DataClass::Config);
+    let (sites, tls) = (store.registers("site/"), store.registers(PREFIX));
+    let directory = directory_in_use(keyring, &tls).unwrap_or_else(|| acme.directory.clone());
+    let sites = read_sites(keyring, &directory, &acme.profile, &sites, &tls);
+    let validation = Validation { challenge: acme.challenge, dns: acme.dns.as_ref() };
+    sites.into_iter().map(|(name, site)| build_status(name, site, validation)).filter(is_wanted).collect()
+}
+
+/// Removed sites are not reported.
+fn is_wanted(view: &CertificateStatus) -> bool {
+    view.failure.is_some() || !view.names.is_empty() || !view.left_out.is_empty()
+}
+
+pub(super) fn build_status(
+    site: String,
+    loaded: Result<SiteState, RecordError>,
+    validation: Validation<'_>,
+) -> CertificateStatus {
+    let at = |seconds: Seconds| Moment::at(Duration::from_secs(seconds));
+    let state = match loaded {
+        Ok(state) => state,
+        Err(error) => {
+            let failure = Some(error.to_string());
+            return CertificateStatus { site, failure, ..CertificateStatus::default() };
+        }
+    };
+    let failure = state.order.failure.as_ref().filter(|_| !state.names.is_empty());
+    let renews = match failure {
+        Some(_) => Some(state.order.not_before),
+        None => Some(renewal_time(&state)).filter(|at| *at > 0), // 0: now
+    };
+    let rejected = state.order.rejected.as_ref().filter(|_| !state.rejected.is_empty());
+    CertificateStatus {
+        site,
+        rejection: rejected.map(|rejected| rejected.why.clone()),
+        expires: state.certificate.as_ref().map(|certificate| at(certificate.expires)),
+        next: renews.map(at),
+        failure: failure.map(|failure| failure.why.clone()),
+        cnames: validation.with_challenge(state.challenge).list_cnames(&state.names),
+        names: state.names,
+        left_out: state.excluded,
+    }
+}

@@ -1,0 +1,123 @@
+//! Sends sites in AP mode to edges whose purges come from a CP log.
+//!
+//! The CP log does not contain these sites, so an edge's cursor does not cover them. Each stream
+//! begins with all sites, and then sends their changes.
+//!
+//! # Invariants
+//! - Sending a site does not move an edge's cursor.
+
+use std::collections::BTreeMap;
+use std::future::pending;
+use std::sync::Arc;
+
+use serde_json::Value;
+use tokio::sync::watch;
+
+use crate::replication::ap::registers::Registers;
+use crate::replication::ap::siblings::Register;
+use crate::replication::ap::store::ApStore;
+use crate::replication::store::is_sent_to_edges;
+
+/// Sites by key; `None` for a removed one.
+pub(crate) type Sites = BTreeMap<String, Option<Value>>;
+
+/// The sites that one stream has sent.
+#[derive(Debug)]
+pub(crate) struct SiteTracker {
+    store: Arc<ApStore>,
+    last: watch::Receiver<u64>,
+    sent: Registers,
+}
+
+impl SiteTracker {
+    pub(crate) fn new(store: &Arc<ApStore>) -> Self {
+        Self { last: store.log.watch_last(), store: Arc::clone(store), sent: Registers::default() }
+    }
+
+    /// Returns all sites, and marks them as sent.
+    pub(crate) fn take_all(&mut self) -> Sites {
+        self.sent = Registers::default();
+        self.take_changes()
+    }
+
+    /// Returns the changed sites, and marks them as sent.
+    pub(crate) fn take_changes(&mut self) -> Sites {
+        self.last.mark_unchanged();
+        let log = &self.store.log;
+        let before = std::mem::replace(&mut self.sent, log.all_registers());
+        find_changes(&before, &self.sent, |key, register| log.effective_value(key, register))
+    }
+}
+
+/// Waits for possible changes; forever if the sites are in the log.
+///
+/// Cancel safe.
+pub(crate) async fn wait_for_sites(tracker: &mut Option<SiteTracker>) {
+    let Some(tracker) = tracker else { return pending().await };
+    if tracker.last.changed().await.is_err() {
+        pending::<()>().await; // its store is closed, and this task will end too
+    }
+}
+
+/// The sites whose effective value, which `merge` computes, differs between `before` and `now`.
+fn find_changes(
+    before: &Registers,
+    now: &Registers,
+    merge: impl Fn(&str, &Register) -> Option<Value>,
+) -> Sites {
+    let keys = now.find_changes(before).into_iter().filter(|key| is_sent_to_edges(key));
+    let change = |key: &String| {
+        let [old, new] = [before, now].map(|all| all.get(key).map(|register| merge(key, register)));
+        (old != new).then(|| (key.clone(), new.flatten()))
+    };
+    keys.filter_map(change).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use serde_json::json;
+
+    use super::*;
+    use crate::replication::ap::siblings::Write;
+    use crate::replication::ap::vector::{Dot, Vector};
+
+    fn write(registers: &mut Registers, name: &str, value: Option<u64>) {
+        let mut register = Register::default();
+        register.apply(Arc::new(Write {
+            dot: Dot { at: "c".to_owned(), n: 1 },
+            value: value.map(|value| json!(value)),
+            seen: Vector::default(),
+            rank: 1,
+            fork: None,
+            by: String::new(),
+            at_ms: 0,
+        }));
+        registers.insert(format!("site/{name}"), Arc::new(register));
+    }
+
+    #[test]
+    fn sends_changed_and_removed_sites_without_reading_the_others() {
+        let merges = Cell::new(0);
+        let merge = |_: &str, register: &Register| {
+            merges.set(merges.get() + 1);
+            register.siblings()[0].value.clone()
+        };
+        let mut before = Registers::default();
+        (0..1_000).for_each(|n| write(&mut before, &n.to_string(), Some(1)));
+        write(&mut before, "deleted", None);
+        let mut now = before.clone();
+        write(&mut now, "1", Some(1));
+        write(&mut now, "2", Some(2));
+        write(&mut now, "3", None);
+        now.remove("site/4");
+        write(&mut now, "new", Some(1));
+        let want = [("2", Some(json!(2))), ("3", None), ("4", None), ("new", Some(json!(1)))];
+        let want = Sites::from(want.map(|(name, value)| (format!("site/{name}"), value)));
+        assert_eq!(find_changes(&before, &now, merge), want);
+        assert_eq!(find_changes(&now, &now, merge), Sites::new());
+        assert_eq!(merges.get(), 8);
+        assert_eq!(find_changes(&Registers::default(), &now, merge).len(), now.len());
+    }
+}
