@@ -49,7 +49,7 @@ use std::time::Duration;
 
 use http::{Method, Request};
 use meridian_config::control::consistency::DataClass;
-use meridian_control_front::refusal::Refusal;
+use meridian_control_front::api_error::ApiError;
 use meridian_control_node::boxed::BoxFuture;
 use meridian_control_node::client_body::ClientBody;
 use meridian_control_node::listener::api::ApiHandler;
@@ -105,11 +105,11 @@ impl ApiHandler for Api {
             let handling = dispatch(context, matched, request, &connection, wait);
             let outcome = tokio::time::timeout(timeout, handling).await;
             let outcome = outcome.unwrap_or_else(|_elapsed| Err(timeout_error(timeout)));
-            let error_code = outcome.as_ref().err().map(Refusal::code);
+            let error_code = outcome.as_ref().err().map(ApiError::code);
             if error_code.is_some() || !is_console {
                 context.metrics.count_request(resource, error_code); // a header cannot hide an error from the metrics
             }
-            let response = outcome.unwrap_or_else(Refusal::into_answer);
+            let response = outcome.unwrap_or_else(ApiError::into_response);
             if let Some(mut span) = span {
                 span.answered(response.status());
             }
@@ -121,10 +121,10 @@ impl ApiHandler for Api {
     }
 }
 
-fn timeout_error(timeout: Duration) -> Refusal {
+fn timeout_error(timeout: Duration) -> ApiError {
     let detail =
         format!("not finished within limits.call_timeout = {timeout:?}; it may still take effect");
-    Refusal::new(ErrorCode::OutcomeUnknown, detail)
+    ApiError::new(ErrorCode::OutcomeUnknown, detail)
 }
 
 /// Authorizes a request, and then handles it here or forwards it to the leader, as its route
@@ -135,7 +135,7 @@ async fn dispatch(
     request: Request<ClientBody>,
     connection: &Connection,
     wait: Duration,
-) -> Result<Answer, Refusal> {
+) -> Result<Answer, ApiError> {
     let (route, name) = match matched {
         Found::Route(route, name) => (route, name),
         Found::OtherMethods(_, allowed) => {
@@ -143,7 +143,7 @@ async fn dispatch(
         }
         Found::Nothing => {
             let detail = format!("no endpoint at {}", request.uri().path());
-            return Err(Refusal::new(ErrorCode::NotFound, detail));
+            return Err(ApiError::new(ErrorCode::NotFound, detail));
         }
     };
     auth::check_certificate(&context.identity, &route.endpoint, connection)?;
@@ -161,7 +161,7 @@ async fn dispatch(
             Err(rejection) => {
                 let waited = sys::now().saturating_duration_since(started_at);
                 let header = Level::Committed.header_value(&empty_barrier(store), waited);
-                return Err(rejection.with(consistency::LEVEL_HEADER, header));
+                return Err(rejection.with_header(consistency::LEVEL_HEADER, header));
             }
         }
     };
@@ -176,7 +176,7 @@ async fn dispatch(
 
 /// Returns edge states with the requested consistency, and reports the actual one. `Consistency:
 /// local` returns the observations of this replica, which are enough for front doors.
-async fn handle_edge_read(route: &Route, call: Call<'_>) -> Result<Answer, Refusal> {
+async fn handle_edge_read(route: &Route, call: Call<'_>) -> Result<Answer, ApiError> {
     let (store, started_at) = (call.context.store(DataClass::Health), call.started_at);
     let level = Level::for_read(call.request.headers(), store.mode())?;
     let barrier = match level {
@@ -187,14 +187,14 @@ async fn handle_edge_read(route: &Route, call: Call<'_>) -> Result<Answer, Refus
     let header =
         |barrier: &Barrier| level.header_value(barrier, sys::now().saturating_duration_since(started_at));
     let barrier =
-        barrier.map_err(|error| store_error(error).with(consistency::LEVEL_HEADER, header(&empty_barrier(store))))?;
+        barrier.map_err(|error| store_error(error).with_header(consistency::LEVEL_HEADER, header(&empty_barrier(store))))?;
     let mut response = (route.handler)(call).await?;
     response.headers_mut().insert(consistency::LEVEL_HEADER, header(&barrier));
     Ok(response)
 }
 
 /// Reads or changes the log with the requested consistency, and reports the actual one.
-async fn handle_log_request(route: &Route, mut call: Call<'_>) -> Result<Answer, Refusal> {
+async fn handle_log_request(route: &Route, mut call: Call<'_>) -> Result<Answer, ApiError> {
     let (context, started_at) = (call.context, call.started_at);
     let store = context.store(route.data.class(context.config.consistency));
     let (headers, mode) = (call.request.headers(), store.mode());
@@ -219,6 +219,6 @@ async fn handle_log_request(route: &Route, mut call: Call<'_>) -> Result<Answer,
             response.headers_mut().insert(consistency::LEVEL_HEADER, header);
             Ok(response)
         }
-        Err(rejection) => Err(rejection.with(consistency::LEVEL_HEADER, header)),
+        Err(rejection) => Err(rejection.with_header(consistency::LEVEL_HEADER, header)),
     }
 }

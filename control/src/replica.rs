@@ -17,7 +17,7 @@ use meridian_config::control::etcd::CpEngine;
 use meridian_config::loopback::LoopbackGuard;
 use meridian_config::units::Address;
 use meridian_control_front::error::NodeError;
-use meridian_control_front::start::{guarded, joined, limits_of, listen, reported};
+use meridian_control_front::start::{require_token_or_loopback, join_tasks, listener_limits, listen, with_progress_log};
 use meridian_control_front::steering::settings::SteeringSettings;
 use meridian_control_node::identity::Identity;
 use meridian_control_node::listener::api::{ApiHandler, serve_api};
@@ -127,7 +127,7 @@ impl LoadedConfig {
         let joins = Joins::open(&mut config)?.map(Arc::new);
         let identity = Identity::read(config.identity.as_ref(), NodeRole::Control)?;
         let tokens = Tokens::read_distinct(&config.token)?;
-        let steering = SteeringSettings::of_replica(&config)?;
+        let steering = SteeringSettings::for_replica(&config)?;
         let registry = Arc::new(EdgeRegistry::new(&config));
         let needs_secret = config.consistency.uses(Choice::Ap) || !is_standalone(&config);
         let needs_secret = needs_secret && config.cp.engine == CpEngine::Raft;
@@ -146,7 +146,7 @@ impl LoadedConfig {
 /// # Errors
 /// Names the setting to change.
 pub async fn bind(config: Control) -> Result<BoundReplica, RunError> {
-    guarded("listen", config.listen, config.token.is_empty())?;
+    require_token_or_loopback("listen", config.listen, config.token.is_empty())?;
     let LoadedConfig { config, identity, joins, tokens, steering, registry, secret, keyring } =
         sys::blocking(move || LoadedConfig::read(config)).await??;
     let (listener, address) = listen("listen", config.listen).await?;
@@ -176,7 +176,7 @@ pub async fn bind(config: Control) -> Result<BoundReplica, RunError> {
         secret: secret.clone(),
         bounds: single::state_limits(&config),
     };
-    let OpenedStores { stores, engines, raft, ap } = reported(open_stores(&config, parts)).await?;
+    let OpenedStores { stores, engines, raft, ap } = with_progress_log(open_stores(&config, parts)).await?;
     let (name, limits) = (config.name.clone(), config.stream.clone());
     let (lease, purges) = (config.health.lease.get(), Arc::clone(stores.get(DataClass::Purges)));
     let site_store = config.consistency.is_ap_with_cp_purges(DataClass::Config);
@@ -303,7 +303,7 @@ impl BoundReplica {
         tracing::info!(name = %context.config.name, %address, "control replica ready");
         let mut tasks = Tasks::new();
         let api = Api(Arc::clone(&context));
-        let (stopped, limits) = (stop.clone(), limits_of(&context.config.limits));
+        let (stopped, limits) = (stop.clone(), listener_limits(&context.config.limits));
         // Change streams have their own time limit for edges that do not read.
         let send_timeout = limits.send_timeout.max(context.config.stream.send_timeout.get());
         let limits = Limits { send_timeout, tls: context.identity.tls(), ..limits };
@@ -346,7 +346,7 @@ impl BoundReplica {
         if let (Some(acme), Some(keyring)) = (&context.config.acme, &context.keyring) {
             tasks.spawn(certificates::start_renewer(&context, acme, keyring, stop.clone())?);
         }
-        Ok(joined(tasks, &stop).await?)
+        Ok(join_tasks(tasks, &stop).await?)
     }
 }
 

@@ -216,7 +216,7 @@ pub(crate) fn hold(args: &HoldArgs) -> Result<(), CommandError> {
         let mut signals =
             Signals::new(|| tracing::info!("SIGHUP ignored: there is no configuration"))?;
         tokio::select! { // nothing to drain: front doors own the sockets that they got
-            held = front::hold(&args.socket) => held.map_err(|source| {
+            held = front::hold_sockets(&args.socket) => held.map_err(|source| {
                 CommandError::Node { node: "hold".to_owned(), source: source.into() }
             }),
             _ = signals.next() => Ok(()),

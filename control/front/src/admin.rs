@@ -17,21 +17,21 @@ use meridian_control_node::response::{Answer, json, text, without_body};
 use meridian_control_node::{sys, upgrade};
 use meridian_control_wire::problem::ErrorCode;
 
-use crate::door::Door;
+use crate::state::FrontState;
 use crate::problems::build_status;
-use crate::refusal::Refusal;
-use crate::site::Site;
+use crate::api_error::ApiError;
+use crate::proxy::Proxy;
 
-/// Answers the admin listener.
+/// Handles requests to the admin listener.
 #[derive(Debug)]
-pub(crate) struct Admin {
-    pub(crate) door: Arc<Door>,
-    pub(crate) proxy: Option<Site>,
-    /// Changes need no token there.
+pub(crate) struct AdminHandler {
+    pub(crate) front: Arc<FrontState>,
+    pub(crate) proxy: Option<Proxy>,
+    /// Changes need no token on a loopback listener.
     pub(crate) is_loopback: bool,
 }
 
-impl ApiHandler for Admin {
+impl ApiHandler for AdminHandler {
     fn handle_request(
         &self,
         request: Request<ClientBody>,
@@ -40,25 +40,25 @@ impl ApiHandler for Admin {
         let request = request.map(drop);
         Box::pin(async move {
             let (path, is_head) = (request.uri().path(), *request.method() == Method::HEAD);
-            let answer = match path {
+            let response = match path {
                 "/v1/reload" => self.reload(&request, &connection).await,
                 "/v1/upgrade" => self.upgrade(&request, &connection).await,
-                "/metrics" | "/v1/status" if self.door.config.require_read_token => self
+                "/metrics" | "/v1/status" if self.front.config.require_read_token => self
                     .authorize(&request, &connection, Scope::Read)
-                    .and_then(|_by| answered(self, &request)),
-                _ => answered(self, &request),
+                    .and_then(|_operator| handle_read(self, &request)),
+                _ => handle_read(self, &request),
             };
-            let answer = answer.unwrap_or_else(Refusal::into_answer);
-            if is_head { without_body(answer) } else { answer }
+            let response = response.unwrap_or_else(ApiError::into_response);
+            if is_head { without_body(response) } else { response }
         })
     }
 }
 
-impl Admin {
-    /// The name of the operator who asks for a change.
-    fn operator(&self, request: &Request<()>, connection: &Connection) -> Result<String, Refusal> {
+impl AdminHandler {
+    /// Authorizes a POST, and returns the operator's name.
+    fn authorize_change(&self, request: &Request<()>, connection: &Connection) -> Result<String, ApiError> {
         if *request.method() != Method::POST {
-            return Err(Refusal::method(request.method(), "POST"));
+            return Err(ApiError::method_not_allowed(request.method(), "POST"));
         }
         self.authorize(request, connection, Scope::Operate)
     }
@@ -68,26 +68,26 @@ impl Admin {
         request: &Request<()>,
         connection: &Connection,
         scope: Scope,
-    ) -> Result<String, Refusal> {
-        let (door, fields) = (&self.door, request.headers());
-        let takes_tokens = door.identity.takes_tokens(connection.handshake(), connection.from());
-        if !takes_tokens && fields.contains_key(AUTHORIZATION) {
-            return Err(Refusal::new(ErrorCode::Forbidden, IN_CLEAR_TEXT));
+    ) -> Result<String, ApiError> {
+        let (front, headers) = (&self.front, request.headers());
+        let accepts_tokens = front.identity.takes_tokens(connection.handshake(), connection.from());
+        if !accepts_tokens && headers.contains_key(AUTHORIZATION) {
+            return Err(ApiError::new(ErrorCode::Forbidden, IN_CLEAR_TEXT));
         }
-        if self.is_loopback && !door.config.require_read_token {
+        if self.is_loopback && !front.config.require_read_token {
             return Ok("loopback".to_owned());
         }
-        Ok(door.tokens.authorize(fields, scope)?)
+        Ok(front.tokens.authorize(headers, scope)?)
     }
 
     async fn reload(
         &self,
         request: &Request<()>,
         connection: &Connection,
-    ) -> Result<Answer, Refusal> {
-        let by = self.operator(request, connection)?;
-        let reloaded = match self.door.reloads.get() {
-            Some(reloads) => Arc::clone(reloads).reload_apart(by).await,
+    ) -> Result<Answer, ApiError> {
+        let operator = self.authorize_change(request, connection)?;
+        let reloaded = match self.front.reloads.get() {
+            Some(reloads) => Arc::clone(reloads).reload_apart(operator).await,
             None => Err(ReloadError::NoFile),
         };
         Ok(reload::answer(reloaded))
@@ -97,40 +97,40 @@ impl Admin {
         &self,
         request: &Request<()>,
         connection: &Connection,
-    ) -> Result<Answer, Refusal> {
-        let by = self.operator(request, connection)?;
-        Ok(upgrade::answer(by).await)
+    ) -> Result<Answer, ApiError> {
+        let operator = self.authorize_change(request, connection)?;
+        Ok(upgrade::answer(operator).await)
     }
 }
 
-fn answered<B>(admin: &Admin, request: &Request<B>) -> Result<Answer, Refusal> {
-    let (door, method, path) = (&admin.door, request.method(), request.uri().path());
+fn handle_read<B>(admin: &AdminHandler, request: &Request<B>) -> Result<Answer, ApiError> {
+    let (front, method, path) = (&admin.front, request.method(), request.uri().path());
     if !matches!(path, "/metrics" | "/healthz" | "/readyz" | "/v1/status") {
-        return Err(Refusal::new(ErrorCode::NotFound, format!("no endpoint at {path}")));
+        return Err(ApiError::new(ErrorCode::NotFound, format!("no endpoint at {path}")));
     }
     if *method != Method::GET && *method != Method::HEAD {
-        return Err(Refusal::method(method, "GET, HEAD"));
+        return Err(ApiError::method_not_allowed(method, "GET, HEAD"));
     }
     match path {
         "/metrics" => {
-            let received = door.view.load().received;
-            let age = received.map(|received| sys::now().saturating_duration_since(received));
-            door.metrics.own_certificate.observe(door.identity.expires(), sys::wall());
-            Ok(door.metrics.text(age.map(|age| age.as_secs_f64()), request.headers()))
+            let updated_at = front.view.load().updated_at;
+            let age = updated_at.map(|updated_at| sys::now().saturating_duration_since(updated_at));
+            front.metrics.certificate_expiry.observe(front.identity.expires(), sys::wall());
+            Ok(front.metrics.render(age.map(|age| age.as_secs_f64()), request.headers()))
         }
         "/readyz" => {
-            let least = least_edges(request.uri().query())?;
-            door.is_ready(least).map(|()| text(StatusCode::OK, "ready\n"))
+            let min_edges = parse_min_edges(request.uri().query())?;
+            front.check_ready(min_edges).map(|()| text(StatusCode::OK, "ready\n"))
         }
-        "/v1/status" => Ok(json(StatusCode::OK, &build_status(door, admin.proxy.as_ref()))),
+        "/v1/status" => Ok(json(StatusCode::OK, &build_status(front, admin.proxy.as_ref()))),
         _ => Ok(text(StatusCode::OK, "ok\n")),
     }
 }
 
 /// The required number of healthy edges from `edges=N`, if given.
-fn least_edges(query: Option<&str>) -> Result<usize, Refusal> {
-    let Some(wanted) = query.and_then(|query| query.strip_prefix("edges=")) else { return Ok(0) };
-    wanted.parse().map_err(|error| {
-        Refusal::new(ErrorCode::BadRequest, format!("edges = {wanted:?}: must be a count: {error}"))
+fn parse_min_edges(query: Option<&str>) -> Result<usize, ApiError> {
+    let Some(value) = query.and_then(|query| query.strip_prefix("edges=")) else { return Ok(0) };
+    value.parse().map_err(|error| {
+        ApiError::new(ErrorCode::BadRequest, format!("edges = {value:?}: must be a count: {error}"))
     })
 }

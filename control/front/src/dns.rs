@@ -1,9 +1,9 @@
-//! The DNS server of the front door: UDP packets one after the other, and a limited number of TCP
-//! connections.
+//! The DNS server of the front door. It handles UDP packets sequentially, and a limited number of
+//! TCP connections.
 //!
 //! # Invariants
-//! - Queries only wait in the system's own queues: an answer takes microseconds and no disk access.
-//! - A silent TCP connection ends after `limits.header_timeout`.
+//! - Queries wait only in kernel queues: a response takes microseconds and no disk access.
+//! - An idle TCP connection is closed after `limits.header_timeout`.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -19,27 +19,27 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-use crate::door::Door;
+use crate::state::FrontState;
 use crate::error::NodeError;
-use crate::names::{AddressQuery, Way, Zone};
-use crate::redirect::addresses;
+use crate::dns_zone::{AddressQuery, Transport, Zone};
+use crate::redirect::edge_addresses;
 use crate::sockets::Sockets;
 
-/// The longest UDP query: recommended by RFC 6891 §6.2.5.
-const LONGEST: usize = 4_096;
+/// Max size of a UDP query, as recommended by RFC 6891 §6.2.5.
+const MAX_UDP_QUERY: usize = 4_096;
 
-/// Pause after a socket error: most likely there are no file descriptors left, or a client has
-/// left.
-const PAUSE: Duration = Duration::from_millis(10);
+/// Delay after a socket error: most likely file descriptors have run out, or a client has
+/// disconnected.
+const ERROR_BACKOFF: Duration = Duration::from_millis(10);
 
 /// How many other ports to try for port 0: a free TCP port may be in use for UDP.
 const MAX_PORT_RETRIES: u8 = 16;
 
-/// A DNS server with open sockets that does not answer yet.
+/// A DNS server that is bound but not serving yet.
 pub(crate) struct Nameserver {
     zone: Zone,
-    datagrams: Datagrams,
-    streams: TcpListener,
+    udp: Datagrams,
+    tcp: TcpListener,
     pub(crate) address: SocketAddr,
 }
 
@@ -52,12 +52,12 @@ impl fmt::Debug for Nameserver {
 impl Nameserver {
     /// Binds the sockets from `dns`. Port 0 selects a free port, the same for UDP and TCP.
     pub(crate) async fn bind(dns: &Dns, sockets: &mut Sockets) -> Result<Self, NodeError> {
-        let zone = Zone::of(dns).map_err(|why| NodeError::Zone { why })?;
+        let zone = Zone::from_config(dns).map_err(|why| NodeError::Zone { why })?;
         let mut retries = if dns.listen.port() == 0 { MAX_PORT_RETRIES } else { 0 };
         loop {
-            let (streams, address) = sockets.listen("dns.listen", dns.listen).await?;
-            match sockets.datagrams(address).await {
-                Ok(datagrams) => return Ok(Self { zone, datagrams, streams, address }),
+            let (tcp, address) = sockets.listen("dns.listen", dns.listen).await?;
+            match sockets.bind_udp(address).await {
+                Ok(udp) => return Ok(Self { zone, udp, tcp, address }),
                 Err(error) if error.kind() == io::ErrorKind::AddrInUse && retries > 0 => {
                     retries -= 1;
                 }
@@ -68,15 +68,15 @@ impl Nameserver {
         }
     }
 
-    /// Answers from the state of `door`, until `stop`.
-    pub(crate) async fn serve(self, door: Arc<Door>, stop: CancellationToken) {
-        let Self { zone, datagrams, streams, address } = self;
+    /// Serves queries until `stop` is cancelled.
+    pub(crate) async fn serve(self, front: Arc<FrontState>, stop: CancellationToken) {
+        let Self { zone, udp, tcp, address } = self;
         tracing::info!(%address, "DNS server ready");
-        let namer = Arc::new(Namer { zone, door });
+        let handler = Arc::new(DnsHandler { zone, front });
         let both = async {
             tokio::join!(
-                namer.take_datagrams(&datagrams),
-                Arc::clone(&namer).take_streams(&streams)
+                handler.serve_udp(&udp),
+                Arc::clone(&handler).serve_tcp(&tcp)
             );
         };
         stop.run_until_cancelled(both).await;
@@ -85,78 +85,78 @@ impl Nameserver {
 
 /// Resolves names to edges.
 #[derive(Debug)]
-struct Namer {
+struct DnsHandler {
     zone: Zone,
-    door: Arc<Door>,
+    front: Arc<FrontState>,
 }
 
-impl Namer {
-    fn answer(&self, bytes: &[u8], from: IpAddr, way: Way) -> Option<Vec<u8>> {
-        let lead = |asked: AddressQuery| {
-            let led = addresses(&self.door, asked.from, asked.v6);
-            if led.is_none() {
-                self.door.metrics.names_lost.inc();
+impl DnsHandler {
+    fn handle_query(&self, bytes: &[u8], from: IpAddr, transport: Transport) -> Option<Vec<u8>> {
+        let resolve = |query: AddressQuery| {
+            let resolved = edge_addresses(&self.front, query.from, query.v6);
+            if resolved.is_none() {
+                self.front.metrics.dns_failures.inc();
             }
-            led
+            resolved
         };
         let find_txt = |name: &str| {
-            self.door
-                .ordered
+            self.front
+                .acme
                 .as_ref()
-                .map(|ordered| ordered.list_txt_values(name))
+                .map(|acme| acme.list_txt_values(name))
                 .unwrap_or_default()
         };
-        self.door.metrics.names.inc();
-        self.zone.answer(bytes, from.to_canonical(), way, find_txt, lead)
+        self.front.metrics.dns_queries.inc();
+        self.zone.respond(bytes, from.to_canonical(), transport, find_txt, resolve)
     }
 
-    async fn take_datagrams(&self, socket: &Datagrams) {
-        let mut buffer = vec![0; LONGEST];
+    async fn serve_udp(&self, socket: &Datagrams) {
+        let mut buffer = vec![0; MAX_UDP_QUERY];
         loop {
             let (length, route) = match socket.receive(&mut buffer).await {
-                Ok(came) => came,
+                Ok(received) => received,
                 Err(error) => {
                     tracing::debug!(%error, "cannot receive a UDP query"); // also reports a rejected earlier response
-                    tokio::time::sleep(PAUSE).await;
+                    tokio::time::sleep(ERROR_BACKOFF).await;
                     continue;
                 }
             };
             let bytes = buffer.get(..length).unwrap_or_default();
-            if let Some(answer) = self.answer(bytes, route.from.ip(), Way::Datagram)
-                && let Err(error) = socket.answer(&answer, route).await
+            if let Some(response) = self.handle_query(bytes, route.from.ip(), Transport::Udp)
+                && let Err(error) = socket.answer(&response, route).await
             {
                 tracing::debug!(%error, "cannot send a UDP response");
             }
         }
     }
 
-    async fn take_streams(self: Arc<Self>, listener: &TcpListener) {
-        let most = self.door.config.limits.max_connections.get();
-        let places = Arc::new(Semaphore::new(usize::try_from(most).unwrap_or(usize::MAX >> 3)));
+    async fn serve_tcp(self: Arc<Self>, listener: &TcpListener) {
+        let max = self.front.config.limits.max_connections.get();
+        let permits = Arc::new(Semaphore::new(usize::try_from(max).unwrap_or(usize::MAX >> 3)));
         let mut tasks = JoinSet::new();
-        while let Ok(place) = Arc::clone(&places).acquire_owned().await {
+        while let Ok(permit) = Arc::clone(&permits).acquire_owned().await {
             match listener.accept().await {
                 Ok((stream, from)) => {
-                    let namer = Arc::clone(&self);
+                    let handler = Arc::clone(&self);
                     tasks.spawn(async move {
-                        if let Err(error) = namer.converse(stream, from.ip()).await {
+                        if let Err(error) = handler.serve_connection(stream, from.ip()).await {
                             tracing::debug!(%error, "DNS connection failed");
                         }
-                        drop(place);
+                        drop(permit);
                     });
                 }
                 Err(error) => {
                     tracing::debug!(%error, "cannot accept a DNS connection");
-                    tokio::time::sleep(PAUSE).await;
+                    tokio::time::sleep(ERROR_BACKOFF).await;
                 }
             }
             while tasks.try_join_next().is_some() {}
         }
     }
 
-    /// One TCP connection: each message is preceded by its length (RFC 1035 §4.2.2).
-    async fn converse(&self, mut stream: TcpStream, from: IpAddr) -> io::Result<()> {
-        let patience = self.door.config.limits.header_timeout.get();
+    /// Serves one TCP connection. Each message is preceded by its length (RFC 1035 §4.2.2).
+    async fn serve_connection(&self, mut stream: TcpStream, from: IpAddr) -> io::Result<()> {
+        let io_timeout = self.front.config.limits.header_timeout.get();
         let mut bytes = Vec::new();
         loop {
             let reading = async {
@@ -164,11 +164,11 @@ impl Namer {
                 bytes.resize(usize::from(length), 0);
                 stream.read_exact(&mut bytes).await
             };
-            timeout(patience, reading).await??;
-            let Some(answer) = self.answer(&bytes, from, Way::Stream) else { return Ok(()) };
-            let length = u16::try_from(answer.len()).map_err(io::Error::other)?;
-            let whole = [length.to_be_bytes().as_slice(), &answer].concat();
-            timeout(patience, stream.write_all(&whole)).await??;
+            timeout(io_timeout, reading).await??;
+            let Some(response) = self.handle_query(&bytes, from, Transport::Tcp) else { return Ok(()) };
+            let length = u16::try_from(response.len()).map_err(io::Error::other)?;
+            let framed = [length.to_be_bytes().as_slice(), &response].concat();
+            timeout(io_timeout, stream.write_all(&framed)).await??;
         }
     }
 }

@@ -11,7 +11,7 @@ use meridian_control_tls::error::{SealError, TlsError};
 
 /// The future of a running node. Boxed, so that it is compiled once, here, and not again in each
 /// program that runs it.
-pub type Running = Pin<Box<dyn Future<Output = Result<(), NodeError>> + Send>>;
+pub type NodeFuture = Pin<Box<dyn Future<Output = Result<(), NodeError>> + Send>>;
 
 impl From<TokenError> for NodeError {
     fn from(TokenError { name, file, why }: TokenError) -> Self {
@@ -40,12 +40,12 @@ pub enum NodeError {
         /// The cause.
         source: io::Error,
     },
-    /// The process that held the listeners has ended, and new ones need another holder.
+    /// The socket holder has exited; new listeners need a new holder.
     #[error("the socket holder has exited: restart this node with a new holder")]
-    HolderGone,
-    /// Anybody on the network could change the state.
+    HolderExited,
+    /// A non-loopback listener has no tokens, so anybody on the network could change the state.
     #[error("{key} = {address} is not a loopback address: add a [[token]], or listen on 127.0.0.1")]
-    Unguarded {
+    Unauthenticated {
         /// The key of the configuration.
         key: &'static str,
         /// The address.
@@ -69,9 +69,9 @@ pub enum NodeError {
         /// The cause.
         why: String,
     },
-    /// A file with locations of addresses cannot be used.
+    /// A GeoIP database or prefix table cannot be used.
     #[error("steering: {file}: {why}")]
-    Places {
+    LocationFile {
         /// The file.
         file: PathBuf,
         /// The cause.
@@ -89,7 +89,7 @@ pub enum NodeError {
         /// The name of the replica.
         name: String,
     },
-    /// A secret that nodes show each other cannot be used.
+    /// A secret for authentication between nodes cannot be used.
     #[error("{key}: {file}: {why}")]
     Secret {
         /// The key of the configuration.
@@ -99,9 +99,9 @@ pub enum NodeError {
         /// The cause.
         why: String,
     },
-    /// The file that seals private keys cannot be used.
+    /// The encryption key file cannot be used.
     #[error("encryption_key_file: {0}")]
-    Seal(#[from] SealError),
+    Encryption(#[from] SealError),
     /// The certificate of this node cannot be used.
     #[error(transparent)]
     Identity(#[from] IdentityError),
@@ -110,5 +110,5 @@ pub enum NodeError {
     Tls(#[from] TlsError),
     /// A task of the node panicked; its message is in the log.
     #[error("a task of this node failed: {0}")]
-    Broke(#[from] tokio::task::JoinError),
+    TaskFailed(#[from] tokio::task::JoinError),
 }

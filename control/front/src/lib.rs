@@ -1,54 +1,56 @@
-//! The front door: sends each client to the nearest usable edge by a 307, or passes its requests on.
+//! The front door: redirects each client to the nearest usable edge with a 307, or proxies its
+//! requests.
 //!
-//! - `door.rs`: the state of the edges. `follow.rs`: updates it from any replica, and
-//!   keeps it while none is reachable
-//! - `tether.rs`: detects at once when an edge stops listening. `lost.rs`: whether this
-//!   node reaches edges that the control plane has lost
-//! - `dns.rs`: the same by DNS, if configured; `names.rs`: from a query to its
-//!   response; `message.rs`: both as bytes
+//! - `state.rs`: the state of the edges. `poller.rs`: updates it from any replica, and keeps it
+//!   while none is reachable
+//! - `edge_monitor.rs`: detects immediately when an edge stops listening. `edge_probes.rs`: whether
+//!   this node can reach edges that the control plane reports as unhealthy
+//! - `dns.rs`: steering by DNS, if configured; `dns_zone.rs`: from a query to its response;
+//!   `dns_message.rs`: the wire format
 //! - `redirect.rs`: from a request to its `Location`. `admin.rs`: metrics and health;
-//!   `problems.rs`: its status
-//! - `site.rs`: the address that browsers stay on, where requests are passed on
-//! - `reload.rs`: takes over a changed configuration
-//! - `tls.rs`: HTTPS at all addresses for clients; `ordered.rs`: certificates that the control
-//!   plane orders, and answers for its CA; `renewal.rs` looks after both
-//! - `sockets.rs`: opens its sockets, or gets them from [`hold`], which keeps them open while
-//!   front doors restart: `holder.rs`
-//! - `run.rs`: starts and stops it
+//!   `problems.rs`: the status
+//! - `proxy.rs`: the proxy listener, which forwards requests to edges
+//! - `reload.rs`: applies a changed configuration
+//! - `tls.rs`: HTTPS on all client listeners; `acme_certificates.rs`: ACME certificates and
+//!   challenges from the control plane; `renewal.rs` refreshes both
+//! - `sockets.rs`: opens the sockets, or gets them from [`hold_sockets`], which keeps them open
+//!   while front doors restart: `socket_holder.rs`
+//! - `run.rs`: startup and shutdown
 //!
-//! It is a separate process. Replicas share [`steering`], [`refusal`], [`start`], [`error`] and parts of [`metrics`] with
-//! it, but no state.
+//! It is a separate process. Replicas share [`steering`], [`api_error`], [`start`], [`error`] and
+//! parts of [`metrics`] with it, but no state.
 //!
 //! # Invariants
-//! - A client is only ever sent to the URL of a registered edge, or to this node's own `site`; what it
-//!   sent decides path and query, and by which name this machine is called.
+//! - A client is only ever sent to the URL of a registered edge, or to this node's own proxy
+//!   listener. Its request determines only the path, the query, and the host name used for this
+//!   machine.
 //! - A request never causes a call to the control plane.
 
 mod admin;
 mod dns;
-mod door;
+mod state;
 pub mod error;
-mod follow;
+mod poller;
 #[cfg(not(feature = "simulation"))]
-mod holder;
-mod lost;
-mod message;
+mod socket_holder;
+mod edge_probes;
+mod dns_message;
 mod metrics;
-mod names;
-mod ordered;
+mod dns_zone;
+mod acme_certificates;
 mod problems;
 mod redirect;
-pub mod refusal;
+pub mod api_error;
 pub mod reload;
 mod renewal;
 mod run;
-mod site;
+mod proxy;
 mod sockets;
 pub mod start;
 pub mod steering;
-mod tether;
+mod edge_monitor;
 mod tls;
 
 #[cfg(not(feature = "simulation"))]
-pub use crate::holder::hold;
-pub use crate::run::{Bound, bind, run};
+pub use crate::socket_holder::hold_sockets;
+pub use crate::run::{BoundFront, bind, run};

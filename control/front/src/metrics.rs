@@ -16,65 +16,65 @@ struct RegionLabel {
     region: String,
 }
 
-type Counted<L> = Family<L, Counter>;
-type Gauged<L> = Family<L, Gauge>;
+type CounterFamily<L> = Family<L, Counter>;
+type GaugeFamily<L> = Family<L, Gauge>;
 
-/// Outcomes of a request to a front door.
+/// The outcome of a request to the redirect listener.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Outcome {
+pub(crate) enum RedirectOutcome {
     /// Sent to an edge.
     Redirected,
     /// Invalid request.
-    Refused,
-    /// No edge can take it.
+    Rejected,
+    /// No edge is available.
     NoEdge,
 }
 
-impl Outcome {
-    const ALL: [Self; 3] = [Self::Redirected, Self::Refused, Self::NoEdge];
+impl RedirectOutcome {
+    const ALL: [Self; 3] = [Self::Redirected, Self::Rejected, Self::NoEdge];
 
-    /// The token in metrics.
-    const fn token(self) -> &'static str {
+    /// The label value in metrics.
+    const fn as_str(self) -> &'static str {
         match self {
             Self::Redirected => "redirected",
-            Self::Refused => "refused",
+            Self::Rejected => "refused",
             Self::NoEdge => "no_edge",
         }
     }
 }
 
-/// How a request ended at the address that browsers stay on.
+/// The outcome of a request to the proxy listener.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum SiteOutcome {
-    /// An edge answered it.
-    Passed,
-    /// The request makes no sense here, or a limit is reached.
-    Refused,
-    /// No edge can take it.
+pub(crate) enum ProxyOutcome {
+    /// An edge responded.
+    Proxied,
+    /// The request is invalid, or a limit is reached.
+    Rejected,
+    /// No edge is available.
     NoEdge,
-    /// The edges that were asked did not answer.
+    /// None of the edges that were tried responded.
     Failed,
 }
 
-impl SiteOutcome {
-    const ALL: [Self; 4] = [Self::Passed, Self::Refused, Self::NoEdge, Self::Failed];
+impl ProxyOutcome {
+    const ALL: [Self; 4] = [Self::Proxied, Self::Rejected, Self::NoEdge, Self::Failed];
 
-    /// Of a request that is answered with this error.
-    pub(crate) const fn of(error: ErrorCode) -> Self {
+    /// The outcome of a request that fails with this error.
+    pub(crate) const fn from_error(error: ErrorCode) -> Self {
         match error {
             ErrorCode::NoEdge => Self::NoEdge,
             ErrorCode::UpstreamUnreachable
             | ErrorCode::UpstreamBadAnswer
             | ErrorCode::UpstreamTimeout => Self::Failed,
-            _ => Self::Refused,
+            _ => Self::Rejected,
         }
     }
 
-    /// The word in metrics.
-    const fn token(self) -> &'static str {
+    /// The label value in metrics.
+    const fn as_str(self) -> &'static str {
         match self {
-            Self::Passed => "passed",
-            Self::Refused => "refused",
+            Self::Proxied => "passed",
+            Self::Rejected => "refused",
             Self::NoEdge => "no_edge",
             Self::Failed => "failed",
         }
@@ -90,96 +90,95 @@ struct OutcomeLabel {
 #[derive(Debug)]
 pub(crate) struct FrontMetrics {
     registry: Registry,
-    requests: Counted<OutcomeLabel>,
-    redirects: Counted<RegionLabel>,
-    at_site: Counted<OutcomeLabel>,
-    /// Requests that were passed on to another edge after one did not answer.
-    pub(crate) site_retries: Counter,
-    usable: Gauged<RegionLabel>,
+    requests: CounterFamily<OutcomeLabel>,
+    redirects: CounterFamily<RegionLabel>,
+    proxy_requests: CounterFamily<OutcomeLabel>,
+    /// Requests that were retried at another edge after one did not respond.
+    pub(crate) proxy_retries: Counter,
+    usable: GaugeFamily<RegionLabel>,
     /// Successful polls.
     pub(crate) polls: Counter,
     /// Failed polls.
     pub(crate) poll_failures: Counter,
-    /// DNS queries.
-    pub(crate) names: Counter,
-    /// DNS queries without an edge.
-    pub(crate) names_lost: Counter,
+    pub(crate) dns_queries: Counter,
+    /// DNS queries for which no edge was available.
+    pub(crate) dns_failures: Counter,
     view_age: Gauge<f64, std::sync::atomic::AtomicU64>,
-    pub(crate) own_certificate: CertificateGauge,
+    pub(crate) certificate_expiry: CertificateGauge,
 }
 
 impl FrontMetrics {
     /// All metrics, at zero.
     pub(crate) fn new() -> Self {
-        let mut all = Self {
+        let mut metrics = Self {
             registry: Registry::with_prefix("front"),
             requests: Family::default(),
             redirects: Family::default(),
-            at_site: Family::default(),
-            site_retries: Counter::default(),
+            proxy_requests: Family::default(),
+            proxy_retries: Counter::default(),
             usable: Family::default(),
             polls: Counter::default(),
             poll_failures: Counter::default(),
-            names: Counter::default(),
-            names_lost: Counter::default(),
+            dns_queries: Counter::default(),
+            dns_failures: Counter::default(),
             view_age: Gauge::default(),
-            own_certificate: CertificateGauge::default(),
+            certificate_expiry: CertificateGauge::default(),
         };
-        let registry = &mut all.registry;
+        let registry = &mut metrics.registry;
         let help = "Requests by outcome. A rise of `no_edge`: every edge is dead or drained";
-        registry.register("requests", help, all.requests.clone());
+        registry.register("requests", help, metrics.requests.clone());
         let help = "Clients sent to a region. A shift: another region is down or drained";
-        registry.register("redirects", help, all.redirects.clone());
+        registry.register("redirects", help, metrics.redirects.clone());
         let help = "Requests proxied at `site`, by outcome. A rise of `failed`: edges die";
-        registry.register("site_requests", help, all.at_site.clone());
+        registry.register("site_requests", help, metrics.proxy_requests.clone());
         let help = "Requests sent to another edge after one did not answer. A rise: edges die";
-        registry.register("site_retries", help, all.site_retries.clone());
+        registry.register("site_retries", help, metrics.proxy_retries.clone());
         let help = "1 if a region accepts clients. 0: it is down or drained";
-        registry.register("region_usable", help, all.usable.clone());
+        registry.register("region_usable", help, metrics.usable.clone());
         let help = "Successful polls of the control plane for the list of edges";
-        registry.register("polls", help, all.polls.clone());
+        registry.register("polls", help, metrics.polls.clone());
         let help = "Polls that no replica answered. A rise: the control plane is unreachable; this \
                     front door continues with the last known edges";
-        registry.register("poll_failures", help, all.poll_failures.clone());
+        registry.register("poll_failures", help, metrics.poll_failures.clone());
         let help = "DNS queries. A rise without more clients: a possible reflection attack";
-        registry.register("dns_queries", help, all.names.clone());
+        registry.register("dns_queries", help, metrics.dns_queries.clone());
         let help = "Queries that led to no edge. A rise: every edge is dead or drained";
-        registry.register("dns_failures", help, all.names_lost.clone());
+        registry.register("dns_failures", help, metrics.dns_failures.clone());
         let help = "Age of the list of edges at this front door. A rise: see poll_failures";
-        registry.register("view_age_seconds", help, all.view_age.clone());
-        all.own_certificate.register(registry);
+        registry.register("view_age_seconds", help, metrics.view_age.clone());
+        metrics.certificate_expiry.register(registry);
         traces::register(registry);
-        for outcome in Outcome::ALL {
-            drop(all.requests.get_or_create(&OutcomeLabel { outcome: outcome.token() }));
+        for outcome in RedirectOutcome::ALL {
+            drop(metrics.requests.get_or_create(&OutcomeLabel { outcome: outcome.as_str() }));
         }
-        for outcome in SiteOutcome::ALL {
-            drop(all.at_site.get_or_create(&OutcomeLabel { outcome: outcome.token() }));
+        for outcome in ProxyOutcome::ALL {
+            drop(metrics.proxy_requests.get_or_create(&OutcomeLabel { outcome: outcome.as_str() }));
         }
-        all
+        metrics
     }
 
-    /// Counts a request at the address that browsers stay on.
-    pub(crate) fn count_at_site(&self, outcome: SiteOutcome) {
-        self.at_site.get_or_create(&OutcomeLabel { outcome: outcome.token() }).inc();
+    /// Counts a request to the proxy listener.
+    pub(crate) fn count_proxied(&self, outcome: ProxyOutcome) {
+        self.proxy_requests.get_or_create(&OutcomeLabel { outcome: outcome.as_str() }).inc();
     }
 
-    /// Counts a request.
-    pub(crate) fn count(&self, outcome: Outcome) {
-        self.requests.get_or_create(&OutcomeLabel { outcome: outcome.token() }).inc();
+    /// Counts a request to the redirect listener.
+    pub(crate) fn count_request(&self, outcome: RedirectOutcome) {
+        self.requests.get_or_create(&OutcomeLabel { outcome: outcome.as_str() }).inc();
     }
 
     /// Counts a client sent to `region`.
-    pub(crate) fn sent_to(&self, region: &str) {
+    pub(crate) fn count_redirect(&self, region: &str) {
         self.redirects.get_or_create(&RegionLabel { region: region.to_owned() }).inc();
     }
 
-    /// Updates the current regions and which of them take clients; `known` are the previous ones.
-    pub(crate) fn observe<'r>(
+    /// Updates the current regions and which of them take clients; `previous` are the previous ones.
+    pub(crate) fn update_regions<'r>(
         &self,
-        known: impl Iterator<Item = &'r str>,
+        previous: impl Iterator<Item = &'r str>,
         now: impl Iterator<Item = (&'r str, bool)>,
     ) {
-        for region in known {
+        for region in previous {
             self.usable.remove(&RegionLabel { region: region.to_owned() });
         }
         for (region, usable) in now {
@@ -189,8 +188,9 @@ impl FrontMetrics {
         }
     }
 
-    /// All metrics, in the format that `request` asks for; `age_seconds` is the age of the view, if there is one.
-    pub(crate) fn text(&self, age_seconds: Option<f64>, request: &HeaderMap) -> Answer {
+    /// Renders all metrics in the format that `request` accepts. `age_seconds` is the age of the
+    /// view, if there is one.
+    pub(crate) fn render(&self, age_seconds: Option<f64>, request: &HeaderMap) -> Answer {
         self.view_age.set(age_seconds.unwrap_or(f64::INFINITY));
         render_metrics(&self.registry, request)
     }
@@ -205,7 +205,7 @@ mod tests {
 
     #[tokio::test]
     async fn exports_everything_from_zero() {
-        let body = FrontMetrics::new().text(None, &HeaderMap::new()).into_body();
+        let body = FrontMetrics::new().render(None, &HeaderMap::new()).into_body();
         let text = String::from_utf8(body.collect().await.unwrap().to_bytes().to_vec()).unwrap();
         for line in [r#"front_requests_total{outcome="no_edge"} 0"#, "front_poll_failures_total 0"]
         {

@@ -1,4 +1,4 @@
-//! A front door whose configuration may change while it runs.
+//! Applies configuration changes to a running front door.
 
 use std::sync::Arc;
 
@@ -11,48 +11,48 @@ use meridian_control_tls::client_tls::ClientTls;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use crate::door::Door;
+use crate::state::FrontState;
 use crate::error::NodeError;
-use crate::follow::read_token;
-use crate::run::Bound;
+use crate::poller::read_token;
+use crate::run::BoundFront;
 use crate::steering::settings::SteeringSettings;
 
-impl Bound {
-    /// The replicas that this node follows. A new list takes effect at once.
+impl BoundFront {
+    /// The replicas that this node polls. A new list takes effect immediately.
     pub fn replicas(&self) -> watch::Sender<Vec<(NodeName, Address)>> {
-        self.door.replicas.clone()
+        self.front.replicas.clone()
     }
 
-    /// `reloads` changes the configuration from now on.
+    /// Makes `reloads` apply configuration changes to this front door.
     #[must_use]
-    pub fn reloaded_by(self, reloads: Arc<Reloads<Front>>) -> Self {
-        let door = Arc::downgrade(&self.door);
-        let certificates = Mutex::new(self.door.config.certificate.clone());
+    pub fn with_reloads(self, reloads: Arc<Reloads<Front>>) -> Self {
+        let front = Arc::downgrade(&self.front);
+        let certificates = Mutex::new(self.front.config.certificate.clone());
         reloads.taken_by(move |config| {
-            let door = door.upgrade().ok_or("the front door has stopped")?;
+            let front = front.upgrade().ok_or("the front door has stopped")?;
             let mut certificates = certificates.lock();
-            take(&door, config, &mut certificates).map_err(|error| error.to_string())
+            apply_config(&front, config, &mut certificates).map_err(|error| error.to_string())
         });
-        let _only_once = self.door.reloads.set(reloads);
+        let _only_once = self.front.reloads.set(reloads);
         self
     }
 }
 
-/// `certificates` are those whose files are shown.
-fn take(
-    door: &Door,
+/// `certificates` lists the certificate files that are currently in use.
+fn apply_config(
+    front: &FrontState,
     config: &Front,
     certificates: &mut Vec<CertificateFiles>,
 ) -> Result<(), NodeError> {
     let tokens = Tokens::read_distinct(&config.token)?;
     let read_token = read_token(config)?;
-    let steering = SteeringSettings::of_front(config)?;
-    if let Some((tls, _)) = door.tls.as_ref().filter(|_| *certificates != config.certificate) {
-        tls.shown.show(ClientTls::open(&config.certificate)?);
+    let steering = SteeringSettings::for_front(config)?;
+    if let Some((tls, _)) = front.tls.as_ref().filter(|_| *certificates != config.certificate) {
+        tls.certs.show(ClientTls::open(&config.certificate)?);
         certificates.clone_from(&config.certificate);
     }
-    door.tokens.replace(tokens);
-    *door.read_token.lock() = read_token;
-    door.steer_with(steering);
+    front.tokens.replace(tokens);
+    *front.read_token.lock() = read_token;
+    front.set_steering(steering);
     Ok(())
 }

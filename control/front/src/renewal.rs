@@ -1,4 +1,5 @@
-//! Looks after the certificates, session tickets and the seal of a front door.
+//! Periodically refreshes the certificates, session ticket keys and encryption keys of a front
+//! door.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,18 +8,18 @@ use meridian_control_node::sys;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-use crate::door::Door;
+use crate::state::FrontState;
 
-/// How often files are looked at.
-const LOOK: Duration = Duration::from_secs(10);
+/// How often the files are checked for changes.
+const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Runs until `stop`.
-pub(crate) async fn look(door: Arc<Door>, stop: CancellationToken) {
+pub(crate) async fn run_renewal(front: Arc<FrontState>, stop: CancellationToken) {
     let forever = async {
         loop {
-            sleep(LOOK).await;
-            let door = Arc::clone(&door);
-            if let Err(error) = sys::blocking(move || renew(&door)).await {
+            sleep(CHECK_INTERVAL).await;
+            let front = Arc::clone(&front);
+            if let Err(error) = sys::blocking(move || renew(&front)).await {
                 tracing::error!(%error, "cannot check the certificates for renewal");
             }
         }
@@ -26,15 +27,15 @@ pub(crate) async fn look(door: Arc<Door>, stop: CancellationToken) {
     stop.run_until_cancelled(forever).await;
 }
 
-/// Reads files.
-fn renew(door: &Door) {
-    if let Some(ordered) = &door.ordered {
-        ordered.refresh();
+/// Blocks on file I/O.
+fn renew(front: &FrontState) {
+    if let Some(acme) = &front.acme {
+        acme.reload_keys();
     }
-    if let Some((tls, _)) = &door.tls {
-        tls.shown.renew(sys::wall());
-        if let Some(ordered) = &door.ordered {
-            ordered.show(&tls.shown);
+    if let Some((tls, _)) = &front.tls {
+        tls.certs.renew(sys::wall());
+        if let Some(acme) = &front.acme {
+            acme.install(&tls.certs);
         }
     }
 }

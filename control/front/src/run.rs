@@ -28,20 +28,20 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
-use crate::admin::Admin;
+use crate::admin::AdminHandler;
 use crate::dns::Nameserver;
-use crate::door::Door;
-use crate::error::{NodeError, Running};
-use crate::metrics::{FrontMetrics, Outcome};
-use crate::ordered::Ordered;
-use crate::redirect::{named, redirect};
-use crate::site::Site;
+use crate::state::FrontState;
+use crate::error::{NodeError, NodeFuture};
+use crate::metrics::{FrontMetrics, RedirectOutcome};
+use crate::acme_certificates::AcmeCertificates;
+use crate::redirect::{request_host, redirect};
+use crate::proxy::Proxy;
 use crate::sockets::Sockets;
-use crate::start::{guarded, joined, limits_of, listen};
-use crate::steering::nearest_edge::{Doubts, Loads};
+use crate::start::{require_token_or_loopback, join_tasks, listener_limits, listen};
+use crate::steering::nearest_edge::{LocalHealth, EdgeLoads};
 use crate::steering::settings::SteeringSettings;
-use crate::tls::Secured;
-use crate::{door, follow, lost, renewal, tether};
+use crate::tls::FrontTlsState;
+use crate::{state, poller, edge_probes, renewal, edge_monitor};
 
 /// Runs a front door until `stop`, then drains running requests and cuts those left after
 /// `limits.drain_timeout`.
@@ -54,32 +54,32 @@ pub async fn run(config: Front, stop: CancellationToken) -> Result<(), NodeError
 
 /// A front door with open listeners that does not serve yet.
 #[derive(Debug)]
-pub struct Bound {
-    pub(crate) door: Arc<Door>,
+pub struct BoundFront {
+    pub(crate) front: Arc<FrontState>,
     listener: TcpListener,
     address: SocketAddr,
     admin_listener: TcpListener,
     admin: SocketAddr,
-    site: Option<(TcpListener, Site)>,
-    https: Option<Https>,
+    site: Option<(TcpListener, Proxy)>,
+    https: Option<HttpsSockets>,
     nameserver: Option<Nameserver>,
     sockets: Sockets,
 }
 
-/// The sockets for HTTPS alone.
+/// The sockets of the HTTPS listener.
 #[derive(Debug)]
-struct Https {
+struct HttpsSockets {
     listener: TcpListener,
-    /// For HTTP/3, if that is offered.
-    datagrams: Option<UdpSocket>,
+    /// For HTTP/3, if enabled.
+    udp: Option<UdpSocket>,
 }
 
 /// Checks tokens, prefixes and replicas, and binds the listeners. Port 0 selects a free port.
 ///
 /// # Errors
 /// Names the setting to change.
-pub async fn bind(config: Front) -> Result<Bound, NodeError> {
-    guarded("admin", config.admin, config.token.is_empty())?;
+pub async fn bind(config: Front) -> Result<BoundFront, NodeError> {
+    require_token_or_loopback("admin", config.admin, config.token.is_empty())?;
     let replicas = config
         .replicas
         .iter()
@@ -88,68 +88,68 @@ pub async fn bind(config: Front) -> Result<Bound, NodeError> {
             None => Err(NodeError::NoAddress { name: name.to_string() }),
         })
         .collect::<Result<Vec<_>, _>>()?;
-    let (config, identity, tls, ordered, tokens, steering, secret) = sys::blocking(move || {
+    let (config, identity, tls, acme, tokens, steering, secret) = sys::blocking(move || {
         let identity = Identity::read(config.identity.as_ref(), NodeRole::Front)?;
-        let (tls, ordered) = (Secured::read(&config)?, Ordered::read(&config)?);
-        if let (Some(tls), Some(ordered)) = (&tls, &ordered) {
-            ordered.answer_within(&tls.shown);
-            ordered.show(&tls.shown); // HTTPS starts without the control plane
+        let (tls, acme) = (FrontTlsState::read(&config)?, AcmeCertificates::load(&config)?);
+        if let (Some(tls), Some(acme)) = (&tls, &acme) {
+            acme.enable_tls_alpn(&tls.certs);
+            acme.install(&tls.certs); // HTTPS starts without the control plane
         }
         let tokens = Tokens::read_distinct(&config.token)?;
-        let steering = SteeringSettings::of_front(&config)?;
+        let steering = SteeringSettings::for_front(&config)?;
         let secret = config.secret_file.as_ref().map(|file| {
-            let broken = |why| NodeError::Secret { key: "secret_file", file: file.clone(), why };
-            secret_in(file).map_err(broken)
+            let to_error = |why| NodeError::Secret { key: "secret_file", file: file.clone(), why };
+            secret_in(file).map_err(to_error)
         });
-        Ok::<_, NodeError>((config, identity, tls, ordered, tokens, steering, secret.transpose()?))
+        Ok::<_, NodeError>((config, identity, tls, acme, tokens, steering, secret.transpose()?))
     })
     .await??;
-    let mut sockets = Sockets::of(config.holder.as_deref()).await?;
+    let mut sockets = Sockets::connect(config.holder.as_deref()).await?;
     let (listener, address) = sockets.listen("listen", config.listen).await?;
     let (admin_listener, admin) = listen("admin", config.admin).await?;
     let site = match config.site {
         Some(site) => Some(sockets.listen("site", site).await?),
         None => None,
     };
-    let (mut https, mut http3, mut secured) = (None, None, None);
-    if let (Some(keys), Some(tls)) = (&config.tls, tls) {
-        let (listener, address) = sockets.listen("tls.listen", keys.listen).await?;
-        http3 = Http3::new(keys, &tls.shown, door::port_for_https(&config, Some(address)))?;
-        let datagrams = if http3.is_some() { Some(sockets.quic(address).await?) } else { None };
-        https = Some(Https { listener, datagrams });
-        secured = Some((tls, address));
+    let (mut https, mut http3, mut tls_state) = (None, None, None);
+    if let (Some(tls_config), Some(tls)) = (&config.tls, tls) {
+        let (listener, address) = sockets.listen("tls.listen", tls_config.listen).await?;
+        http3 = Http3::new(tls_config, &tls.certs, state::public_https_port(&config, Some(address)))?;
+        let udp = if http3.is_some() { Some(sockets.bind_quic(address).await?) } else { None };
+        https = Some(HttpsSockets { listener, udp });
+        tls_state = Some((tls, address));
     }
     let nameserver = match &config.dns {
         Some(dns) => Some(Nameserver::bind(dns, &mut sockets).await?),
         None => None,
     };
-    let doubts = Doubts { full_at: steering.full_at, ..Doubts::default() };
-    let door = Arc::new(Door {
-        read_token: Mutex::new(follow::read_token(&config)?),
+    let health = LocalHealth { full_at: steering.full_at, ..LocalHealth::default() };
+    let front = Arc::new(FrontState {
+        read_token: Mutex::new(poller::read_token(&config)?),
         config,
         identity,
         listen: address,
         site: site.as_ref().map(|(_, address)| *address),
-        tls: secured,
+        tls: tls_state,
         http3,
-        ordered,
+        acme,
         replicas: watch::Sender::new(replicas),
         steering: ArcSwap::from_pointee(steering),
         tokens: CurrentTokens::new(tokens),
         reloads: OnceLock::new(),
         view: ArcSwap::default(),
-        doubts: Mutex::new(doubts),
-        moved: Notify::new(),
-        loses: Notify::new(),
-        loads: Mutex::new(Loads::new(sys::now())),
+        health: Mutex::new(health),
+        edges_changed: Notify::new(),
+        edge_unhealthy: Notify::new(),
+        loads: Mutex::new(EdgeLoads::new(sys::now())),
         metrics: FrontMetrics::new(),
         ready: watch::Sender::new(false),
     });
-    let site = site.map(|(listener, _)| (listener, Site::new(&door, secret.as_deref())));
-    Ok(Bound { door, listener, address, admin_listener, admin, site, https, nameserver, sockets })
+    let site = site.map(|(listener, _)| (listener, Proxy::new(&front, secret.as_deref())));
+    Ok(BoundFront { front, listener, address, admin_listener, admin, site, https, nameserver, sockets })
 }
 
-impl Bound {
+impl BoundFront {
     /// The address for clients.
     pub fn address(&self) -> SocketAddr {
         self.address
@@ -160,18 +160,18 @@ impl Bound {
         self.admin
     }
 
-    /// Where browsers stay, if there is such an address.
+    /// The address of the proxy listener, if configured.
     pub fn site(&self) -> Option<SocketAddr> {
-        self.door.site
+        self.front.site
     }
 
-    /// The address for HTTPS alone, if it is offered.
+    /// The address of the HTTPS listener, if enabled.
     pub fn https(&self) -> Option<SocketAddr> {
-        self.door.tls.as_ref().map(|(_, address)| *address)
+        self.front.tls.as_ref().map(|(_, address)| *address)
     }
 
     /// The address for DNS resolvers, if any.
-    pub fn names(&self) -> Option<SocketAddr> {
+    pub fn dns_address(&self) -> Option<SocketAddr> {
         self.nameserver.as_ref().map(|nameserver| nameserver.address)
     }
 
@@ -179,13 +179,13 @@ impl Bound {
     ///
     /// # Errors
     /// If one of its tasks fails, or the process that holds its sockets ends.
-    pub fn serve(self, stop: CancellationToken) -> Running {
-        Box::pin(self.served(stop))
+    pub fn serve(self, stop: CancellationToken) -> NodeFuture {
+        Box::pin(self.run_tasks(stop))
     }
 
-    async fn served(self, stop: CancellationToken) -> Result<(), NodeError> {
+    async fn run_tasks(self, stop: CancellationToken) -> Result<(), NodeError> {
         let Self {
-            door,
+            front,
             listener,
             address,
             admin_listener,
@@ -195,92 +195,92 @@ impl Bound {
             nameserver,
             sockets,
         } = self;
-        tracing::info!(name = %door.config.name, %address, %admin, "front door ready");
+        tracing::info!(name = %front.config.name, %address, %admin, "front door ready");
         let mut tasks = Tasks::new();
-        let opening = Opening { door: Arc::clone(&door), patience: sockets.patience() };
-        let (patience, proxy) = (opening.patience, site.as_ref().map(|(_, site)| site.clone()));
-        opening.serve_clients(listener, https, site, &stop, &mut tasks);
-        tasks.spawn(renewal::look(Arc::clone(&door), stop.clone()));
-        let (limits, stopped) = (limits_of(&door.config.limits), stop.clone());
-        let limits = Limits { tls: door.identity.tls(), ..limits };
-        let guard = LoopbackGuard::new(admin).with_hosts(&door.config.admin_hosts, [door.config.name.as_str()]);
+        let listeners = ClientListeners { front: Arc::clone(&front), ready_timeout: sockets.ready_timeout() };
+        let (ready_timeout, proxy) = (listeners.ready_timeout, site.as_ref().map(|(_, site)| site.clone()));
+        listeners.serve_clients(listener, https, site, &stop, &mut tasks);
+        tasks.spawn(renewal::run_renewal(Arc::clone(&front), stop.clone()));
+        let (limits, stopped) = (listener_limits(&front.config.limits), stop.clone());
+        let limits = Limits { tls: front.identity.tls(), ..limits };
+        let guard = LoopbackGuard::new(admin).with_hosts(&front.config.admin_hosts, [front.config.name.as_str()]);
         let is_loopback = guard.is_loopback();
-        let service = Guarded::new(guard, Admin { door: Arc::clone(&door), proxy, is_loopback });
+        let service = Guarded::new(guard, AdminHandler { front: Arc::clone(&front), proxy, is_loopback });
         tasks.spawn(serve_api(admin_listener, limits, Arc::new(service), stopped));
         if let Some(nameserver) = nameserver {
-            let (door, stopped) = (Arc::clone(&door), stop.clone());
+            let (front, stopped) = (Arc::clone(&front), stop.clone());
             tasks.spawn(async move {
-                stopped.run_until_cancelled(door.knows_an_edge(patience)).await;
-                nameserver.serve(door, stopped).await;
+                stopped.run_until_cancelled(front.wait_until_ready(ready_timeout)).await;
+                nameserver.serve(front, stopped).await;
             });
         }
-        let (knowing, stopped) = (Arc::clone(&door), stop.clone());
+        let (state, stopped) = (Arc::clone(&front), stop.clone());
         tasks.spawn(async move {
-            stopped.run_until_cancelled(knowing.knows_an_edge(patience)).await;
+            stopped.run_until_cancelled(state.wait_until_ready(ready_timeout)).await;
             handover::take_over(stopped).await;
         });
-        tasks.spawn(tether::hold(Arc::clone(&door), stop.clone()));
-        tasks.spawn(lost::ask(Arc::clone(&door), stop.clone()));
-        tasks.spawn(follow::follow(door, stop.clone()));
-        let lost = CancellationToken::new();
-        let (stopped, losing) = (stop.clone(), lost.clone());
+        tasks.spawn(edge_monitor::monitor_edges(Arc::clone(&front), stop.clone()));
+        tasks.spawn(edge_probes::run_probes(Arc::clone(&front), stop.clone()));
+        tasks.spawn(poller::poll_control_plane(front, stop.clone()));
+        let holder_exited = CancellationToken::new();
+        let (stopped, on_exit) = (stop.clone(), holder_exited.clone());
         tasks.spawn(async move {
-            if stopped.run_until_cancelled(sockets.lost()).await.is_some() {
-                losing.cancel();
+            if stopped.run_until_cancelled(sockets.wait_for_holder_exit()).await.is_some() {
+                on_exit.cancel();
             }
         });
-        joined(tasks, &stop).await?;
-        if lost.is_cancelled() { Err(NodeError::HolderGone) } else { Ok(()) }
+        join_tasks(tasks, &stop).await?;
+        if holder_exited.is_cancelled() { Err(NodeError::HolderExited) } else { Ok(()) }
     }
 }
 
-/// How a listener for clients opens.
+/// Starts the client listeners, which accept connections once an edge is known.
 #[derive(Debug, Clone)]
-struct Opening {
-    door: Arc<Door>,
+struct ClientListeners {
+    front: Arc<FrontState>,
     /// How long clients wait for a first edge.
-    patience: Duration,
+    ready_timeout: Duration,
 }
 
-impl Opening {
+impl ClientListeners {
     /// Starts all listeners for clients.
     fn serve_clients(
         self,
         listener: TcpListener,
-        https: Option<Https>,
-        site: Option<(TcpListener, Site)>,
+        https: Option<HttpsSockets>,
+        site: Option<(TcpListener, Proxy)>,
         stop: &CancellationToken,
         tasks: &mut Tasks,
     ) {
         let (limits, site_limits) =
-            (limits_of(&self.door.config.limits), Site::limits(&self.door.config));
-        let entrance = Entrance(Arc::clone(&self.door));
+            (listener_limits(&self.front.config.limits), Proxy::limits(&self.front.config));
+        let redirector = RedirectService(Arc::clone(&self.front));
         match (https, &site) {
             (Some(https), Some((_, site))) => {
                 self.serve_https(https, site_limits.clone(), site, stop, tasks)
             }
-            (Some(https), None) => self.serve_https(https, limits.clone(), &entrance, stop, tasks),
+            (Some(https), None) => self.serve_https(https, limits.clone(), &redirector, stop, tasks),
             (None, _) => {}
         }
-        tasks.spawn(self.clone().serve(listener, limits, entrance, stop.clone()));
+        tasks.spawn(self.clone().serve(listener, limits, redirector, stop.clone()));
         if let Some((listener, site)) = site {
             tasks.spawn(site.clone().close_idle(stop.clone()));
             tasks.spawn(self.serve(listener, site_limits, site, stop.clone()));
         }
     }
 
-    /// Serves clients at the address for HTTPS, over TCP and, if that is offered, HTTP/3.
+    /// Serves the HTTPS address over TCP and, if enabled, HTTP/3.
     fn serve_https(
         &self,
-        https: Https,
+        https: HttpsSockets,
         limits: Limits,
         service: &impl Answers,
         stop: &CancellationToken,
         tasks: &mut Tasks,
     ) {
-        let door = &self.door;
-        if let (Some(socket), Some(http3)) = (https.datagrams, &door.http3) {
-            let (limits, name) = (door.secured(limits.clone()), door.config.name.to_string());
+        let front = &self.front;
+        if let (Some(socket), Some(http3)) = (https.udp, &front.http3) {
+            let (limits, name) = (front.limits_with_tls(limits.clone()), front.config.name.to_string());
             let (http3, service, stop) = (Arc::clone(http3), service.clone(), stop.clone());
             tasks.spawn(async move {
                 if let Err(error) =
@@ -294,7 +294,7 @@ impl Opening {
         tasks.spawn(self.clone().serve(https.listener, limits, service.clone(), stop.clone()));
     }
 
-    /// Serves clients, over TLS as well if that is offered.
+    /// Serves clients, also over TLS if it is enabled.
     async fn serve(
         self,
         listener: TcpListener,
@@ -302,16 +302,16 @@ impl Opening {
         service: impl Answers,
         stop: CancellationToken,
     ) {
-        stop.run_until_cancelled(self.door.knows_an_edge(self.patience)).await;
-        listener::serve(listener, self.door.secured(limits), service, stop).await;
+        stop.run_until_cancelled(self.front.wait_until_ready(self.ready_timeout)).await;
+        listener::serve(listener, self.front.limits_with_tls(limits), service, stop).await;
     }
 }
 
-/// Answers clients.
+/// Redirects clients to edges.
 #[derive(Debug, Clone)]
-struct Entrance(Arc<Door>);
+struct RedirectService(Arc<FrontState>);
 
-impl Answers for Entrance {
+impl Answers for RedirectService {
     const IS_PUBLIC: bool = true;
 
     type Body = Body;
@@ -325,45 +325,46 @@ impl Answers for Entrance {
     }
 }
 
-impl Entrance {
+impl RedirectService {
     fn respond<B>(
         self,
         request: &Request<B>,
         connection: &Connection,
     ) -> impl Future<Output = Answer> + Send + use<B> {
-        let mut answer = self.answered(request, connection);
-        // HTTP/3 is answered as `site`, if there is one, and not as here.
+        let mut response = self.build_response(request, connection);
+        // With a proxy listener, HTTP/3 requests are proxied instead of redirected, so it is not
+        // advertised here.
         if self.0.site.is_none() {
-            self.0.announce(connection, &mut answer);
+            self.0.add_alt_svc(connection, &mut response);
         }
-        let question = self.0.ordered.as_ref().and_then(|_| Ordered::question(request));
+        let challenge = self.0.acme.as_ref().and_then(|_| AcmeCertificates::challenge_path(request));
         async move {
-            match (&self.0.ordered, question) {
-                (Some(ordered), Some(path)) => ordered.answer(&path).await.unwrap_or(answer),
-                _ => answer,
+            match (&self.0.acme, challenge) {
+                (Some(acme), Some(path)) => acme.serve_challenge(&path).await.unwrap_or(response),
+                _ => response,
             }
         }
     }
 
-    fn answered<B>(&self, request: &Request<B>, connection: &Connection) -> Answer {
+    fn build_response<B>(&self, request: &Request<B>, connection: &Connection) -> Answer {
         let handshake = connection.handshake();
         let admitted = match (&self.0.tls, handshake) {
-            (Some((tls, _)), Some(handshake)) => tls.refuse_other_host(named(request), handshake),
+            (Some((tls, _)), Some(handshake)) => tls.check_host(request_host(request), handshake),
             _ => Ok(()),
         };
         let (from, is_https) = (connection.from(), handshake.is_some());
         match admitted.and_then(|()| redirect(&self.0, request, from, is_https)) {
-            Ok(answer) => {
-                self.0.metrics.count(Outcome::Redirected);
-                answer
+            Ok(response) => {
+                self.0.metrics.count_request(RedirectOutcome::Redirected);
+                response
             }
-            Err(refusal) => {
-                let outcome = match refusal.code() {
-                    ErrorCode::NoEdge => Outcome::NoEdge,
-                    _ => Outcome::Refused,
+            Err(error) => {
+                let outcome = match error.code() {
+                    ErrorCode::NoEdge => RedirectOutcome::NoEdge,
+                    _ => RedirectOutcome::Rejected,
                 };
-                self.0.metrics.count(outcome);
-                refusal.into_answer()
+                self.0.metrics.count_request(outcome);
+                error.into_response()
             }
         }
     }

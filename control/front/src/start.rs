@@ -13,27 +13,28 @@ use tokio_util::sync::CancellationToken;
 
 use crate::error::NodeError;
 
-/// Time between two reports about a long start: `meridian up` waits as long as they come.
-const REPORT_EVERY: Duration = Duration::from_secs(5);
+/// Interval between progress messages during a slow start. `meridian up` waits as long as they
+/// arrive.
+const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Opens the data, and reports every few seconds that this goes on.
-pub async fn reported<T>(opening: impl Future<Output = T>) -> T {
-    let begun = sys::now();
+/// Awaits `opening`, and logs progress every few seconds.
+pub async fn with_progress_log<T>(opening: impl Future<Output = T>) -> T {
+    let started_at = sys::now();
     let report = || {
-        let seconds = sys::now().saturating_duration_since(begun).as_secs();
+        let seconds = sys::now().saturating_duration_since(started_at).as_secs();
         tracing::info!(target: "starting", "checking its data after a crash: {seconds} s so far");
     };
-    with_reports(opening, REPORT_EVERY, report).await
+    with_reports(opening, REPORT_INTERVAL, report).await
 }
 
 async fn with_reports<T>(
     opening: impl Future<Output = T>,
-    every: Duration,
+    interval: Duration,
     report: impl Fn(),
 ) -> T {
     let mut opening = pin!(opening);
     loop {
-        if let Ok(opened) = tokio::time::timeout(every, &mut opening).await {
+        if let Ok(opened) = tokio::time::timeout(interval, &mut opening).await {
             return opened;
         }
         report();
@@ -41,11 +42,11 @@ async fn with_reports<T>(
 }
 
 /// Waits for all tasks. The first that ends or panics stops the rest.
-pub async fn joined(mut tasks: Tasks, stop: &CancellationToken) -> Result<(), NodeError> {
+pub async fn join_tasks(mut tasks: Tasks, stop: &CancellationToken) -> Result<(), NodeError> {
     let mut outcome = Ok(());
     while let Some(ended) = tasks.join_next().await {
         stop.cancel();
-        outcome = outcome.and(ended.map_err(NodeError::Broke));
+        outcome = outcome.and(ended.map_err(NodeError::TaskFailed));
     }
     outcome
 }
@@ -55,35 +56,35 @@ pub async fn listen(
     key: &'static str,
     address: SocketAddr,
 ) -> Result<(TcpListener, SocketAddr), NodeError> {
-    let broken = |source| NodeError::Listen { key, address, source };
-    let listener = sys::listen(address).await.map_err(broken)?;
-    let bound = listener.local_addr().map_err(broken)?;
+    let to_error = |source| NodeError::Listen { key, address, source };
+    let listener = sys::listen(address).await.map_err(to_error)?;
+    let bound = listener.local_addr().map_err(to_error)?;
     Ok((listener, bound))
 }
 
 /// The connection limits of a listener.
-pub fn limits_of(config: &config::Limits) -> Limits {
-    let patience = config.header_timeout.get();
-    let wanted = usize::try_from(config.max_connections.get()).unwrap_or(usize::MAX);
+pub fn listener_limits(config: &config::Limits) -> Limits {
+    let timeout = config.header_timeout.get();
+    let configured = usize::try_from(config.max_connections.get()).unwrap_or(usize::MAX);
     Limits {
         // A front door has several listeners, and a connection to an edge for each client.
-        connections: open_files::fit("limits.max_connections", wanted, open_files::limit() / 5),
+        connections: open_files::fit("limits.max_connections", configured, open_files::limit() / 5),
         head_size: config.max_header_size.to_usize(),
         head_fields: usize::from(config.max_headers.get()),
         streams: config.max_streams.get(),
-        head_timeout: patience,
-        idle_timeout: patience,
-        send_timeout: patience,
+        head_timeout: timeout,
+        idle_timeout: timeout,
+        send_timeout: timeout,
         lame_duck: config.lame_duck.get(),
         drain_timeout: config.drain_timeout.get(),
         tls: None,
     }
 }
 
-/// Rejects an address beyond loopback if there are no tokens.
-pub fn guarded(key: &'static str, address: SocketAddr, tokenless: bool) -> Result<(), NodeError> {
+/// Rejects a non-loopback address if there are no tokens.
+pub fn require_token_or_loopback(key: &'static str, address: SocketAddr, tokenless: bool) -> Result<(), NodeError> {
     if tokenless && !address.ip().to_canonical().is_loopback() {
-        return Err(NodeError::Unguarded { key, address });
+        return Err(NodeError::Unauthenticated { key, address });
     }
     Ok(())
 }

@@ -1,7 +1,8 @@
 //! Chooses the edge for a client.
 //!
-//! - [`client_location`] finds the client, with a [`prefix_table`] and a database ([`geo`]) ·
-//!   [`nearest_edge`] chooses the edge · [`settings`] what a changed configuration replaces
+//! - [`client_location`] locates the client, with a [`prefix_table`] and a GeoIP database ([`geo`])
+//! - [`nearest_edge`] chooses the edge
+//! - [`settings`] has the settings that a reload replaces
 
 pub mod client_location;
 mod geo;

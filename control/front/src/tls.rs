@@ -1,6 +1,6 @@
 //! HTTPS of a front door: the same certificates, session tickets and HTTP/3 as at edges.
 //!
-//! All its addresses for clients tell TLS from clear text by the first byte, and take both.
+//! All client listeners accept both TLS and plain HTTP, and detect TLS by the first byte.
 
 use std::sync::Arc;
 
@@ -12,47 +12,47 @@ use meridian_control_tls::client_tls::ClientTls;
 use meridian_control_tls::error::TlsError;
 use meridian_control_wire::problem::ErrorCode;
 
-use crate::refusal::Refusal;
+use crate::api_error::ApiError;
 
-/// What all addresses for clients share.
+/// The TLS state that all client listeners share.
 #[derive(Debug)]
-pub(crate) struct Secured {
+pub(crate) struct FrontTlsState {
     listener: Tls,
-    /// What clients get.
-    pub(crate) shown: ClientTls,
+    /// The certificates and session ticket keys.
+    pub(crate) certs: ClientTls,
 }
 
-impl Secured {
+impl FrontTlsState {
     /// Reads the certificates. `None`: there is no `[tls]`.
     pub(crate) fn read(config: &Front) -> Result<Option<Self>, TlsError> {
         let Some(tls) = &config.tls else { return Ok(None) };
         let (files, state) = (&config.certificate, config.state.as_deref());
-        let shown = ClientTls::read(tls, files, state, sys::wall(), sys::wall)?;
-        let server = Arc::clone(&shown.config);
+        let certs = ClientTls::read(tls, files, state, sys::wall(), sys::wall)?;
+        let server = Arc::clone(&certs.config);
         let mut listener = Tls::new(move || Arc::clone(&server));
         listener.handshake_timeout = tls.handshake_timeout.get();
         listener.max_handshakes = usize::try_from(tls.max_handshakes.get()).unwrap_or(usize::MAX);
-        Ok(Some(Self { listener, shown }))
+        Ok(Some(Self { listener, certs }))
     }
 
-    /// For the limits of a listener.
+    /// The TLS settings for a listener.
     pub(crate) fn listener(&self) -> Tls {
         self.listener.clone()
     }
 
-    /// Refuses a request for a host with another certificate than the one that its connection was opened
-    /// for (RFC 9113 §9.1.1).
-    pub(crate) fn refuse_other_host(
+    /// Rejects a request whose host is not covered by the certificate of its connection (RFC 9113
+    /// §9.1.1).
+    pub(crate) fn check_host(
         &self,
         host: Option<String>,
         handshake: &Handshake,
-    ) -> Result<(), Refusal> {
-        let opened = handshake.server_name.as_deref();
-        if host.is_none_or(|host| self.shown.names.covers(opened, &host)) {
+    ) -> Result<(), ApiError> {
+        let server_name = handshake.server_name.as_deref();
+        if host.is_none_or(|host| self.certs.names.covers(server_name, &host)) {
             return Ok(());
         }
         let detail =
             "this connection was opened for a host with another certificate: open a new one";
-        Err(Refusal::new(ErrorCode::Misdirected, detail))
+        Err(ApiError::new(ErrorCode::Misdirected, detail))
     }
 }

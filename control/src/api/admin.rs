@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use http::{HeaderMap, StatusCode};
 use meridian_config::shared::Scope;
-use meridian_control_front::refusal::Refusal;
+use meridian_control_front::api_error::ApiError;
 use meridian_control_node::reload::{self, ReloadError};
 use meridian_control_node::response::{Answer, json};
 use meridian_control_wire::members::{MemberChange, Members, TransferLeader};
@@ -20,33 +20,33 @@ use crate::replication::raft::engine::Replication;
 use crate::replication::raft::members::MembershipError;
 use crate::replication::raft::rpc::Rpc;
 
-fn require_raft(context: &Context) -> Result<&Replication, Refusal> {
+fn require_raft(context: &Context) -> Result<&Replication, ApiError> {
     context.raft.as_deref().ok_or_else(|| {
         let detail = if context.is_standalone() {
             "this replica is the only one, so there is no cluster"
         } else {
             "these replicas do not use the raft engine: use the tools of their engine instead"
         };
-        Refusal::new(ErrorCode::NotOffered, detail)
+        ApiError::new(ErrorCode::NotOffered, detail)
     })
 }
 
 /// `POST /raft/{rpc}`.
-pub(super) async fn handle_raft_rpc(call: Call<'_>) -> Result<Answer, Refusal> {
+pub(super) async fn handle_raft_rpc(call: Call<'_>) -> Result<Answer, ApiError> {
     let Call { context, name, request, client_ip, .. } = call;
-    let unknown = || Refusal::new(ErrorCode::NotFound, format!("no endpoint at /raft/{name}"));
+    let unknown = || ApiError::new(ErrorCode::NotFound, format!("no endpoint at /raft/{name}"));
     let rpc = Rpc::from_path_segment(name).ok_or_else(unknown)?;
     require_raft(context)?.listener().handle_rpc(rpc, request, client_ip).await
 }
 
 /// `GET /v1/admin/members`.
-pub(super) fn list_members(context: &Context, headers: &HeaderMap) -> Result<Answer, Refusal> {
+pub(super) fn list_members(context: &Context, headers: &HeaderMap) -> Result<Answer, ApiError> {
     context.tokens.authorize(headers, Scope::Operate)?;
     Ok(json(StatusCode::OK, &Members { members: require_raft(context)?.members() }))
 }
 
 /// `POST /v1/reload`.
-pub(super) async fn reload_config(call: Call<'_>) -> Result<Answer, Refusal> {
+pub(super) async fn reload_config(call: Call<'_>) -> Result<Answer, ApiError> {
     let by = call.context.tokens.authorize(call.request.headers(), Scope::Operate)?;
     let reloaded = match call.context.reloads.get() {
         Some(reloads) => Arc::clone(reloads).reload_apart(by).await,
@@ -56,7 +56,7 @@ pub(super) async fn reload_config(call: Call<'_>) -> Result<Answer, Refusal> {
 }
 
 /// `POST /v1/admin/members`: 200 when the change is complete, 202 while it continues.
-pub(super) async fn change_members(call: Call<'_>) -> Result<Answer, Refusal> {
+pub(super) async fn change_members(call: Call<'_>) -> Result<Answer, ApiError> {
     let Call { context, request, .. } = call;
     let token = context.tokens.authorize(request.headers(), Scope::Operate)?;
     let replication = require_raft(context)?;
@@ -72,7 +72,7 @@ pub(super) async fn change_members(call: Call<'_>) -> Result<Answer, Refusal> {
     Ok(json(status, &Members { members: replication.members() }))
 }
 
-fn membership_error(error: &MembershipError) -> Refusal {
+fn membership_error(error: &MembershipError) -> ApiError {
     let code = match error {
         MembershipError::NotMember(_) => ErrorCode::NotFound,
         MembershipError::NoAddress(_) | MembershipError::AlreadyMember(_) | MembershipError::DiskIntact(_) => ErrorCode::BadRequest,
@@ -82,11 +82,11 @@ fn membership_error(error: &MembershipError) -> Refusal {
         MembershipError::NotLeader => ErrorCode::NoQuorum,
         MembershipError::Failed(_) => ErrorCode::OutcomeUnknown,
     };
-    Refusal::new(code, error.to_string())
+    ApiError::new(code, error.to_string())
 }
 
 /// `POST /v1/admin/transfer-leader`: 202, since the other replica must win an election first.
-pub(super) async fn transfer_leader(call: Call<'_>) -> Result<Answer, Refusal> {
+pub(super) async fn transfer_leader(call: Call<'_>) -> Result<Answer, ApiError> {
     let Call { context, request, .. } = call;
     let token = context.tokens.authorize(request.headers(), Scope::Operate)?;
     let replication = require_raft(context)?;
@@ -97,7 +97,7 @@ pub(super) async fn transfer_leader(call: Call<'_>) -> Result<Answer, Refusal> {
 }
 
 /// `POST /v1/admin/snapshot`: 202, since it is written in the background.
-pub(super) async fn trigger_snapshot(call: Call<'_>) -> Result<Answer, Refusal> {
+pub(super) async fn trigger_snapshot(call: Call<'_>) -> Result<Answer, ApiError> {
     let Call { context, request, .. } = call;
     let token = context.tokens.authorize(request.headers(), Scope::Operate)?;
     let replication = require_raft(context)?;

@@ -9,7 +9,7 @@ pub(super) mod site_tokens;
 
 use http::HeaderMap;
 use meridian_config::shared::Scope;
-use meridian_control_front::refusal::Refusal;
+use meridian_control_front::api_error::ApiError;
 use meridian_control_node::identity::{IN_CLEAR_TEXT, Identity};
 use meridian_control_node::listener::connection::Connection;
 use meridian_control_node::tokens::{Fingerprint, bearer};
@@ -27,8 +27,8 @@ pub(super) fn check_certificate(
     identity: &Identity,
     endpoint: &Endpoint,
     connection: &Connection,
-) -> Result<(), Refusal> {
-    let forbidden = |detail: String| Err(Refusal::new(ErrorCode::Forbidden, detail));
+) -> Result<(), ApiError> {
+    let forbidden = |detail: String| Err(ApiError::new(ErrorCode::Forbidden, detail));
     match allowed_roles(endpoint.access) {
         Some(roles) => identity
             .admit(connection.handshake(), roles)
@@ -56,7 +56,7 @@ pub(super) fn authorize_read(
     route: &Route,
     headers: &HeaderMap,
     connection: &Connection,
-) -> Result<(), Refusal> {
+) -> Result<(), ApiError> {
     if !context.config.require_read_token
         || !route.endpoint.is_plain_read()
         || is_node_read(context, route, headers, connection)
@@ -64,7 +64,7 @@ pub(super) fn authorize_read(
         return Ok(());
     }
     if !context.identity.takes_tokens(connection.handshake(), connection.from()) {
-        return Err(Refusal::new(ErrorCode::Forbidden, IN_CLEAR_TEXT));
+        return Err(ApiError::new(ErrorCode::Forbidden, IN_CLEAR_TEXT));
     }
     // A token may follow up on its own kind of change, as `meridian purge --wait` does.
     let write_scope = match route.resource {

@@ -2,7 +2,7 @@
 
 use http::HeaderMap;
 use http::header::{IF_MATCH, IF_NONE_MATCH};
-use meridian_control_front::refusal::Refusal;
+use meridian_control_front::api_error::ApiError;
 use meridian_control_wire::problem::ErrorCode;
 use sha2::{Digest, Sha256};
 
@@ -12,7 +12,7 @@ use crate::replication::command::Condition;
 const MAX_KEY_LEN: usize = 255;
 
 /// The hash of the `Idempotency-Key`, if any. The key may be a quoted string (RFC 9110 §5.6.4).
-pub(super) fn idempotency_key(headers: &HeaderMap) -> Result<Option<[u8; 32]>, Refusal> {
+pub(super) fn idempotency_key(headers: &HeaderMap) -> Result<Option<[u8; 32]>, ApiError> {
     let mut values = headers.get_all("idempotency-key").iter();
     let Some(value) = values.next() else { return Ok(None) };
     let key = match values.next() {
@@ -20,7 +20,7 @@ pub(super) fn idempotency_key(headers: &HeaderMap) -> Result<Option<[u8; 32]>, R
         Some(_) => None,
     };
     let rule = "Idempotency-Key must be one key of 1 to 255 visible characters, bare or quoted";
-    let key = key.ok_or_else(|| Refusal::new(ErrorCode::BadRequest, rule))?;
+    let key = key.ok_or_else(|| ApiError::new(ErrorCode::BadRequest, rule))?;
     Ok(Some(Sha256::digest(key).into()))
 }
 
@@ -57,7 +57,7 @@ pub(super) enum RequestCondition {
 }
 
 /// Parses the precondition for a register with revisions (`cp` mode).
-pub(super) fn parse_cp_condition(headers: &HeaderMap) -> Result<Condition, Refusal> {
+pub(super) fn parse_cp_condition(headers: &HeaderMap) -> Result<Condition, ApiError> {
     Ok(match parse_condition(headers)? {
         RequestCondition::Unconditional => Condition::Any,
         RequestCondition::Exists => Condition::Exists,
@@ -70,13 +70,13 @@ pub(super) fn parse_cp_condition(headers: &HeaderMap) -> Result<Condition, Refus
 }
 
 /// Reads the precondition of a request.
-pub(super) fn parse_condition(headers: &HeaderMap) -> Result<RequestCondition, Refusal> {
+pub(super) fn parse_condition(headers: &HeaderMap) -> Result<RequestCondition, ApiError> {
     let joined_values = |name| -> Option<String> {
         let values: Vec<_> = headers.get_all(name).iter().map(|v| v.to_str().ok()).collect();
         let values: Option<Vec<&str>> = values.into_iter().collect();
         Some(values.unwrap_or_else(|| vec!["?"]).join(",")).filter(|line| !line.is_empty())
     };
-    let bad = |rule: &str| Err(Refusal::new(ErrorCode::BadRequest, rule));
+    let bad = |rule: &str| Err(ApiError::new(ErrorCode::BadRequest, rule));
     match (joined_values(IF_MATCH), joined_values(IF_NONE_MATCH).as_deref().map(str::trim)) {
         (None, None) => Ok(RequestCondition::Unconditional),
         (None, Some("*")) => Ok(RequestCondition::Absent),

@@ -14,7 +14,7 @@ use http::{HeaderValue, StatusCode};
 use meridian_config::control::consistency::DataClass;
 use meridian_config::shared::Scope;
 use meridian_config::site_secrets::is_encrypted;
-use meridian_control_front::refusal::Refusal;
+use meridian_control_front::api_error::ApiError;
 use meridian_control_node::response::{Answer, empty, json};
 use meridian_control_node::trace_context::TraceContext;
 use meridian_control_tls::site_tls::PREFIX as SECRETS;
@@ -43,18 +43,18 @@ const MAX_KEY_LEN: usize = 255;
 const MAX_ATTEMPTS: u32 = 8;
 
 /// `GET /v1/config/{key}`.
-pub(super) async fn get_value(call: Call<'_>) -> Result<Answer, Refusal> {
+pub(super) async fn get_value(call: Call<'_>) -> Result<Answer, ApiError> {
     let Call { context, name: key, .. } = call;
     check_key(key)?;
     let revision = context.store(DataClass::Config).register(key).await.map_err(store_error)?;
-    let not_found = || Refusal::new(ErrorCode::NotFound, format!("no configuration key {key}"));
+    let not_found = || ApiError::new(ErrorCode::NotFound, format!("no configuration key {key}"));
     let revision = revision.ok_or_else(not_found)?;
     reject_secret(key, &revision)?;
     Ok(build_response(context, key, &revision))
 }
 
 /// `PUT /v1/config/{key}`.
-pub(super) async fn put_value(call: Call<'_>) -> Result<Answer, Refusal> {
+pub(super) async fn put_value(call: Call<'_>) -> Result<Answer, ApiError> {
     let Call { context, name: key, request, started_at, .. } = call;
     let grant = context.tokens.grant(request.headers(), Scope::Config)?;
     check_writable(key)?;
@@ -85,7 +85,7 @@ pub(super) async fn change_register(
     context: &Context,
     change: RegisterChange,
     plaintext: Option<Value>,
-) -> Result<Arc<Revision>, Refusal> {
+) -> Result<Arc<Revision>, ApiError> {
     let store = context.store(DataClass::Config);
     let changed = match store.change_register(change.clone()).await {
         Err(OperationError::OlderVersion(_)) if plaintext.is_some() => {
@@ -98,11 +98,11 @@ pub(super) async fn change_register(
 
 /// Sets a register below `tls/`, unless it contains a secret of the control plane or is reserved
 /// for one.
-async fn set_unless_secret(context: &Context, change: &RegisterChange) -> Result<Arc<Revision>, Refusal> {
+async fn set_unless_secret(context: &Context, change: &RegisterChange) -> Result<Arc<Revision>, ApiError> {
     let (key, store) = (&change.key, context.store(DataClass::Config));
     if context.config.acme.is_some() && is_reserved_key(key) {
         let detail = format!("{key} is reserved for ACME certificates ([acme]): use another name");
-        return Err(Refusal::new(ErrorCode::Forbidden, detail));
+        return Err(ApiError::new(ErrorCode::Forbidden, detail));
     }
     let mut attempts = 1;
     loop {
@@ -138,7 +138,7 @@ fn narrow_condition(requested: &Condition, observed: Option<u64>) -> (Condition,
 }
 
 /// `DELETE /v1/config/{key}`.
-pub(super) async fn delete_value(call: Call<'_>) -> Result<Answer, Refusal> {
+pub(super) async fn delete_value(call: Call<'_>) -> Result<Answer, ApiError> {
     let Call { context, name: key, request, started_at, .. } = call;
     let headers = request.headers();
     let by = context.tokens.authorize(headers, Scope::Config)?;
@@ -190,7 +190,7 @@ fn build_response(context: &Context, key: &str, revision: &Revision) -> Answer {
 
 /// A key consists of names separated by slashes. `.` and `..` are not allowed, since they would
 /// change the path.
-pub(super) fn check_key(key: &str) -> Result<(), Refusal> {
+pub(super) fn check_key(key: &str) -> Result<(), ApiError> {
     let is_name = |name: &str| {
         !matches!(name, "" | "." | "..")
             && name.bytes().all(|b| b.is_ascii_alphanumeric() || b"-._".contains(&b))
@@ -200,19 +200,19 @@ pub(super) fn check_key(key: &str) -> Result<(), Refusal> {
     }
     let rule = "a key consists of names separated by '/', each with letters, digits, '-', '.' and \
                 '_', with at most 255 bytes in total";
-    Err(Refusal::new(ErrorCode::BadRequest, rule))
+    Err(ApiError::new(ErrorCode::BadRequest, rule))
 }
 
 /// Rejects keys that are invalid, or that clients may not write.
-pub(super) fn check_writable(key: &str) -> Result<(), Refusal> {
+pub(super) fn check_writable(key: &str) -> Result<(), ApiError> {
     check_key(key)?;
     if key.starts_with(PREFIX) {
         let detail = format!("{key}: keys below {PREFIX} can only be changed through /v1/seeds");
-        return Err(Refusal::new(ErrorCode::Forbidden, detail));
+        return Err(ApiError::new(ErrorCode::Forbidden, detail));
     }
     if key == ROSTER {
         let detail = format!("{key} can only be changed through /v1/invitations and /v1/nodes");
-        return Err(Refusal::new(ErrorCode::Forbidden, detail));
+        return Err(ApiError::new(ErrorCode::Forbidden, detail));
     }
     Ok(())
 }
@@ -223,7 +223,7 @@ pub(super) fn is_secret(key: &str, revision: &Revision) -> bool {
     key.starts_with(SECRETS) && text.is_some_and(is_encrypted)
 }
 
-fn reject_secret(key: &str, revision: &Revision) -> Result<(), Refusal> {
+fn reject_secret(key: &str, revision: &Revision) -> Result<(), ApiError> {
     if !is_secret(key, revision) {
         return Ok(());
     }
@@ -231,7 +231,7 @@ fn reject_secret(key: &str, revision: &Revision) -> Result<(), Refusal> {
         "{key} contains a secret of the control plane, and can only be removed; `meridian status` \
          shows the certificates"
     );
-    Err(Refusal::new(ErrorCode::Forbidden, detail))
+    Err(ApiError::new(ErrorCode::Forbidden, detail))
 }
 
 #[cfg(test)]

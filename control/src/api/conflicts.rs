@@ -8,7 +8,7 @@ use http::StatusCode;
 use meridian_config::control::consistency::DataClass;
 use meridian_config::shared::Scope;
 use meridian_config::timestamp;
-use meridian_control_front::refusal::Refusal;
+use meridian_control_front::api_error::ApiError;
 use meridian_control_node::response::{Answer, json};
 use meridian_control_wire::problem::ErrorCode;
 use meridian_control_wire::register::{Conflict, Conflicts, NewValue, RepeatedPurge};
@@ -30,7 +30,7 @@ use crate::replication::ap::operation::parse_key_part;
 use crate::replication::store::EntryChange;
 
 /// `GET /v1/conflicts`.
-pub(super) async fn list_conflicts(context: &Context) -> Result<Answer, Refusal> {
+pub(super) async fn list_conflicts(context: &Context) -> Result<Answer, ApiError> {
     let Some(store) = &context.ap else {
         return Ok(json(StatusCode::OK, &Conflicts { conflicts: Vec::new() }));
     };
@@ -57,7 +57,7 @@ pub(super) async fn list_conflicts(context: &Context) -> Result<Answer, Refusal>
 }
 
 /// A purge, if it is still in the history.
-async fn find_purge(context: &Context, id: &str) -> Result<RepeatedPurge, Refusal> {
+async fn find_purge(context: &Context, id: &str) -> Result<RepeatedPurge, ApiError> {
     let seq = context.store(DataClass::Purges).purge_position(id).await.map_err(store_error)?;
     let mut purge = RepeatedPurge { id: id.to_owned(), ..RepeatedPurge::default() };
     if let Some(before) = seq.and_then(|seq| seq.checked_sub(1))
@@ -74,11 +74,11 @@ async fn find_purge(context: &Context, id: &str) -> Result<RepeatedPurge, Refusa
 
 /// `POST /v1/conflicts/{key}/resolve` with `{"value":...}`: replaces all values, or those in
 /// `If-Match`.
-pub(super) async fn resolve_conflict(call: Call<'_>) -> Result<Answer, Refusal> {
+pub(super) async fn resolve_conflict(call: Call<'_>) -> Result<Answer, ApiError> {
     let Call { context, name: key, request, level, .. } = call;
     let grant = context.tokens.grant(request.headers(), Scope::Config)?;
     check_key(key)?;
-    let not_found = || Refusal::new(ErrorCode::NotFound, format!("{key} has no conflict"));
+    let not_found = || ApiError::new(ErrorCode::NotFound, format!("{key} has no conflict"));
     let store = context
         .ap_store(DataClass::Config)
         .filter(|_| !key.starts_with(HISTORY_PREFIX))

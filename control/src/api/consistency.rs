@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use http::{HeaderMap, HeaderName, HeaderValue};
 use meridian_config::units::HumanDuration;
-use meridian_control_front::refusal::Refusal;
+use meridian_control_front::api_error::ApiError;
 use meridian_control_wire::cursor::Position;
 use meridian_control_wire::frame::Mode;
 use meridian_control_wire::problem::ErrorCode;
@@ -35,7 +35,7 @@ pub(super) enum Level {
 
 impl Level {
     /// The level for a read.
-    pub(super) fn for_read(headers: &HeaderMap, mode: Mode) -> Result<Self, Refusal> {
+    pub(super) fn for_read(headers: &HeaderMap, mode: Mode) -> Result<Self, ApiError> {
         match (requested_level(headers)?, mode) {
             (None, Mode::Cp) => Ok(Self::Read(ReadLevel::Linearizable)),
             (None | Some("one"), Mode::Ap) => Ok(Self::Read(ReadLevel::One)),
@@ -44,7 +44,7 @@ impl Level {
         }
     }
 
-    fn parse_read_level(name: &str) -> Result<Self, Refusal> {
+    fn parse_read_level(name: &str) -> Result<Self, ApiError> {
         match name {
             "linearizable" => Ok(Self::Read(ReadLevel::Linearizable)),
             "lease" => Ok(Self::Read(ReadLevel::Lease)),
@@ -60,7 +60,7 @@ impl Level {
     }
 
     /// The level for a write.
-    pub(super) fn for_write(headers: &HeaderMap, mode: Mode) -> Result<Self, Refusal> {
+    pub(super) fn for_write(headers: &HeaderMap, mode: Mode) -> Result<Self, ApiError> {
         match (requested_level(headers)?, mode) {
             (None | Some("committed"), Mode::Cp) => Ok(Self::Committed),
             (None | Some("one"), Mode::Ap) => Ok(Self::Durable(WriteLevel::One)),
@@ -69,7 +69,7 @@ impl Level {
             (Some("committed"), Mode::Ap) => {
                 let detail = "Consistency: committed is not available in ap mode: the levels are \
                               one, quorum, all";
-                Err(Refusal::new(ErrorCode::NotOffered, detail))
+                Err(ApiError::new(ErrorCode::NotOffered, detail))
             }
             (Some(name @ ("one" | "quorum" | "all")), Mode::Cp) => Err(unsupported_level_error(name)),
             (Some(name), _) => Err(unknown_level_error(name, "committed, one, quorum, all")),
@@ -142,7 +142,7 @@ pub(super) async fn wait_durable(
     context: &Context,
     level: Level,
     position: LogPosition,
-) -> Result<(), Refusal> {
+) -> Result<(), ApiError> {
     let (Level::Durable(level), Some(store)) = (level, &context.ap) else { return Ok(()) };
     let WriteAcks { required, acked, total } = store.wait_for_replication(position, level).await;
     if acked >= required {
@@ -153,29 +153,29 @@ pub(super) async fn wait_durable(
         "the change was accepted and is on {acked} of {total} disks, but {required} were required \
          within {timeout}; the replication continues, and a retry with the same key is safe"
     );
-    Err(Refusal::new(ErrorCode::DurabilityShort, detail))
+    Err(ApiError::new(ErrorCode::DurabilityShort, detail))
 }
 
-fn requested_level(headers: &HeaderMap) -> Result<Option<&str>, Refusal> {
+fn requested_level(headers: &HeaderMap) -> Result<Option<&str>, ApiError> {
     let Some(value) = headers.get("consistency") else { return Ok(None) };
     let text = value.to_str().map_err(|error| {
-        Refusal::new(ErrorCode::BadRequest, format!("invalid Consistency header: {error}"))
+        ApiError::new(ErrorCode::BadRequest, format!("invalid Consistency header: {error}"))
     })?;
     Ok(Some(text.trim()))
 }
 
-fn unsupported_level_error(name: &str) -> Refusal {
+fn unsupported_level_error(name: &str) -> ApiError {
     let detail = format!("Consistency: {name} is not available in cp mode");
-    Refusal::new(ErrorCode::NotOffered, detail)
+    ApiError::new(ErrorCode::NotOffered, detail)
 }
 
-fn unknown_level_error(name: &str, supported: &str) -> Refusal {
+fn unknown_level_error(name: &str, supported: &str) -> ApiError {
     let detail = format!("Consistency: unknown level {name}; the levels are {supported}");
-    Refusal::new(ErrorCode::BadRequest, detail)
+    ApiError::new(ErrorCode::BadRequest, detail)
 }
 
 /// Converts an error of the store into an API error.
-pub(super) fn store_error(error: OperationError) -> Refusal {
+pub(super) fn store_error(error: OperationError) -> ApiError {
     let code = match &error {
         OperationError::Rejected(rejection) => match rejection {
             CommandRejection::Mismatch => ErrorCode::IdempotencyMismatch,
@@ -202,8 +202,8 @@ pub(super) fn store_error(error: OperationError) -> Refusal {
         }
         other => other.to_string(),
     };
-    let api_error = Refusal::new(code, detail);
-    if not_leader { api_error.with(NOT_LEADER, HeaderValue::from_static("?1")) } else { api_error }
+    let api_error = ApiError::new(code, detail);
+    if not_leader { api_error.with_header(NOT_LEADER, HeaderValue::from_static("?1")) } else { api_error }
 }
 
 #[cfg(test)]
@@ -256,7 +256,7 @@ mod tests {
         let asked_of = |word: &str, mode| {
             let mut headers = HeaderMap::new();
             headers.insert("consistency", HeaderValue::from_str(word).unwrap());
-            let code = |level: Result<Level, _>| level.map_err(|r: super::Refusal| r.code());
+            let code = |level: Result<Level, _>| level.map_err(|r: super::ApiError| r.code());
             (code(Level::for_read(&headers, mode)), code(Level::for_write(&headers, mode)))
         };
         let asked = |word: &str| asked_of(word, Mode::Cp);

@@ -8,7 +8,7 @@ use meridian_config::control::consistency::DataClass;
 use meridian_config::hex;
 use meridian_config::shared::Scope;
 use meridian_config::units::{Address, NodeName};
-use meridian_control_front::refusal::Refusal;
+use meridian_control_front::api_error::ApiError;
 use meridian_control_node::client::{ApiClient, CallError};
 use meridian_control_node::query::find_params;
 use meridian_control_node::response::{Answer, bytes_of, empty, json};
@@ -62,7 +62,7 @@ pub(super) fn get_observations(context: &Context) -> Answer {
 }
 
 /// `POST /v1/edges`: 201 for a new name, 200 for a known one, whose old secret becomes invalid.
-pub(super) async fn register_edge(call: Call<'_>) -> Result<Answer, Refusal> {
+pub(super) async fn register_edge(call: Call<'_>) -> Result<Answer, ApiError> {
     let Call { context, request, .. } = call;
     let token = match context.tokens.authorize(request.headers(), Scope::Edge) {
         Ok(token) => token,
@@ -119,13 +119,13 @@ fn heartbeat_ms(context: &Context) -> u64 {
     millis(context.config.health.heartbeat_timeout.get() / 4).clamp(1, millis(MAX_BEAT))
 }
 
-fn new_secret() -> Result<Secret, Refusal> {
+fn new_secret() -> Result<Secret, ApiError> {
     let text = hex::encode(&sys::random_key());
-    Secret::new(text).map_err(|rule| Refusal::new(ErrorCode::Internal, rule))
+    Secret::new(text).map_err(|rule| ApiError::new(ErrorCode::Internal, rule))
 }
 
 /// `POST /v1/edge/{id}/beat`: recorded immediately, in the memory of the replica that receives it.
-pub(super) async fn handle_heartbeat(call: Call<'_>) -> Result<Answer, Refusal> {
+pub(super) async fn handle_heartbeat(call: Call<'_>) -> Result<Answer, ApiError> {
     let Call { context, name: id, request, .. } = call;
     let secret = bearer(request.headers())?.to_owned();
     let ping: Ping = read_json(context, request).await?;
@@ -140,7 +140,7 @@ fn record_signal(
     secret: &str,
     signal: EdgeSignal,
     ping: Ping,
-) -> Result<bool, Refusal> {
+) -> Result<bool, ApiError> {
     let recorded = context.registry.table().record_signal(id, secret, signal, ping, sys::now());
     let is_new = recorded.map_err(edge_auth_error)?;
     let counter = if is_new { &context.metrics.heartbeats } else { &context.metrics.late_heartbeats };
@@ -149,7 +149,7 @@ fn record_signal(
 }
 
 /// `POST /v1/edge/{id}/ping`.
-pub(super) async fn handle_ping(call: Call<'_>) -> Result<Answer, Refusal> {
+pub(super) async fn handle_ping(call: Call<'_>) -> Result<Answer, ApiError> {
     let Call { context, name: id, request, .. } = call;
     let (secret, store) = (bearer(request.headers())?.to_owned(), context.store(DataClass::Purges));
     authenticate(context, id, request.headers()).await?; // it may have just registered at another replica
@@ -178,7 +178,7 @@ pub(super) async fn handle_ping(call: Call<'_>) -> Result<Answer, Refusal> {
 
 /// `POST /v1/edge/{id}/limits`: exchanges rate limit counters, in the memory of the replica that
 /// receives them.
-pub(super) async fn exchange_limits(call: Call<'_>) -> Result<Answer, Refusal> {
+pub(super) async fn exchange_limits(call: Call<'_>) -> Result<Answer, ApiError> {
     let Call { context, name: id, request, .. } = call;
     let edge = authenticate_locally(context, id, request.headers())?;
     let report: LimitReport = read_json(context, request).await?;
@@ -192,15 +192,15 @@ pub(super) async fn exchange_limits(call: Call<'_>) -> Result<Answer, Refusal> {
 }
 
 /// The API error for an unknown edge or a wrong secret.
-fn edge_auth_error(error: EdgeAuthError) -> Refusal {
+fn edge_auth_error(error: EdgeAuthError) -> ApiError {
     match error {
         EdgeAuthError::UnknownEdge => {
             let detail = "no edge with this name is registered: register again";
-            Refusal::new(ErrorCode::UnknownEdge, detail)
+            ApiError::new(ErrorCode::UnknownEdge, detail)
         }
         EdgeAuthError::WrongSecret => {
             let detail = "the secret does not belong to the latest registration of this name";
-            Refusal::new(ErrorCode::Forbidden, detail)
+            ApiError::new(ErrorCode::Forbidden, detail)
         }
     }
 }
@@ -211,7 +211,7 @@ pub(super) async fn authenticate(
     context: &Context,
     id: &str,
     headers: &HeaderMap,
-) -> Result<NodeName, Refusal> {
+) -> Result<NodeName, ApiError> {
     if let Ok(edge) = authenticate_locally(context, id, headers) {
         return Ok(edge);
     }
@@ -219,7 +219,7 @@ pub(super) async fn authenticate(
     authenticate_locally(context, id, headers)
 }
 
-fn authenticate_locally(context: &Context, id: &str, headers: &HeaderMap) -> Result<NodeName, Refusal> {
+fn authenticate_locally(context: &Context, id: &str, headers: &HeaderMap) -> Result<NodeName, ApiError> {
     let secret = bearer(headers)?;
     let table = context.registry.table();
     let member = table.member(id).ok_or_else(|| edge_auth_error(EdgeAuthError::UnknownEdge))?;
@@ -231,7 +231,7 @@ fn authenticate_locally(context: &Context, id: &str, headers: &HeaderMap) -> Res
 }
 
 /// `GET /v1/edge/{id}/stream`: an endless stream of frames from `Last-Event-ID` on.
-pub(super) async fn open_stream(call: Call<'_>) -> Result<Answer, Refusal> {
+pub(super) async fn open_stream(call: Call<'_>) -> Result<Answer, ApiError> {
     let Call { context, name: id, request, .. } = call;
     let edge = authenticate(context, id, request.headers()).await?;
     let cursor = match request.headers().get("last-event-id") {
@@ -250,7 +250,7 @@ pub(super) async fn open_stream(call: Call<'_>) -> Result<Answer, Refusal> {
 }
 
 /// `POST /v1/edge/{id}/ack`.
-pub(super) async fn handle_ack(call: Call<'_>) -> Result<Answer, Refusal> {
+pub(super) async fn handle_ack(call: Call<'_>) -> Result<Answer, ApiError> {
     let Call { context, name: id, request, .. } = call;
     let edge = authenticate(context, id, request.headers()).await?;
     let ack: Ack = read_json(context, request).await?;
@@ -263,13 +263,13 @@ pub(super) async fn handle_ack(call: Call<'_>) -> Result<Answer, Refusal> {
     Ok(empty(StatusCode::NO_CONTENT))
 }
 
-fn bad_cursor_error(detail: &str) -> Refusal {
-    Refusal::new(ErrorCode::BadRequest, detail)
+fn bad_cursor_error(detail: &str) -> ApiError {
+    ApiError::new(ErrorCode::BadRequest, detail)
 }
 
 /// `DELETE /v1/edges/{id}`, by an operator, or by the edge itself when it stops. A running edge
 /// would register again with its next ping, so stop it first.
-pub(super) async fn remove_edge(call: Call<'_>) -> Result<Answer, Refusal> {
+pub(super) async fn remove_edge(call: Call<'_>) -> Result<Answer, ApiError> {
     let Call { context, name: id, request, .. } = call;
     let (head, body) = request.into_parts();
     let headers = &head.headers;
@@ -297,18 +297,18 @@ pub(super) async fn remove_edge(call: Call<'_>) -> Result<Answer, Refusal> {
     Ok(empty(StatusCode::NO_CONTENT))
 }
 
-fn unknown_edge_error(id: &str) -> Refusal {
-    Refusal::new(ErrorCode::NotFound, format!("edge {id} is not registered"))
+fn unknown_edge_error(id: &str) -> ApiError {
+    ApiError::new(ErrorCode::NotFound, format!("edge {id} is not registered"))
 }
 
 /// `GET /v1/edges/{id}/explain?url=U[&header=N:V...]`: the explanation of that edge for `U`.
 ///
 /// Uses the address of the edge in `[peers]`, or else the one from its registration.
-pub(super) async fn explain_url(call: Call<'_>) -> Result<Answer, Refusal> {
+pub(super) async fn explain_url(call: Call<'_>) -> Result<Answer, ApiError> {
     let Call { context, name: id, request, .. } = call;
     let query = request.uri().query();
     let url = query_param(query, "url").ok_or_else(|| {
-        Refusal::new(ErrorCode::BadRequest, "the parameter url is missing: ?url=U")
+        ApiError::new(ErrorCode::BadRequest, "the parameter url is missing: ?url=U")
     })??;
     let registration = {
         let table = context.registry.table();
@@ -328,14 +328,14 @@ pub(super) async fn explain_url(call: Call<'_>) -> Result<Answer, Refusal> {
     // Shorter than the call timeout, so that the client gets this more specific error.
     let timeout = limits.call_timeout.get().mul_f64(0.8);
     let request = Request::get(target).body(Bytes::new()).map_err(|error| {
-        Refusal::new(ErrorCode::BadRequest, format!("invalid request for an edge: {error}"))
+        ApiError::new(ErrorCode::BadRequest, format!("invalid request for an edge: {error}"))
     })?;
     let client = ApiClient::with_identity(address.as_str(), &context.identity, NodeRole::Edge);
     match client.call(request, limits.body_size.to_usize(), sys::now() + timeout).await {
         Ok(response) => relay_response(id, response),
         Err(CallError::Overdue { .. }) => {
             let detail = format!("edge {id} did not answer within {timeout:?}");
-            Err(Refusal::new(ErrorCode::UpstreamTimeout, detail))
+            Err(ApiError::new(ErrorCode::UpstreamTimeout, detail))
         }
         Err(error) => {
             tracing::warn!(edge = id, %error, "cannot get an explanation from an edge");
@@ -343,12 +343,12 @@ pub(super) async fn explain_url(call: Call<'_>) -> Result<Answer, Refusal> {
                 CallError::TooLarge { .. } => ErrorCode::UpstreamBadAnswer,
                 _ => ErrorCode::UpstreamUnreachable,
             };
-            Err(Refusal::new(code, format!("no usable answer from the admin address of edge {id}")))
+            Err(ApiError::new(code, format!("no usable answer from the admin address of edge {id}")))
         }
     }
 }
 
-fn registered_address(registration: &Registration) -> Result<Address, Refusal> {
+fn registered_address(registration: &Registration) -> Result<Address, ApiError> {
     let admin = &registration.admin;
     let with_port = if admin.port().is_some() {
         admin.authority().to_owned()
@@ -357,12 +357,12 @@ fn registered_address(registration: &Registration) -> Result<Address, Refusal> {
     };
     with_port.parse().ok().filter(|_| !admin.is_https()).ok_or_else(|| {
         let detail = format!("{admin}: the admin listener of an edge must use http");
-        Refusal::new(ErrorCode::NotOffered, detail)
+        ApiError::new(ErrorCode::NotOffered, detail)
     })
 }
 
 /// Relays the response of an edge. Only JSON is accepted.
-fn relay_response(id: &str, response: Response<Bytes>) -> Result<Answer, Refusal> {
+fn relay_response(id: &str, response: Response<Bytes>) -> Result<Answer, ApiError> {
     let content_type = response.headers().get(CONTENT_TYPE).map(HeaderValue::as_bytes).unwrap_or_default();
     let media_type = content_type.split(|byte| *byte == b';').next().unwrap_or_default().trim_ascii();
     let content_type = if media_type.eq_ignore_ascii_case(b"application/json") {
@@ -371,7 +371,7 @@ fn relay_response(id: &str, response: Response<Bytes>) -> Result<Answer, Refusal
         HeaderValue::from_static(PROBLEM_JSON)
     } else {
         let detail = format!("edge {id} answered {} without JSON", response.status());
-        return Err(Refusal::new(ErrorCode::UpstreamBadAnswer, detail));
+        return Err(ApiError::new(ErrorCode::UpstreamBadAnswer, detail));
     };
     Ok(bytes_of(response.status(), content_type, response.into_body()))
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use http::{HeaderValue, StatusCode};
 use http_body_util::{BodyExt, Limited};
-use meridian_control_front::refusal::Refusal;
+use meridian_control_front::api_error::ApiError;
 use meridian_control_node::response::{Answer, bytes_of};
 use meridian_control_node::sys;
 use meridian_control_wire::problem::ErrorCode;
@@ -25,11 +25,11 @@ pub(super) enum ExchangeKind {
 }
 
 /// Handles a request from another replica.
-pub(super) async fn handle_exchange(call: Call<'_>, kind: ExchangeKind) -> Result<Answer, Refusal> {
+pub(super) async fn handle_exchange(call: Call<'_>, kind: ExchangeKind) -> Result<Answer, ApiError> {
     let Call { context, request, client_ip, .. } = call;
     let Some(store) = &context.ap else {
         let detail = "this replica has no data in ap mode: see [consistency]";
-        return Err(Refusal::new(ErrorCode::NotOffered, detail));
+        return Err(ApiError::new(ErrorCode::NotOffered, detail));
     };
     authenticate_replica(store.exchange.secret.as_ref(), request.headers(), client_ip)?;
     let exchange = &store.exchange;
@@ -47,7 +47,7 @@ pub(super) async fn handle_exchange(call: Call<'_>, kind: ExchangeKind) -> Resul
         ExchangeKind::Delta => {
             let body = Limited::new(request.into_body(), exchange.max_message_size()).collect().await;
             let bad =
-                |reason: String| Refusal::new(ErrorCode::BadRequest, format!("invalid body: {reason}"));
+                |reason: String| ApiError::new(ErrorCode::BadRequest, format!("invalid body: {reason}"));
             let body = body.map_err(|error| bad(error.to_string()))?.to_bytes();
             let message = Message::parse(&body).map_err(|error| bad(error.to_string()))?;
             let peer_vector = message.head.has.clone();
@@ -58,15 +58,15 @@ pub(super) async fn handle_exchange(call: Call<'_>, kind: ExchangeKind) -> Resul
     Ok(bytes_of(StatusCode::OK, HeaderValue::from_static("application/octet-stream"), bytes))
 }
 
-fn exchange_error(error: &ExchangeError) -> Refusal {
+fn exchange_error(error: &ExchangeError) -> ApiError {
     match error {
-        ExchangeError::Apply(gap) => Refusal::new(ErrorCode::BadRequest, gap.to_string()),
-        ExchangeError::Newer { .. } => Refusal::new(ErrorCode::NotOffered, error.to_string()),
+        ExchangeError::Apply(gap) => ApiError::new(ErrorCode::BadRequest, gap.to_string()),
+        ExchangeError::Newer { .. } => ApiError::new(ErrorCode::NotOffered, error.to_string()),
         error => internal_error(error),
     }
 }
 
-fn internal_error(error: &impl std::error::Error) -> Refusal {
+fn internal_error(error: &impl std::error::Error) -> ApiError {
     tracing::warn!(%error, "cannot answer another replica");
-    Refusal::new(ErrorCode::Internal, "this replica cannot read or write its log")
+    ApiError::new(ErrorCode::Internal, "this replica cannot read or write its log")
 }

@@ -12,7 +12,7 @@ use http::header::{CONNECTION, CONTENT_LENGTH, DATE, EXPECT, HOST, TRANSFER_ENCO
 use http::{HeaderName, HeaderValue, Method, Request, Response, StatusCode};
 use http_body_util::Full;
 use meridian_config::units::NodeName;
-use meridian_control_front::refusal::Refusal;
+use meridian_control_front::api_error::ApiError;
 use meridian_control_node::client_body::ClientBody;
 use meridian_control_node::response::{Answer, Body};
 use meridian_control_node::{sys, traces};
@@ -47,7 +47,7 @@ pub(super) async fn forward_to_leader(
     store: &dyn ControlStore,
     request: Request<ClientBody>,
     wait: Duration,
-) -> Result<ForwardResult, Refusal> {
+) -> Result<ForwardResult, ApiError> {
     let leadership = store.locate_leader().await;
     let deadline = sys::now() + context.config.quorum_timeout() + wait;
     match leadership.map_err(store_error)? {
@@ -66,7 +66,7 @@ async fn send_with_retries(
     leader: NodeName,
     request: Request<ClientBody>,
     deadline: Instant,
-) -> Result<ForwardResult, Refusal> {
+) -> Result<ForwardResult, ApiError> {
     let (head, body) = request.into_parts();
     let body = read_body(context, body).await?;
     let retry_until = sys::now() + context.config.quorum_timeout();

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use http::Request;
 use http_body_util::{BodyExt, Limited};
-use meridian_control_front::refusal::Refusal;
+use meridian_control_front::api_error::ApiError;
 use meridian_control_node::client_body::ClientBody;
 use meridian_control_node::query::{Plus, find_params, parse_params};
 use meridian_control_wire::problem::ErrorCode;
@@ -15,44 +15,44 @@ use crate::context::Context;
 pub(super) async fn read_json<T: DeserializeOwned>(
     context: &Context,
     request: Request<ClientBody>,
-) -> Result<T, Refusal> {
+) -> Result<T, ApiError> {
     let bytes = read_body(context, request.into_body()).await?;
     serde_json::from_slice(&bytes)
-        .map_err(|error| Refusal::new(ErrorCode::BadRequest, format!("invalid body: {error}")))
+        .map_err(|error| ApiError::new(ErrorCode::BadRequest, format!("invalid body: {error}")))
 }
 
 /// Reads a raw body, with the same limits.
-pub(super) async fn read_body(context: &Context, body: ClientBody) -> Result<Bytes, Refusal> {
+pub(super) async fn read_body(context: &Context, body: ClientBody) -> Result<Bytes, ApiError> {
     let limits = &context.config.limits;
     // Shorter than the call timeout, so that the client gets this more specific error.
     let timeout = limits.call_timeout.get().mul_f64(0.9);
     let body = collect_limited(body, limits.body_size.to_usize());
     tokio::time::timeout(timeout, body).await.map_err(|_elapsed| {
-        Refusal::new(
+        ApiError::new(
             ErrorCode::RequestTimeout,
             format!("the body did not arrive within {timeout:?}"),
         )
     })?
 }
 
-async fn collect_limited(body: ClientBody, limit: usize) -> Result<Bytes, Refusal> {
+async fn collect_limited(body: ClientBody, limit: usize) -> Result<Bytes, ApiError> {
     match Limited::new(body, limit).collect().await {
         Ok(collected) => Ok(collected.to_bytes()),
         Err(error) if error.is::<http_body_util::LengthLimitError>() => {
             let detail = format!("the body exceeds limits.body_size = {limit} bytes");
-            Err(Refusal::new(ErrorCode::TooLarge, detail))
+            Err(ApiError::new(ErrorCode::TooLarge, detail))
         }
         Err(error) => {
-            Err(Refusal::new(ErrorCode::BadRequest, format!("cannot read the body: {error}")))
+            Err(ApiError::new(ErrorCode::BadRequest, format!("cannot read the body: {error}")))
         }
     }
 }
 
 /// The decoded value of the parameter `name` in `query`; the first one if it is repeated.
-pub(super) fn query_param(query: Option<&str>, name: &str) -> Option<Result<String, Refusal>> {
+pub(super) fn query_param(query: Option<&str>, name: &str) -> Option<Result<String, ApiError>> {
     let param = find_params(query?, name).next()?;
     Some(param.decode_value(Plus::Literal).map_err(|error| {
-        Refusal::new(
+        ApiError::new(
             ErrorCode::BadRequest,
             format!("the parameter {name} is not valid UTF-8: {error}"),
         )
@@ -60,12 +60,12 @@ pub(super) fn query_param(query: Option<&str>, name: &str) -> Option<Result<Stri
 }
 
 /// Rejects parameters that are not in `names`, so that typing errors are not ignored.
-pub(super) fn check_params(query: Option<&str>, names: &[&str]) -> Result<(), Refusal> {
+pub(super) fn check_params(query: Option<&str>, names: &[&str]) -> Result<(), ApiError> {
     let mut given = parse_params(query.unwrap_or_default()).map(|param| param.name);
     match given.find(|name| !name.is_empty() && !names.contains(name)) {
         Some(name) => {
             let detail = format!("unknown parameter {name:?}, use {}", names.join(", "));
-            Err(Refusal::new(ErrorCode::BadRequest, detail))
+            Err(ApiError::new(ErrorCode::BadRequest, detail))
         }
         None => Ok(()),
     }

@@ -8,7 +8,7 @@ use meridian_config::control::consistency::DataClass;
 use meridian_config::shared::Scope;
 use meridian_config::timestamp;
 use meridian_config::units::{HumanDuration, NodeName};
-use meridian_control_front::refusal::Refusal;
+use meridian_control_front::api_error::ApiError;
 use meridian_control_node::client_body::ClientBody;
 use meridian_control_node::response::{Answer, json};
 use meridian_control_node::sys;
@@ -70,14 +70,14 @@ pub(super) struct PurgeOptions {
 }
 
 impl PurgeOptions {
-    pub(super) fn parse(call: &Call<'_>) -> Result<Self, Refusal> {
+    pub(super) fn parse(call: &Call<'_>) -> Result<Self, ApiError> {
         let Call { context, request, .. } = call;
         let AckParams { wait, timeout } = parse_ack_params(context, request.uri().query())?;
         if let Wait::Region(region) = &wait
             && !context.registry.table().members().iter().any(|(_, edge_region)| edge_region == region)
         {
             let detail = format!("ack=region:{region}: no edge of that region is registered");
-            return Err(Refusal::new(ErrorCode::BadRequest, detail));
+            return Err(ApiError::new(ErrorCode::BadRequest, detail));
         }
         let trace = TraceContext::of(request.headers());
         Ok(Self { wait, timeout, trace, started_at: call.started_at, level: call.level })
@@ -93,9 +93,9 @@ pub(super) fn ack_timeout(context: &Context, request: &Request<ClientBody>) -> D
     })
 }
 
-fn parse_ack_params(context: &Context, query: Option<&str>) -> Result<AckParams, Refusal> {
+fn parse_ack_params(context: &Context, query: Option<&str>) -> Result<AckParams, ApiError> {
     check_params(query, &["ack", "timeout"])?;
-    let bad = |detail: String| Refusal::new(ErrorCode::BadRequest, detail);
+    let bad = |detail: String| ApiError::new(ErrorCode::BadRequest, detail);
     let wait = match query_param(query, "ack").transpose()? {
         None => Wait::None,
         Some(text) => text.parse().map_err(|rule| bad(format!("ack={text}: {rule}")))?,
@@ -118,7 +118,7 @@ fn parse_ack_params(context: &Context, query: Option<&str>) -> Result<AckParams,
 
 /// `POST /v1/purges`: responds when the purge is durable, and when the edges in `?ack=` have
 /// applied it or the wait times out. `edges` lists them.
-pub(super) async fn create_purge(call: Call<'_>) -> Result<Answer, Refusal> {
+pub(super) async fn create_purge(call: Call<'_>) -> Result<Answer, ApiError> {
     let grant = call.context.tokens.grant(call.request.headers(), Scope::Purge)?;
     let options = PurgeOptions::parse(&call)?;
     let Call { context, request, .. } = call;
@@ -140,7 +140,7 @@ pub(super) async fn submit_purge(
     context: &Context,
     purge: PurgeRequest,
     options: PurgeOptions,
-) -> Result<PurgeReceipt, Refusal> {
+) -> Result<PurgeReceipt, ApiError> {
     let PurgeOptions { wait, timeout, trace, started_at, level } = options;
     let (by, selectors, soft) = (purge.by.clone(), purge.order.selectors.len(), purge.order.soft);
     let numbering = context.store(DataClass::Purges).numbering();
@@ -185,7 +185,7 @@ pub(super) async fn submit_purge(
 
 /// Fetches the registered edges of a majority. If registrations are not in `cp` mode, this replica
 /// may have missed one from before the purge.
-async fn fetch_members(context: &Context) -> Result<(), Refusal> {
+async fn fetch_members(context: &Context) -> Result<(), ApiError> {
     if context.config.consistency.is_ap_with_cp_purges(DataClass::Health) {
         context.store(DataClass::Health).catch_up().await.map_err(store_error)?;
     }
@@ -207,12 +207,12 @@ fn hash_purge(params: &PurgeOrder) -> [u8; 32] {
 }
 
 /// `GET /v1/purges/{id}`.
-pub(super) async fn get_purge(call: Call<'_>) -> Result<Answer, Refusal> {
+pub(super) async fn get_purge(call: Call<'_>) -> Result<Answer, ApiError> {
     let Call { context, name: id, request, .. } = call;
     let reader = context.tokens.find_site_token(request.headers());
     let not_found = || {
         let detail = format!("purge {id} is not in the history");
-        Refusal::new(ErrorCode::NotFound, detail)
+        ApiError::new(ErrorCode::NotFound, detail)
     };
     let seq = context.store(DataClass::Purges).purge_position(id).await.map_err(store_error)?;
     let seq = seq.and_then(|seq| seq.checked_sub(1)).ok_or_else(not_found)?;
@@ -254,16 +254,16 @@ fn unhealthy_edges(context: &Context) -> BTreeSet<NodeName> {
 }
 
 /// The position in the parameter `name`.
-fn parse_position(query: Option<&str>, name: &str) -> Result<Option<u64>, Refusal> {
+fn parse_position(query: Option<&str>, name: &str) -> Result<Option<u64>, ApiError> {
     let Some(text) = query_param(query, name).transpose()? else { return Ok(None) };
     let position: Option<Position> = text.parse().ok();
     let rule = || format!("{name} must be a position from this history");
     let seq = position.and_then(|position| position.seq());
-    seq.map(Some).ok_or_else(|| Refusal::new(ErrorCode::BadRequest, rule()))
+    seq.map(Some).ok_or_else(|| ApiError::new(ErrorCode::BadRequest, rule()))
 }
 
 /// `GET /v1/purges?after=POSITION`, or `?before=POSITION&most=N`.
-pub(super) async fn list_purges(call: Call<'_>) -> Result<Answer, Refusal> {
+pub(super) async fn list_purges(call: Call<'_>) -> Result<Answer, ApiError> {
     let Call { context, request, .. } = call;
     let query = request.uri().query();
     let (after, before) = (parse_position(query, "after")?, parse_position(query, "before")?);
@@ -271,7 +271,7 @@ pub(super) async fn list_purges(call: Call<'_>) -> Result<Answer, Refusal> {
     if before.is_none() && max.is_none() {
         return list_oldest(context, after).await;
     }
-    let bad = |rule: String| Refusal::new(ErrorCode::BadRequest, rule);
+    let bad = |rule: String| ApiError::new(ErrorCode::BadRequest, rule);
     if after.is_some() {
         return Err(bad(
             "after lists the oldest first: it cannot be combined with the parameters \
@@ -288,7 +288,7 @@ pub(super) async fn list_purges(call: Call<'_>) -> Result<Answer, Refusal> {
 }
 
 /// The newest purges, optionally before an entry, with their delivery counts.
-async fn list_newest(context: &Context, before: Option<u64>, max: usize) -> Result<Answer, Refusal> {
+async fn list_newest(context: &Context, before: Option<u64>, max: usize) -> Result<Answer, ApiError> {
     let store = context.store(DataClass::Purges);
     let state = store.state();
     let mut end = before.unwrap_or(u64::MAX).min(state.last.saturating_add(1)); // exclusive
@@ -327,7 +327,7 @@ async fn list_newest(context: &Context, before: Option<u64>, max: usize) -> Resu
 }
 
 /// The purges after an entry, or after the beginning of the log.
-async fn list_oldest(context: &Context, after: Option<u64>) -> Result<Answer, Refusal> {
+async fn list_oldest(context: &Context, after: Option<u64>) -> Result<Answer, ApiError> {
     let after = after.unwrap_or_else(|| context.store(DataClass::Purges).state().low_water);
     let mut purges: Vec<PurgeEntry> = Vec::new();
     let mut cursor = after;

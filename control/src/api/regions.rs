@@ -4,7 +4,7 @@ use http::StatusCode;
 use meridian_config::control::consistency::DataClass;
 use meridian_config::shared::Scope;
 use meridian_config::units::Region;
-use meridian_control_front::refusal::Refusal;
+use meridian_control_front::api_error::ApiError;
 use meridian_control_node::response::{Answer, json};
 use meridian_control_node::sys;
 use meridian_control_wire::problem::ErrorCode;
@@ -24,10 +24,10 @@ pub(super) fn list_regions(context: &Context) -> Answer {
 }
 
 /// `PUT /v1/regions/{r}/intent`: returns the region when the change is durable.
-pub(super) async fn set_intent(call: Call<'_>) -> Result<Answer, Refusal> {
+pub(super) async fn set_intent(call: Call<'_>) -> Result<Answer, ApiError> {
     let Call { context, name: label, request, .. } = call;
     let token = context.tokens.authorize(request.headers(), Scope::Operate)?;
-    let unknown = || Refusal::new(ErrorCode::NotFound, format!("unknown region {label}"));
+    let unknown = || ApiError::new(ErrorCode::NotFound, format!("unknown region {label}"));
     let region: Region = label.parse().map_err(|_rule: String| unknown())?;
     let params: IntentOrder = read_json(context, request).await?;
     let result = context.registry.set_intent(context.store(DataClass::Health), region, params.state).await;

@@ -10,7 +10,7 @@ pub(super) mod sites;
 use http::StatusCode;
 use meridian_config::control::consistency::DataClass;
 use meridian_config::shared::Scope;
-use meridian_control_front::refusal::Refusal;
+use meridian_control_front::api_error::ApiError;
 use meridian_control_node::response::{Answer, json};
 use meridian_control_wire::problem::ErrorCode;
 use meridian_control_wire::register::{Register, Registers};
@@ -35,7 +35,7 @@ const MAX_PAGE_BYTES: usize = 4 << 20;
 
 /// `GET /v1/config?after=KEY`: all registers except those of seeds, rollouts, secrets and disks of edges. `only=keys`
 /// leaves out the values.
-pub(super) async fn list_registers(call: Call<'_>) -> Result<Answer, Refusal> {
+pub(super) async fn list_registers(call: Call<'_>) -> Result<Answer, ApiError> {
     let Call { context, request, .. } = call;
     let grant = context.tokens.grant(request.headers(), Scope::Config)?;
     let query = request.uri().query();
@@ -46,7 +46,7 @@ pub(super) async fn list_registers(call: Call<'_>) -> Result<Answer, Refusal> {
         Some("keys") => true,
         Some(other) => {
             let detail = format!("only={other}: must be keys");
-            return Err(Refusal::new(ErrorCode::BadRequest, detail));
+            return Err(ApiError::new(ErrorCode::BadRequest, detail));
         }
     };
     let secrets = match query_param(query, "secrets").transpose()?.as_deref() {
@@ -54,7 +54,7 @@ pub(super) async fn list_registers(call: Call<'_>) -> Result<Answer, Refusal> {
         Some("stored") => SecretsMode::Stored,
         Some(other) => {
             let detail = format!("secrets={other}: must be stored");
-            return Err(Refusal::new(ErrorCode::BadRequest, detail));
+            return Err(ApiError::new(ErrorCode::BadRequest, detail));
         }
     };
     let is_listed = |key: &str| {
@@ -107,11 +107,11 @@ fn build_page<T>(all: Vec<(String, T)>, after: &str, to_view: impl Fn(&str, &T) 
 }
 
 /// `GET /v1/config/{key}`.
-pub(super) async fn get_register(call: Call<'_>) -> Result<Answer, Refusal> {
+pub(super) async fn get_register(call: Call<'_>) -> Result<Answer, ApiError> {
     rollouts::reject_rollout_key(call.name)?;
     if let Some(site) = call.name.strip_prefix(HISTORY_PREFIX) {
         let detail = format!("a history may contain secrets: use /v1/sites/{site}/history");
-        return Err(Refusal::new(ErrorCode::Forbidden, detail));
+        return Err(ApiError::new(ErrorCode::Forbidden, detail));
     }
     match call.context.ap_store(DataClass::Config) {
         Some(store) => siblings::get_value(call.context, store, call.name),
@@ -120,7 +120,7 @@ pub(super) async fn get_register(call: Call<'_>) -> Result<Answer, Refusal> {
 }
 
 /// `PUT /v1/config/{key}`.
-pub(super) async fn put_register(call: Call<'_>) -> Result<Answer, Refusal> {
+pub(super) async fn put_register(call: Call<'_>) -> Result<Answer, ApiError> {
     rollouts::reject_rollout_key(call.name)?;
     if let Some(site) = call.name.strip_prefix(HISTORY_PREFIX) {
         return sites::import_history(call, site).await;
@@ -132,7 +132,7 @@ pub(super) async fn put_register(call: Call<'_>) -> Result<Answer, Refusal> {
 }
 
 /// `DELETE /v1/config/{key}`.
-pub(super) async fn delete_register(call: Call<'_>) -> Result<Answer, Refusal> {
+pub(super) async fn delete_register(call: Call<'_>) -> Result<Answer, ApiError> {
     match call.context.ap_store(DataClass::Config) {
         Some(store) => siblings::delete_value(store, call).await,
         None => config::delete_value(call).await,

@@ -5,7 +5,7 @@ use std::future::ready;
 use std::sync::Arc;
 
 use http::Request;
-use meridian_control_front::refusal::Refusal;
+use meridian_control_front::api_error::ApiError;
 use meridian_control_node::boxed::BoxFuture;
 use meridian_control_node::client_body::ClientBody;
 use meridian_control_node::listener::api::ApiHandler;
@@ -29,6 +29,6 @@ impl ApiHandler for ReplicaApi {
             return self.0.handle_request(request, connection);
         }
         let detail = "this listener is for other control replicas: use the API listener";
-        Box::pin(ready(Refusal::new(ErrorCode::NotFound, detail).into_answer()))
+        Box::pin(ready(ApiError::new(ErrorCode::NotFound, detail).into_response()))
     }
 }

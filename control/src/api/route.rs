@@ -8,7 +8,7 @@ use http::header::ALLOW;
 use http::{HeaderValue, Method, Request};
 use meridian_config::control::Control;
 use meridian_config::control::consistency::{DataClass, Consistency, Engine};
-use meridian_control_front::refusal::Refusal;
+use meridian_control_front::api_error::ApiError;
 use meridian_control_node::client_body::ClientBody;
 use meridian_control_node::response::Answer;
 use meridian_control_wire::endpoint::Endpoint;
@@ -33,7 +33,7 @@ pub(super) struct Route {
 
 pub(super) type Handler = for<'c> fn(Call<'c>) -> HandlerFuture<'c>;
 
-pub(super) type HandlerFuture<'c> = Pin<Box<dyn Future<Output = Result<Answer, Refusal>> + Send + 'c>>;
+pub(super) type HandlerFuture<'c> = Pin<Box<dyn Future<Output = Result<Answer, ApiError>> + Send + 'c>>;
 
 /// A request with its context.
 pub(super) struct Call<'c> {
@@ -134,11 +134,11 @@ impl AsRef<Endpoint> for Route {
 }
 
 /// The error for a method that the path does not support (RFC 9110 §15.5.6).
-pub(super) fn method_not_allowed(method: &Method, allowed: &str) -> Refusal {
+pub(super) fn method_not_allowed(method: &Method, allowed: &str) -> ApiError {
     let detail = format!("{method} is not allowed here, only {allowed}");
-    let error = Refusal::new(ErrorCode::MethodNotAllowed, detail);
+    let error = ApiError::new(ErrorCode::MethodNotAllowed, detail);
     match HeaderValue::from_str(allowed) {
-        Ok(allowed) => error.with(ALLOW, allowed),
+        Ok(allowed) => error.with_header(ALLOW, allowed),
         Err(_never_for_methods) => error,
     }
 }

@@ -5,7 +5,7 @@ use http::{HeaderName, HeaderValue, StatusCode};
 use meridian_config::control::consistency::DataClass;
 use meridian_config::hex;
 use meridian_config::shared::Scope;
-use meridian_control_front::refusal::Refusal;
+use meridian_control_front::api_error::ApiError;
 use meridian_control_node::response::{Answer, json};
 use meridian_control_node::sys;
 use meridian_control_wire::endpoint::Parameter;
@@ -35,19 +35,19 @@ const REPLAYED: HeaderName = HeaderName::from_static("idempotency-replayed");
 
 /// `POST /v1/seeds`: responds when the seed is durable. Rejects a seed that cannot fit into the
 /// caches.
-pub(super) async fn create_seed(call: Call<'_>) -> Result<Answer, Refusal> {
+pub(super) async fn create_seed(call: Call<'_>) -> Result<Answer, ApiError> {
     let Call { context, request, .. } = call;
     let by = context.tokens.authorize(request.headers(), Scope::Publish)?;
     if context.ap_store(DataClass::Config).is_some() {
         let detail = "seeds need consistency.config = \"cp\": other modes are not supported yet";
-        return Err(Refusal::new(ErrorCode::NotOffered, detail));
+        return Err(ApiError::new(ErrorCode::NotOffered, detail));
     }
     let key = idempotency_key(request.headers())?;
     let total = query_param(request.uri().query(), TOTAL.name).transpose()?;
     let total = total
         .map(|bytes| bytes.parse())
         .transpose()
-        .map_err(|error| Refusal::new(ErrorCode::BadRequest, format!("{}: {error}", TOTAL.name)))?;
+        .map_err(|error| ApiError::new(ErrorCode::BadRequest, format!("{}: {error}", TOTAL.name)))?;
     let order: SeedOrder = read_json(context, request).await?;
     let id = id_from_key(&key.unwrap_or_else(sys::random_key));
     if let Some(existing) = find_seed(context, &id).await? {
@@ -76,7 +76,7 @@ fn id_from_key(key: &[u8; 32]) -> String {
     hex::encode(key.iter().take(16))
 }
 
-async fn find_seed(context: &Context, id: &str) -> Result<Option<std::sync::Arc<Revision>>, Refusal> {
+async fn find_seed(context: &Context, id: &str) -> Result<Option<std::sync::Arc<Revision>>, ApiError> {
     context.store(DataClass::Config).register(&format!("{PREFIX}{id}")).await.map_err(store_error)
 }
 
@@ -86,7 +86,7 @@ fn replay_response(
     id: &str,
     existing: &Revision,
     order: &SeedOrder,
-) -> Result<Answer, Refusal> {
+) -> Result<Answer, ApiError> {
     let record = SeedRecord::from_revision(existing).ok_or_else(|| store_error(OperationError::Unreadable))?;
     if record.fingerprint() != seeding::fingerprint(order) {
         return Err(store_error(OperationError::Rejected(CommandRejection::Mismatch)));
@@ -122,8 +122,8 @@ fn build_view(context: &Context, id: &str, record: SeedRecord) -> SeedView {
 
 /// Rejects seeds that are invalid or exceed the cache capacity of an edge. `total` is the size of
 /// all requests of this seed.
-fn check_seed(context: &Context, order: &SeedOrder, total: u64) -> Result<(), Refusal> {
-    let bad = |detail: String| Err(Refusal::new(ErrorCode::BadRequest, detail));
+fn check_seed(context: &Context, order: &SeedOrder, total: u64) -> Result<(), ApiError> {
+    let bad = |detail: String| Err(ApiError::new(ErrorCode::BadRequest, detail));
     let (urls, max) = (order.urls.len(), context.config.seeds.max_urls.get());
     if urls == 0 || u32::try_from(urls).is_ok_and(|urls| urls > max) {
         return bad(format!("{urls} urls: must be 1 to seeds.max_urls = {max}"));
@@ -161,19 +161,19 @@ fn check_seed(context: &Context, order: &SeedOrder, total: u64) -> Result<(), Re
         return Ok(());
     }
     let detail = "the seed does not fit into the caches of all edges, so it was not started";
-    Err(Refusal::new(ErrorCode::InvalidValue, detail).because(violations))
+    Err(ApiError::new(ErrorCode::InvalidValue, detail).with_violations(violations))
 }
 
 /// `GET /v1/seeds/{id}`.
-pub(super) async fn get_seed(context: &Context, id: &str) -> Result<Answer, Refusal> {
+pub(super) async fn get_seed(context: &Context, id: &str) -> Result<Answer, ApiError> {
     let existing = find_seed(context, id).await?.ok_or_else(|| unknown_seed_error(id))?;
     let record = SeedRecord::from_revision(&existing).ok_or_else(|| store_error(OperationError::Unreadable))?;
     seeding::sync_scheduler(context);
     Ok(json(StatusCode::OK, &build_view(context, id, record)))
 }
 
-fn unknown_seed_error(id: &str) -> Refusal {
-    Refusal::new(ErrorCode::NotFound, format!("unknown seed {id}"))
+fn unknown_seed_error(id: &str) -> ApiError {
+    ApiError::new(ErrorCode::NotFound, format!("unknown seed {id}"))
 }
 
 /// `GET /v1/seeds`.
@@ -193,7 +193,7 @@ pub(super) fn list_seeds(context: &Context) -> Answer {
 }
 
 /// `DELETE /v1/seeds/{id}`: edges finish their current tasks, and get no more.
-pub(super) async fn cancel_seed(call: Call<'_>) -> Result<Answer, Refusal> {
+pub(super) async fn cancel_seed(call: Call<'_>) -> Result<Answer, ApiError> {
     let Call { context, name: id, request, .. } = call;
     let token = context.tokens.authorize(request.headers(), Scope::Publish)?;
     let cancelled = seeding::cancel(context, id).await.map_err(store_error)?;
@@ -205,7 +205,7 @@ pub(super) async fn cancel_seed(call: Call<'_>) -> Result<Answer, Refusal> {
 }
 
 /// `POST /v1/edge/{id}/seeds`.
-pub(super) async fn exchange_tasks(call: Call<'_>) -> Result<Answer, Refusal> {
+pub(super) async fn exchange_tasks(call: Call<'_>) -> Result<Answer, ApiError> {
     let Call { context, name: id, request, .. } = call;
     let edge = authenticate(context, id, request.headers()).await?;
     let report: SeedReport = read_json(context, request).await?;

@@ -11,7 +11,7 @@ use http::header::ETAG;
 use http::{HeaderValue, StatusCode};
 use meridian_config::shared::Scope;
 use meridian_config::timestamp;
-use meridian_control_front::refusal::Refusal;
+use meridian_control_front::api_error::ApiError;
 use meridian_control_node::response::{Answer, empty, json};
 use meridian_control_node::tokens::Grant;
 use meridian_control_wire::cursor::{At, Cursor, Point, Position};
@@ -52,15 +52,15 @@ pub(super) struct Precondition {
 }
 
 /// `GET /v1/config/{key}`.
-pub(super) fn get_value(context: &Context, store: &ApStore, key: &str) -> Result<Answer, Refusal> {
+pub(super) fn get_value(context: &Context, store: &ApStore, key: &str) -> Result<Answer, ApiError> {
     check_key(key)?;
     let found = store.log.register(key).filter(|register| register.exists());
-    let to_error = || Refusal::new(ErrorCode::NotFound, format!("no configuration key {key}"));
+    let to_error = || ApiError::new(ErrorCode::NotFound, format!("no configuration key {key}"));
     Ok(build_response(context, store, key, &*found.ok_or_else(to_error)?))
 }
 
 /// `PUT /v1/config/{key}`.
-pub(super) async fn put_value(store: &ApStore, call: Call<'_>) -> Result<Answer, Refusal> {
+pub(super) async fn put_value(store: &ApStore, call: Call<'_>) -> Result<Answer, ApiError> {
     let Call { context, name: key, request, level, .. } = call;
     check_key(key)?;
     let grant = context.tokens.grant(request.headers(), Scope::Config)?;
@@ -73,7 +73,7 @@ pub(super) async fn put_value(store: &ApStore, call: Call<'_>) -> Result<Answer,
 }
 
 /// `DELETE /v1/config/{key}`.
-pub(super) async fn delete_value(store: &ApStore, call: Call<'_>) -> Result<Answer, Refusal> {
+pub(super) async fn delete_value(store: &ApStore, call: Call<'_>) -> Result<Answer, ApiError> {
     let Call { context, name: key, request, level, .. } = call;
     check_key(key)?;
     let grant = context.tokens.grant(request.headers(), Scope::Config)?;
@@ -89,7 +89,7 @@ pub(super) async fn write_register(
     store: &ApStore,
     write: RegisterWrite<'_>,
     level: Level,
-) -> Result<Arc<Register>, Refusal> {
+) -> Result<Arc<Register>, ApiError> {
     let numbering = store.log.numbering();
     let RegisterWrite { key, value, precondition: Precondition { demand, observed }, grant } = write;
     let recorder = SiteRecorder::begin(context, key).await?;
@@ -116,7 +116,7 @@ pub(super) async fn write_register(
 }
 
 /// Reads the precondition for a register that may have several values.
-pub(super) fn to_precondition(request_condition: RequestCondition) -> Result<Precondition, Refusal> {
+pub(super) fn to_precondition(request_condition: RequestCondition) -> Result<Precondition, ApiError> {
     match request_condition {
         RequestCondition::Unconditional => Ok(Precondition { demand: WriteCondition::Any, observed: None }),
         RequestCondition::Exists => Ok(Precondition { demand: WriteCondition::Exists, observed: None }),
@@ -133,7 +133,7 @@ pub(super) fn to_precondition(request_condition: RequestCondition) -> Result<Pre
             }
             let detail = "If-Match contains no valid ETag of a configuration value: use the one \
                           from a GET";
-            let to_error = || Refusal::new(ErrorCode::RevConflict, detail);
+            let to_error = || ApiError::new(ErrorCode::RevConflict, detail);
             let observed = Some(observed.ok_or_else(to_error)?);
             Ok(Precondition { demand: WriteCondition::Any, observed })
         }

@@ -12,7 +12,7 @@ use meridian_config::edge::Site;
 use meridian_config::edge::site_json::stored_site_from_json;
 use meridian_config::site_rule::empty_lists::{has_long_form, shorten_unchanged_rules};
 use meridian_config::site_secrets::has_encrypted;
-use meridian_control_front::refusal::Refusal;
+use meridian_control_front::api_error::ApiError;
 use meridian_control_tls::redacted_sites::{is_redacted, redact, restore};
 use meridian_control_tls::sealed_sites::{conceal, opened};
 use meridian_control_wire::problem::ErrorCode;
@@ -40,18 +40,18 @@ impl ValidatedValue {
         context: &Context,
         key: &str,
         mut value: Value,
-    ) -> Result<Self, Refusal> {
+    ) -> Result<Self, ApiError> {
         let Some(site) = key.strip_prefix(SITE) else {
             check_value(context, key, &value)?;
             return Ok(Self { value, plaintext: None });
         };
         if is_redacted(&value) {
             restore(&mut value, &read_stored(context, key).await?)
-                .map_err(|error| Refusal::new(ErrorCode::InvalidValue, error.to_string()))?;
+                .map_err(|error| ApiError::new(ErrorCode::InvalidValue, error.to_string()))?;
         }
         let keyring = context.keyring.as_deref();
         let mut plaintext = opened(keyring, site, &value)
-            .map_err(|error| Refusal::new(ErrorCode::InvalidValue, error.to_string()))?
+            .map_err(|error| ApiError::new(ErrorCode::InvalidValue, error.to_string()))?
             .into_owned();
         if has_long_form(&plaintext) {
             for stored in read_stored(context, key).await? {
@@ -71,15 +71,15 @@ impl ValidatedValue {
 }
 
 /// Decrypts and parses a stored site, as edges do.
-pub(super) fn parse_site(context: &Context, name: &str, value: &Value) -> Result<Site, Refusal> {
+pub(super) fn parse_site(context: &Context, name: &str, value: &Value) -> Result<Site, ApiError> {
     let plaintext = opened(context.keyring.as_deref(), name, value)
-        .map_err(|error| Refusal::new(ErrorCode::InvalidValue, error.to_string()))?;
+        .map_err(|error| ApiError::new(ErrorCode::InvalidValue, error.to_string()))?;
     stored_site_from_json(name, &plaintext)
         .map_err(|errors| invalid_site_error(&format!("{SITE}{name}"), errors))
 }
 
 /// The stored value of a register, or all values that are in conflict.
-pub(super) async fn read_stored(context: &Context, key: &str) -> Result<Vec<Value>, Refusal> {
+pub(super) async fn read_stored(context: &Context, key: &str) -> Result<Vec<Value>, ApiError> {
     if let Some(store) = context.ap_store(DataClass::Config) {
         let register = store.log.register(key);
         let siblings = register.iter().flat_map(|register| register.siblings());

@@ -5,7 +5,7 @@ pub(super) mod problems;
 use http::{HeaderMap, StatusCode};
 use meridian_config::control::Control;
 use meridian_config::control::consistency::DataClass;
-use meridian_control_front::refusal::Refusal;
+use meridian_control_front::api_error::ApiError;
 use meridian_control_node::response::{Answer, json, text};
 use meridian_control_node::sys;
 use meridian_control_node::sys::millis;
@@ -137,10 +137,10 @@ pub(super) fn get_metrics(context: &Context, headers: &HeaderMap) -> Answer {
 }
 
 /// `GET /readyz`: whether the last change could be stored.
-pub(super) fn readyz(context: &Context) -> Result<Answer, Refusal> {
+pub(super) fn readyz(context: &Context) -> Result<Answer, ApiError> {
     if context.stores.is_healthy() {
         return Ok(text(StatusCode::OK, "ready\n"));
     }
     let detail = "the last change could not be stored: check the disk of `data`";
-    Err(Refusal::new(ErrorCode::NotReady, detail))
+    Err(ApiError::new(ErrorCode::NotReady, detail))
 }

@@ -9,9 +9,9 @@
 
 use http::StatusCode;
 use meridian_config::control::consistency::DataClass;
-use meridian_control_front::refusal::Refusal;
-use meridian_control_front::steering::client_location::{PlaceResult, parse_place};
-use meridian_control_front::steering::nearest_edge::{Doubts, Map};
+use meridian_control_front::api_error::ApiError;
+use meridian_control_front::steering::client_location::{ParsedLocation, parse_location};
+use meridian_control_front::steering::nearest_edge::{LocalHealth, EdgeMap};
 use meridian_control_node::response::{Answer, json};
 use meridian_control_node::sys;
 use meridian_control_wire::frame::Mode;
@@ -26,7 +26,7 @@ use crate::context::Context;
 use crate::replication::store::{Barrier, ReadLevel};
 
 /// Responds with the requested consistency, and reports the actual one.
-pub(super) async fn get_steering(call: Call<'_>) -> Result<Answer, Refusal> {
+pub(super) async fn get_steering(call: Call<'_>) -> Result<Answer, ApiError> {
     let Call { context, request, started_at, .. } = call;
     let (store, headers) = (context.store(DataClass::Health), request.headers());
     let level = match store.mode() {
@@ -46,31 +46,31 @@ pub(super) async fn get_steering(call: Call<'_>) -> Result<Answer, Refusal> {
     };
     let header =
         |barrier: &Barrier| level.header_value(barrier, sys::now().saturating_duration_since(started_at));
-    let barrier = barrier.map_err(|error| store_error(error).with(LEVEL_HEADER, header(&empty_barrier(store))))?;
+    let barrier = barrier.map_err(|error| store_error(error).with_header(LEVEL_HEADER, header(&empty_barrier(store))))?;
     let mut response = rank_edges(context, request.uri().query())?;
     response.headers_mut().insert(LEVEL_HEADER, header(&barrier));
     Ok(response)
 }
 
 /// Returns the ranking; `edge` is `null` if no edge is usable.
-fn rank_edges(context: &Context, query: Option<&str>) -> Result<Answer, Refusal> {
+fn rank_edges(context: &Context, query: Option<&str>) -> Result<Answer, ApiError> {
     let rule = "must be a label such as fra, lat,lon such as 50.03,8.57, or an IP address";
     let from = query_param(query, "from").ok_or_else(|| {
-        Refusal::new(ErrorCode::BadRequest, format!("the parameter from is missing: it {rule}"))
+        ApiError::new(ErrorCode::BadRequest, format!("the parameter from is missing: it {rule}"))
     })??;
     let url = query_param(query, "url").transpose()?;
     let steering = context.steering.load();
-    let options = Doubts { full_at: steering.full_at, ..Doubts::default() };
-    let map = Map::doubting(&list_edges(context), &options);
-    let client = match parse_place(&from, &steering.prefixes, |region| map.locate(region)) {
-        PlaceResult::Place(client) => client,
-        PlaceResult::Uncharted(address) => {
+    let options = LocalHealth { full_at: steering.full_at, ..LocalHealth::default() };
+    let map = EdgeMap::new(&list_edges(context), &options);
+    let client = match parse_location(&from, &steering.prefixes, |region| map.locate(region)) {
+        ParsedLocation::Found(client) => client,
+        ParsedLocation::UnknownAddress(address) => {
             let detail = format!("no [[prefix]] of this replica covers {address}");
-            return Err(Refusal::new(ErrorCode::NotFound, detail));
+            return Err(ApiError::new(ErrorCode::NotFound, detail));
         }
-        PlaceResult::Nonsense => {
+        ParsedLocation::Invalid => {
             let detail = format!("from = {from:?}: {rule}");
-            return Err(Refusal::new(ErrorCode::BadRequest, detail));
+            return Err(ApiError::new(ErrorCode::BadRequest, detail));
         }
     };
     let ranking = map.ranking(&client, path_and_query(url.as_deref().unwrap_or("/")));

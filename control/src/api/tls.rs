@@ -10,7 +10,7 @@ use http::header::{ETAG, IF_NONE_MATCH};
 use http::{HeaderValue, StatusCode};
 use meridian_config::control::consistency::DataClass;
 use meridian_config::hex;
-use meridian_control_front::refusal::Refusal;
+use meridian_control_front::api_error::ApiError;
 use meridian_control_node::response::{Answer, bytes_of, empty, json};
 use meridian_control_node::tokens::bearer;
 use meridian_control_tls::site_tls::{CERTIFICATE, PREFIX, is_for_edges};
@@ -27,17 +27,17 @@ use crate::context::Context;
 const OCTET_STREAM: HeaderValue = HeaderValue::from_static("application/octet-stream");
 
 /// `GET /v1/tls`: 304 if the front door has sent the current ETag.
-pub(super) fn get_certificates(call: Call<'_>) -> Result<Answer, Refusal> {
+pub(super) fn get_certificates(call: Call<'_>) -> Result<Answer, ApiError> {
     let Call { context, request, .. } = call;
     let keyring = context.keyring.as_ref().filter(|_| context.config.acme.is_some());
     let keyring = keyring.ok_or_else(|| {
         let detail = "this replica orders no certificates: it has no [acme]";
-        Refusal::new(ErrorCode::NotOffered, detail)
+        ApiError::new(ErrorCode::NotOffered, detail)
     })?;
     if !keyring.is_proof(bearer(request.headers())?) {
         let detail = "the encryption_key_file of this front door differs from \
             acme.encryption_key_file of the replicas";
-        return Err(Refusal::new(ErrorCode::Forbidden, detail));
+        return Err(ApiError::new(ErrorCode::Forbidden, detail));
     }
     let store = context.store(DataClass::Config);
     let (sites, tls) = (store.registers("site/"), store.registers(PREFIX));
@@ -49,7 +49,7 @@ pub(super) fn get_certificates(call: Call<'_>) -> Result<Answer, Refusal> {
         let position = (state.incarnation, state.last);
         let body = FrontTls { position, ..build_front_tls(&sites, &tls) };
         let body = serde_json::to_vec(&body).map_err(|error| {
-            Refusal::new(ErrorCode::Internal, format!("cannot write the certificates: {error}"))
+            ApiError::new(ErrorCode::Internal, format!("cannot write the certificates: {error}"))
         })?;
         bytes_of(StatusCode::OK, OCTET_STREAM, body.into())
     };

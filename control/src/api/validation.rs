@@ -6,7 +6,7 @@ use meridian_config::edge::site_json::site_from_json;
 use meridian_config::renamed::to_stored_site;
 use meridian_config::units::{CODE_PREFIX, CodeName};
 use meridian_config::violation::{KeyPath, Violations};
-use meridian_control_front::refusal::Refusal;
+use meridian_control_front::api_error::ApiError;
 use meridian_control_wire::problem::{Broken, ErrorCode};
 use serde_json::Value;
 use sha2::{Digest, Sha256};
@@ -15,7 +15,7 @@ use crate::api::consistency::store_error;
 use crate::context::Context;
 
 /// Function code is named by its content hash, so it is immutable.
-fn check_code(key: &str, hash: &str, value: &Value) -> Result<(), Refusal> {
+fn check_code(key: &str, hash: &str, value: &Value) -> Result<(), ApiError> {
     let code = value.as_str().map(|code| CodeName::from_digest(&Sha256::digest(code.as_bytes())));
     if code.is_some_and(|name| name.hash() == hash) {
         return Ok(());
@@ -24,15 +24,15 @@ fn check_code(key: &str, hash: &str, value: &Value) -> Result<(), Refusal> {
         "{key}: must be a string whose SHA-256 is the name of the key; `meridian function deploy` \
          writes it"
     );
-    Err(Refusal::new(ErrorCode::InvalidValue, detail))
+    Err(ApiError::new(ErrorCode::InvalidValue, detail))
 }
 
 /// Checks the size of a value. Also validates a site as edges do, and the hash of function code.
-pub(super) fn check_value(context: &Context, key: &str, value: &Value) -> Result<(), Refusal> {
+pub(super) fn check_value(context: &Context, key: &str, value: &Value) -> Result<(), ApiError> {
     let max_size = context.config.journal.register_size;
     if value.to_string().len() > max_size.to_usize() {
         let detail = format!("the value exceeds journal.register_size = {max_size}");
-        return Err(Refusal::new(ErrorCode::TooLarge, detail));
+        return Err(ApiError::new(ErrorCode::TooLarge, detail));
     }
     if let Some(hash) = key.strip_prefix(CODE_PREFIX) {
         return check_code(key, hash, value);
@@ -45,7 +45,7 @@ pub(super) fn check_value(context: &Context, key: &str, value: &Value) -> Result
 
 /// Validates a site as the client wrote it, so that errors use its key names, and returns the
 /// stored form.
-pub(super) fn check_site(context: &Context, key: &str, site: &Value) -> Result<Value, Refusal> {
+pub(super) fn check_site(context: &Context, key: &str, site: &Value) -> Result<Value, ApiError> {
     check_value(context, key, site)?;
     let stored = to_stored_site(key, site).map_err(|errors| invalid_site_error(key, errors))?;
     if stored != *site {
@@ -55,24 +55,24 @@ pub(super) fn check_site(context: &Context, key: &str, site: &Value) -> Result<V
 }
 
 /// Edges would reject a site whose code is gone, and keep the bad version.
-pub(super) async fn check_code_exists(context: &Context, site: &Site) -> Result<(), Refusal> {
+pub(super) async fn check_code_exists(context: &Context, site: &Site) -> Result<(), ApiError> {
     let Some(function) = &site.function else { return Ok(()) };
     let keys: Vec<_> = function.code_names().map(|code| code.register_key()).collect();
     for key in keys {
         if context.store(DataClass::Config).register(&key).await.map_err(store_error)?.is_none() {
             let detail =
                 format!("this revision needs {key}, which was removed: deploy that function again");
-            return Err(Refusal::new(ErrorCode::InvalidValue, detail));
+            return Err(ApiError::new(ErrorCode::InvalidValue, detail));
         }
     }
     Ok(())
 }
 
-pub(super) fn invalid_site_error(key: &str, errors: Violations) -> Refusal {
+pub(super) fn invalid_site_error(key: &str, errors: Violations) -> ApiError {
     let violations: Vec<Broken> = errors
         .into_iter()
         .map(|error| Broken { key: error.key, value: error.value, rule: error.rule })
         .collect();
     let detail = format!("{key} is not a valid site: see violations");
-    Refusal::new(ErrorCode::InvalidValue, detail).because(violations)
+    ApiError::new(ErrorCode::InvalidValue, detail).with_violations(violations)
 }

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use http::HeaderMap;
 use http::header::ORIGIN;
-use meridian_control_front::refusal::Refusal;
+use meridian_control_front::api_error::ApiError;
 use meridian_control_node::tokens::{Fingerprint, bearer};
 use meridian_control_wire::problem::ErrorCode;
 
@@ -14,7 +14,7 @@ pub(crate) fn authenticate_replica(
     secret: Option<&Fingerprint>,
     headers: &HeaderMap,
     client_ip: IpAddr,
-) -> Result<(), Refusal> {
+) -> Result<(), ApiError> {
     let detail = match secret {
         Some(secret) if !secret.fits(bearer(headers)?) => {
             "wrong secret for the replicas of this cluster"
@@ -26,7 +26,7 @@ pub(crate) fn authenticate_replica(
         None if headers.contains_key(ORIGIN) => "requests from browsers are not allowed",
         Some(_) | None => return Ok(()),
     };
-    Err(Refusal::new(ErrorCode::Forbidden, detail))
+    Err(ApiError::new(ErrorCode::Forbidden, detail))
 }
 
 #[cfg(test)]

@@ -27,7 +27,7 @@ impl BoundReplica {
 
 fn apply_config(context: &Context, config: &Control) -> Result<(), RunError> {
     let tokens = Tokens::read_distinct(&config.token)?;
-    let steering = SteeringSettings::of_replica(config)?;
+    let steering = SteeringSettings::for_replica(config)?;
     context.tokens.replace(tokens);
     context.steering.store(Arc::new(steering));
     Ok(())

@@ -481,7 +481,7 @@ impl Door {
         let mut config = Self::config(replicas);
         change(&mut config);
         let bound = front::bind(config).await.unwrap();
-        let (address, admin, names) = (bound.address(), bound.admin(), bound.names());
+        let (address, admin, names) = (bound.address(), bound.admin(), bound.dns_address());
         let (site, https) = (bound.site(), bound.https());
         #[expect(clippy::disallowed_methods, reason = "`Running` owns it")]
         let running = Running::start(|stop| tokio::spawn(async { Ok(bound.serve(stop).await?) }));

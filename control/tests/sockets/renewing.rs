@@ -33,7 +33,7 @@ impl Stage {
         let edge = FakeEdge::start(replica.address, "fra-1", "fra").await;
         let folder = tempfile::tempdir().unwrap();
         let socket = folder.path().join("holder");
-        let holder = aside(async move { front::hold(&socket).await.unwrap() });
+        let holder = aside(async move { front::hold_sockets(&socket).await.unwrap() });
         let socket = folder.path().join("holder");
         eventually("the holder is there", async || UnixStream::connect(&socket).await.ok()).await;
         Self { replica, _edge: edge, folder, holder }
@@ -150,7 +150,7 @@ async fn a_front_door_stops_with_its_holder() {
     let bound = front::bind(config.clone()).await.unwrap();
     let running = bound.serve(CancellationToken::new());
     drop(stage.holder);
-    assert!(matches!(running.await, Err(NodeError::HolderGone)));
+    assert!(matches!(running.await, Err(NodeError::HolderExited)));
     let error = front::bind(config).await.unwrap_err();
     assert!(error.to_string().contains("meridian hold"), "{error}");
 }

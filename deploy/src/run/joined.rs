@@ -42,7 +42,7 @@ pub(crate) async fn run_front(
     stop: CancellationToken,
 ) -> Result<(), NodeError> {
     let identity = reloads.running().identity;
-    let bound = meridian_control_front::bind(reloads.running()).await?.reloaded_by(reloads);
+    let bound = meridian_control_front::bind(reloads.running()).await?.with_reloads(reloads);
     keep_joined(identity, Some(bound.replicas()), bound.serve(stop)).await
 }
 

@@ -33,7 +33,7 @@ pub(crate) const SEEDS: &[&[u8]] = &[
 ];
 
 /// The preface, empty settings, and the acknowledgement of the server's settings.
-const OPENING: &[u8] =
+const STARTUP_TIMEOUT: &[u8] =
     b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0\0\0\0\x04\x01\0\0\0\0";
 /// More streams than one byte can number.
 const WIDE: Limits = Limits { streams: 200, headers: HeaderLimits { size: 16 << 10, count: 9_999 } };
@@ -46,14 +46,14 @@ pub(crate) fn check_input(input: &[u8]) -> Checked {
     let Some((&mode, input)) = input.split_first() else { return Ok(()) };
     let limits = if mode % 2 == 0 { WIDE } else { NARROW };
     // Without the records, for frame headers and prefaces that are invalid themselves.
-    for opening in [&OPENING[..usize::from(mode).min(OPENING.len())], OPENING] {
+    for opening in [&STARTUP_TIMEOUT[..usize::from(mode).min(STARTUP_TIMEOUT.len())], STARTUP_TIMEOUT] {
         read_parts(&mut Session::new(limits), &[opening, input].concat())?;
     }
 
     let mut session = Session::new(limits);
-    read_parts(&mut session, OPENING)?;
+    read_parts(&mut session, STARTUP_TIMEOUT)?;
     let (mut client, mut requests) = (Client::new(), Requests::default());
-    let mut reference = (mode % 2 == 0).then(|| Reference::new(OPENING, 16 << 10));
+    let mut reference = (mode % 2 == 0).then(|| Reference::new(STARTUP_TIMEOUT, 16 << 10));
     for record in split_records(input) {
         let &[kind, flags, id, ref payload @ ..] = record else { continue };
         let id = u32::from(id);

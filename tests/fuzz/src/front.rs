@@ -2,7 +2,7 @@
 //!
 //! An input is one message.
 
-#[path = "../../../control/front/src/names.rs"]
+#[path = "../../../control/front/src/dns_zone.rs"]
 mod names;
 
 use std::net::{IpAddr};
@@ -53,15 +53,15 @@ struct Record<'m> {
 }
 
 pub(crate) fn check_input(input: &[u8]) -> Checked {
-    let zone = Zone::of(&Dns {
+    let zone = Zone::from_config(&Dns {
         zone: "example".to_owned(),
         server: "ns.example".to_owned(),
         ttl: Value(Duration::from_secs(30)),
         answers: Value(ADDRESSES),
     });
     let zone = zone.unwrap();
-    check_exchange(&zone, input, Way::Datagram)?;
-    check_exchange(&zone, input, Way::Stream)
+    check_exchange(&zone, input, Way::Udp)?;
+    check_exchange(&zone, input, Way::Tcp)
 }
 
 fn check_exchange(zone: &Zone, input: &[u8], way: Way) -> Checked {
@@ -86,8 +86,8 @@ fn check_exchange(zone: &Zone, input: &[u8], way: Way) -> Checked {
     let Some((query, _)) = parse_message(input) else { return Ok(()) };
     let options = Vec::from_iter(query.additional.iter().filter(|record| record.owner.kind == OPT));
     let max = match (way, options.first()) {
-        (Way::Stream, _) => u16::MAX,
-        (Way::Datagram, opt) => opt.map_or(512, |opt| opt.owner.class.clamp(512, 1_232)),
+        (Way::Tcp, _) => u16::MAX,
+        (Way::Udp, opt) => opt.map_or(512, |opt| opt.owner.class.clamp(512, 1_232)),
     };
     require(output.len() <= max.into(), "response is too long", (output.len(), max))?;
     if response.questions.is_empty() {

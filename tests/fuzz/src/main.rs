@@ -19,7 +19,7 @@ mod hpack;
 mod http;
 mod http1;
 mod http_message;
-#[path = "../../../control/front/src/message.rs"]
+#[path = "../../../control/front/src/dns_message.rs"]
 mod message;
 mod pipe;
 mod requests;

@@ -7,10 +7,10 @@ use meridian_config::control::Prefix;
 use meridian_control_wire::problem::ErrorCode;
 use proptest::prelude::{any, prop_assert, prop_assert_eq, proptest};
 
-use super::{Sources, Target, located_at, named_host};
-use crate::door::tests::edge;
-use crate::steering::client_location::Prefixes;
-use crate::steering::nearest_edge::Map;
+use super::{LocationSources, Target, build_redirect, check_host_header};
+use crate::state::tests::edge;
+use crate::steering::client_location::PrefixMap;
+use crate::steering::nearest_edge::EdgeMap;
 
 #[test]
 fn keeps_the_target_except_for_the_parameter() {
@@ -32,12 +32,12 @@ fn keeps_the_target_except_for_the_parameter() {
         ("http://other.example?meridian-from=fra", "/", Some("fra")),
     ];
     for (text, path, from) in rows {
-        let got = Target::of(&text.parse::<Uri>().unwrap()).unwrap();
+        let got = Target::from_uri(&text.parse::<Uri>().unwrap()).unwrap();
         let want = Target { path: path.to_owned(), from: from.map(str::to_owned) };
         assert_eq!(got, want, "{text}");
     }
     for text in ["*", "other.example:80"] {
-        let refusal = Target::of(&text.parse::<Uri>().unwrap()).unwrap_err();
+        let refusal = Target::from_uri(&text.parse::<Uri>().unwrap()).unwrap_err();
         assert_eq!(refusal.code(), ErrorCode::BadRequest, "{text}");
     }
 }
@@ -62,15 +62,15 @@ fn http11_requests_need_one_host() {
         for host in hosts {
             headers.append("host", HeaderValue::from_static(host));
         }
-        assert_eq!(named_host(version, &headers).is_ok(), want, "{version:?} {hosts:?}");
+        assert_eq!(check_host_header(version, &headers).is_ok(), want, "{version:?} {hosts:?}");
     }
 }
 
 #[test]
 fn sources_of_the_place_have_an_order() {
     let net = Prefix { net: "192.0.2.0/24".to_owned(), from: "syd".to_owned() };
-    let prefixes = Prefixes::of(&[net]).unwrap();
-    let map = Map::of(&[edge("lab-1", "lab"), edge("nrt-1", "nrt")]);
+    let prefixes = PrefixMap::from_config(&[net]).unwrap();
+    let map = EdgeMap::of(&[edge("lab-1", "lab"), edge("nrt-1", "nrt")]);
     let (known, unknown) = ("192.0.2.7", "203.0.113.7");
     let rows = [
         // parameter, header field, trusted, address, default, label
@@ -97,17 +97,17 @@ fn sources_of_the_place_have_an_order() {
         }
         let default = default_from.map(|label| label.parse().unwrap());
         let default_from = default.as_ref();
-        let sources = Sources { prefixes: &prefixes, trust_from, default_from, map: &map };
-        let asker = sources.asker(parameter, &headers, from.parse().unwrap());
+        let sources = LocationSources { prefixes: &prefixes, trust_from, default_from, map: &map };
+        let asker = sources.locate_client(parameter, &headers, from.parse().unwrap());
         let label = asker.map(|asker| asker.unwrap().label.unwrap().to_string());
         let label = label.map_err(|refusal| refusal.code());
         let want = want.map(str::to_owned);
         assert_eq!(label, want, "{parameter:?} {field:?} {trust_from} {from} {default:?}");
     }
-    let nobody = Map::default();
+    let nobody = EdgeMap::default();
     let sources =
-        Sources { prefixes: &prefixes, trust_from: false, default_from: None, map: &nobody };
-    let asker = sources.asker(None, &HeaderMap::new(), IpAddr::from([127, 0, 0, 1]));
+        LocationSources { prefixes: &prefixes, trust_from: false, default_from: None, map: &nobody };
+    let asker = sources.locate_client(None, &HeaderMap::new(), IpAddr::from([127, 0, 0, 1]));
     assert_eq!(asker.unwrap(), None);
 }
 
@@ -123,7 +123,7 @@ fn locations_are_an_edge_and_a_path() {
         ("/@evil.example", "http://e:1/@evil.example"),
     ];
     for (path, want) in rows {
-        let answer = located_at("http://e:1", path).unwrap();
+        let answer = build_redirect("http://e:1", path).unwrap();
         assert_eq!(answer.headers()["location"], want, "{path}");
         assert_eq!(answer.headers()["vary"], "*");
         assert_eq!(answer.headers()["cache-control"], "no-store");
@@ -133,7 +133,7 @@ fn locations_are_an_edge_and_a_path() {
 proptest! {
     #[test]
     fn every_target_leads_to_the_edge(tail in any::<String>()) {
-        let answer = located_at("http://edge.example:8081", &format!("/{tail}")).unwrap();
+        let answer = build_redirect("http://edge.example:8081", &format!("/{tail}")).unwrap();
         let location = answer.headers()["location"].to_str().unwrap();
         prop_assert!(location.bytes().all(|byte| byte.is_ascii_graphic()));
         if let Ok(uri) = location.parse::<Uri>() {

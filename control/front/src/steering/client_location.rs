@@ -16,12 +16,12 @@ use meridian_config::shared::Location;
 use meridian_config::units::Region;
 
 use crate::error::NodeError;
-use crate::steering::geo::Database;
-use crate::steering::prefix_table::prefixes_in;
+use crate::steering::geo::GeoDatabase;
+use crate::steering::prefix_table::read_prefix_table;
 
 /// The location of a client.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Asker {
+pub struct ClientLocation {
     /// Its place or region, used to look up measured round trips.
     pub(crate) label: Option<Region>,
     /// Latitude and longitude.
@@ -30,87 +30,87 @@ pub struct Asker {
 
 /// A client's location, parsed from text.
 #[derive(Debug, Clone, PartialEq)]
-pub enum PlaceResult {
-    /// Known.
-    Place(Asker),
+pub enum ParsedLocation {
+    /// A known location.
+    Found(ClientLocation),
     /// An address without a known location.
-    Uncharted(IpAddr),
-    /// Not understood.
-    Nonsense,
+    UnknownAddress(IpAddr),
+    /// Neither a known label, coordinates nor an address.
+    Invalid,
 }
 
 /// Parses a label, `lat,lon` or an IP address. `region` finds regions that are not in the table of
 /// places.
-pub fn parse_place(
+pub fn parse_location(
     text: &str,
-    prefixes: &Prefixes,
+    prefixes: &PrefixMap,
     region: impl Fn(&Region) -> Option<Location>,
-) -> PlaceResult {
+) -> ParsedLocation {
     if let Ok(location) = text.parse::<Location>() {
-        return PlaceResult::Place(Asker { label: None, location });
+        return ParsedLocation::Found(ClientLocation { label: None, location });
     }
     if let Ok(address) = text.parse::<IpAddr>() {
         let found = prefixes.find(address);
-        return found.map_or(PlaceResult::Uncharted(address), PlaceResult::Place);
+        return found.map_or(ParsedLocation::UnknownAddress(address), ParsedLocation::Found);
     }
-    let Ok(label) = text.parse::<Region>() else { return PlaceResult::Nonsense };
-    match located(&label, region) {
-        Some(asker) => PlaceResult::Place(asker),
-        None => PlaceResult::Nonsense,
+    let Ok(label) = text.parse::<Region>() else { return ParsedLocation::Invalid };
+    match locate_label(&label, region) {
+        Some(client) => ParsedLocation::Found(client),
+        None => ParsedLocation::Invalid,
     }
 }
 
 /// The location of `label`.
-pub(crate) fn located(
+pub(crate) fn locate_label(
     label: &Region,
     region: impl Fn(&Region) -> Option<Location>,
-) -> Option<Asker> {
+) -> Option<ClientLocation> {
     let location = find_place(label.as_str()).map(|place| place.location).or_else(|| region(label))?;
-    Some(Asker { label: Some(label.clone()), location })
+    Some(ClientLocation { label: Some(label.clone()), location })
 }
 
 /// Locations by network prefix.
 #[derive(Debug, Default)]
-pub struct Prefixes {
+pub struct PrefixMap {
     /// By prefix length, then by the leading bits.
-    v4: BTreeMap<u32, HashMap<u32, Asker>>,
-    v6: BTreeMap<u32, HashMap<u128, Asker>>,
+    v4: BTreeMap<u32, HashMap<u32, ClientLocation>>,
+    v6: BTreeMap<u32, HashMap<u128, ClientLocation>>,
     /// For addresses without a prefix.
-    database: Option<Database>,
+    database: Option<GeoDatabase>,
 }
 
-impl Prefixes {
+impl PrefixMap {
     /// Reads `[[prefix]]`, and the files of `[steering]`, which have lower priority. Blocks.
     pub(crate) fn read(configured: &[Prefix], steering: &Steering) -> Result<Self, NodeError> {
-        let reported = steering.prefixes.as_deref().map(prefixes_in).transpose()?;
-        let mut all = reported.unwrap_or_default();
+        let from_file = steering.prefixes.as_deref().map(read_prefix_table).transpose()?;
+        let mut all = from_file.unwrap_or_default();
         all.extend_from_slice(configured); // the later one of two equal networks wins
-        let database = steering.database.as_deref().map(Database::read).transpose()?;
-        Ok(Self { database, ..Self::of(&all)? })
+        let database = steering.database.as_deref().map(GeoDatabase::read).transpose()?;
+        Ok(Self { database, ..Self::from_config(&all)? })
     }
 
     /// Uses only `[[prefix]]`.
-    pub(crate) fn of(configured: &[Prefix]) -> Result<Self, NodeError> {
+    pub(crate) fn from_config(configured: &[Prefix]) -> Result<Self, NodeError> {
         let mut table = Self::default();
         for prefix in configured {
-            let broken = |why| NodeError::Prefix { net: prefix.net.clone(), why };
-            let (network, length) = prefix.network().map_err(broken)?;
+            let to_error = |why| NodeError::Prefix { net: prefix.net.clone(), why };
+            let (network, length) = prefix.network().map_err(to_error)?;
             let location = prefix.location().ok_or_else(|| {
-                broken(format!(
+                to_error(format!(
                     "from = {:?} is neither a place, nor a country, nor \"lat,lon\"",
                     prefix.from
                 ))
             })?;
             let label = prefix.place().and_then(|place| place.code.parse().ok());
-            let asker = Asker { label, location };
+            let client = ClientLocation { label, location };
             match network {
                 IpAddr::V4(network) => {
-                    let bits = leading_v4(network.to_bits(), length);
-                    table.v4.entry(length).or_default().insert(bits, asker);
+                    let bits = mask_v4(network.to_bits(), length);
+                    table.v4.entry(length).or_default().insert(bits, client);
                 }
                 IpAddr::V6(network) => {
-                    let bits = leading_v6(network.to_bits(), length);
-                    table.v6.entry(length).or_default().insert(bits, asker);
+                    let bits = mask_v6(network.to_bits(), length);
+                    table.v6.entry(length).or_default().insert(bits, client);
                 }
             }
         }
@@ -118,36 +118,36 @@ impl Prefixes {
     }
 
     /// The location of `address`, by the longest matching prefix, or else by the database.
-    pub(crate) fn find(&self, address: IpAddr) -> Option<Asker> {
+    pub(crate) fn find(&self, address: IpAddr) -> Option<ClientLocation> {
         let by_database = || {
             let location = self.database.as_ref()?.find(address.to_canonical())?;
-            Some(Asker { label: None, location })
+            Some(ClientLocation { label: None, location })
         };
-        self.covering(address).cloned().or_else(by_database)
+        self.longest_match(address).cloned().or_else(by_database)
     }
 
-    fn covering(&self, address: IpAddr) -> Option<&Asker> {
+    fn longest_match(&self, address: IpAddr) -> Option<&ClientLocation> {
         match address.to_canonical() {
             IpAddr::V4(address) => self
                 .v4
                 .iter()
                 .rev()
-                .find_map(|(length, nets)| nets.get(&leading_v4(address.to_bits(), *length))),
+                .find_map(|(length, nets)| nets.get(&mask_v4(address.to_bits(), *length))),
             IpAddr::V6(address) => self
                 .v6
                 .iter()
                 .rev()
-                .find_map(|(length, nets)| nets.get(&leading_v6(address.to_bits(), *length))),
+                .find_map(|(length, nets)| nets.get(&mask_v6(address.to_bits(), *length))),
         }
     }
 }
 
 /// The first `length` bits of an address.
-fn leading_v4(bits: u32, length: u32) -> u32 {
+fn mask_v4(bits: u32, length: u32) -> u32 {
     bits & u32::MAX.checked_shl(32_u32.saturating_sub(length)).unwrap_or(0)
 }
 
-fn leading_v6(bits: u128, length: u32) -> u128 {
+fn mask_v6(bits: u128, length: u32) -> u128 {
     bits & u128::MAX.checked_shl(128_u32.saturating_sub(length)).unwrap_or(0)
 }
 
@@ -159,17 +159,17 @@ mod tests {
     use meridian_config::shared::Location;
     use proptest::prelude::{any, prop_assert_eq, proptest};
 
-    use super::{Asker, PlaceResult, Prefixes, parse_place};
+    use super::{ClientLocation, ParsedLocation, PrefixMap, parse_location};
 
-    fn prefixes(rows: &[(&str, &str)]) -> Prefixes {
+    fn prefixes(rows: &[(&str, &str)]) -> PrefixMap {
         let rows: Vec<Prefix> = rows
             .iter()
             .map(|(net, from)| Prefix { net: (*net).to_owned(), from: (*from).to_owned() })
             .collect();
-        Prefixes::of(&rows).unwrap()
+        PrefixMap::from_config(&rows).unwrap()
     }
 
-    fn label(found: Option<&Asker>) -> Option<&str> {
+    fn label(found: Option<&ClientLocation>) -> Option<&str> {
         found.and_then(|asker| asker.label.as_ref()).map(|label| label.as_str())
     }
 
@@ -195,15 +195,15 @@ mod tests {
             ("::10.9.9.9", None),
         ];
         for (address, want) in rows {
-            assert_eq!(label(table.covering(address.parse().unwrap())), want, "{address}");
+            assert_eq!(label(table.longest_match(address.parse().unwrap())), want, "{address}");
         }
     }
 
     #[test]
     fn prefix_length_zero_covers_its_family() {
         let table = prefixes(&[("0.0.0.0/0", "fra"), ("::/0", "nrt")]);
-        assert_eq!(label(table.covering("255.255.255.255".parse().unwrap())), Some("fra"));
-        assert_eq!(label(table.covering("ffff::1".parse().unwrap())), Some("nrt"));
+        assert_eq!(label(table.longest_match("255.255.255.255".parse().unwrap())), Some("fra"));
+        assert_eq!(label(table.longest_match("ffff::1".parse().unwrap())), Some("nrt"));
     }
 
     #[test]
@@ -229,23 +229,23 @@ mod tests {
             ("nrt\r\nx", None),
         ];
         for (text, want) in rows {
-            let got = match parse_place(text, &table, known) {
-                PlaceResult::Place(asker) => Some((asker.label, asker.location)),
-                PlaceResult::Uncharted(_) => panic!("{text}"),
-                PlaceResult::Nonsense => None,
+            let got = match parse_location(text, &table, known) {
+                ParsedLocation::Found(asker) => Some((asker.label, asker.location)),
+                ParsedLocation::UnknownAddress(_) => panic!("{text}"),
+                ParsedLocation::Invalid => None,
             };
             let want = want.map(|(label, at)| (label.map(|label| label.parse().unwrap()), at));
             assert_eq!(got, want, "{text}");
         }
-        let uncharted = parse_place("203.0.113.1", &table, known);
-        assert_eq!(uncharted, PlaceResult::Uncharted("203.0.113.1".parse().unwrap()));
+        let uncharted = parse_location("203.0.113.1", &table, known);
+        assert_eq!(uncharted, ParsedLocation::UnknownAddress("203.0.113.1".parse().unwrap()));
     }
 
     #[test]
     fn rejects_invalid_prefixes_and_places() {
         for (net, from) in [("10.0.0.1/8", "fra"), ("10.0.0.0/33", "fra"), ("10.0.0.0/8", "zzz")] {
             let row = Prefix { net: net.to_owned(), from: from.to_owned() };
-            let error = Prefixes::of(&[row]).unwrap_err().to_string();
+            let error = PrefixMap::from_config(&[row]).unwrap_err().to_string();
             assert!(error.contains(net), "{error}");
         }
     }
@@ -257,7 +257,7 @@ mod tests {
             nets in proptest::collection::vec((any::<u32>(), 0_u32..=32), 0..20),
             address in any::<u32>(),
         ) {
-            let masked = |bits: u32, length: u32| super::leading_v4(bits, length);
+            let masked = |bits: u32, length: u32| super::mask_v4(bits, length);
             let codes = ["fra", "nrt", "iad", "syd", "gru"];
             let rows: Vec<Prefix> = nets
                 .iter()
@@ -267,7 +267,7 @@ mod tests {
                     from: codes[n % codes.len()].to_owned(),
                 })
                 .collect();
-            let table = Prefixes::of(&rows).unwrap();
+            let table = PrefixMap::from_config(&rows).unwrap();
             let scanned = nets
                 .iter()
                 .enumerate()
@@ -277,7 +277,7 @@ mod tests {
                 })
                 .max_by_key(|(n, (_, length))| (*length, *n))
                 .map(|(n, _)| codes[n % codes.len()]);
-            let found = table.covering(IpAddr::V4(Ipv4Addr::from_bits(address)));
+            let found = table.longest_match(IpAddr::V4(Ipv4Addr::from_bits(address)));
             prop_assert_eq!(label(found), scanned);
         }
     }

@@ -19,75 +19,75 @@ use meridian_config::text::decompress;
 use crate::error::NodeError;
 
 /// Size limit of files; the largest databases on the market have a quarter of it.
-pub(crate) const LARGEST: u64 = 1 << 30;
+pub(crate) const MAX_FILE_SIZE: u64 = 1 << 30;
 
-/// Where a tar archive says that it is one.
-const TAR: (usize, &[u8]) = (257, b"ustar");
+/// The offset and the magic bytes of a tar archive.
+const TAR_MAGIC: (usize, &[u8]) = (257, b"ustar");
 
-/// Where databases have the code of a country: those of MaxMind, and flat ones.
-const COUNTRY: [&[PathElement<'_>]; 4] = [
+/// The paths of the country code in a record, for MaxMind's databases and for flat ones.
+const COUNTRY_PATHS: [&[PathElement<'_>]; 4] = [
     &[Key("country"), Key("iso_code")],
     &[Key("registered_country"), Key("iso_code")],
     &[Key("country_code")],
     &[Key("country")],
 ];
 
-fn bytes_of(file: &Path) -> Result<Vec<u8>, String> {
+fn read_database_file(file: &Path) -> Result<Vec<u8>, String> {
     let mut bytes = Vec::new();
     File::open(file)
         .and_then(decompress)
-        .and_then(|input| input.take(LARGEST + 1).read_to_end(&mut bytes))
+        .and_then(|input| input.take(MAX_FILE_SIZE + 1).read_to_end(&mut bytes))
         .map_err(|error: io::Error| error.to_string())?;
-    if u64::try_from(bytes.len()).is_ok_and(|length| length > LARGEST) {
-        return Err(format!("must have at most {LARGEST} bytes"));
+    if u64::try_from(bytes.len()).is_ok_and(|length| length > MAX_FILE_SIZE) {
+        return Err(format!("must have at most {MAX_FILE_SIZE} bytes"));
     }
-    let (at, mark) = TAR;
-    if bytes.get(at..).is_some_and(|rest| rest.starts_with(mark)) {
+    let (offset, magic) = TAR_MAGIC;
+    if bytes.get(offset..).is_some_and(|rest| rest.starts_with(magic)) {
         return Err("is an archive: unpack it, and name the .mmdb file in it".to_owned());
     }
     Ok(bytes)
 }
 
 /// A database with the location of the city or country of each address.
-pub(crate) struct Database(Reader<Vec<u8>>);
+pub(crate) struct GeoDatabase(Reader<Vec<u8>>);
 
-impl fmt::Debug for Database {
+impl fmt::Debug for GeoDatabase {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("Database").field(&self.0.metadata().database_type).finish()
     }
 }
 
-impl Database {
+impl GeoDatabase {
     /// Reads `file`. Blocks.
     pub(crate) fn read(file: &Path) -> Result<Self, NodeError> {
-        let broken = |why: String| NodeError::Places { file: file.to_owned(), why };
-        let bytes = bytes_of(file).map_err(broken)?;
-        let reader = Reader::from_source(bytes).map_err(|error| broken(error.to_string()))?;
+        let to_error = |why: String| NodeError::LocationFile { file: file.to_owned(), why };
+        let bytes = read_database_file(file).map_err(to_error)?;
+        let reader = Reader::from_source(bytes).map_err(|error| to_error(error.to_string()))?;
         let networks = reader.networks(WithinOptions::default());
         let mut networks =
-            networks.map_err(|error| broken(error.to_string()))?.map_while(Result::ok);
-        if !networks.any(|network| located(&network).is_some()) {
+            networks.map_err(|error| to_error(error.to_string()))?.map_while(Result::ok);
+        if !networks.any(|network| record_location(&network).is_some()) {
             let kind = &reader.metadata().database_type;
             let rule =
                 "has neither coordinates nor countries: use a database of cities or countries";
-            return Err(broken(format!("{rule}, not {kind}")));
+            return Err(to_error(format!("{rule}, not {kind}")));
         }
         Ok(Self(reader))
     }
 
     /// The location of `address`.
     pub(crate) fn find(&self, address: IpAddr) -> Option<Location> {
-        located(&self.0.lookup(address).ok()?)
+        record_location(&self.0.lookup(address).ok()?)
     }
 }
 
 /// The coordinates of a record, or else those of its country.
-fn located(found: &LookupResult<'_, Vec<u8>>) -> Option<Location> {
+fn record_location(found: &LookupResult<'_, Vec<u8>>) -> Option<Location> {
     let degrees = |name| found.decode_path::<f64>(&path!["location", name]).ok()?;
-    let at =
+    let location =
         degrees("latitude").zip(degrees("longitude")).map(|(north, east)| Location(north, east));
-    at.filter(|at| at.is_valid()).or_else(|| {
-        COUNTRY.into_iter().find_map(|path| country_location(found.decode_path::<&str>(path).ok()??))
+    location.filter(|location| location.is_valid()).or_else(|| {
+        COUNTRY_PATHS.into_iter().find_map(|path| country_location(found.decode_path::<&str>(path).ok()??))
     })
 }
 
@@ -102,8 +102,8 @@ mod tests {
     use meridian_config::countries::country_location;
     use meridian_config::shared::Location;
 
-    use super::Database;
-    use crate::steering::client_location::Prefixes;
+    use super::GeoDatabase;
+    use crate::steering::client_location::PrefixMap;
 
     /// A map with `pairs`, already encoded, in the format of MaxMind DB 2.0.
     fn map(pairs: &[(&str, Vec<u8>)]) -> Vec<u8> {
@@ -185,7 +185,7 @@ mod tests {
             packed.write_all(&plain).unwrap();
             for bytes in [plain, packed.finish().unwrap()] {
                 std::fs::write(&file, bytes).unwrap();
-                match (Database::read(&file), want) {
+                match (GeoDatabase::read(&file), want) {
                     (Ok(found), Some(_)) => {
                         assert_eq!(found.find("203.0.113.1".parse().unwrap()), want, "{record:?}");
                     }
@@ -207,7 +207,7 @@ mod tests {
         std::fs::write(&csv, "# mine\n\n192.0.2.0/24,fra\n198.51.100.0/24, 1.5,-2\n").unwrap();
         std::fs::write(&mmdb, database("Test-City", &[at(35.7, 139.7)])).unwrap();
         let steering = Steering { prefixes: Some(csv), database: Some(mmdb), full_at: None };
-        let table = Prefixes::read(&[], &steering).unwrap();
+        let table = PrefixMap::read(&[], &steering).unwrap();
         let rows = [
             ("192.0.2.7", Some(Location(50.03, 8.57))),
             ("198.51.100.1", Some(Location(1.5, -2.0))),
@@ -225,12 +225,12 @@ mod tests {
     fn refuses_what_is_no_database() {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("d.mmdb");
-        assert!(Database::read(&file).is_err());
+        assert!(GeoDatabase::read(&file).is_err());
         std::fs::write(&file, "10.0.0.0/8,fra").unwrap();
-        assert!(Database::read(&file).is_err());
+        assert!(GeoDatabase::read(&file).is_err());
         let archive = [vec![0; 257], b"ustar".to_vec(), database("Test-City", &[at(1.0, 2.0)])];
         std::fs::write(&file, archive.concat()).unwrap();
-        let error = Database::read(&file).unwrap_err().to_string();
+        let error = GeoDatabase::read(&file).unwrap_err().to_string();
         assert!(error.contains("unpack it"), "{error}");
     }
 }

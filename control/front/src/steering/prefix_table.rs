@@ -1,4 +1,4 @@
-//! Tables with the locations of networks, as people and programs save them.
+//! Parses tables that map networks to locations, in common hand-written and exported formats.
 //!
 //! | line | means |
 //! | --- | --- |
@@ -9,7 +9,7 @@
 //! | `192.0.2.0/24 fra;` | as in the `geo` blocks of nginx |
 //!
 //! # Invariants
-//! - Only lines above the first network are names or titles. Any other line without a network, or
+//! - Only lines above the first network are headers or titles. Any other line without a network, or
 //!   without a known place, is an error.
 
 use std::net::IpAddr;
@@ -23,7 +23,7 @@ use meridian_config::shared::Location;
 use meridian_config::text::read_text_file;
 
 use crate::error::NodeError;
-use crate::steering::geo::LARGEST;
+use crate::steering::geo::MAX_FILE_SIZE;
 
 const NETWORKS: [&str; 7] = ["network", "net", "prefix", "cidr", "subnet", "range", "ip"];
 const PLACES: [&str; 9] =
@@ -33,9 +33,9 @@ const LATITUDES: [&str; 2] = ["latitude", "lat"];
 const LONGITUDES: [&str; 4] = ["longitude", "lon", "lng", "long"];
 
 /// Length limit of values in errors, in characters.
-const SHOWN: usize = 60;
+const MAX_QUOTED_CHARS: usize = 60;
 
-/// What the columns of a table hold.
+/// The column indices of a table.
 #[derive(Debug)]
 struct Columns {
     network: usize,
@@ -43,38 +43,38 @@ struct Columns {
     longitude: Option<usize>,
     place: Option<usize>,
     country: Option<usize>,
-    /// They have names, so that a place may be missing.
-    are_named: bool,
+    /// A header row names the columns, so a row's place may be empty.
+    has_header: bool,
 }
 
 /// Reads the networks in `file`. Blocks.
-pub(crate) fn prefixes_in(file: &Path) -> Result<Vec<Prefix>, NodeError> {
-    let broken = |why: String| NodeError::Places { file: file.to_owned(), why };
-    let text = read_text_file(file, LARGEST).map_err(|error| broken(error.to_string()))?;
-    networks(&text).map_err(broken)
+pub(crate) fn read_prefix_table(file: &Path) -> Result<Vec<Prefix>, NodeError> {
+    let to_error = |why: String| NodeError::LocationFile { file: file.to_owned(), why };
+    let text = read_text_file(file, MAX_FILE_SIZE).map_err(|error| to_error(error.to_string()))?;
+    parse_table(&text).map_err(to_error)
 }
 
-fn networks(text: &str) -> Result<Vec<Prefix>, String> {
+fn parse_table(text: &str) -> Result<Vec<Prefix>, String> {
     let first = text.lines().find(|line| !line.trim_start().starts_with('#') && has_network(line));
-    let (mut names, mut columns) = (None, None);
+    let (mut header, mut columns) = (None, None);
     let mut found = Vec::new();
     for row in parse_rows(text, first.and_then(detect_separator)) {
-        let row = in_words(row);
+        let row = split_at_space(row);
         let line = row.line;
         if columns.is_none() && row.cells.iter().any(|cell| is_network(cell)) {
-            columns = Some(Columns::of(names.as_ref(), &row));
+            columns = Some(Columns::detect(header.as_ref(), &row));
         }
         let Some(columns) = &columns else {
             if row.cells.iter().any(|cell| cell.starts_with(|c: char| c.is_ascii_digit())) {
-                return Err(format!("line {line}: {}", unlike(&row)));
+                return Err(format!("line {line}: {}", describe_bad_row(&row)));
             }
-            names = Some(row);
+            header = Some(row);
             continue;
         };
-        found.extend(columns.prefix(&row).map_err(|rule| format!("line {line}: {rule}"))?);
+        found.extend(columns.parse_row(&row).map_err(|rule| format!("line {line}: {rule}"))?);
     }
-    match (&columns, names, found.is_empty()) {
-        (None, Some(row), _) => Err(format!("line {}: {}", row.line, unlike(&row))),
+    match (&columns, header, found.is_empty()) {
+        (None, Some(row), _) => Err(format!("line {}: {}", row.line, describe_bad_row(&row))),
         (Some(_), _, true) => Err("no network has a location".to_owned()),
         _ => Ok(found),
     }
@@ -90,7 +90,7 @@ fn is_network(cell: &str) -> bool {
 }
 
 /// Splits a row without separators, apart from one at its end, after its first word.
-fn in_words(mut row: Row) -> Row {
+fn split_at_space(mut row: Row) -> Row {
     if let Some((first, rest)) = row.cell(0).split_once([' ', '\t'])
         && is_network(first)
         && row.cells.iter().skip(1).all(String::is_empty)
@@ -100,26 +100,26 @@ fn in_words(mut row: Row) -> Row {
     row
 }
 
-fn unlike(row: &Row) -> String {
-    let value: String = row.cells.join(",").chars().take(SHOWN).collect();
+fn describe_bad_row(row: &Row) -> String {
+    let value: String = row.cells.join(",").chars().take(MAX_QUOTED_CHARS).collect();
     format!("must be a network, a comma and a place, such as 192.0.2.0/24,fra, not {value:?}")
 }
 
 impl Columns {
-    /// Of the table with these `names`, if it has any, and with the row `first`.
-    fn of(names: Option<&Row>, first: &Row) -> Self {
-        let named = |all: &[&str]| names.and_then(|names| names.find_column(all));
-        let network = named(&NETWORKS)
+    /// Detects the columns from the header row, if there is one, and the first data row.
+    fn detect(header: Option<&Row>, first: &Row) -> Self {
+        let find_column = |all: &[&str]| header.and_then(|header| header.find_column(all));
+        let network = find_column(&NETWORKS)
             .filter(|column| is_network(first.cell(*column)))
             .or_else(|| first.cells.iter().position(|cell| is_network(cell)))
             .unwrap_or(0);
         let columns = Self {
             network,
-            latitude: named(&LATITUDES),
-            longitude: named(&LONGITUDES),
-            place: named(&PLACES),
-            country: named(&COUNTRIES),
-            are_named: true,
+            latitude: find_column(&LATITUDES),
+            longitude: find_column(&LONGITUDES),
+            place: find_column(&PLACES),
+            country: find_column(&COUNTRIES),
+            has_header: true,
         };
         if columns.place.or(columns.country).or(columns.latitude.and(columns.longitude)).is_some() {
             return columns;
@@ -132,19 +132,19 @@ impl Columns {
             longitude: Some(next + 1),
             place: Some(next),
             country: None,
-            are_named: false,
+            has_header: false,
         }
     }
 
     /// The network in `row`; `None` if its place is unknown.
-    fn prefix(&self, row: &Row) -> Result<Option<Prefix>, String> {
+    fn parse_row(&self, row: &Row) -> Result<Option<Prefix>, String> {
         let cell = |column: Option<usize>| column.map_or("", |column| row.cell(column));
         let net = row.cell(self.network);
         if !is_network(net) {
-            return Err(unlike(row));
+            return Err(describe_bad_row(row));
         }
         let from = if let (Some(latitude), Some(longitude)) =
-            (degrees(cell(self.latitude)), degrees(cell(self.longitude)))
+            (parse_degrees(cell(self.latitude)), parse_degrees(cell(self.longitude)))
         {
             format!("{latitude},{longitude}")
         } else if self.is_place(cell(self.place)) {
@@ -159,11 +159,11 @@ impl Columns {
                 .collect();
             given.dedup(); // without names, the place and the latitude have one column
             if given.is_empty() {
-                return if self.are_named { Ok(None) } else { Err(unlike(row)) };
+                return if self.has_header { Ok(None) } else { Err(describe_bad_row(row)) };
             }
             let from =
                 given.into_iter().map(|column| row.cell(column)).collect::<Vec<_>>().join(",");
-            let from: String = from.chars().take(SHOWN).collect();
+            let from: String = from.chars().take(MAX_QUOTED_CHARS).collect();
             let rule = "is neither the code of a place nor a city, a country such as \"DE\", or \
                         latitude,longitude";
             return Err(format!("{from:?} {rule}"));
@@ -183,7 +183,7 @@ impl Columns {
 }
 
 /// Degrees with a decimal point or comma, and any minus sign.
-fn degrees(text: &str) -> Option<f64> {
+fn parse_degrees(text: &str) -> Option<f64> {
     text.replace(',', ".").replace('\u{2212}', "-").parse().ok()
 }
 
@@ -192,7 +192,7 @@ mod tests {
     use meridian_config::control::Prefix;
     use meridian_config::shared::Location;
 
-    use super::{networks, prefixes_in};
+    use super::{parse_table, read_prefix_table};
 
     const FRA: Location = Location(50.03, 8.57);
 
@@ -212,15 +212,15 @@ mod tests {
              192.0.2.0/24,7,60311,50.03,8.57,20\n198.51.100.0/24,8,,1.5,-2,1\n203.0.113.0/24,,,,,\n",
         ];
         for text in tables {
-            let found = networks(text).unwrap_or_else(|error| panic!("{text}{error}"));
+            let found = parse_table(text).unwrap_or_else(|error| panic!("{text}{error}"));
             let found: Vec<_> =
                 found.iter().map(|one| (one.net.as_str(), one.location())).collect();
             let want = [("192.0.2.0/24", FRA), ("198.51.100.0/24", Location(1.5, -2.0))];
             assert_eq!(found, want.map(|(net, at)| (net, Some(at))), "{text}");
         }
-        let by_country = networks("cidr,country\n::/0,jp\n").unwrap();
+        let by_country = parse_table("cidr,country\n::/0,jp\n").unwrap();
         assert_eq!(by_country, [Prefix { net: "::/0".to_owned(), from: "jp".to_owned() }]);
-        assert!(networks("# nothing yet\n").unwrap().is_empty());
+        assert!(parse_table("# nothing yet\n").unwrap().is_empty());
     }
 
     #[test]
@@ -245,7 +245,7 @@ mod tests {
         ];
         for (text, want) in rows {
             std::fs::write(&file, text).unwrap();
-            let error = prefixes_in(&file).unwrap_err().to_string();
+            let error = read_prefix_table(&file).unwrap_err().to_string();
             assert!(error.contains(want) && error.contains("p.csv"), "{error}");
         }
     }

@@ -1,4 +1,4 @@
-//! What a changed configuration replaces of steering, at replicas and front doors.
+//! The steering settings that a reload replaces, at replicas and front doors.
 
 use std::num::NonZeroU32;
 
@@ -6,39 +6,39 @@ use meridian_config::control::{Control, Front};
 use meridian_config::units::Region;
 
 use crate::error::NodeError;
-use crate::steering::client_location::Prefixes;
+use crate::steering::client_location::PrefixMap;
 
-/// See the module.
+/// The reloadable steering settings.
 #[derive(Debug)]
 pub struct SteeringSettings {
     /// The locations of networks.
-    pub prefixes: Prefixes,
+    pub prefixes: PrefixMap,
     /// An edge with this many active requests is full.
     pub full_at: Option<NonZeroU32>,
-    /// Whether the header field of a client says where it is.
+    /// Whether to trust the location in a client's `Meridian-From` header.
     pub trust_from: bool,
     /// The region of clients with an unknown location.
     pub default_from: Option<Region>,
 }
 
 impl SteeringSettings {
-    /// Blocks.
+    /// Loads the settings of a replica. Blocks.
     ///
     /// # Errors
     /// If a prefix or a file is unusable.
-    pub fn of_replica(config: &Control) -> Result<Self, NodeError> {
-        let prefixes = Prefixes::read(&config.prefix, &config.steering)?;
+    pub fn for_replica(config: &Control) -> Result<Self, NodeError> {
+        let prefixes = PrefixMap::read(&config.prefix, &config.steering)?;
         let full_at = config.steering.full_at;
         Ok(Self { prefixes, full_at, trust_from: false, default_from: None })
     }
 
-    /// Blocks.
+    /// Loads the settings of a front door. Blocks.
     ///
     /// # Errors
-    /// As for [`Self::of_replica`].
-    pub fn of_front(config: &Front) -> Result<Self, NodeError> {
+    /// As for [`Self::for_replica`].
+    pub fn for_front(config: &Front) -> Result<Self, NodeError> {
         Ok(Self {
-            prefixes: Prefixes::read(&config.prefix, &config.steering)?,
+            prefixes: PrefixMap::read(&config.prefix, &config.steering)?,
             full_at: config.steering.full_at,
             trust_from: config.trust_from,
             default_from: config.default_from.clone(),

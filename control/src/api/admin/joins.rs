@@ -8,7 +8,7 @@ use http::{HeaderValue, StatusCode};
 use meridian_config::control::consistency::DataClass;
 use meridian_config::shared::{Peers, Scope};
 use meridian_config::timestamp;
-use meridian_control_front::refusal::Refusal;
+use meridian_control_front::api_error::ApiError;
 use meridian_control_node::response::{Answer, bytes_of, json};
 use meridian_control_node::sys;
 use meridian_control_node::tokens::bearer;
@@ -95,7 +95,7 @@ pub(super) const fn leader_route(
     }
 }
 
-impl From<JoinError> for Refusal {
+impl From<JoinError> for ApiError {
     fn from(error: JoinError) -> Self {
         let code = match error {
             JoinError::Store(cause) => return store_error(cause),
@@ -107,25 +107,25 @@ impl From<JoinError> for Refusal {
     }
 }
 
-pub(super) fn require_joins(context: &Context) -> Result<&Arc<Joins>, Refusal> {
+pub(super) fn require_joins(context: &Context) -> Result<&Arc<Joins>, ApiError> {
     let detail = "this replica has no [join]: nodes can only join a cluster from `meridian init`";
-    context.joins.as_ref().ok_or_else(|| Refusal::new(ErrorCode::NotOffered, detail))
+    context.joins.as_ref().ok_or_else(|| ApiError::new(ErrorCode::NotOffered, detail))
 }
 
-pub(super) fn list_replicas(context: &Context) -> Result<Peers, Refusal> {
+pub(super) fn list_replicas(context: &Context) -> Result<Peers, ApiError> {
     let config = &context.config;
     let mut replicas = config.peers.clone();
     replicas.retain(|name, _| config.replicas.contains(name));
     if let Some(joins) = &context.joins {
         replicas.clone_from(&joins.replicas.lock());
         if replicas.is_empty() {
-            return Err(Refusal::new(ErrorCode::NotReady, "this replica is starting"));
+            return Err(ApiError::new(ErrorCode::NotReady, "this replica is starting"));
         }
     }
     Ok(replicas)
 }
 
-fn list_existing(context: &Context) -> Result<ExistingNodes, Refusal> {
+fn list_existing(context: &Context) -> Result<ExistingNodes, ApiError> {
     let replicas = list_replicas(context)?;
     let edges = context.registry.table().members().into_iter().map(|(name, _)| name);
     Ok(ExistingNodes { names: edges.chain(replicas.keys().cloned()).collect(), replicas })
@@ -135,12 +135,12 @@ pub(super) fn format_time(seconds: u64) -> String {
     timestamp::format_seconds(Duration::from_secs(seconds))
 }
 
-fn send_ca(context: &Context) -> Result<Answer, Refusal> {
+fn send_ca(context: &Context) -> Result<Answer, ApiError> {
     let certificate = require_joins(context)?.authority.certificate.clone();
     Ok(bytes_of(StatusCode::OK, HeaderValue::from_static(PEM), certificate.into()))
 }
 
-async fn invite(call: Call<'_>) -> Result<Answer, Refusal> {
+async fn invite(call: Call<'_>) -> Result<Answer, ApiError> {
     let Call { context, request, .. } = call;
     let by = context.tokens.authorize(request.headers(), Scope::Operate)?;
     // A node receives secrets that are equivalent to these scopes.
@@ -165,7 +165,7 @@ async fn invite(call: Call<'_>) -> Result<Answer, Refusal> {
     Ok(json(StatusCode::OK, &Invited { id, url: format!("https://{address}"), token, expires }))
 }
 
-async fn join(call: Call<'_>) -> Result<Answer, Refusal> {
+async fn join(call: Call<'_>) -> Result<Answer, ApiError> {
     let Call { context, request, .. } = call;
     let token = bearer(request.headers())?.to_owned();
     let joins = context.joins.as_ref().ok_or(JoinError::NoInvitation)?;
@@ -195,7 +195,7 @@ async fn join(call: Call<'_>) -> Result<Answer, Refusal> {
     ))
 }
 
-async fn renew(call: Call<'_>) -> Result<Answer, Refusal> {
+async fn renew(call: Call<'_>) -> Result<Answer, ApiError> {
     let Call { context, request, .. } = call;
     let by = context.tokens.authorize(request.headers(), Scope::Read)?;
     let joins = require_joins(context)?;

@@ -7,7 +7,7 @@ use http::StatusCode;
 use meridian_config::control::consistency::DataClass;
 use meridian_config::shared::Scope;
 use meridian_config::units::NodeName;
-use meridian_control_front::refusal::Refusal;
+use meridian_control_front::api_error::ApiError;
 use meridian_control_node::response::{Answer, empty, json};
 use meridian_control_node::sys;
 use meridian_control_wire::endpoint::Endpoint;
@@ -77,15 +77,15 @@ pub(in crate::api) fn list_edges(context: &Context) -> Vec<EdgeView> {
     edges
 }
 
-fn unknown_node_error(name: &str) -> Refusal {
-    Refusal::new(ErrorCode::NotFound, format!("{name} is unknown: see `meridian node list`"))
+fn unknown_node_error(name: &str) -> ApiError {
+    ApiError::new(ErrorCode::NotFound, format!("{name} is unknown: see `meridian node list`"))
 }
 
-fn send_replicas(context: &Context) -> Result<Answer, Refusal> {
+fn send_replicas(context: &Context) -> Result<Answer, ApiError> {
     Ok(json(StatusCode::OK, &Replicas { replicas: list_replicas(context)? }))
 }
 
-async fn list_nodes(call: Call<'_>) -> Result<Answer, Refusal> {
+async fn list_nodes(call: Call<'_>) -> Result<Answer, ApiError> {
     let Call { context, request, .. } = call;
     context.tokens.authorize(request.headers(), Scope::Operate)?;
     let mut nodes: BTreeMap<NodeName, NodeView> = BTreeMap::new();
@@ -116,12 +116,12 @@ async fn list_nodes(call: Call<'_>) -> Result<Answer, Refusal> {
     Ok(json(StatusCode::OK, &Nodes { nodes: nodes.into_values().collect() }))
 }
 
-async fn set_intent(call: Call<'_>) -> Result<Answer, Refusal> {
+async fn set_intent(call: Call<'_>) -> Result<Answer, ApiError> {
     let Call { context, name, request, .. } = call;
     let by = context.tokens.authorize(request.headers(), Scope::Operate)?;
     if context.ap_store(DataClass::Config).is_some() {
         let detail = "draining one edge needs consistency.config = \"cp\": drain its region";
-        return Err(Refusal::new(ErrorCode::NotOffered, detail));
+        return Err(ApiError::new(ErrorCode::NotOffered, detail));
     }
     let IntentOrder { state } = read_json(context, request).await?;
     if !write_intent(context, name, state, &by).await? {
@@ -137,7 +137,7 @@ async fn write_intent(
     edge: &str,
     intent: Intent,
     by: &str,
-) -> Result<bool, Refusal> {
+) -> Result<bool, ApiError> {
     let (store, key) = (context.store(DataClass::Config), format!("{DRAINED}{edge}"));
     store.barrier(ReadLevel::Linearizable).await.map_err(store_error)?;
     let is_drained = store.register(&key).await.map_err(store_error)?.is_some();
@@ -152,7 +152,7 @@ async fn write_intent(
     Ok(is_known)
 }
 
-async fn remove_node(call: Call<'_>) -> Result<Answer, Refusal> {
+async fn remove_node(call: Call<'_>) -> Result<Answer, ApiError> {
     let Call { context, name, request, .. } = call;
     let by = context.tokens.authorize(request.headers(), Scope::Operate)?;
     let joins = require_joins(context)?;
@@ -185,7 +185,7 @@ async fn remove_node(call: Call<'_>) -> Result<Answer, Refusal> {
 
 /// Rejects a removal that would leave no majority. If the leader itself is removed, it transfers
 /// the leadership first, and the client retries.
-async fn prepare_removal(raft: &Replication, name: &NodeName) -> Result<(), Refusal> {
+async fn prepare_removal(raft: &Replication, name: &NodeName) -> Result<(), ApiError> {
     let view = raft.view();
     let voters = || view.peers.iter().filter(|peer| peer.name != *name && peer.role != "learner");
     let reachable: Vec<_> = voters().filter(|peer| peer.reachable == Some(true)).collect();
@@ -195,7 +195,7 @@ async fn prepare_removal(raft: &Replication, name: &NodeName) -> Result<(), Refu
         // A new leader has not reached all others yet, so the client may retry.
         let code =
             if voters().count() == 0 { ErrorCode::InvalidValue } else { ErrorCode::NotReady };
-        return Err(Refusal::new(code, detail));
+        return Err(ApiError::new(code, detail));
     };
     if view.leader.as_ref() != Some(name) {
         return Ok(());

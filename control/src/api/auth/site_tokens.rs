@@ -14,7 +14,7 @@ use meridian_config::control::consistency::DataClass;
 use meridian_config::edge::site_token::find_forbidden_change;
 use meridian_config::host_pattern::{HostPattern, list_parents};
 use meridian_config::loopback::is_address;
-use meridian_control_front::refusal::Refusal;
+use meridian_control_front::api_error::ApiError;
 use meridian_control_node::tokens::{Denied, Grant};
 use meridian_control_wire::purge::PurgeOrder;
 use meridian_control_wire::site_purge::{DEFAULT_HOST, OwnSite, confine_order};
@@ -64,7 +64,7 @@ pub(in crate::api) async fn check_write(
     grant: &Grant,
     key: &str,
     value: &Value,
-) -> Result<(), Refusal> {
+) -> Result<(), ApiError> {
     let name = key.strip_prefix(SITE);
     grant.check_site(name)?;
     let (Some(name), Some(_)) = (name, &grant.sites) else { return Ok(()) };
@@ -102,7 +102,7 @@ pub(in crate::api) async fn confine_purge(
     context: &Context,
     grant: &Grant,
     purge: PurgeOrder,
-) -> Result<PurgeOrder, Refusal> {
+) -> Result<PurgeOrder, ApiError> {
     let Some(names) = &grant.sites else { return Ok(purge) };
     let mut sites = Vec::new();
     for name in names.iter() {

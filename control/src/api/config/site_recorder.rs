@@ -6,7 +6,7 @@
 
 use meridian_config::control::consistency::DataClass;
 use meridian_config::timestamp;
-use meridian_control_front::refusal::Refusal;
+use meridian_control_front::api_error::ApiError;
 use meridian_control_node::sys;
 use meridian_control_tls::sealed_sites::opened;
 use serde_json::Value;
@@ -30,7 +30,7 @@ pub(in crate::api) struct SiteRecorder<'c> {
 
 impl<'c> SiteRecorder<'c> {
     /// Reads the history of `site`.
-    pub(in crate::api) async fn open(context: &'c Context, site: &'c str) -> Result<Self, Refusal> {
+    pub(in crate::api) async fn open(context: &'c Context, site: &'c str) -> Result<Self, ApiError> {
         if context.ap_store(DataClass::Config).is_none() {
             context.store(DataClass::Config).catch_up().await.map_err(store_error)?;
         }
@@ -48,7 +48,7 @@ impl<'c> SiteRecorder<'c> {
     pub(in crate::api) async fn begin(
         context: &'c Context,
         key: &'c str,
-    ) -> Result<Option<Self>, Refusal> {
+    ) -> Result<Option<Self>, ApiError> {
         let Some(site) = key.strip_prefix(SITE) else { return Ok(None) };
         let mut recorder = Self::open(context, site).await?;
         recorder.save_current().await;

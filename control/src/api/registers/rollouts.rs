@@ -12,7 +12,7 @@ use meridian_config::edge::Site;
 use meridian_config::timestamp;
 use meridian_config::tls::CertificateSource;
 use meridian_config::units::{HumanDuration, Region};
-use meridian_control_front::refusal::Refusal;
+use meridian_control_front::api_error::ApiError;
 use meridian_control_node::response::{Answer, json};
 use meridian_control_node::sys;
 use meridian_control_wire::endpoint::Endpoint;
@@ -92,15 +92,15 @@ pub(in crate::api) const ABORT: Route = Route {
 };
 
 /// The register of a rollout has secrets, and edges apply it.
-pub(super) fn reject_rollout_key(key: &str) -> Result<(), Refusal> {
+pub(super) fn reject_rollout_key(key: &str) -> Result<(), ApiError> {
     let Some(site) = key.strip_prefix(ROLLOUT_PREFIX) else { return Ok(()) };
-    Err(Refusal::new(
+    Err(ApiError::new(
         ErrorCode::Forbidden,
         format!("{key} is reserved: use /v1/sites/{site}/rollout"),
     ))
 }
 
-async fn start_rollout(call: Call<'_>) -> Result<Answer, Refusal> {
+async fn start_rollout(call: Call<'_>) -> Result<Answer, ApiError> {
     let grant = authorize(&call)?;
     let Call { context, name, request, .. } = call;
     check_engine(context)?;
@@ -118,13 +118,13 @@ async fn start_rollout(call: Call<'_>) -> Result<Answer, Refusal> {
         let detail = format!(
             "site {name} has a running rollout: wait for it, or use `meridian site abort {name}`"
         );
-        return Err(Refusal::new(ErrorCode::RevConflict, detail));
+        return Err(ApiError::new(ErrorCode::RevConflict, detail));
     } else if params.from.is_some_and(|from| from != newest) {
         let detail = format!("the site was changed meanwhile, and has revision {newest}");
-        return Err(Refusal::new(ErrorCode::RevConflict, detail));
+        return Err(ApiError::new(ErrorCode::RevConflict, detail));
     } else if list_running(context).len() >= MAX_ROLLOUTS {
         let detail = format!("at most {MAX_ROLLOUTS} rollouts can run at once");
-        return Err(Refusal::new(ErrorCode::BadRequest, detail));
+        return Err(ApiError::new(ErrorCode::BadRequest, detail));
     }
     let current = context.store(DataClass::Config).register(&key).await.map_err(store_error)?;
     let old = current.as_ref().and_then(|site| site.value.as_ref());
@@ -151,9 +151,9 @@ async fn start_rollout(call: Call<'_>) -> Result<Answer, Refusal> {
     format_status(driver).await
 }
 
-fn check_engine(context: &Context) -> Result<(), Refusal> {
+fn check_engine(context: &Context) -> Result<(), ApiError> {
     if context.ap_store(DataClass::Config).is_some() {
-        return Err(Refusal::new(
+        return Err(ApiError::new(
             ErrorCode::NotOffered,
             "staged rollouts need consistency.config = \"cp\"",
         ));
@@ -167,15 +167,15 @@ fn check_engine(context: &Context) -> Result<(), Refusal> {
         .iter()
         .find(|(node, problems)| context.config.replicas.contains(node) && problems.contains(&old));
     let Some((replica, _)) = found else { return Ok(()) };
-    Err(Refusal::new(
+    Err(ApiError::new(
         ErrorCode::NotOffered,
         format!("{replica} is too old for staged rollouts: upgrade all replicas"),
     ))
 }
 
 /// Checks the settings of `params`, and applies their defaults.
-fn plan_rollout(context: &Context, params: &RolloutOrder, by: &str) -> Result<Rollout, Refusal> {
-    let reject = |detail: String| Err(Refusal::new(ErrorCode::BadRequest, detail));
+fn plan_rollout(context: &Context, params: &RolloutOrder, by: &str) -> Result<Rollout, ApiError> {
+    let reject = |detail: String| Err(ApiError::new(ErrorCode::BadRequest, detail));
     let tolerate = params.tolerate.unwrap_or(0.02);
     if !(0.0..=1.0).contains(&tolerate) {
         return reject(format!("tolerate = {tolerate}: must be from 0 to 1"));
@@ -208,7 +208,7 @@ fn plan_rollout(context: &Context, params: &RolloutOrder, by: &str) -> Result<Ro
 }
 
 /// Certificates, front doors and purges by host know only one version of a site.
-fn check_stageable(old: Option<&Site>, new: &Site) -> Result<(), Refusal> {
+fn check_stageable(old: Option<&Site>, new: &Site) -> Result<(), ApiError> {
     let settings = [
         (
             "hosts",
@@ -227,7 +227,7 @@ fn check_stageable(old: Option<&Site>, new: &Site) -> Result<(), Refusal> {
     ];
     let Some((key, _)) = settings.into_iter().find(|(_, is_same)| !is_same) else { return Ok(()) };
     let detail = format!("{key} cannot differ between regions: change it without stages first");
-    Err(Refusal::new(ErrorCode::InvalidValue, detail))
+    Err(ApiError::new(ErrorCode::InvalidValue, detail))
 }
 
 /// Locks `site`, and reads its rollout, which must be `id` if that is given.
@@ -235,12 +235,12 @@ async fn open_rollout<'c>(
     context: &'c Context,
     site: &'c str,
     id: Option<u64>,
-) -> Result<(RolloutDriver<'c>, SiteRecorder<'c>), Refusal> {
+) -> Result<(RolloutDriver<'c>, SiteRecorder<'c>), ApiError> {
     let mut recorder = SiteRecorder::open(context, site).await?;
-    let missing = || Refusal::new(ErrorCode::NotFound, format!("site {site} has no rollout"));
+    let missing = || ApiError::new(ErrorCode::NotFound, format!("site {site} has no rollout"));
     let mut driver = RolloutDriver::read(context, site).await?.ok_or_else(missing)?;
     if id.is_some_and(|id| id != driver.stored.rollout.id) {
-        return Err(Refusal::new(
+        return Err(ApiError::new(
             ErrorCode::RevConflict,
             format!("site {site} has another rollout by now"),
         ));
@@ -249,26 +249,26 @@ async fn open_rollout<'c>(
     Ok((driver, recorder))
 }
 
-async fn show_rollout(call: Call<'_>) -> Result<Answer, Refusal> {
+async fn show_rollout(call: Call<'_>) -> Result<Answer, ApiError> {
     authorize(&call)?;
     let (driver, _recorder) = open_rollout(call.context, call.name, None).await?;
     format_status(driver).await
 }
 
-async fn promote_rollout(call: Call<'_>) -> Result<Answer, Refusal> {
+async fn promote_rollout(call: Call<'_>) -> Result<Answer, ApiError> {
     let grant = authorize(&call)?;
     let Call { context, name, request, .. } = call;
     let params: PromoteOrder = read_json(context, request).await?;
     let (mut driver, mut recorder) = open_rollout(context, name, params.id).await?;
     let Rollout { stage, reason, .. } = &driver.stored.rollout;
     let Some(value) = &driver.stored.value else {
-        return Err(Refusal::new(
+        return Err(ApiError::new(
             ErrorCode::RevConflict,
             format!("the rollout has ended: {reason}"),
         ));
     };
     if params.stage.is_some_and(|expected| expected != *stage) {
-        return Err(Refusal::new(ErrorCode::RevConflict, "the rollout is in another stage by now"));
+        return Err(ApiError::new(ErrorCode::RevConflict, "the rollout is in another stage by now"));
     }
     check_write(context, &grant, &format!("{SITE}{name}"), value).await?;
     driver.advance(&mut recorder, params.all).await?;
@@ -276,7 +276,7 @@ async fn promote_rollout(call: Call<'_>) -> Result<Answer, Refusal> {
     format_status(driver).await
 }
 
-async fn abort_rollout(call: Call<'_>) -> Result<Answer, Refusal> {
+async fn abort_rollout(call: Call<'_>) -> Result<Answer, ApiError> {
     let grant = authorize(&call)?;
     let Call { context, name, request, .. } = call;
     let params: AbortOrder = read_json(context, request).await?;
@@ -285,12 +285,12 @@ async fn abort_rollout(call: Call<'_>) -> Result<Answer, Refusal> {
         driver.end(RolloutState::Aborted, format!("requested by {}", grant.name)).await?;
     } else if driver.stored.rollout.state == RolloutState::Done {
         let detail = format!("the rollout is done: use `meridian site rollback {name}`");
-        return Err(Refusal::new(ErrorCode::RevConflict, detail));
+        return Err(ApiError::new(ErrorCode::RevConflict, detail));
     }
     format_status(driver).await
 }
 
-async fn format_status(driver: RolloutDriver<'_>) -> Result<Answer, Refusal> {
+async fn format_status(driver: RolloutDriver<'_>) -> Result<Answer, ApiError> {
     let RolloutDriver { context, site, .. } = driver;
     let (mut rollout, mut diff, mut regions) =
         (driver.stored.rollout.clone(), String::new(), BTreeMap::new());

@@ -16,7 +16,7 @@ use meridian_config::edge::site_json::{format_site_file, without_defaults};
 use meridian_config::shared::Scope;
 use meridian_config::site_secrets::replace_secrets;
 use meridian_config::units::SiteName;
-use meridian_control_front::refusal::Refusal;
+use meridian_control_front::api_error::ApiError;
 use meridian_control_node::response::{Answer, json};
 use meridian_control_node::tokens::Grant;
 use meridian_control_tls::sealed_sites::opened;
@@ -93,31 +93,31 @@ pub(in crate::api) const ROLLBACK: Route = Route {
     handler: |call| Box::pin(roll_back(call)),
 };
 
-pub(super) fn authorize(call: &Call<'_>) -> Result<Grant, Refusal> {
+pub(super) fn authorize(call: &Call<'_>) -> Result<Grant, ApiError> {
     let grant = call.context.tokens.grant(call.request.headers(), Scope::Config)?;
     grant.check_site(Some(call.name))?;
     Ok(grant)
 }
 
-async fn read_revisions(context: &Context, site: &str) -> Result<Revisions, Refusal> {
+async fn read_revisions(context: &Context, site: &str) -> Result<Revisions, ApiError> {
     let revisions = SiteRecorder::open(context, site).await?.history.revisions;
     if revisions.records.is_empty() {
         let detail = format!(
             "the control plane has no site {site}; sites in the files of edges have no history"
         );
-        return Err(Refusal::new(ErrorCode::NotFound, detail));
+        return Err(ApiError::new(ErrorCode::NotFound, detail));
     }
     Ok(revisions)
 }
 
-fn find_record(revisions: &Revisions, number: u64) -> Result<&Record, Refusal> {
+fn find_record(revisions: &Revisions, number: u64) -> Result<&Record, ApiError> {
     revisions.records.iter().find(|record| record.revision == number).ok_or_else(|| {
         let detail = format!("revision {number} is not in the history (journal.site_revisions)");
-        Refusal::new(ErrorCode::NotFound, detail)
+        ApiError::new(ErrorCode::NotFound, detail)
     })
 }
 
-async fn list_revisions(call: Call<'_>) -> Result<Answer, Refusal> {
+async fn list_revisions(call: Call<'_>) -> Result<Answer, ApiError> {
     authorize(&call)?;
     let Call { context, name, .. } = call;
     let (all, key) = (read_revisions(context, name).await?, format!("{SITE}{name}"));
@@ -133,14 +133,14 @@ async fn list_revisions(call: Call<'_>) -> Result<Answer, Refusal> {
     Ok(json(StatusCode::OK, &SiteHistory { revisions: revisions.collect(), previous }))
 }
 
-fn parse_revision(query: Option<&str>, name: &str) -> Result<Option<u64>, Refusal> {
+fn parse_revision(query: Option<&str>, name: &str) -> Result<Option<u64>, ApiError> {
     let number = query_param(query, name).transpose()?.map(|text| text.parse()).transpose();
     number.map_err(|error| {
-        Refusal::new(ErrorCode::BadRequest, format!("{name} must be a revision: {error}"))
+        ApiError::new(ErrorCode::BadRequest, format!("{name} must be a revision: {error}"))
     })
 }
 
-async fn compare_revisions(call: Call<'_>) -> Result<Answer, Refusal> {
+async fn compare_revisions(call: Call<'_>) -> Result<Answer, ApiError> {
     authorize(&call)?;
     let Call { context, name, request, .. } = call;
     let all = read_revisions(context, name).await?;
@@ -162,7 +162,7 @@ pub(super) fn diff_sites(
     name: &str,
     old: Option<Value>,
     new: Option<Value>,
-) -> Result<String, Refusal> {
+) -> Result<String, ApiError> {
     let mut secrets = HashMap::new();
     let mut print = |value| format_revision(context, name, value, &mut secrets);
     Ok(format_diff(&print(old)?, &print(new)?))
@@ -174,7 +174,7 @@ fn format_revision(
     name: &str,
     value: Option<Value>,
     secrets: &mut HashMap<String, usize>,
-) -> Result<String, Refusal> {
+) -> Result<String, ApiError> {
     let Some(value) = value else { return Ok(String::new()) };
     let mut site = parse_site(context, name, &value).map_or(value, |site| without_defaults(&site));
     let Ok(()) = replace_secrets::<Infallible>(&mut site, &mut |path, text| {
@@ -182,10 +182,10 @@ fn format_revision(
         Ok(Some(format!("(secret {})", secrets.entry(format!("{path} {text}")).or_insert(next))))
     });
     format_site_file(&site)
-        .map_err(|error| Refusal::new(ErrorCode::InvalidValue, error.to_string()))
+        .map_err(|error| ApiError::new(ErrorCode::InvalidValue, error.to_string()))
 }
 
-async fn roll_back(call: Call<'_>) -> Result<Answer, Refusal> {
+async fn roll_back(call: Call<'_>) -> Result<Answer, ApiError> {
     let (grant, options) = (authorize(&call)?, PurgeOptions::parse(&call)?);
     let Call { context, name, request, .. } = call;
     let params: RollbackOrder = read_json(context, request).await?;
@@ -203,7 +203,7 @@ async fn roll_back(call: Call<'_>) -> Result<Answer, Refusal> {
                 "the site is rolled back, but its purge failed ({:?}): repeat the request",
                 error.code()
             );
-            Refusal::new(ErrorCode::OutcomeUnknown, detail)
+            ApiError::new(ErrorCode::OutcomeUnknown, detail)
         })?);
     }
     let value =
@@ -217,7 +217,7 @@ async fn restore_revision(
     name: &str,
     grant: &Grant,
     params: &RollbackOrder,
-) -> Result<(Site, u64), Refusal> {
+) -> Result<(Site, u64), ApiError> {
     let (key, store, to) = (format!("{SITE}{name}"), context.store(DataClass::Config), params.to);
     let mut recorder = SiteRecorder::open(context, name).await?;
     if let Some(mut rollout) = RolloutDriver::read_running(context, name).await? {
@@ -227,7 +227,7 @@ async fn restore_revision(
     let siblings = context.ap_store(DataClass::Config).and_then(|store| store.log.register(&key));
     if siblings.is_some_and(|register| register.is_in_conflict()) {
         let detail = format!("{key} has conflicting values: use `meridian config resolve` first");
-        return Err(Refusal::new(ErrorCode::RevConflict, detail));
+        return Err(ApiError::new(ErrorCode::RevConflict, detail));
     }
     let (revisions, current_value) =
         (&recorder.history.revisions, current.as_ref().and_then(|revision| revision.value.as_ref()));
@@ -237,7 +237,7 @@ async fn restore_revision(
     let value = repeated.map_or_else(|| find_record(revisions, to), Ok)?.parse_value().ok_or_else(
         || {
             let detail = format!("revision {to} removed the site: use `meridian site remove`");
-            Refusal::new(ErrorCode::BadRequest, detail)
+            ApiError::new(ErrorCode::BadRequest, detail)
         },
     )?;
     let site = parse_site(context, name, &value)?;
@@ -250,7 +250,7 @@ async fn restore_revision(
         return Ok((site, newest));
     } else if params.from.is_some_and(|from| from != newest) {
         let detail = format!("the site was changed meanwhile, and has revision {newest}");
-        return Err(Refusal::new(ErrorCode::RevConflict, detail));
+        return Err(ApiError::new(ErrorCode::RevConflict, detail));
     }
     check_write(context, grant, &key, &value).await?;
     check_code_exists(context, &site).await?;
@@ -264,14 +264,14 @@ async fn restore_revision(
 }
 
 /// `PUT /v1/config/site_history/{site}`: the history from a backup. It never replaces an existing one.
-pub(in crate::api) async fn import_history(call: Call<'_>, site: &str) -> Result<Answer, Refusal> {
+pub(in crate::api) async fn import_history(call: Call<'_>, site: &str) -> Result<Answer, ApiError> {
     let Call { context, name: key, request, .. } = call;
     let by = context.tokens.authorize(request.headers(), Scope::Config)?;
     let NewValue { value } = read_json(context, request).await?;
     let revisions = Revisions::merge([&value]);
     if revisions.newest == 0 || site.parse::<SiteName>().is_err() {
         let detail = format!("{key} must be the history of a site, from `meridian backup`");
-        return Err(Refusal::new(ErrorCode::InvalidValue, detail));
+        return Err(ApiError::new(ErrorCode::InvalidValue, detail));
     }
     let mut history = History::open(context, site).await.map_err(store_error)?;
     if history.revisions.newest > 0 {

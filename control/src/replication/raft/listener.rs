@@ -16,7 +16,7 @@ use http::{HeaderMap, Request, StatusCode};
 use http_body_util::{BodyExt, Limited};
 use meridian_config::hex;
 use meridian_config::units::NodeName;
-use meridian_control_front::refusal::Refusal;
+use meridian_control_front::api_error::ApiError;
 use meridian_control_node::client_body::ClientBody;
 use meridian_control_node::query::find_params;
 use meridian_control_node::response::{Answer, json};
@@ -97,7 +97,7 @@ impl RaftListener {
         rpc: Rpc,
         request: Request<ClientBody>,
         from: IpAddr,
-    ) -> Result<Answer, Refusal> {
+    ) -> Result<Answer, ApiError> {
         self.check_envelope(rpc, request.headers(), from)?;
         self.check_participation(rpc)?;
         let sender = parse_node_header(request.headers(), &rpc::FROM).unwrap_or_default();
@@ -108,14 +108,14 @@ impl RaftListener {
         };
         let body = Limited::new(request.into_body(), self.body_size).collect();
         let body = tokio::time::timeout(timeout, body).await.map_err(|_elapsed| {
-            Refusal::new(ErrorCode::RequestTimeout, format!("incomplete body after {timeout:?}"))
+            ApiError::new(ErrorCode::RequestTimeout, format!("incomplete body after {timeout:?}"))
         })?;
         let body = body
-            .map_err(|error| Refusal::new(ErrorCode::BadRequest, format!("the body: {error}")))?
+            .map_err(|error| ApiError::new(ErrorCode::BadRequest, format!("the body: {error}")))?
             .to_bytes();
         if body.len() > MAX_CONTROL_MESSAGE && rpc != Rpc::Transfer && self.space.is_write_blocked(sys::now()) {
             // openraft would keep it in memory, and the sender retries it.
-            return Err(Refusal::new(ErrorCode::DiskFull, "the disk of this replica is full"));
+            return Err(ApiError::new(ErrorCode::DiskFull, "the disk of this replica is full"));
         }
         let result = match rpc {
             Rpc::Append => self.handle_append(sender, &body).await,
@@ -143,9 +143,9 @@ impl RaftListener {
         })
     }
 
-    fn check_envelope(&self, rpc: Rpc, headers: &HeaderMap, from: IpAddr) -> Result<(), Refusal> {
+    fn check_envelope(&self, rpc: Rpc, headers: &HeaderMap, from: IpAddr) -> Result<(), ApiError> {
         authenticate_replica(self.secret.as_ref(), headers, from)?;
-        let misdirected = |detail: String| Err(Refusal::new(ErrorCode::Misdirected, detail));
+        let misdirected = |detail: String| Err(ApiError::new(ErrorCode::Misdirected, detail));
         let node = self.client.node;
         let to = parse_node_header(headers, &rpc::TO);
         if to != Some(node) && (rpc != Rpc::Identity || to.is_some()) {
@@ -159,7 +159,7 @@ impl RaftListener {
             return misdirected(format!("this node belongs to the cluster {}", hex::encode(&ours)));
         }
         if parse_node_header(headers, &rpc::FROM).is_none() {
-            return Err(Refusal::new(ErrorCode::BadRequest, "sender missing"));
+            return Err(ApiError::new(ErrorCode::BadRequest, "sender missing"));
         }
         static LOGGED: Once = Once::new(); // the leader repeats its messages
         let (holds, reads) = (version::parse_header(headers, &version::HOLDS), version::VERSION);
@@ -175,14 +175,14 @@ impl RaftListener {
                     "messages of a newer Meridian refused: upgrade this replica"
                 )
             });
-            return Err(Refusal::new(ErrorCode::NotOffered, detail));
+            return Err(ApiError::new(ErrorCode::NotOffered, detail));
         }
         Ok(())
     }
 
     /// Rejects messages that this replica does not handle now.
-    fn check_participation(&self, rpc: Rpc) -> Result<(), Refusal> {
-        let not_ready = |why: String| Err(Refusal::new(ErrorCode::NotReady, why));
+    fn check_participation(&self, rpc: Rpc) -> Result<(), ApiError> {
+        let not_ready = |why: String| Err(ApiError::new(ErrorCode::NotReady, why));
         if self.is_stopped.load(Ordering::Relaxed) && rpc != Rpc::Transfer {
             return not_ready("this replica is shutting down".to_owned());
         }
@@ -201,15 +201,15 @@ impl RaftListener {
     }
 
     /// Parses a vote request, and checks that this replica may vote for the candidate.
-    fn parse_vote_request(&self, body: &Bytes) -> Result<VoteRequest<TypeConfig>, Refusal> {
+    fn parse_vote_request(&self, body: &Bytes) -> Result<VoteRequest<TypeConfig>, ApiError> {
         let request: VoteRequest<TypeConfig> = parse_body(body)?;
         let rejection =
-            |error: VoteRejection| Refusal::new(ErrorCode::NotReady, error.to_string());
+            |error: VoteRejection| ApiError::new(ErrorCode::NotReady, error.to_string());
         self.client.vote_guard.check_vote(request.last_log_id).map_err(rejection)?;
         Ok(request)
     }
 
-    async fn handle_append(&self, sender: u64, body: &Bytes) -> Result<Answer, Refusal> {
+    async fn handle_append(&self, sender: u64, body: &Bytes) -> Result<Answer, ApiError> {
         let request: AppendEntriesRequest<TypeConfig> = parse_body(body)?;
         let appended = self.raft.append_entries(request).await;
         if let Ok(appended) = &appended
@@ -234,7 +234,7 @@ impl RaftListener {
         self.recovered.load(Ordering::Relaxed)
     }
 
-    async fn handle_read_index(&self, query: &ReadIndexRequest) -> Result<Answer, Refusal> {
+    async fn handle_read_index(&self, query: &ReadIndexRequest) -> Result<Answer, ApiError> {
         if !self.has_recovered() {
             return Ok(json(StatusCode::OK, &ReadIndexResponse::No));
         }
@@ -255,7 +255,7 @@ impl RaftListener {
         self.raft.metrics().borrow_watched().current_term
     }
 
-    async fn handle_identity(&self) -> Result<Answer, Refusal> {
+    async fn handle_identity(&self) -> Result<Answer, ApiError> {
         let pristine = !is_initialized(&self.raft).await.map_err(fatal_error)?;
         let leader = self.raft.current_leader().await;
         let forgetful = self.client.vote_guard.may_have_lost_entries();
@@ -271,9 +271,9 @@ impl RaftListener {
         Ok(json(StatusCode::OK, &Identity { name, node, pristine, leader, reads, held }))
     }
 
-    async fn receive_chunk(&self, query: &str, bytes: Bytes) -> Result<Answer, Refusal> {
+    async fn receive_chunk(&self, query: &str, bytes: Bytes) -> Result<Answer, ApiError> {
         let number = |name: &str| find_params(query, name).next()?.value?.parse::<u64>().ok();
-        let bad = |detail: &str| Refusal::new(ErrorCode::BadRequest, detail);
+        let bad = |detail: &str| ApiError::new(ErrorCode::BadRequest, detail);
         let (transfer, offset) = number("transfer")
             .zip(number("offset"))
             .ok_or_else(|| bad("transfer or offset missing"))?;
@@ -296,7 +296,7 @@ impl RaftListener {
         Ok(json(StatusCode::OK, &()))
     }
 
-    async fn handle_install(&self, request: InstallRequest) -> Result<Answer, Refusal> {
+    async fn handle_install(&self, request: InstallRequest) -> Result<Answer, ApiError> {
         let received = {
             let mut receiving = self.receiving.lock().await;
             receiving.take_if(|received| {
@@ -305,7 +305,7 @@ impl RaftListener {
         };
         let Some(IncomingSnapshot { file, .. }) = received else {
             let detail = "snapshot incomplete: start again";
-            return Err(Refusal::new(ErrorCode::BadRequest, detail));
+            return Err(ApiError::new(ErrorCode::BadRequest, detail));
         };
         let bytes = request.length;
         tracing::info!(file = %file.path().display(), bytes, "snapshot received");
@@ -334,21 +334,21 @@ pub(crate) fn linearizer_option(freshness: Freshness, timeout: Duration) -> Line
 /// Runs disk work outside the async threads.
 async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> std::io::Result<T> + Send + 'static,
-) -> Result<T, Refusal> {
+) -> Result<T, ApiError> {
     let write_error = |error: std::io::Error| {
         tracing::error!(%error, "could not receive a snapshot");
-        Refusal::new(ErrorCode::Internal, "could not write the snapshot")
+        ApiError::new(ErrorCode::Internal, "could not write the snapshot")
     };
     let result = sys::blocking(work).await;
     result.unwrap_or_else(|error| Err(std::io::Error::other(error))).map_err(write_error)
 }
 
-fn parse_body<T: DeserializeOwned>(body: &Bytes) -> Result<T, Refusal> {
+fn parse_body<T: DeserializeOwned>(body: &Bytes) -> Result<T, ApiError> {
     rpc::decode_body(body)
-        .map_err(|error| Refusal::new(ErrorCode::BadRequest, format!("the body: {error}")))
+        .map_err(|error| ApiError::new(ErrorCode::BadRequest, format!("the body: {error}")))
 }
 
-fn json_response<T: Serialize>(result: Result<T, RaftError<TypeConfig>>) -> Result<Answer, Refusal> {
+fn json_response<T: Serialize>(result: Result<T, RaftError<TypeConfig>>) -> Result<Answer, ApiError> {
     match result {
         Ok(result) => Ok(json(StatusCode::OK, &result)),
         Err(RaftError::Fatal(error)) => Err(fatal_error(error)),
@@ -357,9 +357,9 @@ fn json_response<T: Serialize>(result: Result<T, RaftError<TypeConfig>>) -> Resu
 }
 
 /// The engine stopped, or its disk failed.
-fn fatal_error(error: Fatal<TypeConfig>) -> Refusal {
+fn fatal_error(error: Fatal<TypeConfig>) -> ApiError {
     if !matches!(error, Fatal::Stopped) {
         tracing::warn!(%error, "raft stopped on this replica");
     }
-    Refusal::new(ErrorCode::NotReady, "raft stopped on this replica: see its log")
+    ApiError::new(ErrorCode::NotReady, "raft stopped on this replica: see its log")
 }

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use meridian_control_front::steering::nearest_edge::preference;
+use meridian_control_front::steering::nearest_edge::rendezvous_score;
 use meridian_control_wire::outage::Verdict;
 
 use crate::outage::{Edge, UrlList};
@@ -51,7 +51,7 @@ fn select_edge<'n>(names: &[&'n str], url: &str) -> &'n str {
         return only;
     }
     let target = find_target(url);
-    names.iter().copied().max_by_key(|name| preference(name, target)).unwrap_or_default()
+    names.iter().copied().max_by_key(|name| rendezvous_score(name, target)).unwrap_or_default()
 }
 
 /// The path and query of a URL.

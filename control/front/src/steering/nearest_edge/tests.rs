@@ -11,8 +11,8 @@ use meridian_control_wire::{EdgeState, EdgeView, Intent};
 use proptest::prelude::{ProptestConfig, Strategy, any, prop_assert, prop_assert_eq, proptest};
 use proptest::sample::select;
 
-use super::{Doubts, Loads, Map, preference};
-use crate::steering::client_location::Asker;
+use super::{LocalHealth, EdgeLoads, EdgeMap, rendezvous_score};
+use crate::steering::client_location::ClientLocation;
 
 fn edge(name: &str, region: &str, at: (f64, f64), state: EdgeState, intent: Intent) -> EdgeView {
     let url = format!("http://{name}.example");
@@ -42,22 +42,22 @@ fn edge(name: &str, region: &str, at: (f64, f64), state: EdgeState, intent: Inte
     }
 }
 
-fn at(label: &str) -> Asker {
+fn at(label: &str) -> ClientLocation {
     let place = meridian_config::places::find_place(label).unwrap();
-    Asker { label: Some(label.parse().unwrap()), location: place.location }
+    ClientLocation { label: Some(label.parse().unwrap()), location: place.location }
 }
 
-fn nowhere(lat: f64, lon: f64) -> Asker {
-    Asker { label: None, location: Location(lat, lon) }
+fn nowhere(lat: f64, lon: f64) -> ClientLocation {
+    ClientLocation { label: None, location: Location(lat, lon) }
 }
 
-fn chosen(map: &Map, asker: &Asker, key: &str) -> Option<String> {
-    let mut loads = Loads::new(sys::now());
+fn chosen(map: &EdgeMap, asker: &ClientLocation, key: &str) -> Option<String> {
+    let mut loads = EdgeLoads::new(sys::now());
     map.choose(asker, key, &mut loads).map(|(_, edge)| edge.name.to_string())
 }
 
-fn three_regions(states: [EdgeState; 3], intents: [Intent; 3]) -> Map {
-    Map::of(&[
+fn three_regions(states: [EdgeState; 3], intents: [Intent; 3]) -> EdgeMap {
+    EdgeMap::of(&[
         edge("iad-1", "iad", (38.9, -77.5), states[0], intents[0]),
         edge("fra-1", "fra", (50.0, 8.5), states[1], intents[1]),
         edge("nrt-1", "nrt", (35.8, 140.4), states[2], intents[2]),
@@ -90,7 +90,7 @@ fn full_regions_spill_over_unless_all_are_full() {
         ([10, 10, 0, 0], "iad-1"),
         ([10, 11, 10, 9], "nrt-1"),
     ];
-    let doubts = Doubts { full_at: std::num::NonZeroU32::new(10), ..Doubts::default() };
+    let doubts = LocalHealth { full_at: std::num::NonZeroU32::new(10), ..LocalHealth::default() };
     let map = |[a, b, c, d]: [u64; 4]| {
         let edges = [
             busy("fra-1", "fra", a),
@@ -98,7 +98,7 @@ fn full_regions_spill_over_unless_all_are_full() {
             busy("iad-1", "iad", c),
             busy("nrt-1", "nrt", d),
         ];
-        Map::doubting(&edges, &doubts)
+        EdgeMap::new(&edges, &doubts)
     };
     for (requests, want) in rows {
         let map = map(requests);
@@ -158,8 +158,8 @@ fn lost_edges_that_are_reached_count_only_if_no_other_is_usable() {
     for (states, intents, reached, refusing, want) in rows {
         let names = |names: &[&str]| names.iter().map(|name| name.parse().unwrap()).collect();
         let refusing = names(refusing.as_slice());
-        let doubts = Doubts { reached: names(reached), refusing, full_at: None };
-        let map = Map::doubting(&edges(states, intents), &doubts);
+        let doubts = LocalHealth { reachable: names(reached), refusing, full_at: None };
+        let map = EdgeMap::new(&edges(states, intents), &doubts);
         let got = chosen(&map, &at("fra"), "/");
         assert_eq!(got.as_deref(), want, "{states:?} {intents:?} {doubts:?}");
         assert_eq!(map.is_usable(), want.is_some());
@@ -169,7 +169,7 @@ fn lost_edges_that_are_reached_count_only_if_no_other_is_usable() {
 #[test]
 fn prefers_measured_round_trips() {
     // From Cape Town, Frankfurt is nearer than London, but the cable ends in London.
-    let map = Map::of(&[
+    let map = EdgeMap::of(&[
         edge("fra-1", "fra", (50.0, 8.5), Healthy, Active),
         edge("lhr-1", "lhr", (51.5, -0.5), Healthy, Active),
     ]);
@@ -190,21 +190,21 @@ fn prefers_measured_round_trips() {
 
 #[test]
 fn unknown_regions_use_the_location_of_their_edge() {
-    let map = Map::of(&[
+    let map = EdgeMap::of(&[
         edge("lab-1", "lab", (51.5, 0.0), Healthy, Active),
         edge("fra-1", "fra", (0.0, 0.0), Healthy, Active), // the table wins
     ]);
     assert_eq!(chosen(&map, &at("lhr"), "/").as_deref(), Some("lab-1"));
     assert_eq!(map.locate(&"lab".parse().unwrap()), Some(Location(51.5, 0.0)));
     assert_eq!(map.locate(&"fra".parse().unwrap()), Some(Location(50.03, 8.57)));
-    assert_eq!(map.first().unwrap().label.unwrap().as_str(), "fra");
-    let lab = Asker { label: Some("lab".parse().unwrap()), location: Location(51.5, 0.0) };
+    assert_eq!(map.first_location().unwrap().label.unwrap().as_str(), "fra");
+    let lab = ClientLocation { label: Some("lab".parse().unwrap()), location: Location(51.5, 0.0) };
     assert_eq!(chosen(&map, &lab, "/").as_deref(), Some("lab-1"));
 }
 
 #[test]
 fn rankings_state_their_reasons() {
-    let map = Map::of(&[
+    let map = EdgeMap::of(&[
         edge("fra-1", "fra", (50.0, 8.5), Healthy, Active),
         edge("fra-2", "fra", (50.0, 8.5), Unhealthy, Active),
         edge("fra-3", "fra", (50.0, 8.5), Healthy, Active),
@@ -231,27 +231,27 @@ fn rankings_state_their_reasons() {
 #[test]
 fn preferences_never_change() {
     // Computed by another program.
-    assert_eq!(preference("", ""), 0x25fc_6dd3_6ce0_4b20);
-    assert_eq!(preference("fra-1", "/a?b=c"), 0x30ff_d2e8_9620_673f);
-    assert_ne!(preference("a", "b/c"), preference("a/b", "c"));
+    assert_eq!(rendezvous_score("", ""), 0x25fc_6dd3_6ce0_4b20);
+    assert_eq!(rendezvous_score("fra-1", "/a?b=c"), 0x30ff_d2e8_9620_673f);
+    assert_ne!(rendezvous_score("a", "b/c"), rendezvous_score("a/b", "c"));
 }
 
 #[test]
 fn loads_halve_each_second() {
     let start = sys::now();
-    let map = Map::of(&[edge("a", "fra", (50.0, 8.5), Healthy, Active)]);
-    let mut loads = Loads::new(start);
+    let map = EdgeMap::of(&[edge("a", "fra", (50.0, 8.5), Healthy, Active)]);
+    let mut loads = EdgeLoads::new(start);
     for _ in 0..100 {
         map.choose(&at("fra"), "/", &mut loads).unwrap();
     }
     let edge = &map.regions[0].edges[0];
     let rows = [(999, 100), (1_000, 50), (1_999, 50), (4_000, 6), (3_600_000, 0)];
     for (ms, want) in rows {
-        loads.age(start + Duration::from_millis(ms));
-        assert_eq!(loads.of(edge), want, "after {ms} ms");
+        loads.decay(start + Duration::from_millis(ms));
+        assert_eq!(loads.load(edge), want, "after {ms} ms");
     }
-    loads.age(start); // a clock that goes backwards counts as stopped
-    assert_eq!(loads.of(edge), 0);
+    loads.decay(start); // a clock that goes backwards counts as stopped
+    assert_eq!(loads.load(edge), 0);
 }
 
 #[test]
@@ -259,16 +259,16 @@ fn popular_urls_spread_when_their_edge_is_crowded() {
     let names = ["a", "b", "c", "d"];
     let views: Vec<_> =
         names.iter().map(|name| edge(name, "fra", (50.0, 8.5), Healthy, Active)).collect();
-    let map = Map::of(&views);
-    let mut loads = Loads::new(sys::now());
+    let map = EdgeMap::of(&views);
+    let mut loads = EdgeLoads::new(sys::now());
     let mut order = names.to_vec();
-    order.sort_by_key(|name| std::cmp::Reverse(preference(name, "/hot")));
+    order.sort_by_key(|name| std::cmp::Reverse(rendezvous_score(name, "/hot")));
     let mut counts: BTreeMap<&str, u64> = BTreeMap::new();
-    for _ in 0..Loads::FLOOR {
+    for _ in 0..EdgeLoads::MIN_CAP {
         let (_, edge) = map.choose(&at("fra"), "/hot", &mut loads).unwrap();
         *counts.entry(edge.name.as_str()).or_default() += 1;
     }
-    assert_eq!(counts.into_iter().collect::<Vec<_>>(), [(order[0], Loads::FLOOR)]);
+    assert_eq!(counts.into_iter().collect::<Vec<_>>(), [(order[0], EdgeLoads::MIN_CAP)]);
     let (_, edge) = map.choose(&at("fra"), "/hot", &mut loads).unwrap();
     assert_eq!(edge.name.as_str(), order[1]);
 }
@@ -297,7 +297,7 @@ proptest! {
         lon in -180.0..180.0_f64,
         key in "/[a-z]{0,8}",
     ) {
-        let map = Map::of(&views);
+        let map = EdgeMap::of(&views);
         let usable = |name: &str| views.iter().any(|v| v.name.as_str() == name && v.is_usable());
         let got = chosen(&map, &nowhere(lat, lon), &key);
         prop_assert_eq!(got.is_some(), views.iter().any(EdgeView::is_usable));
@@ -318,7 +318,7 @@ proptest! {
             let views: Vec<_> = (0..n)
                 .map(|n| edge(&format!("e-{n}"), "fra", (50.0, 8.5), Healthy, Active))
                 .collect();
-            Map::of(&views)
+            EdgeMap::of(&views)
         };
         let (before, after) = (map(edges), map(edges + 1));
         let newcomer = format!("e-{edges}");
@@ -344,8 +344,8 @@ proptest! {
         let views: Vec<_> = (0..edges)
             .map(|n| edge(&format!("e-{n}"), "fra", (50.0, 8.5), Healthy, Active))
             .collect();
-        let map = Map::of(&views);
-        let mut loads = Loads::new(sys::now());
+        let map = EdgeMap::of(&views);
+        let mut loads = EdgeLoads::new(sys::now());
         let mut counts: BTreeMap<String, u64> = BTreeMap::new();
         for (assigned, key) in keys.iter().enumerate() {
             let got = map.choose(&at("fra"), &format!("/{key}"), &mut loads);
@@ -353,7 +353,7 @@ proptest! {
             let count = counts.entry(edge.name.to_string()).or_default();
             *count += 1;
             let average = (assigned + 1) as f64 / edges as f64;
-            let cap = (1.25 * average).ceil().max(Loads::FLOOR as f64);
+            let cap = (1.25 * average).ceil().max(EdgeLoads::MIN_CAP as f64);
             prop_assert!(*count as f64 <= cap, "{count} at {} of {assigned}", edge.name);
         }
     }
@@ -361,7 +361,7 @@ proptest! {
 
 #[test]
 fn a_signature_in_the_path_does_not_change_the_edge() {
-    let map = Map::of(&["a", "b", "c"].map(|name| edge(name, "fra", (50.0, 8.5), Healthy, Active)));
+    let map = EdgeMap::of(&["a", "b", "c"].map(|name| edge(name, "fra", (50.0, 8.5), Healthy, Active)));
     for viewer in 0..20 {
         let link = format!("/_signed/ZXhwaXJlcz{viewer}/film/1.ts");
         assert_eq!(chosen(&map, &at("fra"), &link), chosen(&map, &at("fra"), "/film/1.ts"));

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use meridian_config::control::consistency::DataClass;
-use meridian_control_front::refusal::Refusal;
+use meridian_control_front::api_error::ApiError;
 use meridian_control_node::sys;
 use meridian_control_tls::sealed_sites::reseal;
 use meridian_control_wire::rollout::{ROLLOUT_PREFIX, RolloutState, StoredRollout};
@@ -73,7 +73,7 @@ pub(super) fn list_running(context: &Context) -> Vec<String> {
     running.filter_map(|(key, _)| Some(key.strip_prefix(ROLLOUT_PREFIX)?.to_owned())).collect()
 }
 
-async fn drive_site(context: &Context, site: &str) -> Result<(), Refusal> {
+async fn drive_site(context: &Context, site: &str) -> Result<(), ApiError> {
     let Some(mut driver) = RolloutDriver::read_running(context, site).await? else { return Ok(()) };
     let decision = driver.decide();
     if matches!(decision, Decision::Wait(_))
@@ -101,7 +101,7 @@ fn require_position(seq: Option<u64>) -> Condition {
 }
 
 impl<'c> RolloutDriver<'c> {
-    pub(super) async fn read(context: &'c Context, site: &'c str) -> Result<Option<Self>, Refusal> {
+    pub(super) async fn read(context: &'c Context, site: &'c str) -> Result<Option<Self>, ApiError> {
         let found = context.store(DataClass::Config).register(&format!("{ROLLOUT_PREFIX}{site}")).await;
         Ok(found.map_err(store_error)?.and_then(|found| {
             let stored = StoredRollout::deserialize(found.value.as_ref()?).ok()?;
@@ -112,7 +112,7 @@ impl<'c> RolloutDriver<'c> {
     pub(in crate::api) async fn read_running(
         context: &'c Context,
         site: &'c str,
-    ) -> Result<Option<Self>, Refusal> {
+    ) -> Result<Option<Self>, ApiError> {
         Ok(Self::read(context, site).await?.filter(Self::is_running))
     }
 
@@ -130,7 +130,7 @@ impl<'c> RolloutDriver<'c> {
         )
     }
 
-    pub(super) async fn read_site(&self) -> Result<Option<Arc<Revision>>, Refusal> {
+    pub(super) async fn read_site(&self) -> Result<Option<Arc<Revision>>, ApiError> {
         self.context
             .store(DataClass::Config)
             .register(&format!("{SITE}{}", self.site))
@@ -139,7 +139,7 @@ impl<'c> RolloutDriver<'c> {
     }
 
     /// Why the rollout cannot continue, whatever edges report.
-    async fn find_interruption(&self) -> Result<Option<&'static str>, Refusal> {
+    async fn find_interruption(&self) -> Result<Option<&'static str>, ApiError> {
         let secrets = self.context.keyring.as_ref().zip(self.stored.value.as_ref());
         if secrets
             .is_some_and(|(seals, value)| !matches!(reseal(seals, self.site, value), Ok(None)))
@@ -154,7 +154,7 @@ impl<'c> RolloutDriver<'c> {
     pub(in crate::api) async fn reconcile(
         &mut self,
         recorder: &mut SiteRecorder<'_>,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), ApiError> {
         let Some(value) = self.stored.value.clone() else { return Ok(()) };
         let (context, current) = (self.context, self.read_site().await?);
         if !recorder.is_same(current.as_ref().and_then(|site| site.value.as_ref()), Some(&value)) {
@@ -180,7 +180,7 @@ impl<'c> RolloutDriver<'c> {
         &mut self,
         recorder: &mut SiteRecorder<'_>,
         skips_all: bool,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), ApiError> {
         let Some(value) = &self.stored.value else { return Ok(()) };
         match check_code_exists(self.context, &parse_site(self.context, self.site, value)?).await {
             Err(error) if error.code().status() < 500 => {
@@ -202,13 +202,13 @@ impl<'c> RolloutDriver<'c> {
         &mut self,
         state: RolloutState,
         reason: String,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), ApiError> {
         (self.stored.rollout.state, self.stored.rollout.reason, self.stored.value) =
             (state, reason, None);
         self.save().await
     }
 
-    pub(super) async fn save(&mut self) -> Result<(), Refusal> {
+    pub(super) async fn save(&mut self) -> Result<(), ApiError> {
         let (context, site, rollout) = (self.context, self.site, &self.stored.rollout);
         let edges = context.registry.table().list_rollout_edges(site, sys::now());
         self.stored.uses_shields =

@@ -17,30 +17,30 @@ use std::net::IpAddr;
 
 use meridian_config::control::steering::Dns;
 
-use crate::message::{
-    ANY_CLASS, Answer, Code, Head, INTERNET, QUERY, Query, Question, Record, encoded, kind,
+use crate::dns_message::{
+    CLASS_ANY, DnsResponse, ResponseCode, Header, CLASS_IN, OPCODE_QUERY, Query, Question, Record, encode_name, kind,
 };
 
 /// The longest UDP packet that passes every network without fragmentation (DNS flag day 2020).
-const PAYLOAD: u16 = 1_232;
+const MAX_PAYLOAD: u16 = 1_232;
 
-/// The limit for resolvers that do not announce another one.
+/// The payload limit for resolvers that do not announce one.
 const MIN_PAYLOAD: u16 = 512;
 
-/// The option with the client's subnet (RFC 7871 §6).
-const SUBNET: u16 = 8;
+/// The EDNS Client Subnet option (RFC 7871 §6).
+const CLIENT_SUBNET: u16 = 8;
 
 /// The HINFO record that answers queries for all types (RFC 8482 §4.2).
-const ANYTHING: &[u8] = b"\x07RFC8482\0";
+const ANY_HINFO: &[u8] = b"\x07RFC8482\0";
 
 /// Names with one of these labels are for DNS-01 challenges, and have no addresses.
 const CHALLENGE_LABELS: [&[u8]; 2] = [b"_acme", b"_acme-challenge"];
 
 /// The transport of a query.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Way {
-    Datagram,
-    Stream,
+pub(crate) enum Transport {
+    Udp,
+    Tcp,
 }
 
 /// A query for the address of a name.
@@ -56,11 +56,11 @@ pub(crate) struct AddressQuery {
 pub(crate) struct Zone {
     name: Vec<u8>,
     /// The data of its SOA record.
-    start: Vec<u8>,
+    soa: Vec<u8>,
     /// The data of its NS record.
-    server: Vec<u8>,
+    ns: Vec<u8>,
     ttl: u32,
-    most: usize,
+    max_answers: usize,
 }
 
 /// A client's subnet.
@@ -72,114 +72,114 @@ struct Subnet {
 
 impl Zone {
     /// The configured zone, or an error.
-    pub(crate) fn of(dns: &Dns) -> Result<Self, String> {
-        let name = |text: &str| encoded(text).ok_or_else(|| format!("{text} is not a domain name"));
-        let (zone, server) = (name(&dns.zone)?, name(&dns.server)?);
+    pub(crate) fn from_config(dns: &Dns) -> Result<Self, String> {
+        let name = |text: &str| encode_name(text).ok_or_else(|| format!("{text} is not a domain name"));
+        let (zone, ns) = (name(&dns.zone)?, name(&dns.server)?);
         let ttl = u32::try_from(dns.ttl.get().as_secs()).unwrap_or(u32::MAX);
         // There are no secondary servers, so the serial and their timers do not matter.
         let (serial, refresh, retry, expire) = (1, 3_600, 600, 86_400);
         let numbers = [serial, refresh, retry, expire, ttl].map(u32::to_be_bytes);
-        let person = name(&format!("hostmaster.{}", dns.zone))?;
+        let mailbox = name(&format!("hostmaster.{}", dns.zone))?;
         Ok(Self {
-            start: [server.as_slice(), &person, numbers.as_flattened()].concat(),
-            server,
+            soa: [ns.as_slice(), &mailbox, numbers.as_flattened()].concat(),
+            ns,
             ttl,
-            most: usize::try_from(dns.answers.get()).unwrap_or(usize::MAX),
+            max_answers: usize::try_from(dns.answers.get()).unwrap_or(usize::MAX),
             name: zone,
         })
     }
 
-    /// The response to `bytes` from a resolver at `from`. `lead` returns the addresses for a name,
+    /// The response to `bytes` from a resolver at `from`. `resolve` returns the addresses for a name,
     /// or `None` if there is no usable edge. `find_txt` returns the values of a challenge name.
-    pub(crate) fn answer(
+    pub(crate) fn respond(
         &self,
         bytes: &[u8],
         from: IpAddr,
-        way: Way,
+        transport: Transport,
         find_txt: impl FnOnce(&str) -> Vec<String>,
-        lead: impl FnOnce(AddressQuery) -> Option<Vec<IpAddr>>,
+        resolve: impl FnOnce(AddressQuery) -> Option<Vec<IpAddr>>,
     ) -> Option<Vec<u8>> {
-        let head = Head::read(bytes).filter(|head| !head.is_response())?;
-        let query = Query::read(&head, bytes);
-        let mut answer = Answer::new(head, query, Code::NoError, PAYLOAD);
+        let header = Header::parse(bytes).filter(|header| !header.is_response())?;
+        let query = Query::parse(&header, bytes);
+        let mut response = DnsResponse::new(header, query, ResponseCode::NoError, MAX_PAYLOAD);
         let edns = query.and_then(|query| query.edns);
-        answer.code = match query {
-            _ if head.opcode() != QUERY => Code::NotImplemented,
-            None => Code::FormatError,
-            Some(_) if edns.is_some_and(|edns| edns.version > 0) => Code::BadVersion,
+        response.code = match query {
+            _ if header.opcode() != OPCODE_QUERY => ResponseCode::NotImplemented,
+            None => ResponseCode::FormatError,
+            Some(_) if edns.is_some_and(|edns| edns.version > 0) => ResponseCode::BadVersion,
             Some(query) => {
-                let reported = edns.and_then(|edns| edns.option(SUBNET));
-                let subnet = reported.and_then(subnet_in);
-                answer.option = reported
+                let option = edns.and_then(|edns| edns.option(CLIENT_SUBNET));
+                let subnet = option.and_then(parse_subnet);
+                response.option = option
                     .filter(|_| subnet.is_some())
-                    .map(|reported| (SUBNET, for_all_of(reported)));
+                    .map(|option| (CLIENT_SUBNET, with_full_scope(option)));
                 let client = subnet.filter(|subnet| subnet.bits > 0);
                 let client = client.map_or(from, |subnet| subnet.address);
-                self.fill(&query, client, &mut answer, find_txt, lead)
+                self.add_records(&query, client, &mut response, find_txt, resolve)
             }
         };
-        let taken = edns.map_or(MIN_PAYLOAD, |edns| edns.payload.clamp(MIN_PAYLOAD, PAYLOAD));
-        Some(answer.write(match way {
-            Way::Datagram => taken.into(), // the resolver repeats the query over TCP
-            Way::Stream => usize::from(u16::MAX),
+        let max_payload = edns.map_or(MIN_PAYLOAD, |edns| edns.payload.clamp(MIN_PAYLOAD, MAX_PAYLOAD));
+        Some(response.encode(match transport {
+            Transport::Udp => max_payload.into(), // the resolver repeats the query over TCP
+            Transport::Tcp => usize::from(u16::MAX),
         }))
     }
 
-    fn fill(
+    fn add_records(
         &self,
         query: &Query<'_>,
         from: IpAddr,
-        answer: &mut Answer<'_>,
+        response: &mut DnsResponse<'_>,
         find_txt: impl FnOnce(&str) -> Vec<String>,
-        lead: impl FnOnce(AddressQuery) -> Option<Vec<IpAddr>>,
-    ) -> Code {
+        resolve: impl FnOnce(AddressQuery) -> Option<Vec<IpAddr>>,
+    ) -> ResponseCode {
         let question = &query.question;
-        let Some(below) = question.below(&self.name) else { return Code::Refused };
-        if ![INTERNET, ANY_CLASS].contains(&question.class) {
-            return Code::Refused;
+        let Some(offset) = question.zone_offset(&self.name) else { return ResponseCode::Refused };
+        if ![CLASS_IN, CLASS_ANY].contains(&question.class) {
+            return ResponseCode::Refused;
         }
         let is_challenge = question
             .list_labels()
-            .any(|label| CHALLENGE_LABELS.iter().any(|known| label.eq_ignore_ascii_case(known)));
+            .any(|label| CHALLENGE_LABELS.iter().any(|expected| label.eq_ignore_ascii_case(expected)));
         // A cached response, even an empty one, would hide the next challenge from the CA.
         let ttl = if is_challenge { 0 } else { self.ttl };
-        let record = |below, kind, data| Record { below, kind, ttl, data };
+        let record = |offset, kind, data| Record { name_offset: offset, kind, ttl, data };
         match question.kind {
             kind::TXT if is_challenge => {
                 let values = format_name(question).map(|name| find_txt(&name)).unwrap_or_default();
                 let data = values.iter().filter_map(|value| {
                     Some([&[u8::try_from(value.len()).ok()?], value.as_bytes()].concat())
                 });
-                answer.answers.extend(data.map(|data| record(0, kind::TXT, data)));
+                response.answers.extend(data.map(|data| record(0, kind::TXT, data)));
             }
             // Resolvers query A on their way to a challenge (RFC 9156): that must work without edges.
             kind::A | kind::AAAA if !is_challenge => {
                 let v6 = question.kind == kind::AAAA;
-                let Some(addresses) = lead(AddressQuery { from, v6 }) else {
-                    return Code::ServerFailure; // resolvers may continue to use cached records
+                let Some(addresses) = resolve(AddressQuery { from, v6 }) else {
+                    return ResponseCode::ServerFailure; // resolvers may continue to use cached records
                 };
                 let data = |address| match address {
                     IpAddr::V4(address) => address.octets().to_vec(),
                     IpAddr::V6(address) => address.octets().to_vec(),
                 };
-                let records = addresses.into_iter().take(self.most);
-                answer.answers.extend(records.map(|ip| record(0, question.kind, data(ip))));
+                let records = addresses.into_iter().take(self.max_answers);
+                response.answers.extend(records.map(|ip| record(0, question.kind, data(ip))));
             }
-            kind::SOA if below == 0 => {
-                answer.answers.push(record(0, kind::SOA, self.start.clone()))
+            kind::SOA if offset == 0 => {
+                response.answers.push(record(0, kind::SOA, self.soa.clone()))
             }
-            kind::NS if below == 0 => answer.answers.push(record(0, kind::NS, self.server.clone())),
+            kind::NS if offset == 0 => response.answers.push(record(0, kind::NS, self.ns.clone())),
             // An empty response would mean that the name has no addresses either.
-            kind::ANY => answer.answers.push(record(0, kind::HINFO, ANYTHING.to_vec())),
-            kind::AXFR | kind::IXFR => return Code::Refused, // zone transfers are not supported
+            kind::ANY => response.answers.push(record(0, kind::HINFO, ANY_HINFO.to_vec())),
+            kind::AXFR | kind::IXFR => return ResponseCode::Refused, // zone transfers are not supported
             _ => {}
         }
-        answer.is_authoritative = question.class == INTERNET; // RFC 1035 §6.2
-        if answer.answers.is_empty() {
+        response.is_authoritative = question.class == CLASS_IN; // RFC 1035 §6.2
+        if response.answers.is_empty() {
             // Determines how long a negative response is cached (RFC 2308 §3).
-            answer.authorities.push(record(below, kind::SOA, self.start.clone()));
+            response.authorities.push(record(offset, kind::SOA, self.soa.clone()));
         }
-        Code::NoError
+        ResponseCode::NoError
     }
 }
 
@@ -192,18 +192,18 @@ fn format_name(question: &Question<'_>) -> Option<String> {
 }
 
 /// The subnet in an option; `None` if it is invalid.
-fn subnet_in(data: &[u8]) -> Option<Subnet> {
-    let [0, family, bits, _scope, reported @ ..] = data else { return None };
+fn parse_subnet(data: &[u8]) -> Option<Subnet> {
+    let [0, family, bits, _scope, prefix @ ..] = data else { return None };
     let mut octets = [0; 16];
     let length = match family {
         1 => 4,
         2 => 16,
         _ => return None,
     };
-    if reported.len() > length || usize::from(*bits) > length * 8 {
+    if prefix.len() > length || usize::from(*bits) > length * 8 {
         return None;
     }
-    octets.iter_mut().zip(reported).for_each(|(octet, reported)| *octet = *reported);
+    octets.iter_mut().zip(prefix).for_each(|(octet, prefix)| *octet = *prefix);
     let address = match octets {
         [a, b, c, d, ..] if length == 4 => IpAddr::from([a, b, c, d]),
         octets => IpAddr::from(octets),
@@ -211,8 +211,8 @@ fn subnet_in(data: &[u8]) -> Option<Subnet> {
     Some(Subnet { address, bits: *bits })
 }
 
-/// The option for a response that is valid for the whole subnet.
-fn for_all_of(option: &[u8]) -> Vec<u8> {
+/// The Client Subnet option for a response that is valid for the entire subnet.
+fn with_full_scope(option: &[u8]) -> Vec<u8> {
     let mut data = option.to_vec();
     if let [_, _, bits, scope, ..] = data.as_mut_slice() {
         *scope = *bits;

@@ -12,13 +12,13 @@ use meridian_control_node::listener::connection::Connection;
 use meridian_control_node::liveness::body::BodyWatch;
 use meridian_control_node::sys;
 
-use crate::site::edges::{Edge, Wire};
+use crate::proxy::edge_pool::{UpstreamEdge, EdgeConnection};
 
-/// A connection in use.
+/// A connection that is checked out for one request.
 #[derive(Debug)]
-pub(super) struct Lease {
-    pub(super) wire: Wire,
-    pub(super) edge: Arc<Edge>,
+pub(super) struct ActiveConnection {
+    pub(super) conn: EdgeConnection,
+    pub(super) edge: Arc<UpstreamEdge>,
     pub(super) reuse: Reuse,
 }
 
@@ -32,50 +32,49 @@ pub(super) enum Reuse {
     Close,
 }
 
-/// The idle connection of such a client, which ends with the client's own.
+/// The idle edge connection of an NTLM or Negotiate client. It closes with the client's connection.
 pub(super) struct Dedicated {
-    pub(super) wire: Wire,
-    pub(super) edge: Arc<Edge>,
+    pub(super) conn: EdgeConnection,
+    pub(super) edge: Arc<UpstreamEdge>,
 }
 
-impl Lease {
+impl ActiveConnection {
     fn release(self) {
-        let Self { wire, edge, reuse } = self;
-        let Some(wire) = wire.into_idle() else { return };
+        let Self { conn, edge, reuse } = self;
+        let Some(conn) = conn.into_idle() else { return };
         match reuse {
-            Reuse::Pool => edge.pool.put(0, wire, Duration::MAX, sys::now()),
-            Reuse::Dedicated(client) => client.attach(Dedicated { wire, edge }),
+            Reuse::Pool => edge.pool.put(0, conn, Duration::MAX, sys::now()),
+            Reuse::Dedicated(client) => client.attach(Dedicated { conn, edge }),
             Reuse::Close => {}
         }
     }
 }
 
-/// See the module.
 #[derive(Debug)]
 pub(crate) enum EdgeBody {
-    /// It arrived with its head, or has ended.
+    /// The body arrived with its head, or has ended.
     Complete(Bytes),
-    Arriving(Box<Arriving>),
+    Streaming(Box<Streaming>),
     Failed,
 }
 
 /// A body that is still being read.
 #[derive(Debug)]
-pub(crate) struct Arriving {
-    /// `None`: it was abandoned.
-    lease: Option<Lease>,
+pub(crate) struct Streaming {
+    /// `None` once the edge has been abandoned.
+    active: Option<ActiveConnection>,
     pub(super) watch: BodyWatch<EdgeBody>,
 }
 
 impl EdgeBody {
-    /// `can_move`: whether another edge can serve the request.
-    pub(super) fn new(mut lease: Lease, can_move: impl FnOnce() -> bool) -> Self {
-        if let Some(bytes) = lease.wire.take_complete_body() {
-            lease.release();
+    /// `can_fail_over`: whether another edge can serve the request.
+    pub(super) fn new(mut active: ActiveConnection, can_fail_over: impl FnOnce() -> bool) -> Self {
+        if let Some(bytes) = active.conn.take_complete_body() {
+            active.release();
             return Self::Complete(bytes);
         }
-        let watch = BodyWatch::new(lease.edge.liveness.clone(), can_move());
-        Self::Arriving(Box::new(Arriving { lease: Some(lease), watch }))
+        let watch = BodyWatch::new(active.edge.liveness.clone(), can_fail_over());
+        Self::Streaming(Box::new(Streaming { active: Some(active), watch }))
     }
 }
 
@@ -87,21 +86,21 @@ impl Body for EdgeBody {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<io::Result<Frame<Bytes>>>> {
-        let Arriving { lease, watch } = match &mut *self {
+        let Streaming { active, watch } = match &mut *self {
             Self::Complete(bytes) if bytes.is_empty() => return Poll::Ready(None),
             Self::Complete(bytes) => {
                 return Poll::Ready(Some(Ok(Frame::data(std::mem::take(bytes)))));
             }
-            Self::Arriving(arriving) => &mut **arriving,
+            Self::Streaming(streaming) => &mut **streaming,
             Self::Failed => return Poll::Ready(Some(Err(io::ErrorKind::UnexpectedEof.into()))),
         };
-        if let Some(Lease { wire, .. }) = lease {
-            if let Poll::Ready(frame) = wire.poll_frame(context) {
+        if let Some(ActiveConnection { conn, .. }) = active {
+            if let Poll::Ready(frame) = conn.poll_frame(context) {
                 if let Some(Ok(frame)) = &frame {
                     watch.record_data(frame.data_ref().map_or(0, Bytes::len));
                 }
-                if let Some(lease) = lease.take_if(|lease| lease.wire.is_end_stream()) {
-                    lease.release();
+                if let Some(active) = active.take_if(|active| active.conn.is_end_stream()) {
+                    active.release();
                     *self = Self::Complete(Bytes::new());
                 }
                 if let Some(Err(error)) = frame {
@@ -114,7 +113,7 @@ impl Body for EdgeBody {
                 return Poll::Ready(frame.and_then(Result::ok).map(Ok));
             }
             ready!(watch.poll_abandoned(context));
-            *lease = None;
+            *active = None;
         }
         watch.poll_remainder(context).map_err(io::Error::other)
     }
@@ -126,9 +125,9 @@ impl Body for EdgeBody {
     fn size_hint(&self) -> SizeHint {
         match self {
             Self::Complete(bytes) => SizeHint::with_exact(bytes.len() as u64),
-            Self::Arriving(arriving) => match &arriving.lease {
-                Some(lease) => lease.wire.size_hint(),
-                None => arriving.watch.missing().map(SizeHint::with_exact).unwrap_or_default(),
+            Self::Streaming(streaming) => match &streaming.active {
+                Some(active) => active.conn.size_hint(),
+                None => streaming.watch.missing().map(SizeHint::with_exact).unwrap_or_default(),
             },
             Self::Failed => SizeHint::new(),
         }

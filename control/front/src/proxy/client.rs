@@ -1,4 +1,4 @@
-//! Who sent a request: what its connection says, and what trusted proxies say of it.
+//! Identifies the client of a request, from its connection and from the headers of trusted proxies.
 
 use std::net::IpAddr;
 
@@ -13,61 +13,62 @@ pub(super) const X_FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forw
 
 /// The client of a request.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Client {
-    /// Where its connection comes from, or, behind trusted proxies, what they were asked from: where steering starts.
-    pub(super) nearest: IpAddr,
+pub(super) struct ClientInfo {
+    /// The address used for steering: the peer address or, behind trusted proxies, the address of
+    /// their client.
+    pub(super) steering_ip: IpAddr,
     /// Whether its connection is from a trusted proxy.
     pub(super) is_trusted: bool,
-    /// Host and port that it asked for.
+    /// The requested host and port.
     pub(super) host: Option<HeaderValue>,
-    /// The same where the first trusted proxy was asked.
-    pub(super) first_host: Option<HeaderValue>,
+    /// The host and port that the client requested from the first trusted proxy.
+    pub(super) forwarded_host: Option<HeaderValue>,
     pub(super) scheme: HeaderValue,
 }
 
-impl Client {
+impl ClientInfo {
     /// `is_https`: whether its connection is TLS.
-    pub(super) fn of<B>(
+    pub(super) fn from_request<B>(
         request: &Request<B>,
         address: IpAddr,
         is_https: bool,
         trusted: &NetworkSet,
     ) -> Self {
-        let fields = request.headers();
+        let headers = request.headers();
         let is_proxy = |address| trusted.contains(address);
         let is_trusted = is_proxy(address);
-        let reported = |name: &HeaderName| is_trusted.then(|| fields.get(name).cloned()).flatten();
-        let nearest = is_trusted.then(|| client_before(fields, is_proxy)).flatten();
-        let host = host(request);
-        let is_https = reported(&X_FORWARDED_PROTO)
+        let from_proxy = |name: &HeaderName| is_trusted.then(|| headers.get(name).cloned()).flatten();
+        let steering_ip = is_trusted.then(|| client_before(headers, is_proxy)).flatten();
+        let host = request_authority(request);
+        let is_https = from_proxy(&X_FORWARDED_PROTO)
             .map_or(is_https, |scheme| scheme.as_bytes().eq_ignore_ascii_case(b"https"));
         Self {
-            nearest: nearest.unwrap_or(address),
+            steering_ip: steering_ip.unwrap_or(address),
             is_trusted,
-            first_host: reported(&X_FORWARDED_HOST).or_else(|| host.clone()),
+            forwarded_host: from_proxy(&X_FORWARDED_HOST).or_else(|| host.clone()),
             host,
             scheme: HeaderValue::from_static(if is_https { "https" } else { "http" }),
         }
     }
 }
 
-/// Host and port, from the target if they stand there (RFC 9112 §3.2.2), else from `Host`.
-fn host<B>(request: &Request<B>) -> Option<HeaderValue> {
+/// Host and port from the request target if it has them (RFC 9112 §3.2.2), otherwise from `Host`.
+fn request_authority<B>(request: &Request<B>) -> Option<HeaderValue> {
     let authority = request.uri().authority().map(Authority::as_str);
-    let named = authority.map(|text| text.rsplit_once('@').map_or(text, |(_user, host)| host));
-    match named {
+    let from_target = authority.map(|text| text.rsplit_once('@').map_or(text, |(_user, host)| host));
+    match from_target {
         Some(host) => HeaderValue::from_str(host).ok(),
         None => request.headers().get(header::HOST).cloned(),
     }
 }
 
-/// Whether the client asks to change to another protocol (RFC 9110 §7.8).
+/// Whether the client requests a protocol upgrade (RFC 9110 §7.8).
 pub(super) fn wants_upgrade<B>(request: &Request<B>) -> bool {
-    let fields = request.headers();
-    let lines = fields.get_all(header::CONNECTION).iter().filter_map(|line| line.to_str().ok());
+    let headers = request.headers();
+    let lines = headers.get_all(header::CONNECTION).iter().filter_map(|line| line.to_str().ok());
     let mut options = lines.flat_map(|line| line.split(','));
     request.version() == Version::HTTP_11
-        && fields.contains_key(header::UPGRADE)
+        && headers.contains_key(header::UPGRADE)
         && options.any(|option| option.trim().eq_ignore_ascii_case("upgrade"))
 }
 
@@ -75,7 +76,7 @@ pub(super) fn wants_upgrade<B>(request: &Request<B>) -> bool {
 mod tests {
     use http::Request;
 
-    use super::{Client, wants_upgrade};
+    use super::{ClientInfo, wants_upgrade};
 
     #[test]
     fn only_trusted_proxies_say_where_a_client_is() {
@@ -97,12 +98,12 @@ mod tests {
                 .header("x-forwarded-host", "shop.example")
                 .body(())
                 .unwrap();
-            let client = Client::of(&request, from.parse().unwrap(), false, &trusted);
-            assert_eq!(client.nearest.to_string(), want, "{reported} {from}");
+            let client = ClientInfo::from_request(&request, from.parse().unwrap(), false, &trusted);
+            assert_eq!(client.steering_ip.to_string(), want, "{reported} {from}");
             let is_trusted = from.starts_with("10.");
             let said = if is_trusted { ("https", "shop.example") } else { ("http", "a:1") };
             assert_eq!((client.scheme.to_str().unwrap(), client.is_trusted), (said.0, is_trusted));
-            assert_eq!(client.first_host.unwrap(), said.1);
+            assert_eq!(client.forwarded_host.unwrap(), said.1);
             assert_eq!(client.host.unwrap(), "a:1");
         }
     }

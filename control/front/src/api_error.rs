@@ -12,34 +12,34 @@ use meridian_control_wire::problem::{Broken, ErrorCode, Problem};
 
 /// The reason and the details of an error response.
 #[derive(Debug)]
-pub struct Refusal {
+pub struct ApiError {
     /// The body.
     pub problem: Box<Problem>,
-    fields: Vec<(HeaderName, HeaderValue)>,
+    headers: Vec<(HeaderName, HeaderValue)>,
 }
 
-impl Refusal {
-    /// An error with a message for people.
+impl ApiError {
+    /// An error with a human-readable message.
     pub fn new(code: ErrorCode, detail: impl Into<String>) -> Self {
-        Self { problem: Box::new(Problem::new(code, detail)), fields: Vec::new() }
+        Self { problem: Box::new(Problem::new(code, detail)), headers: Vec::new() }
     }
 
     /// The resource does not have this method (RFC 9110 §15.5.6).
-    pub fn method(method: &Method, allowed: &'static str) -> Self {
+    pub fn method_not_allowed(method: &Method, allowed: &'static str) -> Self {
         let detail = format!("{method} is not allowed here, only {allowed}");
-        let refusal = Self::new(ErrorCode::MethodNotAllowed, detail);
-        refusal.with(ALLOW, HeaderValue::from_static(allowed))
+        let error = Self::new(ErrorCode::MethodNotAllowed, detail);
+        error.with_header(ALLOW, HeaderValue::from_static(allowed))
     }
 
     /// Adds the violated rules.
-    pub fn because(mut self, violations: Vec<Broken>) -> Self {
+    pub fn with_violations(mut self, violations: Vec<Broken>) -> Self {
         self.problem.violations = violations;
         self
     }
 
-    /// Adds a header field.
-    pub fn with(mut self, name: HeaderName, value: HeaderValue) -> Self {
-        self.fields.push((name, value));
+    /// Adds a response header.
+    pub fn with_header(mut self, name: HeaderName, value: HeaderValue) -> Self {
+        self.headers.push((name, value));
         self
     }
 
@@ -49,16 +49,16 @@ impl Refusal {
     }
 
     /// The response for the client.
-    pub fn into_answer(self) -> Answer {
+    pub fn into_response(self) -> Answer {
         let status =
             StatusCode::from_u16(self.problem.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-        let mut answer = problem::response(status, &self.problem).map(Body::from);
-        answer.headers_mut().extend(self.fields);
-        answer
+        let mut response = problem::response(status, &self.problem).map(Body::from);
+        response.headers_mut().extend(self.headers);
+        response
     }
 }
 
-impl From<Denied> for Refusal {
+impl From<Denied> for ApiError {
     fn from(denied: Denied) -> Self {
         let code = match denied {
             Denied::NoToken | Denied::UnknownToken => ErrorCode::Unauthorized,

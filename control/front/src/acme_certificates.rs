@@ -1,8 +1,10 @@
-//! Certificates that the control plane orders for sites, and the answers for its CA, as edges have them.
+//! The ACME certificates that the control plane orders for sites, and the challenge responses for
+//! its CA. Edges have the same data.
 //!
 //! # Invariants
-//! - A CA may ask before this front door knows the answer: its question waits for that, up to [`PATIENCE`]. No more than
-//!   [`MAX_WAITING`] wait, since every client can ask like a CA.
+//! - A CA may request a challenge before this front door has received it. The request then waits
+//!   for up to [`CHALLENGE_TIMEOUT`]. At most [`MAX_WAITING`] requests wait, since any client can
+//!   send one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -17,52 +19,54 @@ use serde_json::Value;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::timeout;
 
-/// How long a CA waits for an answer: for as long as the leader waits for edges to know it.
-const PATIENCE: Duration = Duration::from_secs(2);
-/// Questions that wait at one time.
+/// How long a challenge request waits: as long as the leader waits for edges to receive the
+/// challenge.
+const CHALLENGE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Max challenge requests that wait concurrently.
 const MAX_WAITING: usize = 64;
 
-/// See the module.
 #[derive(Debug)]
-pub(crate) struct Ordered {
+pub(crate) struct AcmeCertificates {
     secrets: SharedSecrets,
-    /// Changes with what is known.
-    known: watch::Sender<()>,
+    /// Notifies waiting challenge requests of new values.
+    updated: watch::Sender<()>,
     waiting: Semaphore,
 }
 
-impl Ordered {
-    /// Reads the seal, and what was told before a restart. `None`: there is no `encryption_key_file`. Blocks.
+impl AcmeCertificates {
+    /// Reads the encryption key and the values persisted before a restart. `None` without
+    /// `encryption_key_file`. Blocks.
     ///
     /// # Errors
-    /// If the seal cannot be used.
-    pub(crate) fn read(config: &Front) -> Result<Option<Self>, SealError> {
+    /// If the key file cannot be used.
+    pub(crate) fn load(config: &Front) -> Result<Option<Self>, SealError> {
         let Some(encryption_key_file) = &config.encryption_key_file else { return Ok(None) };
         let secrets = SharedSecrets::open(Some(encryption_key_file), config.state.as_deref())?;
-        let (known, waiting) = (watch::Sender::new(()), Semaphore::new(MAX_WAITING));
-        Ok(Some(Self { secrets, known, waiting }))
+        let (updated, waiting) = (watch::Sender::new(()), Semaphore::new(MAX_WAITING));
+        Ok(Some(Self { secrets, updated, waiting }))
     }
 
-    /// What this node shows the control plane, in `Authorization`.
-    pub(crate) fn proof_of_seal(&self) -> HeaderValue {
+    /// The `Authorization` header that proves to the control plane that this node has the
+    /// encryption key.
+    pub(crate) fn authorization(&self) -> HeaderValue {
         let proof = format!("Bearer {}", self.secrets.proof_of_seal().unwrap_or_default());
         let mut proof = HeaderValue::try_from(proof).expect("digits are valid in a field");
         proof.set_sensitive(true);
         proof
     }
 
-    /// Takes over what the control plane tells.
-    pub(crate) fn learn(&self, told: BTreeMap<String, String>) {
-        let keys: BTreeSet<String> = told.keys().cloned().collect();
-        for (key, value) in told {
+    /// Applies the values received from the control plane.
+    pub(crate) fn replace_values(&self, values: BTreeMap<String, String>) {
+        let keys: BTreeSet<String> = values.keys().cloned().collect();
+        for (key, value) in values {
             self.secrets.apply(&key, Some(&Value::String(value)));
         }
         self.secrets.keep_only(&keys);
-        self.known.send_replace(());
+        self.updated.send_replace(());
     }
 
-    /// Has CAs see proofs within the handshake.
-    pub(crate) fn answer_within(&self, tls: &ClientTls) {
+    /// Enables TLS-ALPN-01 challenges in the handshake.
+    pub(crate) fn enable_tls_alpn(&self, tls: &ClientTls) {
         tls.names.answer_cas(self.secrets.challenges());
     }
 
@@ -71,41 +75,42 @@ impl Ordered {
         self.secrets.list_txt_values(name)
     }
 
-    /// Reads the seal file again. Blocks.
-    pub(crate) fn refresh(&self) {
+    /// Reloads the encryption key file. Blocks.
+    pub(crate) fn reload_keys(&self) {
         self.secrets.refresh();
     }
 
-    /// Shows clients what has changed. Blocks.
-    pub(crate) fn show(&self, tls: &ClientTls) {
+    /// Installs changed certificates and session ticket keys. Blocks.
+    pub(crate) fn install(&self, tls: &ClientTls) {
         self.secrets.take_news(|News { certificates, tickets }| {
             tls.take_over(certificates.into_values().collect(), tickets);
         });
     }
 
-    /// The path of `request`, if that may come from a CA.
-    pub(crate) fn question<B>(request: &Request<B>) -> Option<String> {
+    /// The path of `request`, if it may be an HTTP-01 challenge.
+    pub(crate) fn challenge_path<B>(request: &Request<B>) -> Option<String> {
         let path = request.uri().path();
-        let may_be = *request.method() == Method::GET && path.starts_with(CHALLENGE);
-        may_be.then(|| path.to_owned())
+        let is_challenge = *request.method() == Method::GET && path.starts_with(CHALLENGE);
+        is_challenge.then(|| path.to_owned())
     }
 
-    /// The answer to a CA that asks for `path`. `None`: this is another question, or one about something old.
-    pub(crate) async fn answer(&self, path: &str) -> Option<Answer> {
-        let mut known = self.known.subscribe();
+    /// The response to the HTTP-01 challenge at `path`. `None` if the challenge is unknown or
+    /// outdated.
+    pub(crate) async fn serve_challenge(&self, path: &str) -> Option<Answer> {
+        let mut updated = self.updated.subscribe();
         let proof = match self.secrets.proof(path) {
             Some(proof) => proof,
             None => {
-                let _place = self.waiting.try_acquire().ok()?;
-                let coming = async {
-                    while known.changed().await.is_ok() {
+                let _permit = self.waiting.try_acquire().ok()?;
+                let arrival = async {
+                    while updated.changed().await.is_ok() {
                         if let Some(proof) = self.secrets.proof(path) {
                             return Some(proof);
                         }
                     }
                     None
                 };
-                timeout(PATIENCE, coming).await.ok().flatten()?
+                timeout(CHALLENGE_TIMEOUT, arrival).await.ok().flatten()?
             }
         };
         Some(bytes_of(StatusCode::OK, HeaderValue::from_static("application/octet-stream"), proof))
@@ -129,18 +134,18 @@ mod tests {
         fs::write(&file, "0123456789abcdef0123456789abcdef").unwrap();
         fs::set_permissions(&file, Permissions::from_mode(0o600)).unwrap();
         let secrets = SharedSecrets::open(Some(&file), None).unwrap();
-        let (known, waiting) = (watch::Sender::new(()), Semaphore::new(1));
-        let ordered = Ordered { secrets, known, waiting };
+        let (updated, waiting) = (watch::Sender::new(()), Semaphore::new(1));
+        let ordered = AcmeCertificates { secrets, updated, waiting };
         let (key, site, answer) = ("tls/proof/abc", "shop".to_owned(), "abc.xyz".to_owned());
         let proof =
             serde_json::to_vec(&Proof { site, answer, host: None, txt_name: None }).unwrap();
         let sealed = Seals::read(&file).unwrap().seal(key, &proof).unwrap();
         let path = format!("{CHALLENGE}abc");
-        let question = ordered.answer(&path);
+        let question = ordered.serve_challenge(&path);
         let telling = async {
             tokio::task::yield_now().await;
-            assert!(ordered.answer(&path).await.is_none(), "one waits, and no more");
-            ordered.learn([(key.to_owned(), sealed)].into());
+            assert!(ordered.serve_challenge(&path).await.is_none(), "one waits, and no more");
+            ordered.replace_values([(key.to_owned(), sealed)].into());
         };
         let (answer, ()) = tokio::join!(question, telling);
         assert_eq!(answer.unwrap().status(), StatusCode::OK);

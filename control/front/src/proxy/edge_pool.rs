@@ -1,4 +1,5 @@
-//! The edges that requests were proxied to: their idle connections, and whether they hang. That needs no control plane.
+//! The edges that requests were proxied to: their idle connections, and whether they hang. This
+//! works without the control plane.
 //!
 //! Redirects and DNS ignore a hang: their clients do not use this node's path to an edge.
 
@@ -20,47 +21,46 @@ use meridian_control_wire::EdgeState;
 use parking_lot::RwLock;
 use tokio::time::timeout;
 
-use crate::door::Door;
-use crate::site::upload::Lent;
+use crate::state::FrontState;
+use crate::proxy::upload::AttemptBody;
 use crate::steering::nearest_edge::Candidate;
 
-/// Edges that one request names as hung.
+/// Max hung edges that one request reports.
 const MAX_REPORTED: usize = 4;
 
-/// How long an idle connection to an edge is kept: half of what edges keep.
+/// Idle timeout of connections to edges: half of the edges' own timeout.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Idle connections to one edge.
+/// Max idle connections per edge.
 const MAX_IDLE: u32 = 1_024;
 
 /// Interval of TCP keep-alive probes.
 const KEEP_ALIVE: Duration = Duration::from_secs(30);
 
-/// Above what an edge accepts from its origins.
+/// Higher than the limits that an edge applies to its origins.
 const LIMITS: HeadLimits = HeadLimits { fields: MAX_HEADERS, bytes: 2 << 20 };
 
 /// A connection to an edge.
-pub(super) type Wire = Box<ClientConnection<Lent>>;
+pub(super) type EdgeConnection = Box<ClientConnection<AttemptBody>>;
 
-/// See the module.
 #[derive(Debug)]
-pub(super) struct Edges {
-    door: Arc<Door>,
-    watched: RwLock<BTreeMap<NodeName, Arc<Edge>>>,
+pub(super) struct EdgePool {
+    front: Arc<FrontState>,
+    edges: RwLock<BTreeMap<NodeName, Arc<UpstreamEdge>>>,
 }
 
-/// One of them.
+/// The connection pool and liveness of one edge.
 #[derive(Debug)]
-pub(super) struct Edge {
+pub(super) struct UpstreamEdge {
     pub(super) name: NodeName,
     pub(super) authority: String,
     pub(super) liveness: Liveness,
-    pub(super) pool: Pools<Lent>,
+    pub(super) pool: Pools<AttemptBody>,
 }
 
-impl Edge {
+impl UpstreamEdge {
     /// Opens a connection: over TLS, if this front door has an identity.
-    pub(super) async fn connect(&self, door: &Door) -> io::Result<Wire> {
+    pub(super) async fn connect(&self, front: &FrontState) -> io::Result<EdgeConnection> {
         let address = add_port(&self.authority);
         let dial = || async {
             let stream = sys::connect(&address).await?;
@@ -68,38 +68,38 @@ impl Edge {
             Ok(stream)
         };
         // Boxed, or it would be most of the future of each request.
-        let connecting = Box::pin(door.identity.connect_by(&address, NodeRole::Edge, dial));
-        let stream = timeout(door.config.limits.call_timeout.get(), connecting).await??;
+        let connecting = Box::pin(front.identity.connect_by(&address, NodeRole::Edge, dial));
+        let stream = timeout(front.config.limits.call_timeout.get(), connecting).await??;
         Ok(ClientConnection::new(stream, LIMITS, sys::now()))
     }
 }
 
-impl Edges {
-    pub(super) fn new(door: &Arc<Door>) -> Self {
-        Self { door: Arc::clone(door), watched: RwLock::default() }
+impl EdgePool {
+    pub(super) fn new(front: &Arc<FrontState>) -> Self {
+        Self { front: Arc::clone(front), edges: RwLock::default() }
     }
 
     pub(super) fn is_hung(&self, edge: &Candidate) -> bool {
-        self.watched.read().get(&edge.name).is_some_and(|watched| {
-            watched.liveness.is_hung()
-                && find_authority(&self.door, edge) == Some(&watched.authority)
+        self.edges.read().get(&edge.name).is_some_and(|entry| {
+            entry.liveness.is_hung()
+                && find_authority(&self.front, edge) == Some(&entry.authority)
         })
     }
 
     /// Closes connections that were idle for too long, or that their edge has closed.
     pub(super) fn close_idle(&self) {
-        self.watched.read().values().for_each(|edge| edge.pool.reap(sys::now()));
+        self.edges.read().values().for_each(|edge| edge.pool.reap(sys::now()));
     }
 
     /// The registered edges that hang.
     pub(super) fn list_hung(&self) -> Vec<NodeName> {
-        let (watched, view) = (self.watched.read(), self.door.view.load());
+        let (edges, view) = (self.edges.read(), self.front.view.load());
         let is_hung =
-            |name: &&NodeName| watched.get(*name).is_some_and(|one| one.liveness.is_hung());
+            |name: &&NodeName| edges.get(*name).is_some_and(|entry| entry.liveness.is_hung());
         view.edges.iter().map(|edge| &edge.name).filter(is_hung).cloned().collect()
     }
 
-    /// Names the edges that hang in the headers of a moved request.
+    /// Lists the hung edges in the headers of a request that fails over.
     pub(super) fn report_hung(&self, headers: &mut HeaderMap) {
         headers.remove(HUNG_EDGE);
         let hung = self.list_hung();
@@ -108,49 +108,49 @@ impl Edges {
     }
 
     /// The state for `candidate`. `None`: it only has an address for HTTPS.
-    pub(super) fn find_edge(&self, candidate: &Candidate) -> Option<Arc<Edge>> {
+    pub(super) fn find_edge(&self, candidate: &Candidate) -> Option<Arc<UpstreamEdge>> {
         let name = &candidate.name;
-        let authority = find_authority(&self.door, candidate)?;
-        let find = |watched: &BTreeMap<NodeName, Arc<Edge>>| {
-            watched.get(name).filter(|known| known.authority == authority).cloned()
+        let authority = find_authority(&self.front, candidate)?;
+        let find = |edges: &BTreeMap<NodeName, Arc<UpstreamEdge>>| {
+            edges.get(name).filter(|existing| existing.authority == authority).cloned()
         };
-        if let Some(edge) = find(&self.watched.read()) {
+        if let Some(edge) = find(&self.edges.read()) {
             return Some(edge);
         }
-        let mut watched = self.watched.write();
-        find(&watched).or_else(|| {
-            let registered = self.door.whereabouts();
-            watched.retain(|name, _| registered.contains_key(name));
-            let edge = Arc::new(Edge {
+        let mut edges = self.edges.write();
+        find(&edges).or_else(|| {
+            let registered = self.front.edge_urls();
+            edges.retain(|name, _| registered.contains_key(name));
+            let edge = Arc::new(UpstreamEdge {
                 name: name.clone(),
                 authority: authority.to_owned(),
                 liveness: Liveness::new(self.describe_peer(name, authority)),
                 pool: Pools::new(1, MAX_IDLE, IDLE_TIMEOUT),
             });
-            watched.insert(name.clone(), Arc::clone(&edge));
+            edges.insert(name.clone(), Arc::clone(&edge));
             Some(edge)
         })
     }
 
     fn describe_peer(&self, name: &NodeName, authority: &str) -> Peer {
-        let (door, edge) = (Arc::clone(&self.door), name.clone());
+        let (front, edge) = (Arc::clone(&self.front), name.clone());
         Peer {
             name: name.to_string(),
             address: add_port(authority),
-            identity: door.identity.clone(),
-            probe_timeout: door.config.probe_timeout.get(),
+            identity: front.identity.clone(),
+            probe_timeout: front.config.probe_timeout.get(),
             is_marked_unhealthy: Box::new(move || {
-                let view = door.view.load();
-                view.edges.iter().any(|one| one.name == edge && one.state == EdgeState::Unhealthy)
+                let view = front.view.load();
+                view.edges.iter().any(|entry| entry.name == edge && entry.state == EdgeState::Unhealthy)
             }),
         }
     }
 }
 
 /// Where requests for `edge` go. `None`: it only has an address for HTTPS.
-pub(super) fn find_authority<'a>(door: &'a Door, edge: &'a Candidate) -> Option<&'a str> {
-    let own = || (!edge.url.is_https()).then(|| edge.url.authority());
-    door.config.peers.get(&edge.name).map(Address::as_str).or_else(own)
+pub(super) fn find_authority<'a>(front: &'a FrontState, edge: &'a Candidate) -> Option<&'a str> {
+    let from_url = || (!edge.url.is_https()).then(|| edge.url.authority());
+    front.config.peers.get(&edge.name).map(Address::as_str).or_else(from_url)
 }
 
 fn add_port(authority: &str) -> String {

@@ -1,8 +1,8 @@
-//! The header fields of a request on its way to an edge, and of an answer on its way back.
+//! Edits the headers of requests to edges, and of their responses.
 //!
 //! # Invariants
-//! - What a client says of itself (`X-Forwarded-*`, `Forwarded`, `X-Real-IP`) goes no further, unless it is a
-//!   trusted proxy, and no field of Meridian's own nodes does.
+//! - `X-Forwarded-*`, `Forwarded` and `X-Real-IP` are stripped unless the client is a trusted
+//!   proxy. Meridian's internal headers are stripped for all clients.
 
 use http::header::{self, Entry, HeaderMap, HeaderName};
 use http::request::Parts;
@@ -14,13 +14,13 @@ use meridian_control_node::trailers::{TE_PACKED, accepts_trailers};
 use meridian_control_wire::outage;
 use meridian_control_wire::problem::ErrorCode;
 
-use crate::refusal::Refusal;
-use crate::site::client::{Client, X_FORWARDED_HOST, X_FORWARDED_PROTO};
+use crate::api_error::ApiError;
+use crate::proxy::client::{ClientInfo, X_FORWARDED_HOST, X_FORWARDED_PROTO};
 
-/// What nodes of this CDN show each other.
+/// Authenticates the nodes of this CDN to each other.
 const SECRET: HeaderName = HeaderName::from_static("meridian-secret");
 
-/// Where the client finds this front door over HTTPS, for sites that send it there.
+/// The public HTTPS port of this front door, for sites that redirect to HTTPS.
 const HTTPS_PORT: HeaderName = HeaderName::from_static("meridian-https-port");
 
 const X_REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
@@ -28,13 +28,13 @@ const X_REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
 /// `X-Real-IP` is from a trusted proxy. Edges need this, as older front doors forward that of any client.
 const TRUSTED_PROXY: HeaderName = HeaderName::from_static("meridian-trusted-proxy");
 
-/// A request that has passed here so often runs in a circle. Twice may be one CDN before another, whose
-/// front doors have the same name.
-const MAX_VISITS: usize = 3;
+/// A request that has passed through this node this many times is looping. Two passes may be two
+/// chained CDNs whose front doors have the same name.
+const MAX_LOOPS: usize = 3;
 
-/// What this front door says of itself.
+/// Adds this front door's headers to forwarded requests.
 #[derive(Debug)]
-pub(super) struct Sender {
+pub(super) struct Forwarder {
     name: String,
     /// Its entries in `Via` for HTTP/1.1, 2 and 3.
     via: [HeaderValue; 3],
@@ -42,7 +42,7 @@ pub(super) struct Sender {
     https_port: HeaderValue,
 }
 
-impl Sender {
+impl Forwarder {
     pub(super) fn new(name: &str, secret: Option<&str>, https_port: u16) -> Self {
         let secret = secret.and_then(|secret| HeaderValue::from_str(secret).ok());
         let secret = secret.map(|mut secret| {
@@ -55,77 +55,77 @@ impl Sender {
         Self { name: name.to_owned(), via, secret, https_port: https_port.into() }
     }
 
-    /// Refuses a request that an edge's URL has led here again.
-    pub(super) fn refuse_loop(&self, fields: &HeaderMap) -> Result<(), Refusal> {
-        let lines = fields.get_all(header::VIA).iter().filter_map(|line| line.to_str().ok());
+    /// Rejects a request that loops because an edge's URL points to this front door.
+    pub(super) fn check_loop(&self, headers: &HeaderMap) -> Result<(), ApiError> {
+        let lines = headers.get_all(header::VIA).iter().filter_map(|line| line.to_str().ok());
         let entries = lines.flat_map(|line| line.split(','));
-        let own = entries.filter(|entry| entry.split_whitespace().nth(1) == Some(&self.name));
-        if own.count() < MAX_VISITS {
+        let own_entries = entries.filter(|entry| entry.split_whitespace().nth(1) == Some(&self.name));
+        if own_entries.count() < MAX_LOOPS {
             return Ok(());
         }
         let detail =
             "request loop detected: does the public_url of an edge point to this front door?";
-        Err(Refusal::new(ErrorCode::LoopDetected, detail))
+        Err(ApiError::new(ErrorCode::LoopDetected, detail))
     }
 
-    /// Makes the head of a client's request one for an edge. `from`: the address of its connection.
-    pub(super) fn introduce(
+    /// Rewrites the head of a client's request for an edge. `from` is the client's peer address.
+    pub(super) fn prepare_request(
         &self,
         head: &mut Parts,
-        client: &Client,
+        client: &ClientInfo,
         from: &HeaderValue,
         upgrades: bool,
     ) {
         let protocol = upgrades.then(|| head.headers.get(header::UPGRADE).cloned()).flatten();
-        let takes_trailers = accepts_trailers(&head.headers);
-        let fields = &mut head.headers;
-        end_hop(fields);
-        fields.reserve(6); // those added below
-        if expects_continue(fields) {
-            fields.remove(header::EXPECT); // this node has sent 100 by the time the body goes on
+        let wants_trailers = accepts_trailers(&head.headers);
+        let headers = &mut head.headers;
+        strip_hop_by_hop(headers);
+        headers.reserve(6); // for the headers added below
+        if expects_continue(headers) {
+            headers.remove(header::EXPECT); // this node has sent 100 by the time the body is forwarded
         }
-        drop_claims(fields, client.is_trusted);
-        if client.is_trusted && fields.contains_key(X_REAL_IP) {
-            fields.insert(TRUSTED_PROXY, HeaderValue::from_static("yes"));
+        strip_untrusted(headers, client.is_trusted);
+        if client.is_trusted && headers.contains_key(X_REAL_IP) {
+            headers.insert(TRUSTED_PROXY, HeaderValue::from_static("yes"));
         }
-        let reported = [
+        let forwarded = [
             (header::HOST, client.host.as_ref()),
-            (X_FORWARDED_HOST, client.first_host.as_ref()),
+            (X_FORWARDED_HOST, client.forwarded_host.as_ref()),
             (X_FORWARDED_PROTO, Some(&client.scheme)),
             (SECRET, self.secret.as_ref()),
             (HTTPS_PORT, Some(&self.https_port).filter(|_| client.scheme == "http")),
         ];
-        for (name, value) in reported {
+        for (name, value) in forwarded {
             if let Some(value) = value {
-                fields.insert(name, value.clone());
+                headers.insert(name, value.clone());
             }
         }
-        add(fields, X_FORWARDED_FOR, from);
+        append_to_list(headers, X_FORWARDED_FOR, from);
         let [http1, http2, http3] = &self.via;
         let via = match head.version {
             Version::HTTP_2 => http2,
             Version::HTTP_3 => http3,
             _ => http1,
         };
-        add(fields, header::VIA, via);
+        append_to_list(headers, header::VIA, via);
         if let Some(protocol) = protocol {
-            fields.insert(header::UPGRADE, protocol);
-            fields.insert(header::CONNECTION, HeaderValue::from_static("upgrade"));
-        } else if takes_trailers {
-            fields.insert(header::TE, TE_PACKED);
-            fields.insert(header::CONNECTION, HeaderValue::from_static("te"));
+            headers.insert(header::UPGRADE, protocol);
+            headers.insert(header::CONNECTION, HeaderValue::from_static("upgrade"));
+        } else if wants_trailers {
+            headers.insert(header::TE, TE_PACKED);
+            headers.insert(header::CONNECTION, HeaderValue::from_static("te"));
         }
     }
 }
 
-/// Removes the headers that were for this node alone.
-pub(super) fn end_hop(fields: &mut HeaderMap) {
-    let mut ending: Vec<_> = fields.keys().filter(|name| is_hop_by_hop(name)).cloned().collect();
-    if !ending.is_empty() {
-        ending.extend(fields.get_all(header::CONNECTION).iter().flat_map(parse_names));
+/// Removes hop-by-hop headers, including those named in `Connection`.
+pub(super) fn strip_hop_by_hop(headers: &mut HeaderMap) {
+    let mut hop_by_hop: Vec<_> = headers.keys().filter(|name| is_hop_by_hop(name)).cloned().collect();
+    if !hop_by_hop.is_empty() {
+        hop_by_hop.extend(headers.get_all(header::CONNECTION).iter().flat_map(parse_names));
     }
-    for name in ending {
-        fields.remove(name);
+    for name in hop_by_hop {
+        headers.remove(name);
     }
 }
 
@@ -137,24 +137,24 @@ fn is_hop_by_hop(name: &HeaderName) -> bool {
     )
 }
 
-/// Takes out what only nodes of this CDN may say, and what only trusted proxies may.
-fn drop_claims(fields: &mut HeaderMap, is_trusted: bool) {
-    let is_claim = |name: &&HeaderName| {
+/// Removes Meridian's internal headers, and forwarding headers unless a trusted proxy sent them.
+fn strip_untrusted(headers: &mut HeaderMap, is_trusted: bool) {
+    let is_untrusted = |name: &&HeaderName| {
         let name = name.as_str();
-        let by_proxies =
+        let is_forwarding =
             matches!(name, "forwarded" | "x-real-ip") || name.starts_with("x-forwarded");
         // Edges verify the signature of a rehearsal mark themselves.
-        name.starts_with("meridian-") && name != outage::MARK || by_proxies && !is_trusted
+        name.starts_with("meridian-") && name != outage::MARK || is_forwarding && !is_trusted
     };
-    let claims: Vec<HeaderName> = fields.keys().filter(is_claim).cloned().collect();
-    for name in claims {
-        fields.remove(name);
+    let untrusted: Vec<HeaderName> = headers.keys().filter(is_untrusted).cloned().collect();
+    for name in untrusted {
+        headers.remove(name);
     }
 }
 
-/// Adds a member to a list, in one line. What cannot be joined is left out.
-fn add(fields: &mut HeaderMap, name: HeaderName, member: &HeaderValue) {
-    match fields.entry(name) {
+/// Appends a member to a list header, joined into one line. Values that are not text are dropped.
+fn append_to_list(headers: &mut HeaderMap, name: HeaderName, member: &HeaderValue) {
+    match headers.entry(name) {
         Entry::Vacant(entry) => drop(entry.insert(member.clone())),
         Entry::Occupied(mut entry) => {
             let lines = entry.iter().chain([member]).filter_map(|line| line.to_str().ok());
@@ -168,8 +168,8 @@ fn add(fields: &mut HeaderMap, name: HeaderName, member: &HeaderValue) {
 mod tests {
     use http::Request;
 
-    use super::Sender;
-    use crate::site::client::Client;
+    use super::Forwarder;
+    use crate::proxy::client::ClientInfo;
 
     fn introduced(fields: &[(&str, &str)], trusted: &str, upgrades: bool) -> Vec<String> {
         let mut request = Request::new(());
@@ -178,10 +178,10 @@ mod tests {
             request.headers_mut().append(name, value.parse().unwrap());
         }
         let from = "192.0.2.7".parse().unwrap();
-        let client = Client::of(&request, from, false, &vec![trusted.parse().unwrap()].into());
+        let client = ClientInfo::from_request(&request, from, false, &vec![trusted.parse().unwrap()].into());
         let (mut head, ()) = request.into_parts();
-        let sender = Sender::new("front-1", Some("0123456789abcdef"), 8443);
-        sender.introduce(&mut head, &client, &from.to_string().parse().unwrap(), upgrades);
+        let sender = Forwarder::new("front-1", Some("0123456789abcdef"), 8443);
+        sender.prepare_request(&mut head, &client, &from.to_string().parse().unwrap(), upgrades);
         let lines = head.headers.iter();
         let mut lines: Vec<String> =
             lines.map(|(name, value)| format!("{name}: {}", value.to_str().unwrap())).collect();
@@ -258,7 +258,7 @@ mod tests {
 
     #[test]
     fn a_request_that_runs_in_a_circle_is_refused() {
-        let sender = Sender::new("front-1", None, 443);
+        let sender = Forwarder::new("front-1", None, 443);
         let rows = [
             ("1.1 front-1, 1.1 fra-1, 1.1 front-1", true),
             ("1.1 front-1, 1.1 front-1, 2 front-1", false),
@@ -266,7 +266,7 @@ mod tests {
         ];
         for (via, passes) in rows {
             let fields = [(http::header::VIA, via.parse().unwrap())].into_iter().collect();
-            assert_eq!(sender.refuse_loop(&fields).is_ok(), passes, "{via}");
+            assert_eq!(sender.check_loop(&fields).is_ok(), passes, "{via}");
         }
     }
 }

@@ -1,10 +1,11 @@
-//! The state of a front door, and its updates.
+//! The shared state of a front door, and its updates.
 //!
 //! # Invariants
 //! - The state of an edge is kept until a replica reports a newer one.
 //! - Clients are never sent to an edge that refuses connections, whatever the control plane
 //!   reports.
-//! - An edge that was healthy counts as reached until [`crate::lost`] knows better.
+//! - An edge that was healthy is assumed to be reachable until a probe of [`crate::edge_probes`]
+//!   fails.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -30,44 +31,45 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, watch};
 
 use crate::metrics::FrontMetrics;
-use crate::ordered::Ordered;
-use crate::refusal::Refusal;
-use crate::steering::nearest_edge::{Doubts, Loads, Map};
+use crate::acme_certificates::AcmeCertificates;
+use crate::api_error::ApiError;
+use crate::steering::nearest_edge::{LocalHealth, EdgeLoads, EdgeMap};
 use crate::steering::settings::SteeringSettings;
-use crate::tls::Secured;
+use crate::tls::FrontTlsState;
 
 /// The shared state of the front door.
 #[derive(Debug)]
-pub(crate) struct Door {
+pub(crate) struct FrontState {
     pub(crate) config: Front,
     pub(crate) identity: Identity,
-    /// Where clients come in to be sent to edges.
+    /// The address of the listener that redirects clients to edges.
     pub(crate) listen: SocketAddr,
-    /// The address that browsers stay on, if there is one.
+    /// The address of the proxy listener, if configured.
     pub(crate) site: Option<SocketAddr>,
-    /// HTTPS, if it is offered, and the address for it alone.
-    pub(crate) tls: Option<(Secured, SocketAddr)>,
-    /// HTTP/3, if it is offered.
+    /// The TLS state and the address of the HTTPS listener, if HTTPS is enabled.
+    pub(crate) tls: Option<(FrontTlsState, SocketAddr)>,
+    /// HTTP/3, if enabled.
     pub(crate) http3: Option<Arc<Http3>>,
-    /// Certificates and proofs of the control plane, if this node has its seal.
-    pub(crate) ordered: Option<Ordered>,
+    /// ACME certificates and challenges from the control plane, if this node has the encryption
+    /// key.
+    pub(crate) acme: Option<AcmeCertificates>,
     /// The replicas by name, with their addresses from `[peers]` or from the control plane.
     pub(crate) replicas: watch::Sender<Vec<(NodeName, Address)>>,
     pub(crate) steering: ArcSwap<SteeringSettings>,
     /// The tokens of operators.
     pub(crate) tokens: CurrentTokens,
-    /// What this node shows replicas that require a read token.
+    /// The `Authorization` header for replicas that require a read token.
     pub(crate) read_token: Mutex<Option<header::HeaderValue>>,
     /// Applies a changed configuration file, if there is one.
     pub(crate) reloads: OnceLock<Arc<Reloads<Front>>>,
-    pub(crate) view: ArcSwap<View>,
-    /// What this node observes itself. Changes of the view need this lock.
-    pub(crate) doubts: Mutex<Doubts>,
+    pub(crate) view: ArcSwap<ClusterView>,
+    /// This node's own observations of edges. Updates of the view must hold this lock.
+    pub(crate) health: Mutex<LocalHealth>,
     /// Notified when an edge was added, removed or moved.
-    pub(crate) moved: Notify,
+    pub(crate) edges_changed: Notify,
     /// Notified when replicas report an edge as unhealthy.
-    pub(crate) loses: Notify,
-    pub(crate) loads: Mutex<Loads>,
+    pub(crate) edge_unhealthy: Notify,
+    pub(crate) loads: Mutex<EdgeLoads>,
     pub(crate) metrics: FrontMetrics,
     /// Whether there has ever been a usable edge, or only drained ones.
     pub(crate) ready: watch::Sender<bool>,
@@ -75,121 +77,121 @@ pub(crate) struct Door {
 
 /// The state of the edges.
 #[derive(Debug, Default)]
-pub(crate) struct View {
+pub(crate) struct ClusterView {
     pub(crate) edges: Vec<EdgeView>,
-    pub(crate) map: Map,
+    pub(crate) map: EdgeMap,
     /// Time of the last report of a replica; `None`: none yet.
-    pub(crate) received: Option<Instant>,
+    pub(crate) updated_at: Option<Instant>,
 }
 
-/// The port at which clients find a front door over HTTPS that listens at `own` for it.
-pub(crate) fn port_for_https(config: &Front, own: Option<SocketAddr>) -> u16 {
+/// The public HTTPS port of a front door whose HTTPS listener is bound to `local`.
+pub(crate) fn public_https_port(config: &Front, local: Option<SocketAddr>) -> u16 {
     let public = config.tls.as_ref().and_then(|tls| tls.public_port);
-    public.map(NonZeroU16::get).or(own.map(|own| own.port())).unwrap_or(443)
+    public.map(NonZeroU16::get).or(local.map(|local| local.port())).unwrap_or(443)
 }
 
-impl Door {
-    /// The port at which clients find this front door over HTTPS, here or at a proxy before it.
+impl FrontState {
+    /// The port that clients use for HTTPS: this node's, or that of a proxy in front of it.
     pub(crate) fn https_port(&self) -> u16 {
-        port_for_https(&self.config, self.tls.as_ref().map(|(_, address)| *address))
+        public_https_port(&self.config, self.tls.as_ref().map(|(_, address)| *address))
     }
 
-    /// Tells a client over HTTPS that this front door speaks HTTP/3 (`Alt-Svc`), in the place of what an origin says
-    /// of itself. A proxy would tell its own clients.
-    pub(crate) fn announce<B>(&self, connection: &Connection, answer: &mut Response<B>) {
+    /// Advertises HTTP/3 to an HTTPS client, replacing the origin's `Alt-Svc`. Trusted proxies are
+    /// skipped: they would forward the header to their own clients.
+    pub(crate) fn add_alt_svc<B>(&self, connection: &Connection, response: &mut Response<B>) {
         if let Some(http3) = &self.http3
             && connection.handshake().is_some()
             && !self.config.trusted_proxies.contains(connection.from())
         {
-            answer.headers_mut().insert(header::ALT_SVC, http3.announcement.clone());
+            response.headers_mut().insert(header::ALT_SVC, http3.announcement.clone());
         }
     }
 
-    /// The limits of a listener for clients, with HTTPS if that is offered.
-    pub(crate) fn secured(&self, limits: Limits) -> Limits {
+    /// Adds the TLS settings to the limits of a client listener, if HTTPS is enabled.
+    pub(crate) fn limits_with_tls(&self, limits: Limits) -> Limits {
         Limits { tls: self.tls.as_ref().map(|(tls, _)| tls.listener()), ..limits }
     }
 
     /// Applies the report of a replica.
-    pub(crate) fn learn(&self, reported: Edges) {
-        let mut doubts = self.doubts();
-        let known = self.view.load();
-        let edges = with_known(&known.edges, reported);
-        doubts.reached = reached(&doubts.reached, &known.edges, &edges);
+    pub(crate) fn update_edges(&self, reported: Edges) {
+        let mut health = self.lock_health();
+        let previous = self.view.load();
+        let edges = merge_edges(&previous.edges, reported);
+        health.reachable = find_reachable(&health.reachable, &previous.edges, &edges);
         if edges.iter().any(|edge| edge.state == EdgeState::Unhealthy) {
-            self.loses.notify_one();
+            self.edge_unhealthy.notify_one();
         }
-        let place = |edge: &EdgeView| (edge.name.clone(), edge.url.clone());
-        if !edges.iter().map(place).eq(known.edges.iter().map(place)) {
-            self.moved.notify_one();
+        let endpoint = |edge: &EdgeView| (edge.name.clone(), edge.url.clone());
+        if !edges.iter().map(endpoint).eq(previous.edges.iter().map(endpoint)) {
+            self.edges_changed.notify_one();
         }
-        self.steer_by(edges, &doubts, Some(sys::now()));
+        self.publish_view(edges, &health, Some(sys::now()));
     }
 
-    fn doubts(&self) -> MutexGuard<'_, Doubts> {
+    fn lock_health(&self) -> MutexGuard<'_, LocalHealth> {
         // Only inserts and removes names, so the set is valid even after a panic.
-        self.doubts.lock()
+        self.health.lock()
     }
 
     /// Records whether an edge refuses connections.
-    pub(crate) fn refuses(&self, edge: &NodeName, refuses: bool) {
-        let mut doubts = self.doubts();
-        if change(&mut doubts.refusing, edge, refuses) {
+    pub(crate) fn set_refusing(&self, edge: &NodeName, refuses: bool) {
+        let mut health = self.lock_health();
+        if set_membership(&mut health.refusing, edge, refuses) {
             tracing::info!(%edge, refuses, "edge connectivity changed");
-            self.steer_again(&doubts);
+            self.rebuild_view(&health);
         }
     }
 
     /// Records whether an unhealthy edge accepts connections.
-    pub(crate) fn reaches(&self, edge: &NodeName, reaches: bool) {
-        let mut doubts = self.doubts();
-        if change(&mut doubts.reached, edge, reaches) {
-            tracing::info!(%edge, reaches, "connectivity of an unhealthy edge changed");
-            self.steer_again(&doubts);
+    pub(crate) fn set_reachable(&self, edge: &NodeName, is_reachable: bool) {
+        let mut health = self.lock_health();
+        if set_membership(&mut health.reachable, edge, is_reachable) {
+            tracing::info!(%edge, reaches = is_reachable, "connectivity of an unhealthy edge changed");
+            self.rebuild_view(&health);
         }
     }
 
-    /// Sends clients by other settings from now on.
-    pub(crate) fn steer_with(&self, steering: SteeringSettings) {
-        let mut doubts = self.doubts();
-        doubts.full_at = steering.full_at;
+    /// Replaces the steering settings.
+    pub(crate) fn set_steering(&self, steering: SteeringSettings) {
+        let mut health = self.lock_health();
+        health.full_at = steering.full_at;
         self.steering.store(Arc::new(steering));
-        self.steer_again(&doubts);
+        self.rebuild_view(&health);
     }
 
-    fn steer_again(&self, doubts: &Doubts) {
-        let known = self.view.load();
-        self.steer_by(known.edges.clone(), doubts, known.received);
+    fn rebuild_view(&self, health: &LocalHealth) {
+        let previous = self.view.load();
+        self.publish_view(previous.edges.clone(), health, previous.updated_at);
     }
 
     /// The edges and their URLs for clients.
-    pub(crate) fn whereabouts(&self) -> BTreeMap<NodeName, BaseUrl> {
+    pub(crate) fn edge_urls(&self) -> BTreeMap<NodeName, BaseUrl> {
         let view = self.view.load();
         view.edges.iter().map(|edge| (edge.name.clone(), edge.url.clone())).collect()
     }
 
-    fn steer_by(&self, edges: Vec<EdgeView>, doubts: &Doubts, received: Option<Instant>) {
-        let known = self.view.load();
-        let map = Map::doubting(&edges, doubts);
-        if map != known.map {
-            let gone = known.map.regions().map(|(region, _)| region.as_str());
-            let here = map.regions().map(|(region, usable)| (region.as_str(), usable));
-            self.metrics.observe(gone, here);
+    fn publish_view(&self, edges: Vec<EdgeView>, health: &LocalHealth, updated_at: Option<Instant>) {
+        let previous = self.view.load();
+        let map = EdgeMap::new(&edges, health);
+        if map != previous.map {
+            let old_regions = previous.map.regions().map(|(region, _)| region.as_str());
+            let new_regions = map.regions().map(|(region, usable)| (region.as_str(), usable));
+            self.metrics.update_regions(old_regions, new_regions);
             for (region, usable) in map.regions() {
-                let before = known.map.regions().find(|(known, _)| *known == region);
+                let before = previous.map.regions().find(|(previous, _)| *previous == region);
                 if before.is_none_or(|(_, before)| before != usable) {
                     tracing::info!(%region, usable, "region availability changed");
                 }
             }
         }
-        if is_alone(&edges, &map) && !is_alone(&known.edges, &known.map) {
+        if is_failing_open(&edges, &map) && !is_failing_open(&previous.edges, &previous.map) {
             tracing::warn!(
                 "replicas have lost all edges; steering to those that this node reaches"
             );
         }
         // If all edges that run are drained on purpose, there is nothing to wait for.
         let is_ready = map.is_usable() || is_drained(&edges);
-        self.view.store(Arc::new(View { edges, map, received }));
+        self.view.store(Arc::new(ClusterView { edges, map, updated_at }));
         // Last: this opens the listeners, and a waiting client must find the new view.
         if is_ready {
             self.ready.send_replace(true);
@@ -197,84 +199,85 @@ impl Door {
     }
 
     /// Recent numbers of clients per edge. Held only while choosing an edge.
-    pub(crate) fn loads(&self) -> MutexGuard<'_, Loads> {
+    pub(crate) fn lock_loads(&self) -> MutexGuard<'_, EdgeLoads> {
         // Only counters, so they are valid even after a panic.
         let mut loads = self.loads.lock();
-        loads.age(sys::now());
+        loads.decay(sys::now());
         loads
     }
 
-    /// Returns when there has been a usable edge, or after `patience`.
-    pub(crate) async fn knows_an_edge(&self, patience: Duration) {
+    /// Waits until there has been a usable edge, or until the timeout.
+    pub(crate) async fn wait_until_ready(&self, timeout: Duration) {
         let mut ready = self.ready.subscribe();
-        let known = ready.wait_for(|ready| *ready);
-        if tokio::time::timeout(patience, known).await.is_err() && !patience.is_zero() {
-            tracing::warn!(?patience, "no usable edge is known; clients get errors from now on");
+        let became_ready = ready.wait_for(|ready| *ready);
+        if tokio::time::timeout(timeout, became_ready).await.is_err() && !timeout.is_zero() {
+            tracing::warn!(patience = ?timeout, "no usable edge is known; clients get errors from now on");
         }
     }
 
-    /// Whether it is ready: it has known a usable edge, and at least `least` edges are healthy now,
-    /// drained or not.
-    pub(crate) fn is_ready(&self, least: usize) -> Result<(), Refusal> {
+    /// Checks readiness: there has been a usable edge, and at least `min_edges` edges are healthy
+    /// now, drained or not.
+    pub(crate) fn check_ready(&self, min_edges: usize) -> Result<(), ApiError> {
         if !*self.ready.borrow() {
             let detail = "no replica has reported a usable edge yet";
-            return Err(Refusal::new(ErrorCode::NotReady, detail));
+            return Err(ApiError::new(ErrorCode::NotReady, detail));
         }
         let view = self.view.load();
         let healthy = view.edges.iter().filter(|edge| edge.state == EdgeState::Healthy).count();
-        if healthy < least {
-            let detail = format!("{healthy} edges are healthy, but {least} are required");
-            return Err(Refusal::new(ErrorCode::NotReady, detail));
+        if healthy < min_edges {
+            let detail = format!("{healthy} edges are healthy, but {min_edges} are required");
+            return Err(ApiError::new(ErrorCode::NotReady, detail));
         }
         Ok(())
     }
 }
 
-/// Whether clients are sent to edges that replicas have lost.
-fn is_alone(edges: &[EdgeView], map: &Map) -> bool {
+/// Whether clients are sent to edges that the replicas report as unhealthy.
+fn is_failing_open(edges: &[EdgeView], map: &EdgeMap) -> bool {
     map.is_usable() && !edges.iter().any(EdgeView::is_usable)
 }
 
-/// Adds `edge` to `edges` or removes it. `false`: nothing changed.
-fn change(edges: &mut BTreeSet<NodeName>, edge: &NodeName, is_in: bool) -> bool {
-    if is_in { edges.insert(edge.clone()) } else { edges.remove(edge) }
+/// Adds `edge` to `edges` or removes it. Returns whether the set has changed.
+fn set_membership(edges: &mut BTreeSet<NodeName>, edge: &NodeName, is_member: bool) -> bool {
+    if is_member { edges.insert(edge.clone()) } else { edges.remove(edge) }
 }
 
-/// The unhealthy edges among `edges` that are reached: those that were `reached` or healthy before.
-fn reached(
-    reached: &BTreeSet<NodeName>,
+/// The unhealthy edges that are assumed to be reachable, because they were reachable or healthy
+/// before.
+fn find_reachable(
+    reachable: &BTreeSet<NodeName>,
     before: &[EdgeView],
     edges: &[EdgeView],
 ) -> BTreeSet<NodeName> {
     let was_healthy = |name: &NodeName| {
         before.iter().any(|edge| edge.name == *name && edge.state == EdgeState::Healthy)
     };
-    let lost = edges.iter().filter(|edge| edge.state == EdgeState::Unhealthy);
-    let names = lost.map(|edge| &edge.name);
-    names.filter(|name| reached.contains(*name) || was_healthy(name)).cloned().collect()
+    let unhealthy = edges.iter().filter(|edge| edge.state == EdgeState::Unhealthy);
+    let names = unhealthy.map(|edge| &edge.name);
+    names.filter(|name| reachable.contains(*name) || was_healthy(name)).cloned().collect()
 }
 
-/// Whether edges run, but operators have drained all that do.
+/// Whether there are healthy edges, but all of them are drained.
 fn is_drained(edges: &[EdgeView]) -> bool {
     let mut running = edges.iter().filter(|edge| edge.state == EdgeState::Healthy).peekable();
     running.peek().is_some() && running.all(|edge| edge.intent == Intent::Drained)
 }
 
 /// The reported edges by name. A replica that has just started may not know all edges or their
-/// health yet: for these, the entry in `known` is kept.
-fn with_known(known: &[EdgeView], reported: Edges) -> Vec<EdgeView> {
+/// health yet: for these, the entry in `previous` is kept.
+fn merge_edges(previous: &[EdgeView], reported: Edges) -> Vec<EdgeView> {
     let mut edges = reported.edges;
     for edge in &mut edges {
         if edge.heard_ms_ago.is_some() || edge.state == EdgeState::Healthy {
             continue;
         }
-        let before = known.iter().find(|known| known.name == edge.name && known.url == edge.url);
+        let before = previous.iter().find(|previous| previous.name == edge.name && previous.url == edge.url);
         if let Some(before) = before {
             edge.state = before.state;
         }
     }
     if reported.recovering {
-        let missing = known.iter().filter(|known| edges.iter().all(|edge| edge.name != known.name));
+        let missing = previous.iter().filter(|previous| edges.iter().all(|edge| edge.name != previous.name));
         let missing: Vec<EdgeView> = missing.cloned().collect();
         edges.extend(missing);
         edges.sort_by(|one, other| one.name.cmp(&other.name));
@@ -293,7 +296,7 @@ pub(crate) mod tests {
     use meridian_control_wire::EdgeState::{Healthy, Unhealthy};
     use meridian_control_wire::{EdgeView, Edges, Intent};
 
-    use super::{Door, is_drained, reached, with_known};
+    use super::{FrontState, is_drained, find_reachable, merge_edges};
 
     /// A healthy edge.
     pub(crate) fn edge(name: &str, region: &str) -> EdgeView {
@@ -308,13 +311,13 @@ pub(crate) mod tests {
 
     /// Records what a listener would find if another thread ran it the moment that it is woken.
     struct Listener {
-        door: Arc<Door>,
+        front: Arc<FrontState>,
         found_an_edge: OnceLock<bool>,
     }
 
     impl Wake for Listener {
         fn wake(self: Arc<Self>) {
-            self.found_an_edge.get_or_init(|| self.door.view.load().map.is_usable());
+            self.found_an_edge.get_or_init(|| self.front.view.load().map.is_usable());
         }
     }
 
@@ -322,13 +325,13 @@ pub(crate) mod tests {
     async fn listeners_open_only_after_the_first_edge_is_usable() {
         let config = "name = 'front'\nlisten = '127.0.0.1:0'\nadmin = '127.0.0.1:0'\n\
                       replicas = ['c']\npeers = { c = '127.0.0.1:1' }";
-        let door = crate::run::bind(toml::from_str(config).unwrap()).await.unwrap().door;
+        let door = crate::run::bind(toml::from_str(config).unwrap()).await.unwrap().front;
         let listener =
-            Arc::new(Listener { door: Arc::clone(&door), found_an_edge: OnceLock::new() });
+            Arc::new(Listener { front: Arc::clone(&door), found_an_edge: OnceLock::new() });
         let waker = Waker::from(Arc::clone(&listener));
-        let opening = pin!(door.knows_an_edge(Duration::MAX));
+        let opening = pin!(door.wait_until_ready(Duration::MAX));
         assert!(opening.poll(&mut Context::from_waker(&waker)).is_pending());
-        door.learn(Edges { edges: vec![edge("a", "fra")], ..Edges::default() });
+        door.update_edges(Edges { edges: vec![edge("a", "fra")], ..Edges::default() });
         assert_eq!(listener.found_an_edge.get(), Some(&true));
     }
 
@@ -350,7 +353,7 @@ pub(crate) mod tests {
             names.iter().map(|name| name.parse().unwrap()).collect()
         };
         let now = [lost("a"), lost("b"), lost("c"), edge("d", "fra"), lost("e")];
-        assert_eq!(reached(&names(&["b", "d"]), &before, &now), names(&["a", "b"]));
+        assert_eq!(find_reachable(&names(&["b", "d"]), &before, &now), names(&["a", "b"]));
     }
 
     #[test]
@@ -368,7 +371,7 @@ pub(crate) mod tests {
         ];
         for (edges, recovering, want) in rows {
             let reported = Edges { edges, recovering, ..Edges::default() };
-            let got = with_known(&known, reported.clone());
+            let got = merge_edges(&known, reported.clone());
             let got: Vec<_> = got.iter().map(|edge| (edge.name.as_str(), edge.state)).collect();
             assert_eq!(got, want, "{reported:?}");
         }

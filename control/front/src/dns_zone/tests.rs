@@ -19,14 +19,14 @@ fn zone() -> Zone {
         ttl: meridian_config::units::HumanDuration::secs(20),
         answers: std::num::NonZeroU32::new(2).unwrap(),
     };
-    Zone::of(&dns).unwrap()
+    Zone::from_config(&dns).unwrap()
 }
 
 /// A query with the id 7; `opt` contains the last four fields of an OPT record with its data.
 fn query(flags: u16, name: &str, [kind, class]: [u16; 2], opt: Option<(u32, &[u8])>) -> Vec<u8> {
     let numbers = [7, flags, 1, 0, 0, opt.iter().len().try_into().unwrap()];
     let mut bytes = numbers.map(u16::to_be_bytes).as_flattened().to_vec();
-    bytes.extend(encoded(name).unwrap());
+    bytes.extend(encode_name(name).unwrap());
     bytes.extend([kind, class].map(u16::to_be_bytes).as_flattened());
     if let Some((extended, data)) = opt {
         bytes.extend([0, 0, 41, 0x10, 0]); // accepts 4,096 bytes
@@ -67,17 +67,17 @@ fn serves_challenges_uncached_and_without_edges() {
     };
     let rows = [
         // name, type, transport, flags, answers, authorities
-        ("A.eXample._ACME.cdn.example", kind::TXT, Way::Datagram, AUTHORITATIVE, 2, 0),
-        ("_acme-challenge.cdn.example", kind::TXT, Way::Datagram, AUTHORITATIVE, 1, 0),
-        ("b.example._acme.cdn.example", kind::TXT, Way::Datagram, AUTHORITATIVE, 0, 1),
-        ("_acme.cdn.example", kind::A, Way::Datagram, AUTHORITATIVE, 0, 1),
-        ("a.example._acme.other.example", kind::TXT, Way::Datagram, RESPONSE | 5, 0, 0),
-        ("many._acme.cdn.example", kind::TXT, Way::Datagram, AUTHORITATIVE | 0x200, 0, 0),
-        ("many._acme.cdn.example", kind::TXT, Way::Stream, AUTHORITATIVE, 40, 0),
+        ("A.eXample._ACME.cdn.example", kind::TXT, Transport::Udp, AUTHORITATIVE, 2, 0),
+        ("_acme-challenge.cdn.example", kind::TXT, Transport::Udp, AUTHORITATIVE, 1, 0),
+        ("b.example._acme.cdn.example", kind::TXT, Transport::Udp, AUTHORITATIVE, 0, 1),
+        ("_acme.cdn.example", kind::A, Transport::Udp, AUTHORITATIVE, 0, 1),
+        ("a.example._acme.other.example", kind::TXT, Transport::Udp, RESPONSE | 5, 0, 0),
+        ("many._acme.cdn.example", kind::TXT, Transport::Udp, AUTHORITATIVE | 0x200, 0, 0),
+        ("many._acme.cdn.example", kind::TXT, Transport::Tcp, AUTHORITATIVE, 40, 0),
     ];
     for (name, kind, way, flags, answers, authorities) in rows {
-        let query = query(0, name, [kind, INTERNET], None);
-        let answer = zone().answer(&query, RESOLVER, way, find_txt, nowhere).unwrap();
+        let query = query(0, name, [kind, CLASS_IN], None);
+        let answer = zone().respond(&query, RESOLVER, way, find_txt, nowhere).unwrap();
         assert_eq!(reported(&answer), (flags, [answers, authorities, 0]), "{name}");
         let first_ttl = answer[query.len()..].get(6..10);
         assert!(first_ttl.is_none_or(|ttl| ttl == [0; 4]), "{name}");
@@ -97,8 +97,8 @@ fn resolves_by_subnet_or_resolver_address() {
     ];
     for (name, data, want, scope) in rows {
         let edges = ["192.0.2.1", "192.0.2.2", "192.0.2.3"].map(|ip| ip.parse().unwrap());
-        let query = query(0, name, [kind::A, INTERNET], Some((0, &subnet(data))));
-        let answer = zone().answer(&query, RESOLVER, Way::Datagram, no_txt, |asked| {
+        let query = query(0, name, [kind::A, CLASS_IN], Some((0, &subnet(data))));
+        let answer = zone().respond(&query, RESOLVER, Transport::Udp, no_txt, |asked| {
             assert_eq!((asked.from.to_string(), asked.v6), (want.to_owned(), false), "{name}");
             Some(edges.to_vec())
         });
@@ -124,8 +124,8 @@ fn resolves_by_subnet_or_resolver_address() {
 fn answers_resolvers_that_request_signatures() {
     let edge = || Some(vec![RESOLVER]);
     for (extended, want) in [(0, 0), (0x8000, 0x8000), (0xffff, 0x8000)] {
-        let query = query(0x100, "cdn.example", [kind::A, INTERNET], Some((extended, &[])));
-        let answer = zone().answer(&query, RESOLVER, Way::Datagram, no_txt, |_| edge()).unwrap();
+        let query = query(0x100, "cdn.example", [kind::A, CLASS_IN], Some((extended, &[])));
+        let answer = zone().respond(&query, RESOLVER, Transport::Udp, no_txt, |_| edge()).unwrap();
         assert_eq!(reported(&answer), (AUTHORITATIVE | 0x100, [1, 0, 1]), "{extended:x}");
         let opt = [0, 0, 41, 4, 208, 0, 0, if want > 0 { 0x80 } else { 0 }, 0, 0, 0];
         assert!(answer.ends_with(&opt), "{extended:x}: {answer:?}");
@@ -150,9 +150,9 @@ fn distinguishes_missing_records_from_foreign_names() {
         ("cdn.example.x", kind::A, refused, 0, 0),
     ];
     for (name, kind, flags, answers, authorities) in rows {
-        let query = query(0, name, [kind, INTERNET], None);
+        let query = query(0, name, [kind, CLASS_IN], None);
         let got = zone()
-            .answer(&query, RESOLVER, Way::Datagram, no_txt, |asked| asked.v6.then(Vec::new))
+            .respond(&query, RESOLVER, Transport::Udp, no_txt, |asked| asked.v6.then(Vec::new))
             .unwrap();
         assert_eq!(reported(&got), (flags, [answers, authorities, 0]), "{name} {kind}");
     }
@@ -163,11 +163,11 @@ fn answers_other_types_with_a_cacheable_no() {
     let known = [kind::A, kind::NS, kind::SOA, kind::AAAA, kind::AXFR, kind::IXFR, kind::ANY];
     let kinds = (0..300).chain([32_768, 65_280, 65_534, 65_535]);
     for kind in kinds.filter(|kind| !known.contains(kind)) {
-        let query = query(0, "a.cdn.example", [kind, INTERNET], None);
-        let got = zone().answer(&query, RESOLVER, Way::Datagram, no_txt, nowhere).unwrap();
+        let query = query(0, "a.cdn.example", [kind, CLASS_IN], None);
+        let got = zone().respond(&query, RESOLVER, Transport::Udp, no_txt, nowhere).unwrap();
         assert_eq!(reported(&got), (AUTHORITATIVE, [0, 1, 0]), "TYPE{kind}");
         let numbers = [1_u32, 3_600, 600, 86_400, 20].map(u32::to_be_bytes);
-        let (server, person) = (encoded("ns1.example"), encoded("hostmaster.cdn.example"));
+        let (server, person) = (encode_name("ns1.example"), encode_name("hostmaster.cdn.example"));
         let data = [&server.unwrap()[..], &person.unwrap(), numbers.as_flattened()].concat();
         let length = data.len().try_into().unwrap();
         let start = [&[0xc0, 14, 0, 6, 0, 1, 0, 0, 0, 20, 0, length][..], &data].concat();
@@ -177,7 +177,7 @@ fn answers_other_types_with_a_cacheable_no() {
 
 #[test]
 fn rejects_unknown_classes_opcodes_and_versions() {
-    let asked = [kind::SOA, INTERNET];
+    let asked = [kind::SOA, CLASS_IN];
     let rows = [
         // flags, type and class, OPT, flags of the response, its counts, the high bits of its code
         (0, [kind::SOA, 255], None, RESPONSE, [1, 0, 0], None), // any class
@@ -192,7 +192,7 @@ fn rejects_unknown_classes_opcodes_and_versions() {
     for (flags, asked, extended, want, counts, high) in rows {
         let query =
             query(flags, "cdn.example", asked, extended.map(|extended| (extended, &[][..])));
-        let got = zone().answer(&query, RESOLVER, Way::Datagram, no_txt, nowhere).unwrap();
+        let got = zone().respond(&query, RESOLVER, Transport::Udp, no_txt, nowhere).unwrap();
         assert_eq!(reported(&got), (want, counts), "{flags:x} {asked:?} {extended:?}");
         let version = high.map(|_| got[got.len() - 5]);
         assert_eq!((high.map(|_| got[got.len() - 6]), version), (high, high.map(|_| 0)));
@@ -201,20 +201,20 @@ fn rejects_unknown_classes_opcodes_and_versions() {
 
 #[test]
 fn reports_malformed_queries_and_ignores_responses() {
-    let whole = query(0, "cdn.example", [kind::SOA, INTERNET], Some((0, &subnet(&[0, 1, 0, 0]))));
+    let whole = query(0, "cdn.example", [kind::SOA, CLASS_IN], Some((0, &subnet(&[0, 1, 0, 0]))));
     assert_eq!(
-        reported(&zone().answer(&whole, RESOLVER, Way::Datagram, no_txt, nowhere).unwrap()),
+        reported(&zone().respond(&whole, RESOLVER, Transport::Udp, no_txt, nowhere).unwrap()),
         (AUTHORITATIVE, [1, 0, 1])
     );
     for length in 0..whole.len() {
-        let got = zone().answer(&whole[..length], RESOLVER, Way::Datagram, no_txt, nowhere);
+        let got = zone().respond(&whole[..length], RESOLVER, Transport::Udp, no_txt, nowhere);
         let want = (length >= 12).then_some((RESPONSE | 1, [0, 0, 0]));
         assert_eq!(got.as_deref().map(reported), want, "{length}");
     }
     let changed = |at: usize, value: u8| {
         let mut bytes = whole.clone();
         bytes[at] = value;
-        zone().answer(&bytes, RESOLVER, Way::Datagram, no_txt, nowhere).as_deref().map(reported)
+        zone().respond(&bytes, RESOLVER, Transport::Udp, no_txt, nowhere).as_deref().map(reported)
     };
     let malformed = Some((RESPONSE | 1, [0, 0, 0]));
     assert_eq!(changed(2, 0x80), None, "a response");
@@ -225,22 +225,22 @@ fn reports_malformed_queries_and_ignores_responses() {
     let mut twice = [&whole[..], opt].concat();
     twice[11] = 2;
     assert_eq!(
-        zone().answer(&twice, RESOLVER, Way::Datagram, no_txt, nowhere).as_deref().map(reported),
+        zone().respond(&twice, RESOLVER, Transport::Udp, no_txt, nowhere).as_deref().map(reported),
         malformed
     );
 }
 
 #[test]
 fn truncates_long_responses_for_a_retry_over_tcp() {
-    let zone = Zone { most: 20, ..zone() };
+    let zone = Zone { max_answers: 20, ..zone() };
     let edges = || Some(vec![IpAddr::from([0; 16]); 20]);
     for (way, opt, want) in [
-        (Way::Datagram, None, (AUTHORITATIVE | 0x200, [0, 0, 0])), // accepts 512 bytes
-        (Way::Datagram, Some((0, &[][..])), (AUTHORITATIVE, [20, 0, 1])),
-        (Way::Stream, None, (AUTHORITATIVE, [20, 0, 0])),
+        (Transport::Udp, None, (AUTHORITATIVE | 0x200, [0, 0, 0])), // accepts 512 bytes
+        (Transport::Udp, Some((0, &[][..])), (AUTHORITATIVE, [20, 0, 1])),
+        (Transport::Tcp, None, (AUTHORITATIVE, [20, 0, 0])),
     ] {
-        let query = query(0, "cdn.example", [kind::AAAA, INTERNET], opt);
-        let answer = zone.answer(&query, RESOLVER, way, no_txt, |_| edges()).unwrap();
+        let query = query(0, "cdn.example", [kind::AAAA, CLASS_IN], opt);
+        let answer = zone.respond(&query, RESOLVER, way, no_txt, |_| edges()).unwrap();
         assert_eq!(reported(&answer), want, "{way:?} {}", answer.len());
     }
 }
@@ -268,13 +268,13 @@ proptest! {
         let counts = counts.map(|is_one| u16::from(is_one).to_be_bytes());
         let behind_a_head = [&[0, 7, 0, 0], counts.as_flattened(), &bytes].concat();
         for bytes in [bytes, near, behind_a_head] {
-            let answer = zone.answer(&bytes, RESOLVER, Way::Datagram, no_txt, lead);
+            let answer = zone.respond(&bytes, RESOLVER, Transport::Udp, no_txt, lead);
             let is_query = bytes.len() >= 12 && bytes[2] & 0x80 == 0;
             prop_assert_eq!(answer.is_some(), is_query);
             if let Some(answer) = answer {
                 prop_assert_eq!(&answer[..2], &bytes[..2]);
-                prop_assert!(zone.answer(&answer, RESOLVER, Way::Datagram, no_txt, lead).is_none());
-                prop_assert!(answer.len() <= usize::from(PAYLOAD));
+                prop_assert!(zone.respond(&answer, RESOLVER, Transport::Udp, no_txt, lead).is_none());
+                prop_assert!(answer.len() <= usize::from(MAX_PAYLOAD));
             }
         }
     }

@@ -1,10 +1,12 @@
-//! Asks whether the front door itself reaches the edges that the control plane has lost.
+//! Probes whether the front door itself can reach the edges that the control plane reports as
+//! unhealthy.
 //!
-//! Replicas lose edges when no heartbeats arrive. If they have lost all, the fault is probably
-//! between them and the edges, and clients go on to those that answer here.
+//! Replicas mark an edge unhealthy when its heartbeats stop. If all edges are unhealthy, the fault
+//! is probably between the replicas and the edges, so clients are sent to the edges that respond to
+//! these probes.
 //!
 //! # Invariants
-//! - Only edges that are reported as unhealthy are asked, about once a second.
+//! - Only edges that are reported as unhealthy are probed, about once a second.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,25 +24,25 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-use crate::door::Door;
+use crate::state::FrontState;
 
-/// Time limit of an answer, and pause between two rounds.
-const PAUSE: Duration = Duration::from_secs(1);
+/// The timeout of a probe, and the delay between two rounds.
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Edges that are asked at one time.
+/// Max concurrent probes.
 const MAX_PROBES: usize = 256;
 
 /// An unhealthy edge.
 #[derive(Debug)]
-struct Lost {
+struct ProbeTarget {
     name: NodeName,
     /// `host:port`.
     address: String,
     is_https: bool,
 }
 
-impl Lost {
-    /// An edge is asked where `site` would send requests to.
+impl ProbeTarget {
+    /// Uses the address that the proxy would send requests to.
     fn new(edge: &EdgeView, peers: &Peers) -> Self {
         let (name, peer, url) = (edge.name.clone(), peers.get(&edge.name), &edge.url);
         let is_https = peer.is_none() && url.is_https();
@@ -52,14 +54,14 @@ impl Lost {
         Self { name, address, is_https }
     }
 
-    /// Any answer will do. An edge with an `https` URL is only asked for a connection: its certificate is for
-    /// browsers.
-    async fn ask(&self, own: &Identity) -> Result<(), CallError> {
-        let deadline = sys::now() + PAUSE;
+    /// Any response is a success. For an edge with an `https` URL, only a TCP connection is opened:
+    /// its certificate is for browsers.
+    async fn probe(&self, identity: &Identity) -> Result<(), CallError> {
+        let deadline = sys::now() + PROBE_INTERVAL;
         if self.is_https {
             ApiClient::plain(&self.address).connect(deadline).await?;
         } else {
-            let client = ApiClient::with_identity(&self.address, own, NodeRole::Edge);
+            let client = ApiClient::with_identity(&self.address, identity, NodeRole::Edge);
             let mut request = Request::new(Bytes::new());
             (*request.method_mut(), *request.uri_mut()) = (Method::OPTIONS, Uri::from_static("*"));
             client.connect(deadline).await?.send(request, deadline).await?;
@@ -67,38 +69,38 @@ impl Lost {
         Ok(())
     }
 
-    async fn tell(self, door: Arc<Door>) {
-        let answer = self.ask(&door.identity).await;
-        if let Err(error) = &answer {
+    async fn probe_and_record(self, front: Arc<FrontState>) {
+        let result = self.probe(&front.identity).await;
+        if let Err(error) = &result {
             tracing::debug!(edge = %self.name, %error, "an unhealthy edge does not answer");
         }
-        door.reaches(&self.name, answer.is_ok());
+        front.set_reachable(&self.name, result.is_ok());
     }
 }
 
-fn lost(door: &Door) -> Vec<Lost> {
-    let view = door.view.load();
-    let lost = view.edges.iter().filter(|edge| edge.state == EdgeState::Unhealthy);
-    lost.map(|edge| Lost::new(edge, &door.config.peers)).collect()
+fn list_targets(front: &FrontState) -> Vec<ProbeTarget> {
+    let view = front.view.load();
+    let unhealthy = view.edges.iter().filter(|edge| edge.state == EdgeState::Unhealthy);
+    unhealthy.map(|edge| ProbeTarget::new(edge, &front.config.peers)).collect()
 }
 
-/// Asks until `stop`.
-pub(crate) async fn ask(door: Arc<Door>, stop: CancellationToken) {
+/// Probes unhealthy edges until `stop` is cancelled.
+pub(crate) async fn run_probes(front: Arc<FrontState>, stop: CancellationToken) {
     let forever = async {
         loop {
-            let mut asking = JoinSet::new();
-            for lost in lost(&door) {
-                if asking.len() >= MAX_PROBES {
-                    asking.join_next().await;
+            let mut probes = JoinSet::new();
+            for target in list_targets(&front) {
+                if probes.len() >= MAX_PROBES {
+                    probes.join_next().await;
                 }
-                asking.spawn(lost.tell(Arc::clone(&door)));
+                probes.spawn(target.probe_and_record(Arc::clone(&front)));
             }
-            if asking.is_empty() {
-                door.loses.notified().await;
+            if probes.is_empty() {
+                front.edge_unhealthy.notified().await;
                 continue;
             }
-            while asking.join_next().await.is_some() {}
-            sleep(PAUSE).await;
+            while probes.join_next().await.is_some() {}
+            sleep(PROBE_INTERVAL).await;
         }
     };
     stop.run_until_cancelled(forever).await;
@@ -109,8 +111,8 @@ mod tests {
     use meridian_config::shared::Peers;
     use meridian_control_wire::EdgeView;
 
-    use super::Lost;
-    use crate::door::tests::edge;
+    use super::ProbeTarget;
+    use crate::state::tests::edge;
 
     #[test]
     fn asks_edges_where_requests_go() {
@@ -123,7 +125,7 @@ mod tests {
         for (url, peer, address, is_https) in rows {
             let view = EdgeView { url: url.parse().unwrap(), ..edge("fra-1", "fra") };
             let peer = peer.map(|peer| (view.name.clone(), peer.parse().unwrap()));
-            let lost = Lost::new(&view, &peer.into_iter().collect::<Peers>());
+            let lost = ProbeTarget::new(&view, &peer.into_iter().collect::<Peers>());
             assert_eq!((lost.address.as_str(), lost.is_https), (address, is_https), "{url}");
         }
     }

@@ -1,7 +1,7 @@
-//! The body of a request, for one edge after the other until one has begun to read it.
+//! A request body that is offered to one edge after another, until one starts to read it.
 //!
 //! # Invariants
-//! - No byte of a body reaches two edges, and none gets a part for the whole.
+//! - No byte of a body reaches two edges, and no edge gets a partial body as if it were complete.
 
 use std::io;
 use std::pin::Pin;
@@ -18,7 +18,7 @@ use meridian_control_node::sys;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::sleep_until;
 
-pub(super) type Failure = Box<dyn std::error::Error + Send + Sync>;
+pub(super) type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 /// The body of a request.
 #[derive(Debug)]
@@ -32,12 +32,12 @@ pub(super) struct Upload<B = ClientBody> {
 struct State<B> {
     /// The body, until an edge reads it.
     body: Option<B>,
-    /// When a part of it came last.
-    moved: Instant,
+    /// When the last frame arrived.
+    last_read_at: Instant,
 }
 
-fn locked<B>(state: &Mutex<State<B>>) -> MutexGuard<'_, State<B>> {
-    // Each change is one assignment: what a panic left behind is whole.
+fn lock_state<B>(state: &Mutex<State<B>>) -> MutexGuard<'_, State<B>> {
+    // Each change is one assignment, so the state is valid even after a panic.
     state.lock()
 }
 
@@ -45,18 +45,18 @@ impl<B: Body> Upload<B> {
     pub(super) fn new(body: B) -> Self {
         let is_empty = body.is_end_stream();
         let hint = if is_empty { SizeHint::with_exact(0) } else { body.size_hint() };
-        let state = State { body: Some(body), moved: sys::now() };
+        let state = State { body: Some(body), last_read_at: sys::now() };
         Self { is_empty, hint, state: Arc::new(Mutex::new(state)) }
     }
 
     /// The body for the next edge.
-    pub(super) fn lent(&self) -> Lent<B> {
+    pub(super) fn attempt_body(&self) -> AttemptBody<B> {
         let (is_empty, hint) = (self.is_empty, self.hint);
-        Lent { is_empty, hint, state: Arc::clone(&self.state), body: None }
+        AttemptBody { is_empty, hint, state: Arc::clone(&self.state), body: None }
     }
 
-    /// Makes the `headers` of its request describe how it is sent over HTTP/1.1.
-    pub(super) fn announce_length(&self, headers: &mut HeaderMap) {
+    /// Sets `Content-Length` or `Transfer-Encoding` for sending the body over HTTP/1.1.
+    pub(super) fn set_framing_headers(&self, headers: &mut HeaderMap) {
         match self.hint.exact() {
             Some(0) if !headers.contains_key(header::CONTENT_LENGTH) => {}
             Some(length) => set_content_length(headers, length),
@@ -67,31 +67,31 @@ impl<B: Body> Upload<B> {
         }
     }
 
-    /// Whether there is none.
+    /// Whether the request has no body.
     pub(super) const fn is_empty(&self) -> bool {
         self.is_empty
     }
 
-    /// Whether another edge can have all of it.
-    pub(super) fn is_whole(&self) -> bool {
-        self.is_empty || locked(&self.state).body.is_some()
+    /// Whether the complete body can still be sent to another edge.
+    pub(super) fn is_unread(&self) -> bool {
+        self.is_empty || lock_state(&self.state).body.is_some()
     }
 
-    /// Returns when nothing has come for `limit`.
-    pub(super) async fn silence(&self, limit: Duration) {
+    /// Returns when no data has arrived for `limit`.
+    pub(super) async fn wait_until_idle(&self, limit: Duration) {
         loop {
-            let until = locked(&self.state).moved + limit;
-            if until <= sys::now() {
+            let deadline = lock_state(&self.state).last_read_at + limit;
+            if deadline <= sys::now() {
                 return;
             }
-            sleep_until(until.into()).await;
+            sleep_until(deadline.into()).await;
         }
     }
 }
 
-/// A body on its way to one edge.
+/// The request body of one attempt.
 #[derive(Debug)]
-pub(super) struct Lent<B = ClientBody> {
+pub(super) struct AttemptBody<B = ClientBody> {
     is_empty: bool,
     hint: SizeHint,
     state: Arc<Mutex<State<B>>>,
@@ -99,17 +99,17 @@ pub(super) struct Lent<B = ClientBody> {
     body: Option<B>,
 }
 
-impl<B: Body<Data = Bytes, Error: Into<Failure>> + Unpin> Body for Lent<B> {
+impl<B: Body<Data = Bytes, Error: Into<BoxError>> + Unpin> Body for AttemptBody<B> {
     type Data = Bytes;
-    type Error = Failure;
+    type Error = BoxError;
 
     fn poll_frame(
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Failure>>> {
+    ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
         let this = self.get_mut();
         if this.body.is_none() {
-            this.body = locked(&this.state).body.take();
+            this.body = lock_state(&this.state).body.take();
         }
         let Some(body) = &mut this.body else {
             return Poll::Ready(Some(Err(io::Error::other(
@@ -119,7 +119,7 @@ impl<B: Body<Data = Bytes, Error: Into<Failure>> + Unpin> Body for Lent<B> {
         };
         let frame = Pin::new(body).poll_frame(context).map_err(Into::into);
         if frame.is_ready() {
-            locked(&this.state).moved = sys::now();
+            lock_state(&this.state).last_read_at = sys::now();
         }
         frame
     }
@@ -143,10 +143,10 @@ mod tests {
     #[tokio::test]
     async fn a_body_goes_to_one_edge_alone() {
         let upload = Upload::new(Full::new(Bytes::from_static(b"all of it")));
-        let (first, second) = (upload.lent(), upload.lent());
-        assert!(upload.is_whole());
+        let (first, second) = (upload.attempt_body(), upload.attempt_body());
+        assert!(upload.is_unread());
         assert_eq!(second.collect().await.unwrap().to_bytes(), "all of it");
-        assert!(!upload.is_whole());
+        assert!(!upload.is_unread());
         assert!(first.collect().await.is_err(), "a body that is gone is no empty one");
     }
 
@@ -154,8 +154,8 @@ mod tests {
     async fn no_body_is_whole_for_every_edge() {
         let upload = Upload::new(Empty::<Bytes>::new());
         for _ in 0..2 {
-            assert!(hyper::body::Body::is_end_stream(&upload.lent()));
-            assert!(upload.is_whole());
+            assert!(hyper::body::Body::is_end_stream(&upload.attempt_body()));
+            assert!(upload.is_unread());
         }
     }
 }

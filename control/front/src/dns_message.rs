@@ -19,17 +19,16 @@ pub(crate) mod kind {
     pub(crate) const ANY: u16 = 255;
 }
 
-/// The class "internet".
-pub(crate) const INTERNET: u16 = 1;
+pub(crate) const CLASS_IN: u16 = 1;
 
-/// The class "any" of a question.
-pub(crate) const ANY_CLASS: u16 = 255;
+/// The class ANY, which only questions use.
+pub(crate) const CLASS_ANY: u16 = 255;
 
 /// The opcode of a standard query.
-pub(crate) const QUERY: u8 = 0;
+pub(crate) const OPCODE_QUERY: u8 = 0;
 
 /// The length of a message before its question.
-const HEAD: usize = 12;
+const HEADER_LEN: usize = 12;
 
 // The flags of a header.
 const RESPONSE: u16 = 0x8000;
@@ -40,9 +39,9 @@ const RECURSION_DESIRED: u16 = 0x0100;
 /// The only flag of an OPT record.
 const DNSSEC_OK: u16 = 0x8000;
 
-/// The result of parsing a query.
+/// The response code (RCODE).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Code {
+pub(crate) enum ResponseCode {
     NoError = 0,
     FormatError = 1,
     ServerFailure = 2,
@@ -53,7 +52,7 @@ pub(crate) enum Code {
 
 /// The header of a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Head {
+pub(crate) struct Header {
     id: u16,
     flags: u16,
     /// The numbers of questions, answers, authorities and additional records.
@@ -78,7 +77,7 @@ pub(crate) struct Question<'q> {
 /// The OPT record of a query.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Edns<'q> {
-    /// The longest UDP response that the sender accepts.
+    /// The max UDP response size that the sender accepts.
     pub(crate) payload: u16,
     pub(crate) version: u8,
     is_dnssec_ok: bool,
@@ -88,8 +87,8 @@ pub(crate) struct Edns<'q> {
 /// A record of class IN.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Record {
-    /// Length of the part of the question's name before the name of this record.
-    pub(crate) below: usize,
+    /// The offset of this record's name within the question's name.
+    pub(crate) name_offset: usize,
     pub(crate) kind: u16,
     pub(crate) ttl: u32,
     pub(crate) data: Vec<u8>,
@@ -97,60 +96,60 @@ pub(crate) struct Record {
 
 /// A response.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Answer<'q> {
-    head: Head,
+pub(crate) struct DnsResponse<'q> {
+    header: Header,
     query: Option<Query<'q>>,
-    pub(crate) code: Code,
+    pub(crate) code: ResponseCode,
     pub(crate) is_authoritative: bool,
     pub(crate) answers: Vec<Record>,
     pub(crate) authorities: Vec<Record>,
-    /// The options of its OPT record, which it has only if the query had one.
+    /// The UDP payload size for the OPT record, which is sent only if the query had one.
     pub(crate) payload: u16,
     pub(crate) option: Option<(u16, Vec<u8>)>,
 }
 
-/// The unread bytes.
-struct Rest<'b>(&'b [u8]);
+/// A cursor over the unread bytes.
+struct ByteReader<'b>(&'b [u8]);
 
-impl<'b> Rest<'b> {
+impl<'b> ByteReader<'b> {
     fn take(&mut self, length: usize) -> Option<&'b [u8]> {
         let (taken, rest) = self.0.split_at_checked(length)?;
         self.0 = rest;
         Some(taken)
     }
 
-    fn byte(&mut self) -> Option<u8> {
+    fn read_u8(&mut self) -> Option<u8> {
         self.take(1)?.first().copied()
     }
 
-    fn number(&mut self) -> Option<u16> {
+    fn read_u16(&mut self) -> Option<u16> {
         Some(u16::from_be_bytes(self.take(2)?.try_into().ok()?))
     }
 
-    /// Skips a name, which may end in a pointer to an earlier one if `may_point`.
-    fn name(&mut self, may_point: bool) -> Option<()> {
+    /// Skips a name, which may end in a compression pointer if `allow_pointer`.
+    fn skip_name(&mut self, allow_pointer: bool) -> Option<()> {
         loop {
-            match self.byte()? {
+            match self.read_u8()? {
                 0 => return Some(()),
                 length @ 1..=63 => drop(self.take(length.into())?),
-                0xc0.. if may_point => return self.byte().map(drop),
+                0xc0.. if allow_pointer => return self.read_u8().map(drop),
                 _ => return None,
             }
         }
     }
 
     /// The next option or record data, preceded by its length.
-    fn data(&mut self) -> Option<&'b [u8]> {
-        let length = self.number()?;
+    fn read_data(&mut self) -> Option<&'b [u8]> {
+        let length = self.read_u16()?;
         self.take(length.into())
     }
 }
 
-impl Head {
+impl Header {
     /// The header of a message; `None` if the message is too short.
-    pub(crate) fn read(bytes: &[u8]) -> Option<Self> {
-        let mut rest = Rest(bytes);
-        let mut number = || rest.number();
+    pub(crate) fn parse(bytes: &[u8]) -> Option<Self> {
+        let mut reader = ByteReader(bytes);
+        let mut number = || reader.read_u16();
         let (id, flags) = (number()?, number()?);
         Some(Self { id, flags, counts: [number()?, number()?, number()?, number()?] })
     }
@@ -166,21 +165,21 @@ impl Head {
 }
 
 impl<'q> Query<'q> {
-    /// Parses the rest of `bytes` after `head`; `None` if it is not a valid query with one
+    /// Parses the rest of `bytes` after `header`; `None` if it is not a valid query with one
     /// question.
-    pub(crate) fn read(head: &Head, bytes: &'q [u8]) -> Option<Self> {
-        let [1, answers, authorities, additional] = head.counts else { return None };
-        let mut rest = Rest(bytes.get(HEAD..)?);
-        let from = rest.0;
-        rest.name(false)?;
-        let name = from.get(..from.len() - rest.0.len()).filter(|name| name.len() <= 255)?;
-        let question = Question { name, kind: rest.number()?, class: rest.number()? };
+    pub(crate) fn parse(header: &Header, bytes: &'q [u8]) -> Option<Self> {
+        let [1, answers, authorities, additional] = header.counts else { return None };
+        let mut reader = ByteReader(bytes.get(HEADER_LEN..)?);
+        let from = reader.0;
+        reader.skip_name(false)?;
+        let name = from.get(..from.len() - reader.0.len()).filter(|name| name.len() <= 255)?;
+        let question = Question { name, kind: reader.read_u16()?, class: reader.read_u16()? };
         let (before, mut edns) = (u32::from(answers) + u32::from(authorities), None);
         for record in 0..before + u32::from(additional) {
-            let is_root = rest.0.first() == Some(&0);
-            rest.name(true)?;
-            let (kind, class) = (rest.number()?, rest.number()?);
-            let (extended, flags, data) = (rest.number()?, rest.number()?, rest.data()?);
+            let is_root = reader.0.first() == Some(&0);
+            reader.skip_name(true)?;
+            let (kind, class) = (reader.read_u16()?, reader.read_u16()?);
+            let (extended, flags, data) = (reader.read_u16()?, reader.read_u16()?, reader.read_data()?);
             if kind != kind::OPT || record < before {
                 continue;
             }
@@ -198,28 +197,28 @@ impl<'q> Query<'q> {
 impl Question<'_> {
     /// The labels of the name, without the empty last one.
     pub(crate) fn list_labels(&self) -> impl Iterator<Item = &[u8]> {
-        let mut rest = Rest(self.name);
+        let mut reader = ByteReader(self.name);
         std::iter::from_fn(move || {
-            let length = rest.byte().filter(|length| *length > 0)?;
-            rest.take(length.into())
+            let length = reader.read_u8().filter(|length| *length > 0)?;
+            reader.take(length.into())
         })
     }
 
     /// The length of the name before `zone`; `None` if the name does not end with the zone.
-    pub(crate) fn below(&self, zone: &[u8]) -> Option<usize> {
-        let mut rest = Rest(self.name);
-        while !rest.0.eq_ignore_ascii_case(zone) {
-            let length = rest.byte()?;
-            rest.take(length.into())?;
+    pub(crate) fn zone_offset(&self, zone: &[u8]) -> Option<usize> {
+        let mut reader = ByteReader(self.name);
+        while !reader.0.eq_ignore_ascii_case(zone) {
+            let length = reader.read_u8()?;
+            reader.take(length.into())?;
         }
-        Some(self.name.len() - rest.0.len())
+        Some(self.name.len() - reader.0.len())
     }
 }
 
 impl<'q> Edns<'q> {
     /// The data of the first option with this number.
-    pub(crate) fn option(&self, wanted: u16) -> Option<&'q [u8]> {
-        self.options().flatten().find(|(number, _)| *number == wanted).map(|(_, data)| data)
+    pub(crate) fn option(&self, code: u16) -> Option<&'q [u8]> {
+        self.options().flatten().find(|(number, _)| *number == code).map(|(_, data)| data)
     }
 
     /// Later EDNS versions may encode options differently.
@@ -229,25 +228,25 @@ impl<'q> Edns<'q> {
 
     /// Numbers and data; `None` for truncated options.
     fn options(&self) -> impl Iterator<Item = Option<(u16, &'q [u8])>> {
-        let mut rest = Rest(self.options);
+        let mut reader = ByteReader(self.options);
         std::iter::from_fn(move || {
-            if rest.0.is_empty() {
+            if reader.0.is_empty() {
                 return None;
             }
-            let option = rest.number().zip(rest.data());
+            let option = reader.read_u16().zip(reader.read_data());
             if option.is_none() {
-                rest.0 = &[];
+                reader.0 = &[];
             }
             Some(option)
         })
     }
 }
 
-impl<'q> Answer<'q> {
+impl<'q> DnsResponse<'q> {
     /// A response without records.
-    pub(crate) fn new(head: Head, query: Option<Query<'q>>, code: Code, payload: u16) -> Self {
+    pub(crate) fn new(header: Header, query: Option<Query<'q>>, code: ResponseCode, payload: u16) -> Self {
         Self {
-            head,
+            header,
             query,
             code,
             is_authoritative: false,
@@ -258,21 +257,22 @@ impl<'q> Answer<'q> {
         }
     }
 
-    /// The whole message, or, if it is longer than `most`, an empty one with the truncation flag.
-    pub(crate) fn write(&self, most: usize) -> Vec<u8> {
-        let whole = self.written(0, &self.answers, &self.authorities);
-        if whole.len() <= most { whole } else { self.written(TRUNCATED, &[], &[]) }
+    /// Encodes the message. If it is longer than `max_len`, encodes one without records and with
+    /// the truncation flag instead.
+    pub(crate) fn encode(&self, max_len: usize) -> Vec<u8> {
+        let full = self.encode_records(0, &self.answers, &self.authorities);
+        if full.len() <= max_len { full } else { self.encode_records(TRUNCATED, &[], &[]) }
     }
 
-    fn written(&self, flags: u16, answers: &[Record], authorities: &[Record]) -> Vec<u8> {
+    fn encode_records(&self, flags: u16, answers: &[Record], authorities: &[Record]) -> Vec<u8> {
         let (code, query) = (self.code as u16, self.query.as_ref());
         let edns = query.and_then(|query| query.edns);
         let authoritative = if self.is_authoritative { AUTHORITATIVE } else { 0 };
-        let repeated = self.head.flags & (0x7800 | RECURSION_DESIRED); // and the opcode
-        let flags = RESPONSE | repeated | authoritative | flags | (code & 0xf);
+        let echoed = self.header.flags & (0x7800 | RECURSION_DESIRED); // 0x7800 is the opcode
+        let flags = RESPONSE | echoed | authoritative | flags | (code & 0xf);
         let counts = [query.iter().len(), answers.len(), authorities.len(), edns.iter().len()];
         let mut bytes = Vec::with_capacity(512);
-        for number in [self.head.id, flags].into_iter().chain(counts.map(short)) {
+        for number in [self.header.id, flags].into_iter().chain(counts.map(saturate_u16)) {
             bytes.extend(number.to_be_bytes());
         }
         if let Some(Query { question, .. }) = query {
@@ -280,23 +280,23 @@ impl<'q> Answer<'q> {
             bytes.extend([question.kind, question.class].map(u16::to_be_bytes).as_flattened());
         }
         for record in answers.iter().chain(authorities) {
-            let owner = 0xc000 | short(HEAD + record.below); // a pointer into the question
-            let head = [owner, record.kind, INTERNET].map(u16::to_be_bytes);
-            bytes.extend(head.as_flattened());
+            let owner = 0xc000 | saturate_u16(HEADER_LEN + record.name_offset); // a pointer into the question
+            let header = [owner, record.kind, CLASS_IN].map(u16::to_be_bytes);
+            bytes.extend(header.as_flattened());
             bytes.extend(record.ttl.to_be_bytes());
-            bytes.extend(short(record.data.len()).to_be_bytes());
+            bytes.extend(saturate_u16(record.data.len()).to_be_bytes());
             bytes.extend(&record.data);
         }
         if let Some(edns) = edns {
             let option = self.option.as_ref().map(|(number, data)| {
-                [&number.to_be_bytes()[..], &short(data.len()).to_be_bytes(), data].concat()
+                [&number.to_be_bytes()[..], &saturate_u16(data.len()).to_be_bytes(), data].concat()
             });
             let option = option.unwrap_or_default();
             let flags = if edns.is_dnssec_ok { DNSSEC_OK } else { 0 }; // RFC 3225 §3
             bytes.push(0);
             let extended = (code >> 4) << 8; // and version 0
-            let head = [kind::OPT, self.payload, extended, flags, short(option.len())];
-            bytes.extend(head.map(u16::to_be_bytes).as_flattened());
+            let header = [kind::OPT, self.payload, extended, flags, saturate_u16(option.len())];
+            bytes.extend(header.map(u16::to_be_bytes).as_flattened());
             bytes.extend(option);
         }
         bytes
@@ -304,7 +304,7 @@ impl<'q> Answer<'q> {
 }
 
 /// Encodes `name`, with dots between its labels; `None` if it is invalid.
-pub(crate) fn encoded(name: &str) -> Option<Vec<u8>> {
+pub(crate) fn encode_name(name: &str) -> Option<Vec<u8>> {
     let mut bytes = Vec::with_capacity(name.len() + 2);
     for label in name.split('.') {
         let length = u8::try_from(label.len()).ok().filter(|length| (1..=63).contains(length))?;
@@ -315,7 +315,7 @@ pub(crate) fn encoded(name: &str) -> Option<Vec<u8>> {
     Some(bytes).filter(|bytes| bytes.len() <= 255)
 }
 
-/// All numbers here are within the limits of a message.
-fn short(length: usize) -> u16 {
+/// Never saturates in practice: all lengths are within the limits of a message.
+fn saturate_u16(length: usize) -> u16 {
     u16::try_from(length).unwrap_or(u16::MAX)
 }
