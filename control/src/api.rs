@@ -54,7 +54,7 @@ use meridian_control_node::boxed::BoxFuture;
 use meridian_control_node::client_body::ClientBody;
 use meridian_control_node::listener::api::ApiHandler;
 use meridian_control_node::listener::connection::Connection;
-use meridian_control_node::response::{Answer, without_body};
+use meridian_control_node::response::{ApiResponse, without_body};
 use meridian_control_node::sys;
 use meridian_control_wire::endpoint::Found;
 use meridian_control_wire::problem::ErrorCode;
@@ -76,7 +76,7 @@ impl ApiHandler for Api {
         &self,
         mut request: Request<ClientBody>,
         connection: Arc<Connection>,
-    ) -> BoxFuture<'_, Answer> {
+    ) -> BoxFuture<'_, ApiResponse> {
         let Self(context) = self;
         Box::pin(async move {
             let is_head = *request.method() == Method::HEAD;
@@ -111,7 +111,7 @@ impl ApiHandler for Api {
             }
             let response = outcome.unwrap_or_else(ApiError::into_response);
             if let Some(mut span) = span {
-                span.answered(response.status());
+                span.record_status(response.status());
             }
             if let Some(measurement) = measurement {
                 measurement.record_response(context, &response, started_at);
@@ -135,7 +135,7 @@ async fn dispatch(
     request: Request<ClientBody>,
     connection: &Connection,
     wait: Duration,
-) -> Result<Answer, ApiError> {
+) -> Result<ApiResponse, ApiError> {
     let (route, name) = match matched {
         Found::Route(route, name) => (route, name),
         Found::OtherMethods(_, allowed) => {
@@ -165,7 +165,7 @@ async fn dispatch(
             }
         }
     };
-    let client_ip = connection.from();
+    let client_ip = connection.client_ip();
     let call = Call { context, name, request, client_ip, started_at, level: Level::Committed };
     match route.levels {
         Levels::None => (route.handler)(call).await,
@@ -176,7 +176,7 @@ async fn dispatch(
 
 /// Returns edge states with the requested consistency, and reports the actual one. `Consistency:
 /// local` returns the observations of this replica, which are enough for front doors.
-async fn handle_edge_read(route: &Route, call: Call<'_>) -> Result<Answer, ApiError> {
+async fn handle_edge_read(route: &Route, call: Call<'_>) -> Result<ApiResponse, ApiError> {
     let (store, started_at) = (call.context.store(DataClass::Health), call.started_at);
     let level = Level::for_read(call.request.headers(), store.mode())?;
     let barrier = match level {
@@ -194,7 +194,7 @@ async fn handle_edge_read(route: &Route, call: Call<'_>) -> Result<Answer, ApiEr
 }
 
 /// Reads or changes the log with the requested consistency, and reports the actual one.
-async fn handle_log_request(route: &Route, mut call: Call<'_>) -> Result<Answer, ApiError> {
+async fn handle_log_request(route: &Route, mut call: Call<'_>) -> Result<ApiResponse, ApiError> {
     let (context, started_at) = (call.context, call.started_at);
     let store = context.store(route.data.class(context.config.consistency));
     let (headers, mode) = (call.request.headers(), store.mode());

@@ -13,8 +13,8 @@ use meridian_config::control::consistency::{DataClass, Engine};
 use meridian_config::control::etcd::CpEngine;
 use meridian_control_front::steering::settings::SteeringSettings;
 use meridian_control_node::identity::Identity;
-use meridian_control_node::reload::Reloads;
-use meridian_control_node::tokens::{CurrentTokens, bearer_of};
+use meridian_control_node::reload::Reloader;
+use meridian_control_node::tokens::{CurrentTokens, format_bearer};
 use meridian_control_tls::seal::Seals;
 use meridian_control_wire::secret::Secret;
 use parking_lot::{Mutex, MutexGuard};
@@ -46,7 +46,7 @@ pub(crate) struct Context {
     pub(crate) tokens: CurrentTokens,
     pub(crate) steering: ArcSwap<SteeringSettings>,
     /// Applies a changed configuration file, if there is one.
-    pub(crate) reloads: OnceLock<Arc<Reloads<Control>>>,
+    pub(crate) reloads: OnceLock<Arc<Reloader<Control>>>,
     pub(crate) stores: Stores,
     /// The store of all classes in `ap` mode.
     pub(crate) ap: Option<Arc<ApStore>>,
@@ -88,7 +88,7 @@ impl Context {
     pub(crate) fn replica_request(&self, path: &'static str) -> Request<Bytes> {
         let mut request = Request::new(Bytes::new());
         *request.uri_mut() = Uri::from_static(path);
-        let bearer = self.replica_secret.as_ref().and_then(|secret| bearer_of(secret.expose()));
+        let bearer = self.replica_secret.as_ref().and_then(|secret| format_bearer(secret.expose()));
         request.headers_mut().extend(bearer.map(|bearer| (AUTHORIZATION, bearer)));
         request
     }

@@ -52,7 +52,7 @@ mod site_history;
 use std::sync::Arc;
 
 use meridian_config::control::Control;
-use meridian_control_node::reload::Reloads;
+use meridian_control_node::reload::Reloader;
 use tokio_util::sync::CancellationToken;
 
 pub use crate::certificates::single_edge::EdgeAcmeClient;
@@ -76,7 +76,7 @@ pub fn check_hmac_key(file: &std::path::Path) -> Result<(), String> {
 /// # Errors
 /// As for [`run`].
 pub async fn run_reloading(
-    reloads: Arc<Reloads<Control>>,
+    reloads: Arc<Reloader<Control>>,
     stop: CancellationToken,
 ) -> Result<(), RunError> {
     replica::bind(reloads.running()).await?.with_reloads(reloads).serve(stop).await

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use http::HeaderMap;
 use meridian_control_node::metrics::{CertificateGauge, render_metrics};
-use meridian_control_node::response::Answer;
+use meridian_control_node::response::ApiResponse;
 use meridian_control_node::traces;
 use meridian_control_wire::frame::ByeReason;
 use meridian_control_wire::problem::ErrorCode;
@@ -210,7 +210,7 @@ impl ControlMetrics {
         let failures = self.certificate_failures.clone();
         registry.register("certificate_order_failed", help, failures);
         self.own_certificate.register(registry);
-        traces::register(registry);
+        traces::register_metrics(registry);
     }
 
     /// Updates the certificate gauges at `now`, the time since 1970.
@@ -274,7 +274,7 @@ impl ControlMetrics {
     }
 
     /// Renders all metrics in the format that the client accepts.
-    pub(crate) fn render(&self, headers: &HeaderMap) -> Answer {
+    pub(crate) fn render(&self, headers: &HeaderMap) -> ApiResponse {
         render_metrics(&self.registry, headers)
     }
 }
@@ -291,9 +291,9 @@ mod tests {
     use http_body_util::BodyExt;
     use meridian_control_wire::replica_status::CertificateStatus;
 
-    use super::{Answer, ControlMetrics};
+    use super::{ApiResponse, ControlMetrics};
 
-    async fn lines(answer: Answer) -> Vec<String> {
+    async fn lines(answer: ApiResponse) -> Vec<String> {
         let bytes = answer.into_body().collect().await.unwrap().to_bytes();
         String::from_utf8(bytes.to_vec()).unwrap().lines().map(str::to_owned).collect()
     }

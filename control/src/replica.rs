@@ -26,7 +26,7 @@ use meridian_control_node::loopback::Guarded;
 use meridian_control_node::sys;
 use meridian_control_node::sys::TcpListener;
 use meridian_control_node::tasks::Tasks;
-use meridian_control_node::tokens::{CurrentTokens, Tokens, secret_in};
+use meridian_control_node::tokens::{CurrentTokens, Tokens, read_secret};
 use meridian_control_tls::node_role::NodeRole;
 use meridian_control_tls::seal::Seals;
 use meridian_control_wire::EdgeState;
@@ -133,7 +133,7 @@ impl LoadedConfig {
         let needs_secret = needs_secret && config.cp.engine == CpEngine::Raft;
         let secret = config.raft.secret.as_ref().filter(|_| needs_secret).map(|file| {
             let to_error = |why| NodeError::Secret { key: "raft.secret", file: file.clone(), why };
-            secret_in(file).and_then(Secret::new).map_err(to_error)
+            read_secret(file).and_then(Secret::new).map_err(to_error)
         });
         let keyring = config.encryption_key_file().map(|file| Seals::read(file).map(Arc::new));
         let (secret, keyring) = (secret.transpose()?, keyring.transpose()?);
@@ -442,7 +442,7 @@ async fn run_maintenance(context: Arc<Context>, stop: CancellationToken) {
         loop {
             tokio::time::sleep(period).await;
             context.stores.check_disk_space(sys::now());
-            context.identity.look();
+            context.identity.refresh();
             let current_term = context.store(DataClass::Config).leader_term();
             if current_term != std::mem::replace(&mut term, current_term) {
                 context.scheduler().clear(); // the tasks were known only to the previous leader

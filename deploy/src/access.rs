@@ -9,7 +9,7 @@ use http::Uri;
 use meridian_config::network::Network;
 use meridian_config::signed_path::split_token;
 use meridian_control_node::sys::wall;
-use meridian_control_node::tokens::secret_in;
+use meridian_control_node::tokens::read_secret;
 use meridian_control_wire::edge_admin::{SignatureOrder, SignatureView};
 use meridian_edge_access::basic_auth::hash;
 use meridian_edge_access::signature::in_path::{add_signature, check_directory};
@@ -82,7 +82,7 @@ fn build_order(args: &SignArgs, expires: u64) -> Result<(Uri, SignatureOrder), C
 
 fn key_in(file: &Path) -> Result<String, CommandError> {
     let wrong = |rule: String| CommandError::Usage(format!("{}: {rule}", file.display()));
-    let key = secret_in(file).map_err(wrong)?;
+    let key = read_secret(file).map_err(wrong)?;
     if key.len() < SHORTEST_KEY {
         let rule = "must have at least 32 characters: `openssl rand -hex 32` generates a key";
         return Err(wrong(rule.to_owned()));

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use meridian_config::timestamp;
 use meridian_control_node::sys::platform;
-use meridian_control_node::tokens::secret_in;
+use meridian_control_node::tokens::read_secret;
 use quick_xml::escape::escape;
 use tempfile::NamedTempFile;
 
@@ -45,7 +45,7 @@ pub(crate) fn open(args: &OpenArgs) -> Result<(), CommandError> {
     let address = if args.console {
         let text = "`up` runs no console for this cluster: `meridian console` starts one";
         let console = cluster.console.ok_or_else(|| CommandError::Failed(text.to_owned()))?;
-        let key = secret_in(&console::key_file(&dir));
+        let key = read_secret(&console::key_file(&dir));
         console::link(&console.url, &key.map_err(CommandError::Failed)?)
     } else {
         find_site_address(cluster, args.https)? + "/"

@@ -19,7 +19,7 @@ use http::header::{
 use http::{HeaderMap, Method, Request, Response, StatusCode};
 use meridian_control_node::client::error_body::ErrorBody;
 use meridian_control_node::client::request::{BuilderExt, CONSISTENCY};
-use meridian_control_node::client::{ApiClient, CallError, Trusted};
+use meridian_control_node::client::{ApiClient, CallError, ClusterCa};
 use meridian_control_node::sys;
 use meridian_control_tls::config::for_origins;
 use meridian_control_tls::connect::Connector;
@@ -47,14 +47,14 @@ const LARGEST_ANSWER: usize = 16 << 20;
 const AUTHORITY: &str = "MERIDIAN_AUTHORITY";
 
 /// The CA in the directory of the cluster that this command uses. It takes precedence.
-pub(crate) static TARGET_AUTHORITY: OnceLock<Trusted> = OnceLock::new();
+pub(crate) static TARGET_AUTHORITY: OnceLock<ClusterCa> = OnceLock::new();
 
 /// What `https` URLs of nodes have to prove, if the environment names an authority.
-pub(crate) fn authority() -> Result<Option<Trusted>, String> {
+pub(crate) fn authority() -> Result<Option<ClusterCa>, String> {
     if let Some(trusted) = TARGET_AUTHORITY.get() {
         return Ok(Some(trusted.clone()));
     }
-    let read = env::var_os(AUTHORITY).map(|file| Trusted::read(file.as_ref()));
+    let read = env::var_os(AUTHORITY).map(|file| ClusterCa::read(file.as_ref()));
     read.transpose().map_err(|error| format!("{AUTHORITY}: {error}"))
 }
 
@@ -75,7 +75,7 @@ pub(crate) struct Client {
     /// Set if its URL is `https` and it is no node: what it has to prove.
     site: Option<Connector>,
     /// The cluster CA, in place of that in [`AUTHORITY`].
-    trusted: Option<Trusted>,
+    trusted: Option<ClusterCa>,
     limit: Duration,
     largest: usize,
 }
@@ -163,7 +163,7 @@ impl Client {
 
     /// Sets the cluster CA for an `https` URL.
     #[must_use]
-    pub(crate) fn trusting(self, trusted: Trusted) -> Self {
+    pub(crate) fn trusting(self, trusted: ClusterCa) -> Self {
         Self { trusted: Some(trusted), ..self }
     }
 
@@ -408,7 +408,7 @@ impl Client {
         let result = client.call(request, self.largest, sys::now() + self.limit).await;
         let response = result.map_err(|error| self.failed(target, error))?;
         if let Some(mut span) = span {
-            span.answered(response.status());
+            span.record_status(response.status());
         }
         Ok(response)
     }
@@ -439,7 +439,7 @@ impl Client {
                 }
             }
             CallError::Connect(source) => ClientError::Unreachable { url: self.url(""), source },
-            CallError::Overdue { .. } => {
+            CallError::TimedOut { .. } => {
                 ClientError::Timeout { url: self.url(""), limit: self.limit }
             }
             CallError::Broken { source, .. } => {

@@ -11,7 +11,7 @@ use meridian_console::cluster::{Cluster as Shown, Describe, Node, Role};
 use meridian_console::loads::LoadCommand;
 use meridian_console::{Settings, bind};
 use meridian_control::joins::directory::NodeDirectory;
-use meridian_control_node::tokens::secret_in;
+use meridian_control_node::tokens::read_secret;
 use tokio_util::sync::CancellationToken;
 
 use crate::cli::console::ConsoleArgs;
@@ -96,7 +96,7 @@ pub(crate) fn link(url: &str, key: &str) -> String {
 
 /// The key in a file. It follows the `#` of a link, where the page has to tell it from the address of a page.
 fn key_in(file: &Path) -> Result<String, String> {
-    let key = secret_in(file)?;
+    let key = read_secret(file)?;
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
     if key.bytes().all(is_plain) {
         return Ok(key);
@@ -199,9 +199,9 @@ fn shown(dir: &Path) -> Option<Shown> {
         let region = Some(one.region.as_str());
         node(one.name.as_str(), Role::Edge, region, &one.url, Some(&one.admin))
     }));
-    let token = secret_in(&cluster.token_file).ok();
+    let token = read_secret(&cluster.token_file).ok();
     // In containers, edges have a token of their own in a file next to the other one.
-    let of_edges = secret_in(&cluster.token_file.with_file_name("admin-token")).ok();
+    let of_edges = read_secret(&cluster.token_file.with_file_name("admin-token")).ok();
     let edge_token = of_edges.or_else(|| token.clone());
     Some(Shown {
         read_token: env::var(READ_TOKEN_VARIABLE).ok().or_else(|| edge_token.clone()),

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use meridian_config::edge::{Cache, Edge};
 use meridian_config::load::{check, is_site, load_any, load_site, parse_unchecked};
 use meridian_config::units::Address;
-use meridian_control_node::reload::Reloads;
+use meridian_control_node::reload::Reloader;
 use serde_json::{Map, json};
 use toml::Table;
 
@@ -50,7 +50,7 @@ pub(crate) fn edge(origin: &str, args: &SiteArgs) -> Result<Edge, CommandError> 
 ///
 /// # Errors
 /// If an argument or a file breaks a rule.
-pub(crate) fn load_site_files(args: &EdgeArgs) -> Result<Arc<Reloads<Edge>>, CommandError> {
+pub(crate) fn load_site_files(args: &EdgeArgs) -> Result<Arc<Reloader<Edge>>, CommandError> {
     let EdgeArgs { files, site, acme, .. } = args;
     if let Some(file) = files.iter().find(|file| !is_site(file)) {
         if load_any(file).is_ok() {
@@ -90,7 +90,7 @@ pub(crate) fn load_site_files(args: &EdgeArgs) -> Result<Arc<Reloads<Edge>>, Com
     }
     let text =
         toml::to_string(&edge).map_err(|error| CommandError::Failed(format!("{NAME}: {error}")))?;
-    Ok(Reloads::of_text(text, Path::new(NAME))?)
+    Ok(Reloader::from_text(text, Path::new(NAME))?)
 }
 
 pub(crate) fn read_listener(option: &str, text: &str) -> Result<String, CommandError> {

@@ -72,7 +72,7 @@ use std::sync::Arc;
 
 use clap::{FromArgMatches, Parser};
 use meridian_config::edge::Edge;
-use meridian_control_node::reload::Reloads;
+use meridian_control_node::reload::Reloader;
 
 use crate::cli::node::EdgeArgs;
 use crate::cli::{Cli, Command};
@@ -167,10 +167,10 @@ fn dispatch(command: Command) -> Result<(), CommandError> {
 }
 
 /// From its file, or from the arguments alone.
-fn edge_config(args: &EdgeArgs) -> Result<Arc<Reloads<Edge>>, CommandError> {
+fn edge_config(args: &EdgeArgs) -> Result<Arc<Reloader<Edge>>, CommandError> {
     match (&args.config, &args.site.origin, args.files.as_slice()) {
         (Some(file), ..) => from_file(file),
-        (None, Some(origin), _) => Ok(Reloads::new(fileless::edge(origin, &args.site)?, None)),
+        (None, Some(origin), _) => Ok(Reloader::new(fileless::edge(origin, &args.site)?, None)),
         (None, None, _) => fileless::load_site_files(args),
     }
 }

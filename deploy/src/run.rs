@@ -27,7 +27,7 @@ use meridian_config::shared::Log;
 use meridian_config::units::NodeName;
 use meridian_control_front as front;
 use meridian_control_node::open_files;
-use meridian_control_node::reload::Reloads;
+use meridian_control_node::reload::Reloader;
 use meridian_control_node::sys::{handover, platform};
 use socket2::{Domain, Protocol, Socket, Type};
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -130,9 +130,9 @@ node!(
 
 /// Runs the node with the configuration of `reloads` by the `run` function of its role, until a signal.
 pub(crate) fn node<C, F, E>(
-    reloads: Arc<Reloads<C>>,
+    reloads: Arc<Reloader<C>>,
     args: &ProcessArgs,
-    run: impl FnOnce(Arc<Reloads<C>>, CancellationToken) -> F,
+    run: impl FnOnce(Arc<Reloader<C>>, CancellationToken) -> F,
 ) -> Result<(), CommandError>
 where
     C: Node + Recorded,
@@ -149,7 +149,7 @@ where
     }
     telemetry::log_functions(args.supervised);
     telemetry::init(config.log());
-    reloads.then(|config| telemetry::set_level(config.log()));
+    reloads.set_process_hook(|config| telemetry::set_level(config.log()));
     let name = config.name().to_string();
     traces::start(&config, &name)?;
     let limit = config.drain_timeout() + GRACE;

@@ -29,7 +29,7 @@ pub(crate) async fn inform(
     stop: &CancellationToken,
 ) -> Infallible {
     if env::var_os("NOTIFY_SOCKET").is_some() {
-        handover::reached(Step::Begun).await; // until then the process before speaks for the service
+        handover::wait_for(Step::Accepting).await; // until then the process before speaks for the service
         let health = local(health);
         // The watchdog counts already if the service has been ready before.
         let ready = if handover::has_predecessor() { "/healthz" } else { ready };

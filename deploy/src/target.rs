@@ -9,8 +9,8 @@ use meridian_config::control::Control;
 use meridian_config::load::load;
 use meridian_config::units::{NodeName, Region};
 use meridian_control::joins::directory::NodeDirectory;
-use meridian_control_node::client::Trusted;
-use meridian_control_node::tokens::secret_in;
+use meridian_control_node::client::ClusterCa;
+use meridian_control_node::tokens::read_secret;
 use meridian_control_wire::Edges;
 use meridian_control_wire::join::JoinRole;
 
@@ -88,14 +88,14 @@ impl Target {
     pub(crate) fn of_replica(dir: &Path) -> Result<Self, CommandError> {
         let (directory, dir) = (NodeDirectory::new(dir), dir.to_owned());
         let failed = |error: &dyn std::error::Error| CommandError::Failed(error.to_string());
-        let trusted = Trusted::read(&directory.secret("ca.pem")).map_err(|error| failed(&error))?;
+        let trusted = ClusterCa::read(&directory.secret("ca.pem")).map_err(|error| failed(&error))?;
         TARGET_AUTHORITY.get_or_init(|| trusted);
         let config: Control = load(&directory.config(JoinRole::Control))?;
         let Some(own) = config.peers.get(&config.name) else {
             return Err(ClusterError::NoControl { dir }.into());
         };
         let (control_url, token) =
-            (format!("https://{own}"), secret_in(&directory.secret("token")).ok());
+            (format!("https://{own}"), read_secret(&directory.secret("token")).ok());
         let mut control = Client::new(&control_url, token.clone())?;
         let replicas = directory.read_replicas().map_err(|error| failed(&error))?;
         for other in replicas.values().filter(|other| *other != own) {
@@ -121,10 +121,10 @@ impl Target {
     /// file next to the other one (`deploy/prepare`).
     pub(crate) fn edge_token(&self) -> Option<String> {
         if let Some(replica) = &self.replica {
-            return secret_in(&replica.secret("admin-token")).ok();
+            return read_secret(&replica.secret("admin-token")).ok();
         }
         let own = match &self.cluster {
-            Some(cluster) => secret_in(&cluster.token_file.with_file_name("admin-token")).ok(),
+            Some(cluster) => read_secret(&cluster.token_file.with_file_name("admin-token")).ok(),
             None => env::var(ADMIN_TOKEN_VARIABLE).ok(),
         };
         own.or_else(|| self.token.clone())
@@ -143,7 +143,7 @@ impl Target {
     /// addresses, and do not get the operator's token.
     pub(crate) fn read_token(&self) -> Option<String> {
         let of_cluster = || self.cluster.as_ref().and_then(|_| self.edge_token());
-        let of_replica = || secret_in(&self.replica.as_ref()?.secret("read-token")).ok();
+        let of_replica = || read_secret(&self.replica.as_ref()?.secret("read-token")).ok();
         env::var(READ_TOKEN_VARIABLE).ok().or_else(of_cluster).or_else(of_replica)
     }
 
@@ -205,7 +205,7 @@ pub(crate) fn find_replica(dir: &Path) -> Option<&Path> {
 }
 
 fn token_of(cluster: &Cluster) -> Option<String> {
-    secret_in(&cluster.token_file).ok()
+    read_secret(&cluster.token_file).ok()
 }
 
 /// The token of `cluster`, if `url` is one of its replicas: no other listener may see it.

@@ -48,7 +48,7 @@ use std::time::{Duration, Instant};
 use meridian_config::units::NodeName;
 use meridian_control_node::open_files;
 use meridian_control_node::sys;
-use meridian_control_node::tokens::secret_in;
+use meridian_control_node::tokens::read_secret;
 use meridian_links::net::Net;
 use meridian_origin::releases::withdraw;
 use rustix::process::{Signal, getpid, kill_process};
@@ -518,7 +518,7 @@ impl Running {
         let nodes: Vec<_> = self.nodes.iter().map(|seen| (&seen.node, seen.pid)).collect();
         let serves = serves(&self.cluster).await.unwrap_or_default();
         let console = self.cluster.console.as_ref();
-        let key = console.and_then(|_there| secret_in(&dir.console_key_file()).ok());
+        let key = console.and_then(|_there| read_secret(&dir.console_key_file()).ok());
         let console = console.zip(key).map(|(console, key)| link(&console.url, &key));
         let told = report::addresses(&nodes, &self.cluster, &serves, console, dir.path(), took);
         let site = self.cluster.site.as_ref().unwrap_or(&self.cluster.front);

@@ -40,7 +40,7 @@ use std::sync::Arc;
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header};
 use meridian_config::shared::Scope;
 use meridian_control_node::client_body::ClientBody;
-use meridian_control_node::identity::IN_CLEAR_TEXT;
+use meridian_control_node::identity::PLAINTEXT_TOKEN_ERROR;
 use meridian_control_node::interim::Interims;
 use meridian_control_node::loopback;
 use meridian_control_node::tokens::Denied;
@@ -68,12 +68,12 @@ impl Handler for Admin {
         _interims: Option<&Arc<Interims>>,
     ) -> Self::Future {
         let busy = connection.begin_request();
-        let accepts_tokens = self.edge.certificate.takes_tokens(connection.node(), peer.ip());
+        let accepts_tokens = self.edge.certificate.accepts_tokens(connection.node(), peer.ip());
         let (method, path) = (request.method(), request.uri().path());
-        let mut response = match loopback::check(&self.guard, &request) {
+        let mut response = match loopback::check_request(&self.guard, &request) {
             Err(reason) => problem(method, StatusCode::FORBIDDEN, "foreign_request", &reason),
             Ok(()) if !accepts_tokens && request.headers().contains_key(header::AUTHORIZATION) => {
-                problem(method, StatusCode::FORBIDDEN, "forbidden", IN_CLEAR_TEXT)
+                problem(method, StatusCode::FORBIDDEN, "forbidden", PLAINTEXT_TOKEN_ERROR)
             }
             Ok(()) => match Found::of(ROUTES, method.as_str(), path) {
                 Found::Route(route, _)

@@ -8,14 +8,14 @@ use std::task::Poll;
 use http::{Request, Response};
 use meridian_config::network::ProxyProtocol;
 use meridian_control_node::client_body::ClientBody;
-use meridian_control_node::http2_frames::Motion;
+use meridian_control_node::http2_frames::IoProgress;
 use meridian_control_node::http3::Server;
 use meridian_control_node::http3::connection::Connection as QuicConnection;
-use meridian_control_node::http3::offer::Http3;
-use meridian_control_node::http3::served::{self, Entered, Limits};
-use meridian_control_node::http3::strays::Strays;
+use meridian_control_node::http3::shared::Http3Shared;
+use meridian_control_node::http3::service::{self, Accepted, Limits};
+use meridian_control_node::http3::misrouted::MisroutedQueues;
 use meridian_control_node::interim::Interims;
-use meridian_control_node::listener::limits::Overdue as Late;
+use meridian_control_node::listener::limits::TimeoutKind as Late;
 use tokio::sync::OwnedSemaphorePermit;
 
 use crate::downstream::accept::{ConnectionEntry, Listener, OpenConnections, shutdown_all};
@@ -36,9 +36,9 @@ pub(crate) struct QuicListener<H> {
 /// Builds the HTTP/3 server of `core`. `node` is the name of this edge.
 pub(crate) fn build_server<H: Handler>(
     listener: Listener<H>,
-    http3: &Arc<Http3>,
+    http3: &Arc<Http3Shared>,
     core: u8,
-    misrouted: Arc<Strays>,
+    misrouted: Arc<MisroutedQueues>,
     node: String,
 ) -> Server<QuicListener<H>> {
     let accept = listener.limits();
@@ -50,14 +50,14 @@ pub(crate) fn build_server<H: Handler>(
         drain_timeout: accept.drain_timeout.get(),
     };
     let listener = QuicListener { listener, open: OpenConnections::default(), next_id: AtomicU64::new(0) };
-    Server { listener, limits, http3: Arc::clone(http3), core, strays: misrouted, node }
+    Server { listener, limits, http3: Arc::clone(http3), core, misrouted, node }
 }
 
-impl<H: Handler> served::Listener for QuicListener<H> {
+impl<H: Handler> service::Listener for QuicListener<H> {
     type Handler = QuicHandler<H>;
     type Entry = (ConnectionEntry<H>, OwnedSemaphorePermit);
 
-    fn enter(&self, peer: SocketAddr) -> Option<Entered<QuicHandler<H>, Self::Entry>> {
+    fn accept(&self, peer: SocketAddr) -> Option<Accepted<QuicHandler<H>, Self::Entry>> {
         let settings = self.listener.settings.load();
         if settings.accept.proxy_protocol == ProxyProtocol::Required && settings.is_trusted_proxy(peer.ip()) {
             return None; // QUIC has no PROXY header
@@ -67,46 +67,46 @@ impl<H: Handler> served::Listener for QuicListener<H> {
         let (connection, entry) = self.listener.register(id, &self.open);
         entry.handler.count_accepted();
         let handler = QuicHandler(self.listener.handler.clone());
-        Some(Entered { connection, handler, entry: (entry, permit) })
+        Some(Accepted { connection, handler, entry: (entry, permit) })
     }
 
     fn sweep(&self) {
         self.listener.sweep(&self.open);
     }
 
-    fn retire(&self) {
+    fn start_drain(&self) {
         shutdown_all(&self.open);
     }
 }
 
 impl QuicConnection for Connection {
-    fn begins_handshake(&self) {
+    fn on_handshake_start(&self) {
         Self::begin_handshake(self);
     }
 
-    fn opened(&self, name: Option<&str>) {
+    fn on_handshake_done(&self, name: Option<&str>) {
         self.set_tls_version(None); // RFC 9001 §4.2 requires 1.3
         self.finish_handshake(name);
         self.set_http2();
     }
 
-    fn came(&self) {
+    fn on_read(&self) {
         self.record_read(true);
     }
 
-    fn went(&self, bytes: usize) {
-        self.record_write(Poll::Ready(Motion::of(bytes)));
+    fn on_write(&self, bytes: usize) {
+        self.record_write(Poll::Ready(IoProgress::from_len(bytes)));
     }
 
-    fn retire(&self) {
+    fn start_drain(&self) {
         self.shutdown_gracefully();
     }
 
-    async fn retired(&self) {
+    async fn wait_for_drain(&self) {
         self.wait_for_close().await;
     }
 
-    async fn cut(&self) {
+    async fn wait_for_abort(&self) {
         self.abort_signal.wait().await;
     }
 }
@@ -115,11 +115,11 @@ impl QuicConnection for Connection {
 #[derive(Clone)]
 pub(crate) struct QuicHandler<H>(H);
 
-impl<H: Handler> served::Handler for QuicHandler<H> {
+impl<H: Handler> service::Handler for QuicHandler<H> {
     type Connection = Connection;
     type Body = Body;
 
-    fn answer(
+    fn call(
         &self,
         request: Request<ClientBody>,
         connection: &Arc<Connection>,
@@ -129,7 +129,7 @@ impl<H: Handler> served::Handler for QuicHandler<H> {
         self.0.call(request, connection, peer, Some(interims))
     }
 
-    fn overdue(&self, limit: Late) {
+    fn record_timeout(&self, limit: Late) {
         match limit {
             Late::Head => self.0.count_timeout(TimeoutKind::Head),
             Late::Send => self.0.count_timeout(TimeoutKind::Send),

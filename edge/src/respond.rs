@@ -18,7 +18,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::header::{self, Entry, HeaderName};
 use http::{HeaderMap, HeaderValue, Method, Response, StatusCode};
-use meridian_control_node::http1::writer::SMALL;
+use meridian_control_node::http1::writer::MAX_COPY;
 use meridian_edge_rules::cache_status::CacheStatus;
 use meridian_edge_rules::exchange::RequestView;
 use meridian_edge_rules::partial::ContentRange;
@@ -201,10 +201,10 @@ pub(crate) fn from_complete(
     let selected = negotiate::select_arriving(&request, head, stored.encodings().is_some());
     if let (Some(_), StoredBody::One(bytes)) = (&selected, stored.body())
         && let Some(lines) =
-            write_head(client, head, &head.headers, bytes.len().min(SMALL), age, status)
+            write_head(client, head, &head.headers, bytes.len().min(MAX_COPY), age, status)
     {
         let body =
-            if bytes.len() > SMALL { Body::full(bytes.clone()) } else { Body::cached(stored) };
+            if bytes.len() > MAX_COPY { Body::full(bytes.clone()) } else { Body::cached(stored) };
         return Response::new(body.with_head(lines));
     }
     let body = BodySource::Stored(stored.body());

@@ -12,11 +12,11 @@ use meridian_config::edge::Edge as EdgeConfig;
 use meridian_config::edge::shield::default_max_cursors;
 use meridian_config::loopback::LoopbackGuard;
 use meridian_control_node::http3::Server;
-use meridian_control_node::http3::strays::Strays;
+use meridian_control_node::http3::misrouted::MisroutedQueues;
 use meridian_control_node::identity::Identity;
-use meridian_control_node::open_files::fit;
-use meridian_control_node::reload::Reloads;
-use meridian_control_node::sys::{self, Reserved, handover};
+use meridian_control_node::open_files::clamp_to_limit;
+use meridian_control_node::reload::Reloader;
+use meridian_control_node::sys::{self, ReservedListener, handover};
 use meridian_control_node::tasks::Tasks;
 use meridian_control_tls::node_role::NodeRole;
 use parking_lot::Mutex;
@@ -106,12 +106,12 @@ pub struct BoundEdge {
     edge: Arc<Edge>,
     /// One per core.
     core_sockets: Vec<CoreSockets>,
-    admin: Reserved,
+    admin: ReservedListener,
     guard: Arc<LoopbackGuard>,
     addresses: Addresses,
     registrar: Option<Registrar>,
     registry: Arc<SiteRegistry>,
-    reloader: Arc<Reloads<EdgeConfig>>,
+    reloader: Arc<Reloader<EdgeConfig>>,
     sweep_interval: Duration,
     admin_connections: usize,
     memory: MemoryMonitor,
@@ -121,13 +121,13 @@ pub struct BoundEdge {
 
 /// The sockets of a core.
 struct CoreSockets {
-    plain: Reserved,
+    plain: ReservedListener,
     /// For HTTPS, if enabled.
-    tls: Option<Reserved>,
+    tls: Option<ReservedListener>,
     /// For HTTP/3, if enabled.
     udp: Option<UdpSocket>,
     /// Queues that forward misrouted QUIC datagrams to the other cores.
-    misrouted: Arc<Strays>,
+    misrouted: Arc<MisroutedQueues>,
 }
 
 /// The future of a running edge.
@@ -150,9 +150,9 @@ pub fn bind(config: &EdgeConfig) -> Result<BoundEdge, RunError> {
         |cores| usize::from(cores.get()),
     );
     let cores = cores.max(handover::listeners_at(config.listen));
-    let reloader = Reloads::new(config.clone(), None);
+    let reloader = Reloader::new(config.clone(), None);
     let config = &mut config.clone(); // gets the ports of the listeners
-    let misrouted = Strays::between(cores);
+    let misrouted = MisroutedQueues::new(cores);
     let mut core_sockets: Vec<CoreSockets> = Vec::new();
     for _ in 0..cores {
         let plain = bind_tcp(&mut config.listen, core_sockets.first().map(|sockets| &sockets.plain))?;
@@ -201,7 +201,7 @@ pub fn bind(config: &EdgeConfig) -> Result<BoundEdge, RunError> {
 
 /// Binds `address`, and updates it with the actual port. `first` is the listener of the first core,
 /// whose port is shared.
-fn bind_tcp(address: &mut SocketAddr, first: Option<&Reserved>) -> Result<Reserved, RunError> {
+fn bind_tcp(address: &mut SocketAddr, first: Option<&ReservedListener>) -> Result<ReservedListener, RunError> {
     if let Some(first) = first {
         return first.share().map_err(|source| RunError::Listen { address: *address, source });
     }
@@ -396,7 +396,7 @@ impl BoundEdge {
 /// `accept.max_connections`, as far as the open file limit allows.
 fn client_slots(edge: &Edge, cores: usize, memory_limit: u64) -> Arc<ConnectionSlots> {
     let wanted = to_usize(edge.settings().accept.max_connections);
-    let max = fit("accept.max_connections", wanted, open_files::for_clients(cores));
+    let max = clamp_to_limit("accept.max_connections", wanted, open_files::for_clients(cores));
     // Each listener holds a permit while it waits for a client: with fewer, some would never accept one.
     let listeners = cores * if edge.tls.is_some() { 2 } else { 1 };
     ConnectionSlots::new(max.clamp(listeners, Semaphore::MAX_PERMITS), wanted, memory_limit)
@@ -513,7 +513,7 @@ struct Drain {
 /// the core in one byte.
 fn build_http3_server(
     listener: &Listener<ClientHandler>,
-    misrouted: Arc<Strays>,
+    misrouted: Arc<MisroutedQueues>,
 ) -> Option<Server<QuicListener<ClientHandler>>> {
     let core = &listener.handler.0;
     let (shared, edge) = (core.edge.tls.as_ref()?.http3.as_ref()?, core.edge.name.clone());

@@ -9,7 +9,7 @@ use std::time::{Duration, SystemTime};
 
 use meridian_config::edge::{Edge as EdgeConfig, Site as SiteConfig};
 use meridian_config::tls::Tls as TlsConfig;
-use meridian_control_node::http3::offer::Http3;
+use meridian_control_node::http3::shared::Http3Shared;
 use meridian_control_node::sys;
 use meridian_control_tls::client_roots::ClientRoots;
 use meridian_control_tls::client_tls::ClientTls;
@@ -31,7 +31,7 @@ pub(crate) struct Tls {
     /// Open connections.
     pub(crate) connections: AtomicU64,
     /// HTTP/3, if that is offered.
-    pub(crate) http3: Option<Arc<Http3>>,
+    pub(crate) http3: Option<Arc<Http3Shared>>,
 }
 
 impl Tls {
@@ -50,7 +50,7 @@ impl Tls {
             names: Arc::clone(&client_tls.names),
             handshakes: Default::default(),
             connections: AtomicU64::new(0),
-            http3: Http3::new(tls, &client_tls, port)?,
+            http3: Http3Shared::new(tls, &client_tls, port)?,
             client_tls,
         })))
     }

@@ -96,7 +96,7 @@ fn has_reloadable_files(edge: &Edge) -> bool {
 /// Acquires the disk cache directory once another process has released it, and offers it the
 /// responses that have become popular meanwhile.
 async fn acquire_disk(edge: Arc<Edge>) -> Option<Infallible> {
-    handover::reached(Step::Alone).await;
+    handover::wait_for(Step::OldExited).await;
     while edge.disk.as_ref()?.is_waiting() {
         let edge = Arc::clone(&edge);
         let acquire = move || {
@@ -144,7 +144,7 @@ async fn watch_files(edge: Arc<Edge>) -> Option<Infallible> {
 fn reload_changed_files(edge: &Edge) {
     let now = unix_time(edge.clock.now().wall);
     let settings = edge.settings.load_full();
-    edge.certificate.look();
+    edge.certificate.refresh();
     settings.geoip.reload();
     edge.secrets.refresh();
     if let Some(tls) = &edge.tls {

@@ -51,7 +51,7 @@ use meridian_config::units::{Address, NodeName};
 use meridian_control_node::http1::limits::HeadLimits;
 use meridian_control_node::http1::pool::Pools;
 use meridian_control_node::identity::Identity;
-use meridian_control_node::liveness::{Liveness, Peer};
+use meridian_control_node::liveness::{Liveness, ProbeTarget};
 use tracing::{info, warn};
 
 use crate::error::{FetchError, RunError};
@@ -145,7 +145,7 @@ impl UpstreamLimits {
             between_events: config.event_stream_timeout.max(config.between_bytes_timeout).get(),
             total: config.effective_total_timeout().get(),
             head: HeadLimits {
-                fields: usize::from(config.max_headers.get()),
+                headers: usize::from(config.max_headers.get()),
                 bytes: config.max_header_size.to_usize(),
             },
             min_rate: MinRate { bytes: config.min_rate.get(), grace: config.rate_grace.get() },
@@ -375,7 +375,7 @@ impl Upstream {
 
     /// The number of idle connections.
     pub(crate) fn idle_count(&self) -> usize {
-        self.pools.idle() + self.http2.as_ref().map_or(0, Http2Pool::idle_count)
+        self.pools.idle_count() + self.http2.as_ref().map_or(0, Http2Pool::idle_count)
     }
 
     /// Records a new connection.
@@ -417,7 +417,7 @@ fn watch_shield(
     identity: &Identity,
 ) -> Option<Liveness> {
     let shields = shields.filter(|shields| shields.nodes.contains(name))?;
-    Some(Liveness::new(Peer {
+    Some(Liveness::new(ProbeTarget {
         name: name.to_string(),
         address: address.to_string(),
         identity: identity.clone(),

@@ -52,7 +52,7 @@ impl Account {
     pub(crate) fn answers(&mut self, status: StatusCode) {
         self.status = Some(status);
         if let Some(span) = &mut self.span {
-            span.answered(status);
+            span.record_status(status);
         }
     }
 

@@ -15,15 +15,15 @@ use meridian_config::origin::Origin;
 use meridian_config::shared::Scope;
 use meridian_config::units::{ByteSize, HumanDuration};
 use meridian_control_node::client_body::ClientBody;
-use meridian_control_node::identity::IN_CLEAR_TEXT;
-use meridian_control_node::listener::answers::Answers;
+use meridian_control_node::identity::PLAINTEXT_TOKEN_ERROR;
+use meridian_control_node::listener::service::HttpService;
 use meridian_control_node::listener::connection::Connection;
-use meridian_control_node::listener::limits::Overdue;
+use meridian_control_node::listener::limits::TimeoutKind;
 use meridian_control_node::loopback;
 use meridian_control_node::metrics_format;
 use meridian_control_node::problem::{Code, Problem};
 use meridian_control_node::query::{Plus, parse_params};
-use meridian_control_node::reload::{Reloads, answer};
+use meridian_control_node::reload::{Reloader, build_reload_response};
 use meridian_control_node::upgrade;
 use prometheus_client::encoding::text::encode;
 use serde::Serialize;
@@ -40,7 +40,7 @@ use crate::serve::{SERVER_NAME, Site};
 pub(crate) struct Admin {
     pub(crate) site: Arc<Site>,
     /// Applies a changed configuration file.
-    pub(crate) reloads: Arc<Reloads<Origin>>,
+    pub(crate) reloads: Arc<Reloader<Origin>>,
     pub(crate) guard: LoopbackGuard,
     pub(crate) max_faults: usize,
     pub(crate) body_size: ByteSize,
@@ -52,38 +52,38 @@ pub(crate) struct Admin {
 #[derive(Debug, Clone)]
 pub(crate) struct Operators(pub(crate) Arc<Admin>);
 
-impl Answers for Operators {
+impl HttpService for Operators {
     type Body = Body;
 
-    async fn answer(
+    async fn call(
         self,
         request: Request<ClientBody>,
         connection: Arc<Connection>,
     ) -> Response<Body> {
         let identity = &self.0.site.identity;
-        let takes_tokens = identity.takes_tokens(connection.handshake(), connection.from());
+        let takes_tokens = identity.accepts_tokens(connection.handshake(), connection.client_ip());
         let answer = if takes_tokens || !request.headers().contains_key(AUTHORIZATION) {
             self.0.answer(request).await
         } else {
-            Err(Problem::new(Code::Forbidden, IN_CLEAR_TEXT))
+            Err(Problem::new(Code::Forbidden, PLAINTEXT_TOKEN_ERROR))
         };
-        let mut response = answer.unwrap_or_else(|problem| problem.response());
+        let mut response = answer.unwrap_or_else(|problem| problem.to_response());
         response.headers_mut().insert(SERVER, SERVER_NAME);
         response
     }
 
-    fn connected(&self) -> impl Send + 'static {
+    fn track_connection(&self) -> impl Send + 'static {
         self.0.site.metrics.connection()
     }
 
-    fn overdue(&self, limit: Overdue) {
+    fn record_timeout(&self, limit: TimeoutKind) {
         self.0.site.metrics.overdue(limit);
     }
 }
 
 impl Admin {
     async fn answer(&self, request: Request<ClientBody>) -> Result<Response<Body>, Problem> {
-        let checked = loopback::check(&self.guard, &request);
+        let checked = loopback::check_request(&self.guard, &request);
         checked.map_err(|why| Problem::new(Code::ForeignRequest, why))?;
         let (path, method) = (request.uri().path().to_owned(), request.method().clone());
         match (&*path, &method) {
@@ -97,12 +97,12 @@ impl Admin {
             ("/v1/faults", &Method::DELETE) => self.delete_faults(&request),
             ("/v1/reload", &Method::POST) => {
                 let by = self.authorize(&request)?;
-                let reloaded = Arc::clone(&self.reloads).reload_apart(by).await;
-                Ok(answer::<Bytes>(reloaded).map(Body::of))
+                let reloaded = Arc::clone(&self.reloads).reload_async(by).await;
+                Ok(build_reload_response::<Bytes>(reloaded).map(Body::of))
             }
             ("/v1/upgrade", &Method::POST) => {
                 let by = self.authorize(&request)?;
-                Ok(upgrade::answer::<Bytes>(by).await.map(Body::of))
+                Ok(upgrade::handle_upgrade::<Bytes>(by).await.map(Body::of))
             }
             ("/v1/reload" | "/v1/upgrade", _) => Err(Problem::not_allowed(&method, "POST")),
             _ if path.starts_with(releases::api::PATH) => self.releases(request).await,
@@ -130,7 +130,7 @@ impl Admin {
             tracing::error!(%error, "could not write metrics");
             Problem::new(Code::Internal, "could not write metrics")
         })?;
-        let (content_type, text) = metrics_format::negotiated(request.headers(), text);
+        let (content_type, text) = metrics_format::negotiate_format(request.headers(), text);
         Ok(with_type(content_type, text))
     }
 

@@ -19,9 +19,9 @@ pub(crate) fn limits_of(config: &origin::Limits) -> Limits {
     let wanted = count(config.max_connections.get());
     Limits {
         // Each may read a file, and the admin listener needs some, too.
-        connections: open_files::fit("limits.max_connections", wanted, open_files::limit() / 3),
+        connections: open_files::clamp_to_limit("limits.max_connections", wanted, open_files::limit() / 3),
         head_size: config.max_header_size.to_usize(),
-        head_fields: HEAD_FIELDS,
+        max_headers: HEAD_FIELDS,
         streams: config.max_streams.get(),
         head_timeout: config.header_timeout.get(),
         idle_timeout: config.idle_timeout.get(),

@@ -72,7 +72,7 @@ use meridian_config::origin;
 use meridian_control_node::identity::Identity;
 use meridian_control_node::listener;
 use meridian_control_node::listener::limits::Limits;
-use meridian_control_node::reload::Reloads;
+use meridian_control_node::reload::Reloader;
 use meridian_control_node::sys::{self, TcpListener, handover};
 use meridian_control_node::tasks::Tasks;
 use meridian_control_tls::node_role::NodeRole;
@@ -110,7 +110,7 @@ pub async fn run(config: origin::Origin, stop: CancellationToken) -> Result<(), 
 /// # Errors
 /// Like [`run`].
 pub async fn run_reloading(
-    reloads: Arc<Reloads<origin::Origin>>,
+    reloads: Arc<Reloader<origin::Origin>>,
     stop: CancellationToken,
 ) -> Result<(), RunError> {
     let origin = bind(reloads.running()).await?;
@@ -119,11 +119,11 @@ pub async fn run_reloading(
 
 /// Has `reloads` change the settings of `site` from now on.
 fn take_from(
-    reloads: Arc<Reloads<origin::Origin>>,
+    reloads: Arc<Reloader<origin::Origin>>,
     site: &Arc<Site>,
-) -> Arc<Reloads<origin::Origin>> {
+) -> Arc<Reloader<origin::Origin>> {
     let site = Arc::downgrade(site);
-    reloads.taken_by(move |config| {
+    reloads.set_handler(move |config| {
         let site = site.upgrade().ok_or("the origin has stopped")?;
         let settings = Settings::read(config, &site.metrics, Some(&site.settings.get()));
         site.settings.replace(settings.map_err(|error| error.to_string())?);
@@ -153,7 +153,7 @@ pub async fn bind_with(
     let (data, data_address) = listen("listen", prepared.config.listen).await?;
     let (admin, admin_address) = listen("admin", prepared.config.admin).await?;
     let addresses = Addresses { data: data_address, admin: admin_address };
-    let reloads = Reloads::new(prepared.config.clone(), None);
+    let reloads = Reloader::new(prepared.config.clone(), None);
     Ok(Origin { prepared, data, admin, addresses, reloads })
 }
 
@@ -184,7 +184,7 @@ pub struct Origin {
     data: TcpListener,
     admin: TcpListener,
     addresses: Addresses,
-    reloads: Arc<Reloads<origin::Origin>>,
+    reloads: Arc<Reloader<origin::Origin>>,
 }
 
 impl Origin {

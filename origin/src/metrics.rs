@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use http::StatusCode;
-use meridian_control_node::listener::limits::Overdue;
+use meridian_control_node::listener::limits::TimeoutKind;
 use meridian_control_node::traces;
 use prometheus_client::encoding::{EncodeLabelSet, EncodeLabelValue, LabelValueEncoder};
 use prometheus_client::metrics::counter::Counter;
@@ -193,8 +193,8 @@ impl Metrics {
         for result in Ordered::ALL {
             drop(metrics.orders.get_or_create(&ByResult { result }));
         }
-        for limit in Overdue::ALL {
-            drop(metrics.overdue.get_or_create(&ByLimit { limit: limit.token() }));
+        for limit in TimeoutKind::ALL {
+            drop(metrics.overdue.get_or_create(&ByLimit { limit: limit.label() }));
         }
         metrics.register_requests();
         metrics.register_connections();
@@ -270,7 +270,7 @@ impl Metrics {
             Unit::Bytes,
             self.hashed_bytes.clone(),
         );
-        traces::register(registry);
+        traces::register_metrics(registry);
     }
 
     pub(crate) fn registry(&self) -> &Registry {
@@ -294,8 +294,8 @@ impl Metrics {
         self.orders.get_or_create(&ByResult { result }).inc();
     }
 
-    pub(crate) fn overdue(&self, limit: Overdue) {
-        self.overdue.get_or_create(&ByLimit { limit: limit.token() }).inc();
+    pub(crate) fn overdue(&self, limit: TimeoutKind) {
+        self.overdue.get_or_create(&ByLimit { limit: limit.label() }).inc();
     }
 
     pub(crate) fn hashed(&self, bytes: u64) {

@@ -111,7 +111,7 @@ impl Orders {
             (method, _) => Err(Problem::not_allowed(method, "GET, HEAD, POST")),
         };
         answer.unwrap_or_else(|problem| {
-            let mut response = problem.response();
+            let mut response = problem.to_response();
             if problem.code == Code::IdempotencyInFlight {
                 response.headers_mut().insert(RETRY_AFTER, HeaderValue::from_static("1"));
             }

@@ -11,10 +11,10 @@ use http::header::{CACHE_CONTROL, HeaderMap, HeaderValue, LOCATION, SERVER};
 use http::{Method, Request, Response, StatusCode};
 use meridian_control_node::client_body::ClientBody;
 use meridian_control_node::identity::Identity;
-use meridian_control_node::listener::answers::Answers;
+use meridian_control_node::listener::service::HttpService;
 use meridian_control_node::listener::connection::Connection;
-use meridian_control_node::listener::limits::Overdue;
-use meridian_control_node::problem::{Code, Members, Problem, bare_response};
+use meridian_control_node::listener::limits::TimeoutKind;
+use meridian_control_node::problem::{Code, ProblemBody, Problem, bare_response};
 use meridian_control_node::traces::span::Span;
 use meridian_control_node::traces::tracer;
 use meridian_control_tls::node_role::NodeRole;
@@ -63,35 +63,35 @@ struct Ended;
 #[derive(Debug, Clone)]
 pub(crate) struct Data(pub(crate) Arc<Site>);
 
-impl Answers for Data {
+impl HttpService for Data {
     type Body = Body;
 
-    async fn answer(
+    async fn call(
         self,
         request: Request<ClientBody>,
         connection: Arc<Connection>,
     ) -> Response<Body> {
-        let admitted = self.0.identity.admit(connection.handshake(), &[NodeRole::Edge]);
+        let admitted = self.0.identity.authorize(connection.handshake(), &[NodeRole::Edge]);
         if let Err(stranger) = admitted {
-            return Problem::new(Code::Forbidden, stranger.to_string()).response();
+            return Problem::new(Code::Forbidden, stranger.to_string()).to_response();
         }
         self.0.serve(request, connection).await
     }
 
-    fn connected(&self) -> impl Send + 'static {
+    fn track_connection(&self) -> impl Send + 'static {
         self.0.metrics.connection()
     }
 
-    fn overdue(&self, limit: Overdue) {
+    fn record_timeout(&self, limit: TimeoutKind) {
         self.0.metrics.overdue(limit);
     }
 }
 
 /// Begins the span of a request, if its trace is recorded. Requests come from edges, which are believed.
 fn span_of(request: &mut Request<ClientBody>, connection: &Connection) -> Option<Span> {
-    let mut span = tracer()?.serve(request.headers_mut(), |_| true)?;
+    let mut span = tracer()?.start_server_span(request.headers_mut(), |_| true)?;
     let scheme = if connection.handshake().is_some() { "https" } else { "http" };
-    span.request(request.method(), request.uri(), request.version(), scheme);
+    span.record_request(request.method(), request.uri(), request.version(), scheme);
     Some(span)
 }
 
@@ -152,7 +152,7 @@ impl Site {
             let Ok(_place) = self.held.try_acquire() else {
                 self.metrics.fault(Harm::Shed);
                 let detail = "limit of limits.max_held delayed requests reached";
-                return Ok(Problem::new(Code::Overloaded, detail).response());
+                return Ok(Problem::new(Code::Overloaded, detail).to_response());
             };
             let _held = self.metrics.held();
             if let Some(delay) = fault.delay {
@@ -179,7 +179,7 @@ impl Site {
         }
         if let Some(status) = fault.status {
             self.metrics.fault(Harm::Status);
-            let problem = Members::new(
+            let problem = ProblemBody::new(
                 status.0,
                 "fault",
                 "this response is a fault injected through /v1/faults",
@@ -205,16 +205,16 @@ impl Site {
             }
             None if head.uri.path() == orders::PATH && head.method == Method::POST => {
                 let detail = "this origin does not accept orders: orders.file is not set";
-                return Problem::new(Code::NotOffered, detail).response();
+                return Problem::new(Code::NotOffered, detail).to_response();
             }
             Some(_) | None => {}
         }
         let method = &head.method;
         if *method != Method::GET && *method != Method::HEAD {
-            return Problem::not_allowed(method, "GET, HEAD").response();
+            return Problem::not_allowed(method, "GET, HEAD").to_response();
         }
         if let Err(bad) = target.check() {
-            return Problem::new(Code::BadRequest, bad.to_string()).response();
+            return Problem::new(Code::BadRequest, bad.to_string()).to_response();
         }
         let asked = ContentRequest {
             method,
@@ -288,7 +288,7 @@ fn answer_found(
 }
 
 fn nothing(caching: &Caching, target: &Target, problem: &Problem) -> Response<Body> {
-    let mut response = problem.response();
+    let mut response = problem.to_response();
     if problem.code == Code::NotFound {
         response.headers_mut().insert(CACHE_CONTROL, MISSING);
         caching.tag(&target.path, response.headers_mut());

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use http::{HeaderValue, Method, Request, StatusCode};
 use meridian_config::control::Front;
-use meridian_control_node::response::{Answer, bytes_of};
+use meridian_control_node::response::{ApiResponse, from_bytes};
 use meridian_control_tls::client_tls::ClientTls;
 use meridian_control_tls::error::SealError;
 use meridian_control_tls::shared_secrets::{CHALLENGE, News, SharedSecrets};
@@ -96,7 +96,7 @@ impl AcmeCertificates {
 
     /// The response to the HTTP-01 challenge at `path`. `None` if the challenge is unknown or
     /// outdated.
-    pub(crate) async fn serve_challenge(&self, path: &str) -> Option<Answer> {
+    pub(crate) async fn serve_challenge(&self, path: &str) -> Option<ApiResponse> {
         let mut updated = self.updated.subscribe();
         let proof = match self.secrets.proof(path) {
             Some(proof) => proof,
@@ -113,7 +113,7 @@ impl AcmeCertificates {
                 timeout(CHALLENGE_TIMEOUT, arrival).await.ok().flatten()?
             }
         };
-        Some(bytes_of(StatusCode::OK, HeaderValue::from_static("application/octet-stream"), proof))
+        Some(from_bytes(StatusCode::OK, HeaderValue::from_static("application/octet-stream"), proof))
     }
 }
 

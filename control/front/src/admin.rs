@@ -9,11 +9,11 @@ use http::{Method, Request, StatusCode};
 use meridian_config::shared::Scope;
 use meridian_control_node::boxed::BoxFuture;
 use meridian_control_node::client_body::ClientBody;
-use meridian_control_node::identity::IN_CLEAR_TEXT;
+use meridian_control_node::identity::PLAINTEXT_TOKEN_ERROR;
 use meridian_control_node::listener::api::ApiHandler;
 use meridian_control_node::listener::connection::Connection;
 use meridian_control_node::reload::{self, ReloadError};
-use meridian_control_node::response::{Answer, json, text, without_body};
+use meridian_control_node::response::{ApiResponse, json, text, without_body};
 use meridian_control_node::{sys, upgrade};
 use meridian_control_wire::problem::ErrorCode;
 
@@ -36,7 +36,7 @@ impl ApiHandler for AdminHandler {
         &self,
         request: Request<ClientBody>,
         connection: Arc<Connection>,
-    ) -> BoxFuture<'_, Answer> {
+    ) -> BoxFuture<'_, ApiResponse> {
         let request = request.map(drop);
         Box::pin(async move {
             let (path, is_head) = (request.uri().path(), *request.method() == Method::HEAD);
@@ -70,9 +70,9 @@ impl AdminHandler {
         scope: Scope,
     ) -> Result<String, ApiError> {
         let (front, headers) = (&self.front, request.headers());
-        let accepts_tokens = front.identity.takes_tokens(connection.handshake(), connection.from());
+        let accepts_tokens = front.identity.accepts_tokens(connection.handshake(), connection.client_ip());
         if !accepts_tokens && headers.contains_key(AUTHORIZATION) {
-            return Err(ApiError::new(ErrorCode::Forbidden, IN_CLEAR_TEXT));
+            return Err(ApiError::new(ErrorCode::Forbidden, PLAINTEXT_TOKEN_ERROR));
         }
         if self.is_loopback && !front.config.require_read_token {
             return Ok("loopback".to_owned());
@@ -84,26 +84,26 @@ impl AdminHandler {
         &self,
         request: &Request<()>,
         connection: &Connection,
-    ) -> Result<Answer, ApiError> {
+    ) -> Result<ApiResponse, ApiError> {
         let operator = self.authorize_change(request, connection)?;
         let reloaded = match self.front.reloads.get() {
-            Some(reloads) => Arc::clone(reloads).reload_apart(operator).await,
+            Some(reloads) => Arc::clone(reloads).reload_async(operator).await,
             None => Err(ReloadError::NoFile),
         };
-        Ok(reload::answer(reloaded))
+        Ok(reload::build_reload_response(reloaded))
     }
 
     async fn upgrade(
         &self,
         request: &Request<()>,
         connection: &Connection,
-    ) -> Result<Answer, ApiError> {
+    ) -> Result<ApiResponse, ApiError> {
         let operator = self.authorize_change(request, connection)?;
-        Ok(upgrade::answer(operator).await)
+        Ok(upgrade::handle_upgrade(operator).await)
     }
 }
 
-fn handle_read<B>(admin: &AdminHandler, request: &Request<B>) -> Result<Answer, ApiError> {
+fn handle_read<B>(admin: &AdminHandler, request: &Request<B>) -> Result<ApiResponse, ApiError> {
     let (front, method, path) = (&admin.front, request.method(), request.uri().path());
     if !matches!(path, "/metrics" | "/healthz" | "/readyz" | "/v1/status") {
         return Err(ApiError::new(ErrorCode::NotFound, format!("no endpoint at {path}")));
@@ -115,7 +115,7 @@ fn handle_read<B>(admin: &AdminHandler, request: &Request<B>) -> Result<Answer, 
         "/metrics" => {
             let updated_at = front.view.load().updated_at;
             let age = updated_at.map(|updated_at| sys::now().saturating_duration_since(updated_at));
-            front.metrics.certificate_expiry.observe(front.identity.expires(), sys::wall());
+            front.metrics.certificate_expiry.observe(front.identity.expires_at(), sys::wall());
             Ok(front.metrics.render(age.map(|age| age.as_secs_f64()), request.headers()))
         }
         "/readyz" => {

@@ -6,7 +6,7 @@
 use http::header::ALLOW;
 use http::{HeaderName, HeaderValue, Method, StatusCode};
 use meridian_control_node::problem;
-use meridian_control_node::response::{Answer, Body};
+use meridian_control_node::response::{ApiResponse, Body};
 use meridian_control_node::tokens::Denied;
 use meridian_control_wire::problem::{Broken, ErrorCode, Problem};
 
@@ -49,7 +49,7 @@ impl ApiError {
     }
 
     /// The response for the client.
-    pub fn into_response(self) -> Answer {
+    pub fn into_response(self) -> ApiResponse {
         let status =
             StatusCode::from_u16(self.problem.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
         let mut response = problem::response(status, &self.problem).map(Body::from);

@@ -11,7 +11,7 @@ use std::time::Duration;
 use std::{fmt, io};
 
 use meridian_config::control::steering::Dns;
-use meridian_control_node::sys::datagrams::Datagrams;
+use meridian_control_node::sys::datagrams::DatagramSocket;
 use meridian_control_node::sys::{TcpListener, TcpStream};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::Semaphore;
@@ -38,7 +38,7 @@ const MAX_PORT_RETRIES: u8 = 16;
 /// A DNS server that is bound but not serving yet.
 pub(crate) struct Nameserver {
     zone: Zone,
-    udp: Datagrams,
+    udp: DatagramSocket,
     tcp: TcpListener,
     pub(crate) address: SocketAddr,
 }
@@ -110,7 +110,7 @@ impl DnsHandler {
         self.zone.respond(bytes, from.to_canonical(), transport, find_txt, resolve)
     }
 
-    async fn serve_udp(&self, socket: &Datagrams) {
+    async fn serve_udp(&self, socket: &DatagramSocket) {
         let mut buffer = vec![0; MAX_UDP_QUERY];
         loop {
             let (length, route) = match socket.receive(&mut buffer).await {
@@ -123,7 +123,7 @@ impl DnsHandler {
             };
             let bytes = buffer.get(..length).unwrap_or_default();
             if let Some(response) = self.handle_query(bytes, route.from.ip(), Transport::Udp)
-                && let Err(error) = socket.answer(&response, route).await
+                && let Err(error) = socket.reply(&response, route).await
             {
                 tracing::debug!(%error, "cannot send a UDP response");
             }

@@ -2,7 +2,7 @@
 
 use http::HeaderMap;
 use meridian_control_node::metrics::{CertificateGauge, render_metrics};
-use meridian_control_node::response::Answer;
+use meridian_control_node::response::ApiResponse;
 use meridian_control_node::traces;
 use meridian_control_wire::problem::ErrorCode;
 use prometheus_client::encoding::EncodeLabelSet;
@@ -147,7 +147,7 @@ impl FrontMetrics {
         let help = "Age of the list of edges at this front door. A rise: see poll_failures";
         registry.register("view_age_seconds", help, metrics.view_age.clone());
         metrics.certificate_expiry.register(registry);
-        traces::register(registry);
+        traces::register_metrics(registry);
         for outcome in RedirectOutcome::ALL {
             drop(metrics.requests.get_or_create(&OutcomeLabel { outcome: outcome.as_str() }));
         }
@@ -190,7 +190,7 @@ impl FrontMetrics {
 
     /// Renders all metrics in the format that `request` accepts. `age_seconds` is the age of the
     /// view, if there is one.
-    pub(crate) fn render(&self, age_seconds: Option<f64>, request: &HeaderMap) -> Answer {
+    pub(crate) fn render(&self, age_seconds: Option<f64>, request: &HeaderMap) -> ApiResponse {
         self.view_age.set(age_seconds.unwrap_or(f64::INFINITY));
         render_metrics(&self.registry, request)
     }

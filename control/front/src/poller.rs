@@ -17,7 +17,7 @@ use meridian_control_node::client::pool::Pool;
 use meridian_control_node::client::request::CONSISTENCY;
 use meridian_control_node::client::{ApiClient, CallError};
 use meridian_control_node::sys;
-use meridian_control_node::tokens::{bearer_of, secret_in};
+use meridian_control_node::tokens::{format_bearer, read_secret};
 use meridian_control_tls::node_role::NodeRole;
 use meridian_control_wire::Edges;
 use meridian_control_wire::front_tls::{FrontTls, LocalHosts};
@@ -74,7 +74,7 @@ pub(crate) async fn poll_control_plane(front: Arc<FrontState>, stop: Cancellatio
                 poller.pool.clear(); // it may lead to a removed replica
             }
             poller.poll(&front, &replicas).await;
-            front.identity.look();
+            front.identity.refresh();
             tokio::time::sleep(sys::jittered(front.config.poll.get())).await;
         }
     };
@@ -273,5 +273,5 @@ fn build_get(front: &FrontState, path: &'static str) -> Request<Bytes> {
 pub(crate) fn read_token(config: &Front) -> Result<Option<HeaderValue>, NodeError> {
     let Some(file) = &config.token_file else { return Ok(None) };
     let to_error = |why| NodeError::Secret { key: "token_file", file: file.clone(), why };
-    Ok(bearer_of(&secret_in(file).map_err(to_error)?))
+    Ok(format_bearer(&read_secret(file).map_err(to_error)?))
 }

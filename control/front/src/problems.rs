@@ -31,7 +31,7 @@ pub(crate) fn build_status(front: &FrontState, site: Option<&Proxy>) -> FrontSta
         problems.add(code, "", message);
     }
     let now = sys::wall();
-    problems.check_node_certificate(front.identity.expires(), now);
+    problems.check_node_certificate(front.identity.expires_at(), now);
     let certificates = front.tls.iter().flat_map(|(tls, _)| tls.certs.list_problems(now));
     certificates.for_each(|(code, subject, message)| problems.add(code, &subject, message));
     FrontStatus { name: front.config.name.to_string(), problems: problems.into_list() }

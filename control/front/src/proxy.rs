@@ -42,13 +42,13 @@ use meridian_config::units::NodeName;
 use meridian_control_node::batch::join_batch;
 use meridian_control_node::client_body::ClientBody;
 use meridian_control_node::connection_auth::is_single_client;
-use meridian_control_node::listener::answers::Answers;
+use meridian_control_node::listener::service::HttpService;
 use meridian_control_node::listener::connection::Connection;
 use meridian_control_node::listener::limits::Limits;
 use meridian_control_node::liveness::resume::Remainder;
 use meridian_control_node::response::{self, without_body};
 use meridian_control_node::traces::span::Span;
-use meridian_control_node::traces::{decline, tracer};
+use meridian_control_node::traces::{mark_unsampled, tracer};
 use meridian_control_node::trailers::{remove_announcement, unpack};
 use meridian_control_wire::problem::ErrorCode;
 use tokio::io::copy_bidirectional;
@@ -118,7 +118,7 @@ impl Proxy {
     }
 }
 
-impl Answers for Proxy {
+impl HttpService for Proxy {
     const IS_PUBLIC: bool = true;
 
     type Body = ProxyBody;
@@ -131,7 +131,7 @@ impl Answers for Proxy {
         self.0.front.config.proxy_protocol
     }
 
-    async fn answer(
+    async fn call(
         self,
         mut request: Request<ClientBody>,
         connection: Arc<Connection>,
@@ -157,7 +157,7 @@ impl Answers for Proxy {
         });
         self.0.front.add_alt_svc(&connection, &mut response);
         if let Some(mut span) = span {
-            span.answered(response.status());
+            span.record_status(response.status());
         }
         join_batch().await;
         response
@@ -167,13 +167,13 @@ impl Answers for Proxy {
 impl Proxy {
     /// Starts the span of a request, if its trace is sampled. Edges follow this decision.
     fn start_span<B>(&self, request: &mut Request<B>, connection: &Connection) -> Option<Span> {
-        let is_trusted = |_headers: &HeaderMap| self.trusts_proxy(connection.from());
-        let Some(mut span) = tracer()?.serve(request.headers_mut(), is_trusted) else {
-            decline(request.headers_mut());
+        let is_trusted = |_headers: &HeaderMap| self.trusts_proxy(connection.client_ip());
+        let Some(mut span) = tracer()?.start_server_span(request.headers_mut(), is_trusted) else {
+            mark_unsampled(request.headers_mut());
             return None;
         };
         let scheme = if connection.handshake().is_some() { "https" } else { "http" };
-        span.request(request.method(), request.uri(), request.version(), scheme);
+        span.record_request(request.method(), request.uri(), request.version(), scheme);
         Some(span)
     }
 }
@@ -191,7 +191,7 @@ impl ProxyInner {
                 "too many proxied requests: limits.max_connections is reached",
             )
         })?;
-        let (from, handshake) = (connection.from(), connection.handshake());
+        let (from, handshake) = (connection.client_ip(), connection.handshake());
         let trusted = &self.front.config.trusted_proxies;
         let client = ClientInfo::from_request(&request, from, handshake.is_some(), trusted);
         if let (Some((tls, _)), Some(handshake)) = (&self.front.tls, handshake)
@@ -204,7 +204,7 @@ impl ProxyInner {
         let downstream = wants_upgrade(&request).then(|| hyper::upgrade::on(&mut request));
         let (mut head, body) = request.into_parts();
         let is_single = !client.is_trusted && is_single_client(head.version, &head.headers);
-        self.forwarder.prepare_request(&mut head, &client, connection.format_from(), downstream.is_some());
+        self.forwarder.prepare_request(&mut head, &client, connection.client_ip_header(), downstream.is_some());
         let upload = Upload::new(body);
         let single_client = is_single.then_some(connection);
         upload.set_framing_headers(&mut head.headers);
@@ -216,14 +216,14 @@ impl ProxyInner {
                 let detail = "the edge switched protocols without a request from the client";
                 ApiError::new(ErrorCode::UpstreamBadAnswer, detail)
             })?;
-            connection.becomes(tunnel(downstream, lease.conn, permit));
+            connection.upgrade_to_tunnel(tunnel(downstream, lease.conn, permit));
             return Ok(Response::from_parts(response, ProxyBody::Local(response::Body::default())));
         }
         let mut body = self.failover.open_body(&request, lease);
         if let EdgeBody::Streaming(streaming) = &mut body
             && head.method == Method::GET
             && upload.is_empty()
-            && let Some(remainder) = Remainder::of(response.status, &response.headers)
+            && let Some(remainder) = Remainder::from_response(response.status, &response.headers)
         {
             let inner = Arc::clone(self);
             streaming.watch.allow_resume(

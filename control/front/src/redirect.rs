@@ -29,7 +29,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Request, StatusCode, Uri, Version
 use meridian_config::units::Region;
 use meridian_control_node::ambiguous_request::Ambiguity;
 use meridian_control_node::query::{Param, Plus};
-use meridian_control_node::response::{Answer, empty};
+use meridian_control_node::response::{ApiResponse, empty};
 use meridian_control_node::sys;
 use meridian_control_wire::base_url::BaseUrl;
 use meridian_control_wire::problem::ErrorCode;
@@ -108,7 +108,7 @@ pub(crate) fn redirect<B>(
     request: &Request<B>,
     from: IpAddr,
     is_https: bool,
-) -> Result<Answer, ApiError> {
+) -> Result<ApiResponse, ApiError> {
     let input = SteeringInput::from_request(front, request, from)?;
     let host = request_host(request);
     let host = host.as_deref();
@@ -342,7 +342,7 @@ impl<'d> LocationSources<'d> {
 
 /// The 307 to `path` at `edge`. It must not be cached: the next client may be elsewhere, and the
 /// edge may disappear.
-fn build_redirect(edge: &str, path: &str) -> Result<Answer, ApiError> {
+fn build_redirect(edge: &str, path: &str) -> Result<ApiResponse, ApiError> {
     let location = format!("{edge}{}", utf8_percent_encode(path, ESCAPED));
     let location = HeaderValue::try_from(location).map_err(|error| {
         ApiError::new(

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use meridian_config::control::Front;
 use meridian_config::tls::CertificateFiles;
 use meridian_config::units::{Address, NodeName};
-use meridian_control_node::reload::Reloads;
+use meridian_control_node::reload::Reloader;
 use meridian_control_node::tokens::Tokens;
 use meridian_control_tls::client_tls::ClientTls;
 use parking_lot::Mutex;
@@ -25,10 +25,10 @@ impl BoundFront {
 
     /// Makes `reloads` apply configuration changes to this front door.
     #[must_use]
-    pub fn with_reloads(self, reloads: Arc<Reloads<Front>>) -> Self {
+    pub fn with_reloads(self, reloads: Arc<Reloader<Front>>) -> Self {
         let front = Arc::downgrade(&self.front);
         let certificates = Mutex::new(self.front.config.certificate.clone());
-        reloads.taken_by(move |config| {
+        reloads.set_handler(move |config| {
             let front = front.upgrade().ok_or("the front door has stopped")?;
             let mut certificates = certificates.lock();
             apply_config(&front, config, &mut certificates).map_err(|error| error.to_string())

@@ -9,19 +9,19 @@ use http::Request;
 use meridian_config::control::Front;
 use meridian_config::loopback::LoopbackGuard;
 use meridian_control_node::client_body::ClientBody;
-use meridian_control_node::http3::offer::Http3;
+use meridian_control_node::http3::shared::Http3Shared;
 use meridian_control_node::identity::Identity;
 use meridian_control_node::listener;
-use meridian_control_node::listener::answers::Answers;
+use meridian_control_node::listener::service::HttpService;
 use meridian_control_node::listener::api::serve_api;
 use meridian_control_node::listener::connection::Connection;
 use meridian_control_node::listener::limits::Limits;
 use meridian_control_node::listener::quic;
 use meridian_control_node::loopback::Guarded;
-use meridian_control_node::response::{Answer, Body};
+use meridian_control_node::response::{ApiResponse, Body};
 use meridian_control_node::sys::{self, TcpListener, handover};
 use meridian_control_node::tasks::Tasks;
-use meridian_control_node::tokens::{CurrentTokens, Tokens, secret_in};
+use meridian_control_node::tokens::{CurrentTokens, Tokens, read_secret};
 use meridian_control_tls::node_role::NodeRole;
 use meridian_control_wire::problem::ErrorCode;
 use parking_lot::Mutex;
@@ -99,7 +99,7 @@ pub async fn bind(config: Front) -> Result<BoundFront, NodeError> {
         let steering = SteeringSettings::for_front(&config)?;
         let secret = config.secret_file.as_ref().map(|file| {
             let to_error = |why| NodeError::Secret { key: "secret_file", file: file.clone(), why };
-            secret_in(file).map_err(to_error)
+            read_secret(file).map_err(to_error)
         });
         Ok::<_, NodeError>((config, identity, tls, acme, tokens, steering, secret.transpose()?))
     })
@@ -114,7 +114,7 @@ pub async fn bind(config: Front) -> Result<BoundFront, NodeError> {
     let (mut https, mut http3, mut tls_state) = (None, None, None);
     if let (Some(tls_config), Some(tls)) = (&config.tls, tls) {
         let (listener, address) = sockets.listen("tls.listen", tls_config.listen).await?;
-        http3 = Http3::new(tls_config, &tls.certs, state::public_https_port(&config, Some(address)))?;
+        http3 = Http3Shared::new(tls_config, &tls.certs, state::public_https_port(&config, Some(address)))?;
         let udp = if http3.is_some() { Some(sockets.bind_quic(address).await?) } else { None };
         https = Some(HttpsSockets { listener, udp });
         tls_state = Some((tls, address));
@@ -274,7 +274,7 @@ impl ClientListeners {
         &self,
         https: HttpsSockets,
         limits: Limits,
-        service: &impl Answers,
+        service: &impl HttpService,
         stop: &CancellationToken,
         tasks: &mut Tasks,
     ) {
@@ -299,7 +299,7 @@ impl ClientListeners {
         self,
         listener: TcpListener,
         limits: Limits,
-        service: impl Answers,
+        service: impl HttpService,
         stop: CancellationToken,
     ) {
         stop.run_until_cancelled(self.front.wait_until_ready(self.ready_timeout)).await;
@@ -311,16 +311,16 @@ impl ClientListeners {
 #[derive(Debug, Clone)]
 struct RedirectService(Arc<FrontState>);
 
-impl Answers for RedirectService {
+impl HttpService for RedirectService {
     const IS_PUBLIC: bool = true;
 
     type Body = Body;
 
-    fn answer(
+    fn call(
         self,
         request: Request<ClientBody>,
         connection: Arc<Connection>,
-    ) -> impl Future<Output = Answer> + Send + 'static {
+    ) -> impl Future<Output = ApiResponse> + Send + 'static {
         self.respond(&request, &connection)
     }
 }
@@ -330,7 +330,7 @@ impl RedirectService {
         self,
         request: &Request<B>,
         connection: &Connection,
-    ) -> impl Future<Output = Answer> + Send + use<B> {
+    ) -> impl Future<Output = ApiResponse> + Send + use<B> {
         let mut response = self.build_response(request, connection);
         // With a proxy listener, HTTP/3 requests are proxied instead of redirected, so it is not
         // advertised here.
@@ -346,13 +346,13 @@ impl RedirectService {
         }
     }
 
-    fn build_response<B>(&self, request: &Request<B>, connection: &Connection) -> Answer {
+    fn build_response<B>(&self, request: &Request<B>, connection: &Connection) -> ApiResponse {
         let handshake = connection.handshake();
         let admitted = match (&self.0.tls, handshake) {
             (Some((tls, _)), Some(handshake)) => tls.check_host(request_host(request), handshake),
             _ => Ok(()),
         };
-        let (from, is_https) = (connection.from(), handshake.is_some());
+        let (from, is_https) = (connection.client_ip(), handshake.is_some());
         match admitted.and_then(|()| redirect(&self.0, request, from, is_https)) {
             Ok(response) => {
                 self.0.metrics.count_request(RedirectOutcome::Redirected);

@@ -124,7 +124,7 @@ fn get_or_open(sockets: &SocketTable, request: &str) -> io::Result<OwnedFd> {
         return Err(io::Error::other(format!("the limit of {MAX_SOCKETS} sockets is reached")));
     }
     let socket: OwnedFd = match (kind, address.parse()) {
-        ("tcp", Ok(address)) => sys::listener(address)?.into(),
+        ("tcp", Ok(address)) => sys::bind_listener(address)?.into(),
         ("udp", Ok(address)) => sys::datagram_socket(address)?.into(),
         _ => return Err(io::Error::other("invalid request for a socket")),
     };

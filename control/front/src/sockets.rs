@@ -8,7 +8,7 @@ use std::os::fd::OwnedFd;
 use std::path::Path;
 use std::time::Duration;
 
-use meridian_control_node::sys::datagrams::Datagrams;
+use meridian_control_node::sys::datagrams::DatagramSocket;
 use meridian_control_node::sys::socket_passing::receive_sockets;
 use meridian_control_node::sys::{self, TcpListener, handover};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, Interest};
@@ -50,16 +50,16 @@ impl Sockets {
         let Self::Holder(holder) = self else { return listen(key, address).await };
         let to_error = |source| NodeError::Listen { key, address, source };
         let socket = request_socket(holder, "tcp", address).await.map_err(to_error)?;
-        let listener = sys::taken_listener(socket).map_err(to_error)?;
+        let listener = sys::listener_from_fd(socket).map_err(to_error)?;
         let bound = listener.local_addr().map_err(to_error)?;
         Ok((listener, bound))
     }
 
     /// A UDP socket at `address`.
-    pub(crate) async fn bind_udp(&mut self, address: SocketAddr) -> io::Result<Datagrams> {
+    pub(crate) async fn bind_udp(&mut self, address: SocketAddr) -> io::Result<DatagramSocket> {
         match self {
-            Self::Direct => sys::datagrams(address).await,
-            Self::Holder(holder) => sys::taken_datagrams(request_socket(holder, "udp", address).await?),
+            Self::Direct => sys::bind_datagrams(address).await,
+            Self::Holder(holder) => sys::datagrams_from_fd(request_socket(holder, "udp", address).await?),
         }
     }
 

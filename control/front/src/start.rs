@@ -68,9 +68,9 @@ pub fn listener_limits(config: &config::Limits) -> Limits {
     let configured = usize::try_from(config.max_connections.get()).unwrap_or(usize::MAX);
     Limits {
         // A front door has several listeners, and a connection to an edge for each client.
-        connections: open_files::fit("limits.max_connections", configured, open_files::limit() / 5),
+        connections: open_files::clamp_to_limit("limits.max_connections", configured, open_files::limit() / 5),
         head_size: config.max_header_size.to_usize(),
-        head_fields: usize::from(config.max_headers.get()),
+        max_headers: usize::from(config.max_headers.get()),
         streams: config.max_streams.get(),
         head_timeout: timeout,
         idle_timeout: timeout,

@@ -17,11 +17,11 @@ use arc_swap::ArcSwap;
 use http::{Response, header};
 use meridian_config::control::Front;
 use meridian_config::units::{Address, NodeName};
-use meridian_control_node::http3::offer::Http3;
+use meridian_control_node::http3::shared::Http3Shared;
 use meridian_control_node::identity::Identity;
 use meridian_control_node::listener::connection::Connection;
 use meridian_control_node::listener::limits::Limits;
-use meridian_control_node::reload::Reloads;
+use meridian_control_node::reload::Reloader;
 use meridian_control_node::sys;
 use meridian_control_node::tokens::CurrentTokens;
 use meridian_control_wire::base_url::BaseUrl;
@@ -49,7 +49,7 @@ pub(crate) struct FrontState {
     /// The TLS state and the address of the HTTPS listener, if HTTPS is enabled.
     pub(crate) tls: Option<(FrontTlsState, SocketAddr)>,
     /// HTTP/3, if enabled.
-    pub(crate) http3: Option<Arc<Http3>>,
+    pub(crate) http3: Option<Arc<Http3Shared>>,
     /// ACME certificates and challenges from the control plane, if this node has the encryption
     /// key.
     pub(crate) acme: Option<AcmeCertificates>,
@@ -61,7 +61,7 @@ pub(crate) struct FrontState {
     /// The `Authorization` header for replicas that require a read token.
     pub(crate) read_token: Mutex<Option<header::HeaderValue>>,
     /// Applies a changed configuration file, if there is one.
-    pub(crate) reloads: OnceLock<Arc<Reloads<Front>>>,
+    pub(crate) reloads: OnceLock<Arc<Reloader<Front>>>,
     pub(crate) view: ArcSwap<ClusterView>,
     /// This node's own observations of edges. Updates of the view must hold this lock.
     pub(crate) health: Mutex<LocalHealth>,
@@ -101,9 +101,9 @@ impl FrontState {
     pub(crate) fn add_alt_svc<B>(&self, connection: &Connection, response: &mut Response<B>) {
         if let Some(http3) = &self.http3
             && connection.handshake().is_some()
-            && !self.config.trusted_proxies.contains(connection.from())
+            && !self.config.trusted_proxies.contains(connection.client_ip())
         {
-            response.headers_mut().insert(header::ALT_SVC, http3.announcement.clone());
+            response.headers_mut().insert(header::ALT_SVC, http3.alt_svc.clone());
         }
     }
 

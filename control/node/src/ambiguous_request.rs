@@ -1,5 +1,5 @@
-//! Requests that two parsers could read differently (RFC 9112 §11.2). They are refused, and end their HTTP/1
-//! connection.
+//! Detects requests that two parsers could read differently (RFC 9112 §11.2). They are rejected,
+//! and their HTTP/1 connection is closed.
 //!
 //! hyper rejects most malformed requests itself; this module finds the rest.
 
@@ -7,14 +7,14 @@ use http::header::{self, HeaderMap, HeaderValue};
 use http::{Request, StatusCode, Version};
 use http_body::Body;
 
-/// Why a request is refused.
+/// Why a request is rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Ambiguity {
     /// 400, or 501.
     pub status: StatusCode,
-    /// The code of the problem.
+    /// The `code` of the problem+json response.
     pub code: &'static str,
-    /// The rule that it breaks.
+    /// The rule that the request violates.
     pub rule: &'static str,
 }
 
@@ -22,19 +22,19 @@ const fn malformed(rule: &'static str) -> Ambiguity {
     Ambiguity { status: StatusCode::BAD_REQUEST, code: "bad_request", rule }
 }
 
-/// `has_bare_lf`: a line of its head ended without CR.
+/// `has_bare_lf`: a line of the request head ended without CR.
 #[inline]
 pub fn find_ambiguity<B: Body>(request: &Request<B>, has_bare_lf: bool) -> Option<Ambiguity> {
     if has_bare_lf {
         return Some(malformed("each header line must end with CRLF"));
     }
-    let found = if request.body().is_end_stream() { None } else { coding(request.headers()) };
-    found.or_else(|| host(request))
+    let found = if request.body().is_end_stream() { None } else { check_transfer_coding(request.headers()) };
+    found.or_else(|| check_host(request))
 }
 
 /// `chunked` must be the only transfer coding. hyper only looks for `chunked` at the end of the
 /// list, and would ignore other codings (RFC 9112 §6.1).
-fn coding(headers: &HeaderMap) -> Option<Ambiguity> {
+fn check_transfer_coding(headers: &HeaderMap) -> Option<Ambiguity> {
     let lines = headers.get_all(header::TRANSFER_ENCODING);
     let mut values = lines.iter();
     let first = values.next()?;
@@ -52,9 +52,9 @@ fn coding(headers: &HeaderMap) -> Option<Ambiguity> {
 }
 
 /// `Host` and the target must name the same host, with a numeric port.
-fn host<B>(request: &Request<B>) -> Option<Ambiguity> {
+fn check_host<B>(request: &Request<B>) -> Option<Ambiguity> {
     let uri = request.uri();
-    let field = request.headers().get(header::HOST).map(HeaderValue::as_bytes);
+    let host = request.headers().get(header::HOST).map(HeaderValue::as_bytes);
     if let Some(authority) = uri.authority() {
         if authority.as_str().contains('@') {
             return Some(malformed("a target must not contain user information"));
@@ -63,21 +63,21 @@ fn host<B>(request: &Request<B>) -> Option<Ambiguity> {
             return Some(malformed("the target's scheme must be http or https"));
         }
         let is_http2 = request.version() >= Version::HTTP_2;
-        let differs = |field: &[u8]| !field.eq_ignore_ascii_case(authority.as_str().as_bytes());
-        if is_http2 && field.is_some_and(differs) {
+        let differs = |host: &[u8]| !host.eq_ignore_ascii_case(authority.as_str().as_bytes());
+        if is_http2 && host.is_some_and(differs) {
             return Some(malformed("Host and :authority must be the same"));
         }
-        if !is_port(authority.as_str().as_bytes()) {
+        if !has_valid_port(authority.as_str().as_bytes()) {
             return Some(malformed("a port must be a number"));
         }
     }
-    let is_sound = field.is_none_or(is_port);
-    (!is_sound).then_some(malformed("a port must be a number"))
+    let is_valid = host.is_none_or(has_valid_port);
+    (!is_valid).then_some(malformed("a port must be a number"))
 }
 
 /// Whether the text after the host is empty or a port.
 #[inline]
-fn is_port(authority: &[u8]) -> bool {
+fn has_valid_port(authority: &[u8]) -> bool {
     let host_end = match authority {
         [b'[', ..] => authority.iter().position(|byte| *byte == b']').map(|at| at + 1),
         _ => authority.iter().position(|byte| *byte == b':').or(Some(authority.len())),
@@ -110,7 +110,7 @@ mod tests {
             for line in lines {
                 headers.append(header::TRANSFER_ENCODING, HeaderValue::from_static(line));
             }
-            assert_eq!(coding(&headers).map(|found| found.status.as_u16()), want, "{lines:?}");
+            assert_eq!(check_transfer_coding(&headers).map(|found| found.status.as_u16()), want, "{lines:?}");
         }
     }
 
@@ -137,7 +137,7 @@ mod tests {
         ];
         for (target, field, version, is_sound) in rows {
             let request = Request::get(target).header(header::HOST, field).version(version);
-            let found = host(&request.body(()).unwrap());
+            let found = check_host(&request.body(()).unwrap());
             assert_eq!(found.is_none(), is_sound, "{target} {field}: {found:?}");
         }
     }

@@ -8,7 +8,7 @@ use std::cell::Cell;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-/// Yields that a thread skips after one that met no other task.
+/// Number of yields that a thread skips after a yield that found no other runnable task.
 const SKIPS: u8 = 31;
 
 thread_local! {
@@ -30,7 +30,7 @@ pub fn join_batch() -> JoinBatch {
     }
 }
 
-/// See [`join_batch`]. It stays ready once it is, and the default is ready.
+/// The future returned by [`join_batch`]. Once ready it stays ready; the default value is ready.
 #[derive(Debug, Default)]
 #[must_use]
 pub struct JoinBatch(State);
@@ -38,7 +38,7 @@ pub struct JoinBatch(State);
 #[derive(Debug, Default)]
 enum State {
     New,
-    /// With the count of polls at that time.
+    /// Holds the poll count at the time of the yield.
     Yielded(u32),
     #[default]
     Ready,

@@ -50,7 +50,7 @@ pub struct ApiClient {
 enum Security {
     Plain,
     Node(Identity, NodeRole),
-    Trusted(Trusted, ServerName<'static>),
+    ClusterCa(ClusterCa, ServerName<'static>),
     Connector(Connector),
 }
 
@@ -65,10 +65,10 @@ pub struct Connection {
 
 /// The CAs that a client without a certificate trusts: usually that of a cluster.
 #[derive(Debug, Clone)]
-pub struct Trusted(Arc<ClientConfig>);
+pub struct ClusterCa(Arc<ClientConfig>);
 
-impl Trusted {
-    /// Reads the certificate of the authority.
+impl ClusterCa {
+    /// Reads the CA certificate.
     ///
     /// # Errors
     /// If the file cannot be used.
@@ -89,7 +89,7 @@ impl Trusted {
 /// Why there is no usable response.
 #[derive(Debug, thiserror::Error)]
 pub enum CallError {
-    /// There is no connection.
+    /// The connection could not be opened.
     #[error("cannot connect: {0}")]
     Connect(#[source] io::Error),
     /// The connection broke.
@@ -97,12 +97,12 @@ pub enum CallError {
     Broken {
         /// Whether the request may have been sent.
         sent: bool,
-        /// The error of hyper.
+        /// The hyper error.
         source: hyper::Error,
     },
     /// The deadline passed.
     #[error("response timed out")]
-    Overdue {
+    TimedOut {
         /// Whether the request may have been sent.
         sent: bool,
     },
@@ -119,7 +119,7 @@ impl CallError {
     pub fn was_sent(&self) -> bool {
         match self {
             Self::Connect(_) => false,
-            Self::Broken { sent, .. } | Self::Overdue { sent } => *sent,
+            Self::Broken { sent, .. } | Self::TimedOut { sent } => *sent,
             Self::TooLarge { .. } => true,
         }
     }
@@ -136,9 +136,9 @@ impl ApiClient {
         Self { address: address.to_owned(), security: Security::Node(identity.clone(), role) }
     }
 
-    /// TLS without a client certificate, to a server that has a certificate for `name` from a `trusted` CA.
-    pub fn with_ca(address: &str, trusted: Trusted, name: ServerName<'static>) -> Self {
-        Self { address: address.to_owned(), security: Security::Trusted(trusted, name) }
+    /// TLS without a client certificate, to a server that has a certificate for `name` from a `ca` CA.
+    pub fn with_ca(address: &str, ca: ClusterCa, name: ServerName<'static>) -> Self {
+        Self { address: address.to_owned(), security: Security::ClusterCa(ca, name) }
     }
 
     /// TLS by `connector`, whose handshake errors tell people what to do.
@@ -166,7 +166,7 @@ impl ApiClient {
     pub fn connect(&self, deadline: Instant) -> BoxFuture<'_, Result<Connection, CallError>> {
         Box::pin(async move {
             let connected = timeout_at(deadline.into(), self.open_connection(deadline)).await;
-            connected.unwrap_or(Err(CallError::Overdue { sent: false }))
+            connected.unwrap_or(Err(CallError::TimedOut { sent: false }))
         })
     }
 
@@ -174,7 +174,7 @@ impl ApiClient {
         let stream = self.open_stream(deadline).await.map_err(CallError::Connect)?;
         // A node that answered in clear text may have a certificate when it is back.
         let downgraded = match (&self.security, &stream) {
-            (Security::Node(identity, _), Stream::Clear(_)) => Some(identity.clone()),
+            (Security::Node(identity, _), Stream::Plain(_)) => Some(identity.clone()),
             _ => None,
         };
         let broken = |source| CallError::Broken { sent: false, source };
@@ -186,7 +186,7 @@ impl ApiClient {
                 tracing::debug!(%error, "connection to another process broke");
             }
             if let Some(identity) = downgraded {
-                identity.forget(&address);
+                identity.expire_plaintext(&address);
             }
         });
         Ok(Connection { host: HeaderValue::from_str(&self.address).ok(), sender, _driver: driver })
@@ -196,10 +196,10 @@ impl ApiClient {
         let address = self.address.as_str();
         let dial = || sys::connect_within(address, deadline.saturating_duration_since(sys::now()));
         match &self.security {
-            Security::Plain => dial().await.map(Stream::Clear),
-            Security::Node(identity, role) => identity.connect_by(address, *role, dial).await,
-            Security::Trusted(Trusted(config), name) => {
-                Stream::Clear(dial().await?).secure(Arc::clone(config), name.clone()).await
+            Security::Plain => dial().await.map(Stream::Plain),
+            Security::Node(identity, role) => identity.connect_with(address, *role, dial).await,
+            Security::ClusterCa(ClusterCa(config), name) => {
+                Stream::Plain(dial().await?).connect_tls(Arc::clone(config), name.clone()).await
             }
             Security::Connector(connector) => {
                 let stream = connector.connect_http1(dial().await?).await;
@@ -242,18 +242,18 @@ impl Connection {
         match timeout_at(deadline.into(), self.sender.ready()).await {
             Ok(Ok(())) => {}
             Ok(Err(source)) => return Err(CallError::Broken { sent: false, source }),
-            Err(_elapsed) => return Err(CallError::Overdue { sent: false }),
+            Err(_elapsed) => return Err(CallError::TimedOut { sent: false }),
         }
         let response = self.sender.send_request(request.map(Full::new));
         match timeout_at(deadline.into(), response).await {
             Ok(Ok(response)) => Ok(response),
             // hyper reports a cancelled request if it has not begun to write it.
             Ok(Err(source)) => Err(CallError::Broken { sent: !source.is_canceled(), source }),
-            Err(_elapsed) => Err(CallError::Overdue { sent: true }),
+            Err(_elapsed) => Err(CallError::TimedOut { sent: true }),
         }
     }
 
-    /// Whether another request can be tried on it.
+    /// Whether the connection can take another request.
     pub fn is_open(&self) -> bool {
         !self.sender.is_closed()
     }
@@ -275,6 +275,6 @@ pub async fn read_body(
             Ok(source) => CallError::Broken { sent: true, source: *source },
             Err(_too_long) => CallError::TooLarge { limit },
         }),
-        Err(_elapsed) => Err(CallError::Overdue { sent: true }),
+        Err(_elapsed) => Err(CallError::TimedOut { sent: true }),
     }
 }

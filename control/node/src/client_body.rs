@@ -22,19 +22,18 @@ use crate::interim::Interims;
 /// an error, because a client may keep a GET open until it has the response.
 const BODY_START_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The client closed the connection within its request, or sent something other than it announced.
+/// The client closed the connection mid-request, or its body does not match the declared framing.
 #[derive(Debug, thiserror::Error)]
 #[error("the client sent an incomplete request")]
 pub struct ClientGone;
 
-/// See the module.
 #[derive(Debug, Default)]
 pub enum ClientBody {
-    /// There is none.
+    /// The request has no body.
     #[default]
     None,
     /// Over HTTP/1, read by hyper.
-    Read(Incoming),
+    Http1(Incoming),
     /// Over HTTP/2 or HTTP/3, or in memory.
     Streamed(BoxBody<Bytes, ClientGone>),
 }
@@ -42,8 +41,8 @@ pub enum ClientBody {
 impl ClientBody {
     /// The body of a request over HTTP/1.
     #[inline]
-    pub fn of_http1(body: Incoming) -> Self {
-        if body.is_end_stream() { Self::None } else { Self::Read(body) }
+    pub fn from_http1(body: Incoming) -> Self {
+        if body.is_end_stream() { Self::None } else { Self::Http1(body) }
     }
 
     /// A body in memory.
@@ -54,14 +53,15 @@ impl ClientBody {
         Self::Streamed(Full::new(bytes).map_err(|never| match never {}).boxed())
     }
 
-    /// The body of a request over HTTP/2 or HTTP/3. As with hyper, a client that expects `100 Continue` gets it when
-    /// the body is first read, so a request that is refused by its headers is not uploaded (RFC 9110 §10.1.1).
-    pub(crate) fn of_stream<B>(body: B, headers: &HeaderMap, interims: &Arc<Interims>) -> Self
+    /// The body of a request over HTTP/2 or HTTP/3. As with hyper, a client that expects
+    /// `100 Continue` gets it when the body is first read, so a request that is rejected for its
+    /// headers is not uploaded (RFC 9110 §10.1.1).
+    pub(crate) fn from_stream<B>(body: B, headers: &HeaderMap, interims: &Arc<Interims>) -> Self
     where
         B: Body<Data = Bytes, Error = ClientGone> + Send + Sync + Unpin + 'static,
     {
         let interims = expects_continue(headers).then(|| Arc::clone(interims));
-        Self::Streamed(BoxBody::new(Continuing { body, interims }))
+        Self::Streamed(BoxBody::new(ContinueOnRead { body, interims }))
     }
 }
 
@@ -81,7 +81,7 @@ pub fn needs_body_detection(request: &Request<ClientBody>) -> bool {
         && request.body().size_hint().lower() == 0
         // Reading would send `100 Continue` before the access rules have run.
         && !expects_continue(request.headers())
-        // A request with invalid framing must keep the headers that get it refused.
+        // A request with invalid framing must keep the headers that get it rejected.
         && find_ambiguity(request, false).is_none()
 }
 
@@ -101,7 +101,7 @@ pub async fn detect_body(request: &mut Request<ClientBody>) {
     *request.body_mut() = ClientBody::Streamed(BoxBody::new(Peeked { first, rest }));
 }
 
-/// `None`: the body has ended without any.
+/// `None`: the body ended without data.
 async fn read_first_bytes(body: &mut ClientBody) -> Option<Result<Bytes, ClientGone>> {
     loop {
         match body.frame().await?.map(|frame| frame.into_data().unwrap_or_default()) {
@@ -111,7 +111,7 @@ async fn read_first_bytes(body: &mut ClientBody) -> Option<Result<Bytes, ClientG
     }
 }
 
-/// A body without an announced length, whose start may have been read.
+/// A body of unknown length, whose first chunk may already have been read.
 struct Peeked {
     first: Option<Result<Bytes, ClientGone>>,
     rest: ClientBody,
@@ -146,7 +146,7 @@ impl Body for ClientBody {
     ) -> Poll<Option<Result<Frame<Bytes>, ClientGone>>> {
         match &mut *self {
             Self::None => Poll::Ready(None),
-            Self::Read(body) => Pin::new(body).poll_frame(context).map_err(|_of_hyper| ClientGone),
+            Self::Http1(body) => Pin::new(body).poll_frame(context).map_err(|_error| ClientGone),
             Self::Streamed(body) => Pin::new(body).poll_frame(context),
         }
     }
@@ -155,7 +155,7 @@ impl Body for ClientBody {
     fn is_end_stream(&self) -> bool {
         match self {
             Self::None => true,
-            Self::Read(body) => body.is_end_stream(),
+            Self::Http1(body) => body.is_end_stream(),
             Self::Streamed(body) => body.is_end_stream(),
         }
     }
@@ -164,19 +164,19 @@ impl Body for ClientBody {
     fn size_hint(&self) -> SizeHint {
         match self {
             Self::None => SizeHint::with_exact(0),
-            Self::Read(body) => body.size_hint(),
+            Self::Http1(body) => body.size_hint(),
             Self::Streamed(body) => body.size_hint(),
         }
     }
 }
 
-struct Continuing<B> {
+struct ContinueOnRead<B> {
     body: B,
     /// Set until `100 Continue` is sent.
     interims: Option<Arc<Interims>>,
 }
 
-impl<B: Body + Unpin> Body for Continuing<B> {
+impl<B: Body + Unpin> Body for ContinueOnRead<B> {
     type Data = B::Data;
     type Error = B::Error;
 

@@ -20,7 +20,7 @@ pub fn authenticates_connection(credentials: impl AsRef<[u8]>) -> bool {
     })
 }
 
-/// Whether a request has such credentials.
+/// Whether the request has NTLM or Negotiate credentials.
 pub fn has_connection_auth(headers: &HeaderMap) -> bool {
     // Cheaper than hashing, and most requests have none.
     headers.keys().any(|name| *name == AUTHORIZATION)

@@ -4,18 +4,18 @@ use std::net::{IpAddr, SocketAddr};
 
 use http::header::{HeaderMap, HeaderName};
 
-/// The field.
+/// The header name.
 pub const X_FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 
 /// The last address that is not a trusted proxy: earlier ones are only what that client claims.
-pub fn client_before(fields: &HeaderMap, is_proxy: impl Fn(IpAddr) -> bool) -> Option<IpAddr> {
-    let lines = fields.get_all(X_FORWARDED_FOR).iter().rev();
+pub fn find_client_address(headers: &HeaderMap, is_proxy: impl Fn(IpAddr) -> bool) -> Option<IpAddr> {
+    let lines = headers.get_all(X_FORWARDED_FOR).iter().rev();
     let members = lines.flat_map(|line| line.to_str().unwrap_or_default().rsplit(','));
-    members.map_while(|member| address(member.trim())).find(|address| !is_proxy(*address))
+    members.map_while(|member| parse_address(member.trim())).find(|address| !is_proxy(*address))
 }
 
-/// An address, of which some proxies also send the port.
-fn address(text: &str) -> Option<IpAddr> {
+/// Parses an IP address. Some proxies append the port.
+fn parse_address(text: &str) -> Option<IpAddr> {
     let with_port = || text.parse::<SocketAddr>().ok().map(|address| address.ip());
     text.parse().ok().or_else(with_port)
 }
@@ -26,7 +26,7 @@ mod tests {
 
     use http::HeaderMap;
 
-    use super::{X_FORWARDED_FOR, client_before};
+    use super::{X_FORWARDED_FOR, find_client_address};
 
     #[test]
     fn skips_trusted_proxies_only() {
@@ -45,7 +45,7 @@ mod tests {
             for line in lines {
                 fields.append(X_FORWARDED_FOR, line.parse().unwrap());
             }
-            let client = client_before(&fields, is_proxy).map(|address| address.to_string());
+            let client = find_client_address(&fields, is_proxy).map(|address| address.to_string());
             assert_eq!(client.as_deref(), want, "{lines:?}");
         }
     }

@@ -4,7 +4,7 @@ use std::cell::RefCell;
 
 use http::HeaderMap;
 
-/// Limits of what a thread keeps, about 350 kB.
+/// Limits of each thread's pool: about 350 kB.
 const MAX_MAPS: usize = 128;
 const MAX_CAPACITY: usize = 24;
 
@@ -12,14 +12,14 @@ thread_local! {
     static MAPS: RefCell<Vec<HeaderMap>> = const { RefCell::new(Vec::new()) };
 }
 
-/// An empty map with room for `headers`.
+/// An empty map with capacity for `headers` entries.
 #[inline]
 pub fn take_map(headers: usize) -> HeaderMap {
     let spare = MAPS.with_borrow_mut(Vec::pop).filter(|map| map.capacity() >= headers);
     spare.unwrap_or_else(|| HeaderMap::with_capacity(headers))
 }
 
-/// Empties `map`, and keeps its memory for [`take_map`] if there is room.
+/// Clears `map`, and pools its allocation for [`take_map`] unless the pool is full.
 #[inline]
 pub fn recycle_map(map: &mut HeaderMap) {
     if (1..=MAX_CAPACITY).contains(&map.capacity()) {

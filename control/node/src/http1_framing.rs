@@ -1,16 +1,16 @@
 //! Finds the end of each HTTP/1 message from a client (RFC 9112 §6), to check the line ends of
 //! every head.
 //!
-//! The HTTP library accepts a bare LF as a line end without reporting it. A proxy in front of this
-//! node may treat it as part of a value, which allows request smuggling. So heads are passed on one
-//! by one. The bytes after a head follow only when the library has reported how it framed the body,
-//! so that both always agree.
+//! hyper accepts a bare LF as a line end without reporting it. A proxy in front of this node may
+//! treat it as part of a value, which allows request smuggling. So heads are forwarded to hyper one
+//! by one. The bytes after a head follow only when hyper has reported how it framed the body, so
+//! that both always agree.
 //!
-//! It also escapes the bytes of a target that clients send and the library refuses. It neither parses heads nor checks
-//! bodies: the library refuses malformed ones.
+//! It also escapes the target bytes that clients send and hyper rejects. It neither parses heads
+//! nor checks bodies: hyper rejects malformed ones.
 //!
 //! # Invariants
-//! - At most one head was passed on whose framing is not known yet.
+//! - At most one forwarded head has a body framing that is not known yet.
 
 use std::io;
 
@@ -20,26 +20,27 @@ use memchr::memchr_iter;
 use meridian_edge_http2::target::escape_byte;
 use tokio::io::ReadBuf;
 
-/// What follows a head.
+/// How the bytes after a request head are framed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Follows {
-    /// The next head.
-    Nothing,
+pub enum BodyFraming {
+    /// No body: the next head follows.
+    Empty,
     /// A body of this length.
     Length(u64),
     /// A chunked body.
-    Chunks,
+    Chunked,
     /// Another protocol.
     Tunnel,
 }
 
-impl Follows {
-    /// What follows the head of a request with this body. hyper has decided this, and it is not decided again.
-    pub fn of(body: &impl Body) -> Self {
+impl BodyFraming {
+    /// The framing of a request with this body. It follows hyper's decision instead of parsing the
+    /// headers again.
+    pub fn from_body(body: &impl Body) -> Self {
         match body.size_hint().exact() {
-            Some(0) => Self::Nothing,
+            Some(0) => Self::Empty,
             Some(length) => Self::Length(length),
-            None => Self::Chunks,
+            None => Self::Chunked,
         }
     }
 }
@@ -59,9 +60,9 @@ pub enum Framing {
     Opaque,
 }
 
-/// How many bytes may be passed on, and what was found in them.
+/// How many bytes may be forwarded, and what was found in them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Passed {
+struct Scanned {
     bytes: usize,
     /// A line of a head ended with a bare LF.
     bare_lf: bool,
@@ -82,104 +83,104 @@ impl Framing {
 
     /// Whether everything received belongs to complete messages.
     #[inline]
-    pub fn is_between(&self) -> bool {
-        matches!(self, Self::Head(HeadLines { began: false, length: 0, .. }))
+    pub fn is_between_messages(&self) -> bool {
+        matches!(self, Self::Head(HeadLines { has_started: false, length: 0, .. }))
     }
 
-    /// Sets what follows the last head.
-    pub fn set_body(&mut self, follows: Follows) {
-        *self = match follows {
-            Follows::Nothing | Follows::Length(0) => Self::new(),
-            Follows::Length(length) => Self::Body(length),
-            Follows::Chunks => Self::Chunks(Chunks::default()),
-            Follows::Tunnel => Self::Opaque,
+    /// Sets the framing of the body after the last head.
+    pub fn set_body(&mut self, framing: BodyFraming) {
+        *self = match framing {
+            BodyFraming::Empty | BodyFraming::Length(0) => Self::new(),
+            BodyFraming::Length(length) => Self::Body(length),
+            BodyFraming::Chunked => Self::Chunks(Chunks::default()),
+            BodyFraming::Tunnel => Self::Opaque,
         };
     }
 
-    /// Moves bytes from `ahead` to `into`, up to the end of the current head or body. Returns whether a line of a head
+    /// Moves bytes from `buffered` to `buf`, up to the end of the current head or body. Returns whether a line of a head
     /// ended with a bare LF.
     ///
     /// # Errors
     /// If they are not valid chunks.
-    pub fn pass_ahead(&mut self, ahead: &mut Bytes, into: &mut ReadBuf<'_>) -> io::Result<bool> {
+    pub fn forward_buffered(&mut self, buffered: &mut Bytes, buf: &mut ReadBuf<'_>) -> io::Result<bool> {
         let mut bare_lf = false;
         loop {
-            let bytes = ahead.get(..into.remaining()).unwrap_or(ahead);
+            let bytes = buffered.get(..buf.remaining()).unwrap_or(buffered);
             let escape = self.find_escape(bytes);
             let plain = escape.and_then(|(at, _)| bytes.get(..at)).unwrap_or(bytes);
-            let passed = self.pass(plain)?;
-            into.put_slice(plain.get(..passed.bytes).unwrap_or_default());
-            ahead.advance(passed.bytes);
-            bare_lf |= passed.bare_lf;
+            let scanned = self.scan(plain)?;
+            buf.put_slice(plain.get(..scanned.bytes).unwrap_or_default());
+            buffered.advance(scanned.bytes);
+            bare_lf |= scanned.bare_lf;
             // A malformed head may end before its target.
-            let goes_on = matches!(self, Self::Head(_));
+            let is_in_head = matches!(self, Self::Head(_));
             let Some((_, escaped)) =
-                escape.filter(|(_, escaped)| goes_on && escaped.len() <= into.remaining())
+                escape.filter(|(_, escaped)| is_in_head && escaped.len() <= buf.remaining())
             else {
                 return Ok(bare_lf);
             };
-            self.pass(escaped)?;
-            into.put_slice(escaped);
-            ahead.advance(1);
+            self.scan(escaped)?;
+            buf.put_slice(escaped);
+            buffered.advance(1);
         }
     }
 
-    /// The same for bytes that were just read to `into`, from the position `start` on. Those that cannot be passed
-    /// yet move to `ahead`, which is empty.
+    /// Like `forward_buffered`, for bytes that were just read into `buf` from position `start`.
+    /// Bytes that cannot be forwarded yet move to `buffered`, which must be empty.
     ///
     /// # Errors
-    /// If they are not valid chunks.
-    pub fn pass_read(
+    /// If the chunked encoding is invalid.
+    pub fn forward_read(
         &mut self,
-        ahead: &mut Bytes,
-        into: &mut ReadBuf<'_>,
+        buffered: &mut Bytes,
+        buf: &mut ReadBuf<'_>,
         start: usize,
     ) -> io::Result<bool> {
-        let read = into.filled().get(start..).unwrap_or_default();
+        let read = buf.filled().get(start..).unwrap_or_default();
         if self.find_escape(read).is_some() {
-            *ahead = Bytes::copy_from_slice(read);
-            into.set_filled(start);
-            return self.pass_ahead(ahead, into);
+            *buffered = Bytes::copy_from_slice(read);
+            buf.set_filled(start);
+            return self.forward_buffered(buffered, buf);
         }
-        let passed = self.pass(read)?;
-        if let Some(rest @ [_, ..]) = read.get(passed.bytes..) {
-            *ahead = Bytes::copy_from_slice(rest);
-            into.set_filled(start + passed.bytes);
+        let scanned = self.scan(read)?;
+        if let Some(rest @ [_, ..]) = read.get(scanned.bytes..) {
+            *buffered = Bytes::copy_from_slice(rest);
+            buf.set_filled(start + scanned.bytes);
         }
-        Ok(passed.bare_lf)
+        Ok(scanned.bare_lf)
     }
 
     /// The position of the next byte of a target that needs escaping, and its escaped form.
     fn find_escape(&self, bytes: &[u8]) -> Option<(usize, &'static [u8])> {
-        let Self::Head(HeadLines { mut place, .. }) = *self else { return None };
+        let Self::Head(HeadLines { mut position, .. }) = *self else { return None };
         for (at, byte) in bytes.iter().enumerate() {
-            match place {
-                Place::Start | Place::Method => {}
-                Place::Path | Place::Query => {
-                    if let Some(escaped) = escape_byte(*byte, place == Place::Query) {
+            match position {
+                LinePosition::Start | LinePosition::Method => {}
+                LinePosition::Path | LinePosition::Query => {
+                    if let Some(escaped) = escape_byte(*byte, position == LinePosition::Query) {
                         return Some((at, escaped));
                     }
                 }
-                Place::After => return None,
+                LinePosition::After => return None,
             }
-            place = place.after(*byte);
+            position = position.advance(*byte);
         }
         None
     }
 
-    /// Continues with `bytes`, up to the end of the current head or body.
+    /// Scans `bytes` up to the end of the current head or body.
     ///
     /// # Errors
-    /// If they are not valid chunks.
-    fn pass(&mut self, bytes: &[u8]) -> io::Result<Passed> {
-        let clean = |bytes| Ok(Passed { bytes, bare_lf: false });
+    /// If the chunked encoding is invalid.
+    fn scan(&mut self, bytes: &[u8]) -> io::Result<Scanned> {
+        let clean = |bytes| Ok(Scanned { bytes, bare_lf: false });
         match self {
             Self::Head(lines) => {
-                let (end, bare_lf) = lines.pass(bytes);
+                let (end, bare_lf) = lines.scan(bytes);
                 if end.is_some() {
                     *self = Self::HeadDone;
                 }
-                Ok(Passed { bytes: end.unwrap_or(bytes.len()), bare_lf })
+                Ok(Scanned { bytes: end.unwrap_or(bytes.len()), bare_lf })
             }
             Self::HeadDone => clean(0),
             Self::Body(left) => {
@@ -191,7 +192,7 @@ impl Framing {
                 clean(n)
             }
             Self::Chunks(chunks) => {
-                let end = chunks.pass(bytes)?;
+                let end = chunks.scan(bytes)?;
                 if end.is_some() {
                     *self = Self::new();
                 }
@@ -204,18 +205,18 @@ impl Framing {
 
 /// The position within the request line.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-enum Place {
+enum LinePosition {
     #[default]
     Start,
     Method,
     Path,
     Query,
-    /// After the target, or in something that is no request.
+    /// After the target, or in a line that is not a valid request line.
     After,
 }
 
-impl Place {
-    const fn after(self, byte: u8) -> Self {
+impl LinePosition {
+    const fn advance(self, byte: u8) -> Self {
         match (self, byte) {
             (Self::Start, b'\r' | b'\n') => Self::Start,
             (Self::Start | Self::Method, b'!'..=b'~') => Self::Method,
@@ -227,26 +228,26 @@ impl Place {
     }
 }
 
-/// The lines of a head so far.
+/// Scanner state within a head.
 #[derive(Debug, Default)]
 pub struct HeadLines {
     /// A line that was not empty has ended: the next empty line ends the head.
-    began: bool,
+    has_started: bool,
     /// Length of the current line, and whether its last byte is CR.
     length: usize,
     after_cr: bool,
-    place: Place,
+    position: LinePosition,
 }
 
 impl HeadLines {
     /// The end of the head within `bytes`, if it is there, and whether one of its lines ended with
     /// a bare LF.
-    fn pass(&mut self, bytes: &[u8]) -> (Option<usize>, bool) {
+    fn scan(&mut self, bytes: &[u8]) -> (Option<usize>, bool) {
         let mut line = bytes.iter();
-        while self.place != Place::After
+        while self.position != LinePosition::After
             && let Some(byte) = line.next()
         {
-            self.place = self.place.after(*byte);
+            self.position = self.position.advance(*byte);
         }
         let (mut start, mut bare) = (0, false);
         for at in memchr_iter(b'\n', bytes) {
@@ -259,10 +260,10 @@ impl HeadLines {
             (self.length, self.after_cr) = (0, false);
             start = at + 1;
             let is_empty = length == usize::from(after_cr);
-            if is_empty && self.began {
+            if is_empty && self.has_started {
                 return (Some(start), bare);
             }
-            self.began |= !is_empty;
+            self.has_started |= !is_empty;
         }
         if let Some(last) = bytes.get(start..).and_then(<[u8]>::last) {
             self.length = self.length.saturating_add(bytes.len() - start);
@@ -272,7 +273,7 @@ impl HeadLines {
     }
 }
 
-/// A chunked body so far (RFC 9112 §7.1).
+/// Scanner state within a chunked body (RFC 9112 §7.1).
 #[derive(Debug, Default)]
 pub struct Chunks {
     part: Part,
@@ -286,7 +287,7 @@ enum Part {
     Size { size: u64, in_digits: bool },
     /// In the data or the CRLF after it, with this many bytes left.
     Data(u64),
-    /// In the trailer section; tells whether the current line is empty.
+    /// In the trailer section; `empty`: the current line is empty so far.
     Trailer { empty: bool },
 }
 
@@ -299,7 +300,7 @@ impl Default for Part {
 impl Chunks {
     /// The end of the body within `bytes`, if it is there. Lines end with CRLF and hold no other
     /// CR.
-    fn pass(&mut self, bytes: &[u8]) -> io::Result<Option<usize>> {
+    fn scan(&mut self, bytes: &[u8]) -> io::Result<Option<usize>> {
         let mut at = 0;
         while let Some(byte) = bytes.get(at).copied() {
             if let Part::Data(left) = &mut self.part {
@@ -323,24 +324,24 @@ impl Chunks {
                     }
                     Part::Trailer { empty: true } => return Ok(Some(at)),
                     Part::Size { size, .. } => {
-                        let with_end = size.checked_add(2).ok_or(io::ErrorKind::InvalidData)?;
-                        self.part = Part::Data(with_end);
+                        let with_crlf = size.checked_add(2).ok_or(io::ErrorKind::InvalidData)?;
+                        self.part = Part::Data(with_crlf);
                     }
                     Part::Data(_) => {}
                 }
             } else if !self.after_cr {
-                self.within_line(byte)?;
+                self.scan_line_byte(byte)?;
             }
         }
         Ok(None)
     }
 
-    fn within_line(&mut self, byte: u8) -> io::Result<()> {
+    fn scan_line_byte(&mut self, byte: u8) -> io::Result<()> {
         match &mut self.part {
             Part::Size { size, in_digits } => match char::from(byte).to_digit(16) {
                 Some(digit) if *in_digits => {
-                    let sixteen = size.checked_mul(16).ok_or(io::ErrorKind::InvalidData)?;
-                    *size = sixteen | u64::from(digit);
+                    let shifted = size.checked_mul(16).ok_or(io::ErrorKind::InvalidData)?;
+                    *size = shifted | u64::from(digit);
                 }
                 Some(_) | None => *in_digits = false,
             },
@@ -365,10 +366,10 @@ mod tests {
         for piece in requests.chunks(piece) {
             let start = into.filled().len();
             into.put_slice(piece);
-            framing.pass_read(&mut ahead, &mut into, start).unwrap();
+            framing.forward_read(&mut ahead, &mut into, start).unwrap();
             while matches!(framing, Framing::HeadDone) {
-                framing.set_body(Follows::Nothing);
-                framing.pass_ahead(&mut ahead, &mut into).unwrap();
+                framing.set_body(BodyFraming::Empty);
+                framing.forward_buffered(&mut ahead, &mut into).unwrap();
             }
         }
         String::from_utf8(into.filled().to_vec()).unwrap()
@@ -401,7 +402,7 @@ mod tests {
     fn escapes_nothing_after_the_end_of_a_head() {
         let (mut ahead, mut room) = (Bytes::from_static(b"\r\r\n\n` `"), [0; 99]);
         let mut into = ReadBuf::new(&mut room);
-        Framing::new().pass_ahead(&mut ahead, &mut into).unwrap();
+        Framing::new().forward_buffered(&mut ahead, &mut into).unwrap();
         assert_eq!((into.filled(), &ahead[..]), (&b"\r\r\n\n"[..], &b"` `"[..]));
     }
 
@@ -412,7 +413,7 @@ mod tests {
         while done < bytes.len() {
             let part = bytes.get(done..).unwrap_or_default();
             let part = part.get(..parts.next().unwrap().max(1)).unwrap_or(part);
-            let (end, is_bare) = lines.pass(part);
+            let (end, is_bare) = lines.scan(part);
             bare |= is_bare;
             if let Some(end) = end {
                 return (Some(done + end), bare);
@@ -449,7 +450,7 @@ mod tests {
         while done < bytes.len() {
             let part = bytes.get(done..).unwrap_or_default();
             let part = part.get(..parts.next().unwrap().max(1)).unwrap_or(part);
-            if let Some(end) = chunks.pass(part).ok()? {
+            if let Some(end) = chunks.scan(part).ok()? {
                 return Some(done + end);
             }
             done += part.len();
@@ -492,13 +493,13 @@ mod tests {
         fn passes_every_byte_once(
             bytes in vec(any::<u8>(), 0..80),
             follows in prop_oneof![
-                Just(Follows::Nothing), (0..9_u64).prop_map(Follows::Length), Just(Follows::Chunks),
+                Just(BodyFraming::Empty), (0..9_u64).prop_map(BodyFraming::Length), Just(BodyFraming::Chunked),
             ],
         ) {
             let mut framing = Framing::new();
             let mut left = &bytes[..];
             while !left.is_empty() {
-                let Ok(passed) = framing.pass(left) else { break };
+                let Ok(passed) = framing.scan(left) else { break };
                 prop_assert!(passed.bytes <= left.len());
                 left = left.get(passed.bytes..).unwrap();
                 if matches!(framing, Framing::HeadDone) {

@@ -1,9 +1,9 @@
-//! Finds the bytes of an HTTP/2 connection that belong to messages: headers, trailers and content
+//! Finds the bytes of an HTTP/2 connection that belong to messages: headers, trailers and body data
 //! (RFC 9113 §6.1, §6.2). A client that only exchanges settings, pings and window updates makes no
-//! progress. The HTTP library answers such frames as fast as they come, so [`Traffic`] reads more
-//! slowly when there are too many (§10.5).
+//! progress. Such control frames are acknowledged as fast as they arrive, so [`FrameMeter`]
+//! throttles reads when there are too many (§10.5).
 //!
-//! Follows frames by their lengths, in pieces of any size. The HTTP library validates them.
+//! Tracks frames by their lengths, across reads of any size. It does not validate them.
 
 use std::io::IoSlice;
 use std::pin::Pin;
@@ -13,90 +13,91 @@ use std::time::Duration;
 use tokio::time::{Sleep, sleep};
 
 /// Size of a frame header (RFC 9113 §4.1).
-const HEAD: usize = 9;
+const FRAME_HEADER_LEN: usize = 9;
 /// Size of the client's preface (RFC 9113 §3.4).
-const PREFACE: usize = 24;
+const PREFACE_LEN: usize = 24;
 
 const DATA: u8 = 0;
 const HEADERS: u8 = 1;
 const CONTINUATION: u8 = 9;
 
-/// Frames without a part of a message that a client may send at once, such as pings.
-const ALLOWED: u32 = 1_000;
+/// Max burst of control frames, such as pings, that a client may send.
+const MAX_BUDGET: u32 = 1_000;
 
-/// How many it may send again when bytes of a message move, and the content for which it may send
-/// one more: clients answer content with window updates and measure with pings.
-const WITH_MESSAGES: u32 = 10;
-const CONTENT: usize = 512;
+/// Budget that is restored whenever message bytes are transferred, and the body bytes that restore
+/// one more frame: clients react to body data with window updates and measure with pings.
+const REFILL: u32 = 10;
+const BYTES_PER_REFILL: usize = 512;
 
-/// Pause for each frame beyond that. A client that pings every few seconds never notices it.
+/// Delay for each control frame beyond the budget. A client that pings every few seconds never
+/// notices it.
 const PAUSE: Duration = Duration::from_millis(10);
 
-/// What some bytes contain.
+/// The progress that a read or write has made.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Motion {
-    /// Some belong to a message.
-    pub moves: bool,
-    /// Number of content bytes.
-    pub content: usize,
+pub struct IoProgress {
+    /// Some of the bytes belong to a message.
+    pub has_message: bool,
+    /// Number of body bytes.
+    pub body_bytes: usize,
 }
 
-impl Motion {
+impl IoProgress {
     /// For bytes that all belong to messages.
-    pub const fn of(bytes: usize) -> Self {
-        Self { moves: bytes > 0, content: bytes }
+    pub const fn from_len(bytes: usize) -> Self {
+        Self { has_message: bytes > 0, body_bytes: bytes }
     }
 }
 
-/// Both directions of a connection, at its server.
+/// Tracks the frames of a server-side connection in both directions, and throttles control frames.
 #[derive(Debug)]
-pub struct Traffic {
-    came: Frames,
-    went: Frames,
-    /// Frames without a part of a message that the client may send before it has to wait.
-    allowed: u32,
-    /// How long the server must wait before it reads on.
-    owed: Duration,
+pub struct FrameMeter {
+    inbound: FrameScanner,
+    outbound: FrameScanner,
+    /// Control frames that the client may still send before it is throttled.
+    budget: u32,
+    /// How long the server must wait before its next read.
+    delay: Duration,
     pause: Option<Pin<Box<Sleep>>>,
 }
 
-impl Default for Traffic {
+impl Default for FrameMeter {
     fn default() -> Self {
-        let (came, went) = (Frames::from_client(), Frames::default());
-        Self { came, went, allowed: ALLOWED, owed: Duration::ZERO, pause: None }
+        let (inbound, outbound) = (FrameScanner::for_client(), FrameScanner::default());
+        Self { inbound, outbound, budget: MAX_BUDGET, delay: Duration::ZERO, pause: None }
     }
 }
 
-impl Traffic {
+impl FrameMeter {
     /// Examines bytes from the client.
-    pub fn came(&mut self, bytes: &[u8]) -> Motion {
-        let motion = self.came.motion(bytes);
-        self.allow_for(motion);
-        let others = std::mem::take(&mut self.came.others);
-        self.owed += PAUSE.saturating_mul(others.saturating_sub(self.allowed));
-        self.allowed = self.allowed.saturating_sub(others);
-        motion
+    pub fn record_read(&mut self, bytes: &[u8]) -> IoProgress {
+        let progress = self.inbound.scan(bytes);
+        self.refill_budget(progress);
+        let control_frames = std::mem::take(&mut self.inbound.control_frames);
+        self.delay += PAUSE.saturating_mul(control_frames.saturating_sub(self.budget));
+        self.budget = self.budget.saturating_sub(control_frames);
+        progress
     }
 
     /// Examines the first `bytes` of these slices, which were sent to the client.
-    pub fn went(&mut self, slices: &[IoSlice<'_>], bytes: usize) -> Motion {
-        let motion = self.went.motion_of(slices, bytes);
-        self.allow_for(motion);
-        motion
+    pub fn record_write(&mut self, slices: &[IoSlice<'_>], bytes: usize) -> IoProgress {
+        let progress = self.outbound.scan_slices(slices, bytes);
+        self.refill_budget(progress);
+        progress
     }
 
-    fn allow_for(&mut self, motion: Motion) {
-        if motion.moves {
-            let more = u32::try_from(motion.content / CONTENT).unwrap_or(ALLOWED);
-            let allowed = self.allowed.saturating_add(WITH_MESSAGES).saturating_add(more);
-            self.allowed = allowed.min(ALLOWED);
+    fn refill_budget(&mut self, progress: IoProgress) {
+        if progress.has_message {
+            let more = u32::try_from(progress.body_bytes / BYTES_PER_REFILL).unwrap_or(MAX_BUDGET);
+            let budget = self.budget.saturating_add(REFILL).saturating_add(more);
+            self.budget = budget.min(MAX_BUDGET);
         }
     }
 
-    /// Ready when the server may read on.
+    /// Ready when the server may read again.
     pub fn poll_pause(&mut self, context: &mut Context<'_>) -> Poll<()> {
-        if !self.owed.is_zero() {
-            self.pause = Some(Box::pin(sleep(std::mem::take(&mut self.owed))));
+        if !self.delay.is_zero() {
+            self.pause = Some(Box::pin(sleep(std::mem::take(&mut self.delay))));
         }
         if let Some(pause) = &mut self.pause {
             ready!(pause.as_mut().poll(context));
@@ -108,76 +109,76 @@ impl Traffic {
 
 /// One direction of a connection.
 #[derive(Debug, Default)]
-struct Frames {
+struct FrameScanner {
     /// Bytes left before the next frame header.
     left: usize,
     kind: u8,
-    head: [u8; HEAD],
+    head: [u8; FRAME_HEADER_LEN],
     /// Bytes of the next header that have arrived.
-    known: usize,
-    /// Frames without a part of a message, until they are counted.
-    others: u32,
+    header_len: usize,
+    /// Control frames and empty frames not yet charged to the budget.
+    control_frames: u32,
 }
 
-impl Frames {
+impl FrameScanner {
     /// The direction that begins with the preface.
-    fn from_client() -> Self {
-        Self { left: PREFACE, kind: u8::MAX, ..Self::default() }
+    fn for_client() -> Self {
+        Self { left: PREFACE_LEN, kind: u8::MAX, ..Self::default() }
     }
 
     /// Examines the first `bytes` of these slices.
-    fn motion_of(&mut self, slices: &[IoSlice<'_>], mut bytes: usize) -> Motion {
-        let mut all = Motion::of(0);
+    fn scan_slices(&mut self, slices: &[IoSlice<'_>], mut bytes: usize) -> IoProgress {
+        let mut total = IoProgress::from_len(0);
         for slice in slices {
-            let now = slice.get(..bytes.min(slice.len())).unwrap_or_default();
-            let Motion { moves, content } = self.motion(now);
-            all = Motion { moves: all.moves | moves, content: all.content + content };
-            bytes -= now.len();
+            let chunk = slice.get(..bytes.min(slice.len())).unwrap_or_default();
+            let IoProgress { has_message, body_bytes } = self.scan(chunk);
+            total = IoProgress { has_message: total.has_message | has_message, body_bytes: total.body_bytes + body_bytes };
+            bytes -= chunk.len();
         }
-        all
+        total
     }
 
     /// Examines these bytes.
-    fn motion(&mut self, mut bytes: &[u8]) -> Motion {
-        let mut all = Motion::of(0);
+    fn scan(&mut self, mut bytes: &[u8]) -> IoProgress {
+        let mut total = IoProgress::from_len(0);
         while !bytes.is_empty() {
             let is_head = self.left == 0;
-            let wanted = if is_head { HEAD - self.known } else { self.left };
-            let (now, rest) = bytes.split_at(wanted.min(bytes.len()));
+            let wanted = if is_head { FRAME_HEADER_LEN - self.header_len } else { self.left };
+            let (chunk, rest) = bytes.split_at(wanted.min(bytes.len()));
             if is_head {
-                self.learn(now);
+                self.scan_header(chunk);
             } else {
-                self.left -= now.len();
-                all.moves |= self.is_of_message();
-                all.content += if self.kind == DATA { now.len() } else { 0 };
+                self.left -= chunk.len();
+                total.has_message |= self.is_message_frame();
+                total.body_bytes += if self.kind == DATA { chunk.len() } else { 0 };
             }
             bytes = rest;
         }
-        all
+        total
     }
 
     /// Reads bytes of a frame header.
-    fn learn(&mut self, bytes: &[u8]) {
+    fn scan_header(&mut self, bytes: &[u8]) {
         match bytes.try_into() {
-            Ok(whole) => self.head = whole, // the usual case
+            Ok(complete) => self.head = complete, // the usual case
             Err(_) => {
-                for (known, byte) in self.head.iter_mut().skip(self.known).zip(bytes) {
-                    *known = *byte;
+                for (slot, byte) in self.head.iter_mut().skip(self.header_len).zip(bytes) {
+                    *slot = *byte;
                 }
             }
         }
-        self.known += bytes.len();
-        if self.known >= HEAD {
+        self.header_len += bytes.len();
+        if self.header_len >= FRAME_HEADER_LEN {
             let [a, b, c, kind, ..] = self.head;
             self.left = u32::from_be_bytes([0, a, b, c]) as usize;
-            (self.kind, self.known) = (kind, 0);
-            if !self.is_of_message() || self.left == 0 {
-                self.others = self.others.saturating_add(1);
+            (self.kind, self.header_len) = (kind, 0);
+            if !self.is_message_frame() || self.left == 0 {
+                self.control_frames = self.control_frames.saturating_add(1);
             }
         }
     }
 
-    fn is_of_message(&self) -> bool {
+    fn is_message_frame(&self) -> bool {
         [DATA, HEADERS, CONTINUATION].contains(&self.kind)
     }
 }
@@ -190,18 +191,18 @@ mod tests {
 
     const PING: u8 = 6;
     const SETTINGS: u8 = 4;
-    const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+    const PREFACE_LEN: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
     fn frame(kind: u8, length: usize) -> Vec<u8> {
         let mut bytes = u32::try_from(length).unwrap().to_be_bytes()[1..].to_vec();
         bytes.extend([kind, 0, 0, 0, 0, 1]);
-        bytes.resize(HEAD + length, DATA); // the payload must not be parsed
+        bytes.resize(FRAME_HEADER_LEN + length, DATA); // the payload must not be parsed
         bytes
     }
 
-    fn of(frames: &mut Frames, pieces: &[&[u8]]) -> Motion {
+    fn of(frames: &mut FrameScanner, pieces: &[&[u8]]) -> IoProgress {
         let slices: Vec<_> = pieces.iter().map(|piece| IoSlice::new(piece)).collect();
-        frames.motion_of(&slices, pieces.iter().map(|piece| piece.len()).sum())
+        frames.scan_slices(&slices, pieces.iter().map(|piece| piece.len()).sum())
     }
 
     #[test]
@@ -213,32 +214,32 @@ mod tests {
             (vec![frame(DATA, 0)], false, 0),
             (vec![frame(DATA, 100), frame(PING, 8), frame(DATA, 1)], true, 101),
         ];
-        for (sent, moves, content) in rows {
+        for (sent, has_message, body_bytes) in rows {
             let bytes = sent.concat();
-            let want = Motion { moves, content };
-            assert_eq!(of(&mut Frames::default(), &[&bytes]), want, "{sent:?}");
-            let mut client = Frames::from_client();
-            assert_eq!(of(&mut client, &[PREFACE]), Motion::of(0));
+            let want = IoProgress { has_message, body_bytes };
+            assert_eq!(of(&mut FrameScanner::default(), &[&bytes]), want, "{sent:?}");
+            let mut client = FrameScanner::for_client();
+            assert_eq!(of(&mut client, &[PREFACE_LEN]), IoProgress::from_len(0));
             assert_eq!(of(&mut client, &[&bytes]), want, "{sent:?}");
         }
     }
 
     /// The pauses of a client that sends `frames` 100,000 times, and gets `content` after each.
     fn pauses(frames: &[u8], content: usize) -> Duration {
-        let (mut traffic, answer) = (Traffic::default(), frame(DATA, content));
-        traffic.came(PREFACE);
+        let (mut traffic, answer) = (FrameMeter::default(), frame(DATA, content));
+        traffic.record_read(PREFACE_LEN);
         for _ in 0..100_000 {
-            traffic.came(frames);
+            traffic.record_read(frames);
             if content > 0 {
-                traffic.went(&[IoSlice::new(&answer)], answer.len());
+                traffic.record_write(&[IoSlice::new(&answer)], answer.len());
             }
         }
-        traffic.owed
+        traffic.delay
     }
 
     #[test]
     fn only_frames_without_messages_cause_pauses() {
-        let beyond = PAUSE * (100_000 - ALLOWED);
+        let beyond = PAUSE * (100_000 - MAX_BUDGET);
         assert_eq!(pauses(&frame(PING, 8), 0), beyond);
         assert_eq!(pauses(&frame(SETTINGS, 0), 0), beyond);
         assert_eq!(pauses(&frame(DATA, 0), 0), beyond);
@@ -252,12 +253,12 @@ mod tests {
     #[test]
     fn counts_only_bytes_that_were_written() {
         let (head, content) = (frame(DATA, 10), [0; 10]);
-        let slices = [IoSlice::new(&head[..HEAD]), IoSlice::new(&content)];
-        let mut frames = Frames::default();
-        assert_eq!(frames.motion_of(&slices, HEAD + 4), Motion { moves: true, content: 4 });
+        let slices = [IoSlice::new(&head[..FRAME_HEADER_LEN]), IoSlice::new(&content)];
+        let mut frames = FrameScanner::default();
+        assert_eq!(frames.scan_slices(&slices, FRAME_HEADER_LEN + 4), IoProgress { has_message: true, body_bytes: 4 });
         let rest = [IoSlice::new(&content[4..])];
-        assert_eq!(frames.motion_of(&rest, 6).content, 6);
-        assert_eq!(frames.motion_of(&[], 0), Motion::of(0));
+        assert_eq!(frames.scan_slices(&rest, 6).body_bytes, 6);
+        assert_eq!(frames.scan_slices(&[], 0), IoProgress::from_len(0));
     }
 
     proptest! {
@@ -268,11 +269,11 @@ mod tests {
         ) {
             let bytes = sent.iter().flat_map(|(kind, length)| frame(*kind, *length));
             let bytes: Vec<u8> = bytes.collect();
-            let mut frames = Frames::default();
+            let mut frames = FrameScanner::default();
             let (mut rest, mut content) = (bytes.as_slice(), 0);
             for cut in cuts.iter().cycle() {
                 let (now, after) = rest.split_at((*cut).min(rest.len()));
-                content += frames.motion(now).content;
+                content += frames.scan(now).body_bytes;
                 rest = after;
                 if rest.is_empty() { break; }
             }

@@ -1,14 +1,15 @@
-//! Who this node is to the others: its certificate, and the authority of the cluster.
+//! The mTLS identity of this node: its certificate, and the cluster's CA.
 //!
-//! Nodes get their certificates one by one. Until `strict` is set, a node with a certificate still speaks clear
-//! text with one that has none: it tries TLS first, and remembers for [`REMEMBERED`] which node answered in
-//! clear text.
+//! Nodes get their certificates one by one. Until `strict` is set, a node with a certificate still
+//! uses plaintext with a node that has none: it tries TLS first, and remembers for
+//! [`PLAINTEXT_TTL`] which node responded in plaintext.
 //!
 //! # Invariants
-//! - Changed files count from the next handshake on. While they cannot be used, or are not valid, the last good
-//!   ones stay.
-//! - With `strict`, no connection to a node is in clear text.
-//! - Only an answer in clear text leads to clear text: a failed handshake, or a connection that ends, does not.
+//! - Changed files take effect at the next handshake. While they are unusable or not valid, the
+//!   last good ones stay.
+//! - With `strict`, no connection to a node is in plaintext.
+//! - Only a plaintext response causes a fallback to plaintext: a failed handshake or a closed
+//!   connection does not.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -31,57 +32,57 @@ use crate::server_tls::Tls;
 use crate::stream::{Handshake, Stream};
 use crate::sys::{self, TcpStream};
 
-/// How long a node that answered in clear text is not asked for TLS again.
-pub const REMEMBERED: Duration = Duration::from_secs(10);
+/// How long TLS is not retried with a node that responded in plaintext.
+pub const PLAINTEXT_TTL: Duration = Duration::from_secs(10);
 
-/// Nodes that are remembered; beyond that, all are forgotten.
-const MAX_REMEMBERED: usize = 4_096;
+/// Max remembered plaintext peers; beyond that, the list is cleared.
+const MAX_PLAINTEXT_PEERS: usize = 4_096;
 
-/// Interval between looks at the files.
-const LOOK: Duration = Duration::from_secs(1);
+/// Interval between checks for changed files.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The time before the end of a certificate in which the log reminds of it, once a day.
-const RENEWAL: Duration = Duration::from_secs(30 * DAY.as_secs());
+/// How long before the certificate expires a daily warning is logged.
+const RENEWAL_WINDOW: Duration = Duration::from_secs(30 * DAY.as_secs());
 
 const DAY: Duration = Duration::from_secs(86_400);
 
-/// Why a strict node refuses a token.
-pub const IN_CLEAR_TEXT: &str = "tokens from other machines are refused over plain HTTP \
+/// Why a strict node rejects a token.
+pub const PLAINTEXT_TOKEN_ERROR: &str = "tokens from other machines are refused over plain HTTP \
                                  (identity.strict = true): use https with the CA of this cluster";
 
 /// The identity of this node, if it has one. Without one, all connections are in clear text.
 #[derive(Debug, Clone, Default)]
-pub struct Identity(Option<Arc<Own>>);
+pub struct Identity(Option<Arc<Inner>>);
 
 #[derive(Debug)]
-struct Own {
+struct Inner {
     role: NodeRole,
     config: Config,
     files: Mutex<Files>,
-    /// Addresses of nodes that answered in clear text, and until when that counts.
-    clear_text: Mutex<BTreeMap<String, Instant>>,
+    /// Addresses of nodes that responded in plaintext, each with the expiry of its entry.
+    plaintext_peers: Mutex<BTreeMap<String, Instant>>,
 }
 
-/// What was read last.
+/// The state of the certificate files as last read.
 #[derive(Debug)]
 struct Files {
-    loaded: Loaded,
+    loaded: LoadedTls,
     /// A new certificate that is not valid, while the old one is. The clock may be wrong.
-    waiting: Option<Loaded>,
-    stamps: [Option<Stamp>; 3],
-    looked: Instant,
-    reminded: Option<Instant>,
+    pending: Option<LoadedTls>,
+    versions: [Option<FileVersion>; 3],
+    checked_at: Instant,
+    warned_at: Option<Instant>,
 }
 
 #[derive(Debug, Clone)]
-struct Loaded {
+struct LoadedTls {
     server: Arc<ServerConfig>,
     client: Arc<ClientConfig>,
     certificate: Arc<Certificate>,
 }
 
-/// Differs after each change of a file, its permissions included: its inode, time and length.
-type Stamp = (u64, i64, i64, u64);
+/// Changes with each change of a file, including its permissions: inode, ctime and length.
+type FileVersion = (u64, i64, i64, u64);
 
 /// Why an identity cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -93,15 +94,15 @@ pub struct IdentityError {
     pub why: String,
 }
 
-/// Why a client may not use what is only for nodes.
+/// Why a client may not use a node-only resource.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Stranger {
-    /// It has shown no certificate.
+pub enum NodeAuthError {
+    /// It presented no certificate.
     #[error("a node certificate of this cluster is required (identity.strict = true)")]
     NoCertificate,
-    /// Its certificate is of another role.
+    /// Its certificate has another role.
     #[error("the certificate of {0} has the wrong role for this request")]
-    OtherRole(String),
+    WrongRole(String),
 }
 
 impl Identity {
@@ -111,17 +112,17 @@ impl Identity {
     /// If they cannot be used. An expired certificate can: without other nodes a node still serves clients.
     pub fn read(config: Option<&Config>, role: NodeRole) -> Result<Self, IdentityError> {
         let Some(config) = config.cloned() else { return Ok(Self::default()) };
-        let (stamps, loaded) = (stamps(&config), load(&config, role)?);
-        let files = Files { loaded, waiting: None, stamps, looked: sys::now(), reminded: None };
-        let own = Own { role, config, files: Mutex::new(files), clear_text: Mutex::default() };
-        own.remind(&mut own.files());
-        Ok(Self(Some(Arc::new(own))))
+        let (versions, loaded) = (read_file_versions(&config), load_tls(&config, role)?);
+        let files = Files { loaded, pending: None, versions, checked_at: sys::now(), warned_at: None };
+        let inner = Inner { role, config, files: Mutex::new(files), plaintext_peers: Mutex::default() };
+        inner.warn_if_expiring(&mut inner.files());
+        Ok(Self(Some(Arc::new(inner))))
     }
 
     /// TLS for a listener of this node.
     pub fn tls(&self) -> Option<Tls> {
-        let own = Arc::clone(self.0.as_ref()?);
-        Some(Tls::new(move || own.current().server))
+        let inner = Arc::clone(self.0.as_ref()?);
+        Some(Tls::new(move || inner.current().server))
     }
 
     /// The configuration for a handshake that another node begins now.
@@ -129,44 +130,44 @@ impl Identity {
         Some(self.0.as_ref()?.current().server)
     }
 
-    /// Takes over changed files, and reminds of the end of the certificate. Each handshake does so, too, but nodes
-    /// may stay connected for months. Reads files.
-    pub fn look(&self) {
-        if let Some(own) = &self.0 {
-            drop(own.current());
+    /// Reloads changed files, and warns if the certificate expires soon. Each handshake does so
+    /// too, but nodes may stay connected for months. Reads files.
+    pub fn refresh(&self) {
+        if let Some(inner) = &self.0 {
+            drop(inner.current());
         }
     }
 
-    /// Until when the certificate of this node counts, since 1970.
-    pub fn expires(&self) -> Option<Duration> {
+    /// When this node's certificate expires, as Unix time.
+    pub fn expires_at(&self) -> Option<Duration> {
         Some(self.0.as_ref()?.files().loaded.certificate.expires)
     }
 
-    /// Whether nodes without a certificate are refused.
+    /// Whether nodes without a certificate are rejected.
     pub fn is_strict(&self) -> bool {
-        self.0.as_ref().is_some_and(|own| own.config.strict)
+        self.0.as_ref().is_some_and(|inner| inner.config.strict)
     }
 
-    /// Like [`Self::admit`], without the reason.
-    pub fn admits(&self, handshake: Option<&Handshake>, roles: &[NodeRole]) -> bool {
+    /// Like [`Self::authorize`], without the reason.
+    pub fn is_authorized(&self, handshake: Option<&Handshake>, roles: &[NodeRole]) -> bool {
         match handshake.map(|handshake| handshake.peer_names.as_slice()) {
             None | Some([]) => !self.is_strict(),
             Some(names) => NodeRole::of(names).is_some_and(|role| roles.contains(&role)),
         }
     }
 
-    /// Checks whether the client of a connection with this handshake may use what is only for nodes with one
-    /// of these `roles`.
+    /// Checks whether the client of a connection with this handshake may use a resource that is
+    /// restricted to nodes with one of these `roles`.
     ///
     /// # Errors
     /// If its certificate has another role; or if it has none, and this node is strict.
-    pub fn admit(&self, handshake: Option<&Handshake>, roles: &[NodeRole]) -> Result<(), Stranger> {
-        if self.admits(handshake, roles) {
+    pub fn authorize(&self, handshake: Option<&Handshake>, roles: &[NodeRole]) -> Result<(), NodeAuthError> {
+        if self.is_authorized(handshake, roles) {
             return Ok(());
         }
         match handshake.map(|handshake| handshake.peer_names.as_slice()) {
-            None | Some([]) => Err(Stranger::NoCertificate),
-            Some(names) => Err(Stranger::OtherRole(names.join(", "))),
+            None | Some([]) => Err(NodeAuthError::NoCertificate),
+            Some(names) => Err(NodeAuthError::WrongRole(names.join(", "))),
         }
     }
 
@@ -176,102 +177,103 @@ impl Identity {
     /// # Errors
     /// If there is no connection, or if another node listens there.
     pub async fn connect(&self, address: &str, role: NodeRole) -> io::Result<Stream> {
-        self.connect_by(address, role, || sys::connect(address)).await
+        self.connect_with(address, role, || sys::connect(address)).await
     }
 
     /// Like [`Self::connect`], over connections that `dial` opens.
     ///
     /// # Errors
     /// Like [`Self::connect`].
-    pub async fn connect_by<D: Future<Output = io::Result<TcpStream>>>(
+    pub async fn connect_with<D: Future<Output = io::Result<TcpStream>>>(
         &self,
         address: &str,
         role: NodeRole,
         dial: impl Fn() -> D,
     ) -> io::Result<Stream> {
-        let Some(own) = &self.0 else { return dial().await.map(Stream::Clear) };
-        if own.answered_in_clear_text(address) {
+        let Some(inner) = &self.0 else { return dial().await.map(Stream::Plain) };
+        if inner.is_plaintext_peer(address) {
             return match dial().await {
-                Ok(stream) => Ok(Stream::Clear(stream)),
+                Ok(stream) => Ok(Stream::Plain(stream)),
                 Err(error) => {
-                    self.forget(address); // it may be back with a certificate
+                    self.expire_plaintext(address); // it may be back with a certificate
                     Err(error)
                 }
             };
         }
-        let stream = Stream::Clear(dial().await?);
-        match stream.secure(own.current().client, role.server_name()).await {
-            Err(error) if !own.config.strict && is_clear_text(&error) => {
-                own.remember(address);
-                dial().await.map(Stream::Clear)
+        let stream = Stream::Plain(dial().await?);
+        match stream.connect_tls(inner.current().client, role.server_name()).await {
+            Err(error) if !inner.config.strict && is_plaintext_reply(&error) => {
+                inner.record_plaintext(address);
+                dial().await.map(Stream::Plain)
             }
             Err(error) => Err(error),
             Ok(stream) => {
-                own.clear_text().remove(address);
+                inner.plaintext_peers().remove(address);
                 Ok(stream)
             }
         }
     }
 
-    /// Asks the node at `address` for TLS again: a connection to it has ended, so it may have restarted with a
-    /// certificate.
-    pub fn forget(&self, address: &str) {
-        if let Some(own) = &self.0
-            && let Some(until) = own.clear_text().get_mut(address)
+    /// Makes the next connection to `address` try TLS again: a connection to that node has ended,
+    /// so it may have restarted with a certificate.
+    pub fn expire_plaintext(&self, address: &str) {
+        if let Some(inner) = &self.0
+            && let Some(until) = inner.plaintext_peers().get_mut(address)
         {
             *until = sys::now();
         }
     }
 
-    /// Whether a token may come over a connection from `from` with this handshake. A strict node takes none in
-    /// clear text, except from programs on its own machine.
-    pub fn takes_tokens(&self, handshake: Option<&Handshake>, from: IpAddr) -> bool {
+    /// Whether a token is accepted on a connection from `from` with this handshake. A strict node
+    /// accepts none in plaintext, except from programs on its own machine.
+    pub fn accepts_tokens(&self, handshake: Option<&Handshake>, from: IpAddr) -> bool {
         !self.is_strict() || handshake.is_some() || from.to_canonical().is_loopback()
     }
 }
 
-impl Own {
+impl Inner {
     fn files(&self) -> MutexGuard<'_, Files> {
-        // Each change is one assignment, so a panic leaves it whole.
+        // Each change is one assignment, so a panic leaves the state consistent.
         self.files.lock()
     }
 
-    fn clear_text(&self) -> MutexGuard<'_, BTreeMap<String, Instant>> {
-        self.clear_text.lock()
+    fn plaintext_peers(&self) -> MutexGuard<'_, BTreeMap<String, Instant>> {
+        self.plaintext_peers.lock()
     }
 
-    fn answered_in_clear_text(&self, address: &str) -> bool {
+    fn is_plaintext_peer(&self, address: &str) -> bool {
         !self.config.strict
-            && self.clear_text().get(address).is_some_and(|until| sys::now() < *until)
+            && self.plaintext_peers().get(address).is_some_and(|until| sys::now() < *until)
     }
 
-    fn remember(&self, address: &str) {
-        let mut clear_text = self.clear_text();
-        if clear_text.len() >= MAX_REMEMBERED {
-            clear_text.clear();
+    fn record_plaintext(&self, address: &str) {
+        let mut plaintext_peers = self.plaintext_peers();
+        if plaintext_peers.len() >= MAX_PLAINTEXT_PEERS {
+            plaintext_peers.clear();
         }
-        if clear_text.insert(address.to_owned(), sys::now() + REMEMBERED).is_none() {
+        if plaintext_peers.insert(address.to_owned(), sys::now() + PLAINTEXT_TTL).is_none() {
             tracing::info!(address, "node presented no certificate; continuing without TLS");
         }
     }
 
-    /// For a handshake that begins now. Looks at the files, which are small and on this machine.
-    fn current(&self) -> Loaded {
+    /// The TLS configuration for a handshake that starts now. Checks the files for changes; they
+    /// are small and local.
+    fn current(&self) -> LoadedTls {
         let (now, mut files) = (sys::now(), self.files());
-        if now.saturating_duration_since(files.looked) >= LOOK {
-            files.looked = now;
-            self.look(&mut files);
-            self.remind(&mut files);
+        if now.saturating_duration_since(files.checked_at) >= CHECK_INTERVAL {
+            files.checked_at = now;
+            self.reload_if_changed(&mut files);
+            self.warn_if_expiring(&mut files);
         }
         files.loaded.clone()
     }
 
-    fn look(&self, files: &mut Files) {
-        let stamps = stamps(&self.config);
-        let is_new = stamps != files.stamps;
+    fn reload_if_changed(&self, files: &mut Files) {
+        let versions = read_file_versions(&self.config);
+        let is_new = versions != files.versions;
         if is_new {
-            files.stamps = stamps;
-            files.waiting = match load(&self.config, self.role) {
+            files.versions = versions;
+            files.pending = match load_tls(&self.config, self.role) {
                 Ok(loaded) => Some(loaded),
                 // The files are replaced one by one.
                 Err(error) => {
@@ -280,16 +282,16 @@ impl Own {
                 }
             };
         }
-        let Some(new) = files.waiting.take() else { return };
+        let Some(new) = files.pending.take() else { return };
         let now = sys::wall();
         match new.certificate.valid_at(now) {
             Err(error) if files.loaded.certificate.valid_at(now).is_ok() => {
                 if is_new {
                     let file = self.config.certificate_file();
-                    let error = broken(&file, error);
+                    let error = file_error(&file, error);
                     tracing::warn!(%error, "cannot use the new node certificate yet");
                 }
-                files.waiting = Some(new);
+                files.pending = Some(new);
             }
             _ => {
                 files.loaded = new;
@@ -298,14 +300,14 @@ impl Own {
         }
     }
 
-    fn remind(&self, files: &mut Files) {
+    fn warn_if_expiring(&self, files: &mut Files) {
         let (now, left) =
             (sys::now(), files.loaded.certificate.expires.saturating_sub(sys::wall()));
         let is_recent = |at: Instant| now.saturating_duration_since(at) < DAY;
-        if left >= RENEWAL || files.reminded.is_some_and(is_recent) {
+        if left >= RENEWAL_WINDOW || files.warned_at.is_some_and(is_recent) {
             return;
         }
-        files.reminded = Some(now);
+        files.warned_at = Some(now);
         let file = self.config.certificate_file();
         let (file, days) = (file.display(), days_left(&files.loaded));
         if left.is_zero() {
@@ -316,42 +318,42 @@ impl Own {
     }
 }
 
-fn days_left(loaded: &Loaded) -> u64 {
+fn days_left(loaded: &LoadedTls) -> u64 {
     loaded.certificate.expires.saturating_sub(sys::wall()).as_secs() / DAY.as_secs()
 }
 
-fn stamps(config: &Config) -> [Option<Stamp>; 3] {
-    let stamp = |path: &Path| {
+fn read_file_versions(config: &Config) -> [Option<FileVersion>; 3] {
+    let version = |path: &Path| {
         let file = std::fs::metadata(path).ok()?;
         Some((file.ino(), file.ctime(), file.ctime_nsec(), file.len()))
     };
-    [stamp(&config.certificate_file()), stamp(&config.key_file()), stamp(&config.authority)]
+    [version(&config.certificate_file()), version(&config.key_file()), version(&config.authority)]
 }
 
-fn load(config: &Config, role: NodeRole) -> Result<Loaded, IdentityError> {
+fn load_tls(config: &Config, role: NodeRole) -> Result<LoadedTls, IdentityError> {
     let (file, key) = (config.certificate_file(), config.key_file());
-    let own = Certificate::from_files(&file, &key).map_err(|error| {
-        let of_key = matches!(
+    let certificate = Certificate::from_files(&file, &key).map_err(|error| {
+        let is_key = matches!(
             &error,
             TlsError::Read { path, .. } | TlsError::Exposed { path } if *path == key
         );
-        broken(if of_key { &key } else { &file }, error)
+        file_error(if is_key { &key } else { &file }, error)
     })?;
-    let authority = roots::file(&config.authority).map_err(|e| broken(&config.authority, e))?;
-    if NodeRole::of(&own.names) != Some(role) {
-        let (names, role) = (own.names.join(", "), role.as_str());
+    let authority = roots::file(&config.authority).map_err(|e| file_error(&config.authority, e))?;
+    if NodeRole::of(&certificate.names) != Some(role) {
+        let (names, role) = (certificate.names.join(", "), role.as_str());
         let why = format!("is for {names}, not for a node with the role {role}");
         return Err(IdentityError { file, why });
     }
     let configurations = || {
-        let server = for_nodes_and_programs(&own, Arc::clone(&authority))?;
-        Ok((server, to_nodes(&own, Arc::clone(&authority))?))
+        let server = for_nodes_and_programs(&certificate, Arc::clone(&authority))?;
+        Ok((server, to_nodes(&certificate, Arc::clone(&authority))?))
     };
-    let (server, client) = configurations().map_err(|error| broken(&file, error))?;
-    Ok(Loaded { server: Arc::new(server), client: Arc::new(client), certificate: Arc::new(own) })
+    let (server, client) = configurations().map_err(|error| file_error(&file, error))?;
+    Ok(LoadedTls { server: Arc::new(server), client: Arc::new(client), certificate: Arc::new(certificate) })
 }
 
-fn broken(file: &Path, error: TlsError) -> IdentityError {
+fn file_error(file: &Path, error: TlsError) -> IdentityError {
     let why = match error {
         TlsError::Read { source, .. } => format!("cannot be read: {source}"),
         TlsError::Exposed { .. } => "other accounts can read this key: chmod 600".to_owned(),
@@ -360,8 +362,8 @@ fn broken(file: &Path, error: TlsError) -> IdentityError {
     IdentityError { file: file.to_owned(), why }
 }
 
-/// Whether the other side answered a handshake with something that is no TLS.
-fn is_clear_text(error: &io::Error) -> bool {
+/// Whether the peer responded to the handshake with something other than TLS.
+fn is_plaintext_reply(error: &io::Error) -> bool {
     let error = error.get_ref().and_then(|error| error.downcast_ref::<rustls::Error>());
     matches!(error, Some(rustls::Error::InvalidMessage(InvalidMessage::InvalidContentType)))
 }
@@ -398,10 +400,10 @@ mod tests {
         {
             write(made, days);
             let mut files = own.files();
-            files.stamps = [None; 3]; // the times of files are coarse
-            own.look(&mut files);
+            files.versions = [None; 3]; // the times of files are coarse
+            own.reload_if_changed(&mut files);
             assert_eq!(days_left(&files.loaded), want, "{days} days");
-            own.look(&mut files);
+            own.reload_if_changed(&mut files);
             assert_eq!(days_left(&files.loaded), want, "{days} days, unchanged files");
         }
     }

@@ -36,7 +36,7 @@ struct State {
 }
 
 impl Interims {
-    /// Forwards an interim response from upstream. 100 is between a node and the next, and 101 is a final response.
+    /// Forwards an interim response from upstream. 100 is hop-by-hop, and 101 is a final response.
     pub fn forward(&self, status: StatusCode, mut headers: HeaderMap) {
         if !matches!(status, StatusCode::CONTINUE | StatusCode::SWITCHING_PROTOCOLS) {
             headers.remove(header::CONTENT_LENGTH); // HTTP/2 clients reset the stream for it
@@ -63,12 +63,12 @@ impl Interims {
         state.waker.iter().for_each(Waker::wake_by_ref);
     }
 
-    /// Has `waker` woken for each further one.
-    pub(crate) fn watch(&self, waker: &Waker) {
+    /// Wakes `waker` for each further interim response.
+    pub(crate) fn register_waker(&self, waker: &Waker) {
         self.0.lock().waker = Some(waker.clone());
     }
 
-    /// The final response is there: further ones are dropped.
+    /// The final response is ready: further interim responses are dropped.
     pub(crate) fn close(&self) {
         self.0.lock().is_closed = true;
     }
@@ -84,12 +84,12 @@ impl Interims {
 #[derive(Debug, Default)]
 pub struct Http1Interims {
     current: Mutex<Option<Arc<Interims>>>,
-    /// Whether there is one, readable without the lock.
+    /// Whether `current` is set, readable without the lock.
     is_open: AtomicBool,
 }
 
 impl Http1Interims {
-    /// Those of the current request.
+    /// The interim responses of the current request.
     pub fn open(&self) -> Arc<Interims> {
         self.is_open.store(true, Ordering::Relaxed);
         Arc::clone(self.current.lock().get_or_insert_default())
@@ -104,14 +104,14 @@ impl Http1Interims {
     pub async fn await_response<F: Future + Unpin>(&self, mut response: F) -> F::Output {
         let response = poll_fn(|context| {
             let polled = Pin::new(&mut response).poll(context);
-            self.current().inspect(|interims| interims.watch(context.waker()));
+            self.current().inspect(|interims| interims.register_waker(context.waker()));
             polled
         });
         let response = response.await;
         if let Some(interims) = self.current() {
             interims.close();
             poll_fn(|context| {
-                interims.watch(context.waker());
+                interims.register_waker(context.waker());
                 if interims.0.lock().pending.is_empty() { Poll::Ready(()) } else { Poll::Pending }
             })
             .await;

@@ -16,37 +16,37 @@ use crate::sys;
 #[derive(Debug, Clone, Copy)]
 pub struct LingerLimits {
     total: Duration,
-    /// Without input.
-    silence: Duration,
+    /// Max time without input.
+    idle: Duration,
 }
 
 impl LingerLimits {
-    /// For the clients of an API, and for those that broke the protocol.
-    pub const BRIEF: Self = Self { total: Duration::from_secs(1), silence: Duration::from_secs(1) };
+    /// For API clients, and for clients that violated the protocol.
+    pub const BRIEF: Self = Self { total: Duration::from_secs(1), idle: Duration::from_secs(1) };
     /// For an HTTP/1 client that may still be uploading. These are the limits of nginx.
     pub const UPLOAD: Self =
-        Self { total: Duration::from_secs(30), silence: Duration::from_secs(5) };
+        Self { total: Duration::from_secs(30), idle: Duration::from_secs(5) };
 
     /// For an HTTP/2 client, which sends window updates at any interval while it reads.
-    pub const fn of_download(total: Duration) -> Self {
-        Self { total, silence: total }
+    pub const fn for_download(total: Duration) -> Self {
+        Self { total, idle: total }
     }
 }
 
 /// A connection whose sending side is shut down.
 #[derive(Debug)]
 pub struct Linger {
-    end: Instant,
-    silence: Duration,
+    deadline: Instant,
+    idle: Duration,
     timer: Pin<Box<Sleep>>,
 }
 
 impl Linger {
     /// Boxed, so that open connections need no memory for it.
-    pub fn begin(limits: LingerLimits) -> Box<Self> {
-        let (now, LingerLimits { total, silence }) = (sys::now(), limits);
-        let timer = Box::pin(sleep_until((now + silence).into()));
-        Box::new(Self { end: now + total, silence, timer })
+    pub fn start(limits: LingerLimits) -> Box<Self> {
+        let (now, LingerLimits { total, idle }) = (sys::now(), limits);
+        let timer = Box::pin(sleep_until((now + idle).into()));
+        Box::new(Self { deadline: now + total, idle, timer })
     }
 
     /// Ready when the socket may be closed.
@@ -55,18 +55,18 @@ impl Linger {
         socket: &mut (impl AsyncRead + Unpin),
         context: &mut Context<'_>,
     ) -> Poll<()> {
-        let mut room = [const { MaybeUninit::uninit() }; 16 << 10];
+        let mut storage = [const { MaybeUninit::uninit() }; 16 << 10];
         loop {
-            let mut into = ReadBuf::uninit(&mut room);
-            let Poll::Ready(read) = Pin::new(&mut *socket).poll_read(context, &mut into) else {
+            let mut buf = ReadBuf::uninit(&mut storage);
+            let Poll::Ready(read) = Pin::new(&mut *socket).poll_read(context, &mut buf) else {
                 ready!(self.timer.as_mut().poll(context));
                 return Poll::Ready(());
             };
             let now = sys::now();
-            if read.is_err() || into.filled().is_empty() || now >= self.end {
+            if read.is_err() || buf.filled().is_empty() || now >= self.deadline {
                 return Poll::Ready(());
             }
-            self.timer.as_mut().reset((now + self.silence).min(self.end).into());
+            self.timer.as_mut().reset((now + self.idle).min(self.deadline).into());
         }
     }
 }
@@ -83,7 +83,7 @@ mod tests {
     /// Seconds until it ends, if the client sends a byte in each of so many seconds, and then closes or is silent.
     async fn measure_linger(sending: u32, closes: bool) -> u64 {
         let (mut near, mut far) = duplex(16);
-        let (began, mut linger) = (sys::now(), Linger::begin(LingerLimits::UPLOAD));
+        let (began, mut linger) = (sys::now(), Linger::start(LingerLimits::UPLOAD));
         let client = async {
             let mut seconds = interval(Duration::from_secs(1));
             for _ in 0..=sending {

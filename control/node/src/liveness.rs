@@ -1,15 +1,19 @@
 //! Detects an edge that hangs: its process is frozen, or packets to it are dropped.
 //!
-//! Neither a connection nor a late response proves anything: the kernel accepts connections for a frozen process, and a
-//! working edge may be waiting for a slow origin. So a probe sends `OPTIONS *`, which every edge answers itself.
+//! Neither a connection nor a late response proves anything: the kernel accepts connections for a
+//! frozen process, and a working edge may be waiting for a slow origin. So a probe sends
+//! `OPTIONS *`, which every edge handles itself.
 //!
 //! - [`body`] watches a response body; [`resume`] continues one from another node
 //!
 //! # Invariants
-//! - Probes are sent only while a request waits, the edge hangs or was reported to hang, one at a time.
+//! - Probes are sent only while a request waits, the edge hangs or was reported to hang, one at a
+//!   time.
 //! - Any response from the edge shows that it runs, so a busy edge is not abandoned.
-//! - Only silence counts. An edge that refuses connections may be finishing its requests before it stops.
-//! - Silence is counted in timer ticks, so a stall of this process or its machine adds one tick at most.
+//! - Only silence indicates a hang. An edge that refuses connections may be finishing its requests
+//!   before it stops.
+//! - Silence is counted in timer ticks, so a stall of this process or its machine adds one tick at
+//!   most.
 
 pub mod body;
 pub mod resume;
@@ -36,15 +40,16 @@ use crate::client::{ApiClient, CallError, Connection};
 use crate::identity::Identity;
 use crate::sys;
 
-/// On a request that a front door has moved: an edge that hangs. The next edge may have it as its shield, and the client
-/// should not wait for it twice.
+/// Names the hung edge on a request that a front door has failed over. The next edge may use that
+/// edge as its shield, and the client should not wait for it twice.
 pub const HUNG_EDGE: HeaderName = HeaderName::from_static("meridian-hung-edge");
 
 /// Ticks in the probe timeout.
 const TICKS: u32 = 15;
-/// The same for an edge that the control plane or another node has given up, too.
+/// Ticks in the probe timeout of an edge that the control plane or another node also considers
+/// unhealthy.
 const TICKS_IF_UNHEALTHY: u32 = 5;
-/// Ticks until requests fail that cannot go elsewhere. They outlast a short stall.
+/// Ticks until requests that cannot fail over are aborted. They outlast a short stall.
 const TICKS_UNTIL_LOST: u32 = 5 * TICKS;
 /// Ticks that a request waits before it causes a probe, and between probes.
 const TICKS_BETWEEN_PROBES: u32 = 5;
@@ -54,12 +59,12 @@ enum State {
     Responsive,
     /// Requests go elsewhere if they can.
     Hung,
-    /// The others fail.
+    /// Requests that cannot go elsewhere fail.
     Lost,
 }
 
 /// The edge to watch.
-pub struct Peer {
+pub struct ProbeTarget {
     /// Its name, for the log.
     pub name: String,
     /// `host:port`.
@@ -81,27 +86,27 @@ pub struct Liveness {
 }
 
 struct Prober {
-    peer: Peer,
+    target: ProbeTarget,
     /// Its receivers are the requests that wait.
     state: watch::Sender<State>,
-    wanted: Notify,
+    probe_wanted: Notify,
     last_response: Mutex<Option<Instant>>,
-    /// Another node has reported a hang since then.
+    /// Another node has reported a hang since the last response.
     is_reported: AtomicBool,
 }
 
 impl fmt::Debug for Liveness {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Liveness").field("name", &self.prober.peer.name).finish_non_exhaustive()
+        f.debug_struct("Liveness").field("name", &self.prober.target.name).finish_non_exhaustive()
     }
 }
 
 impl Liveness {
     /// Sends nothing until a request waits.
-    pub fn new(peer: Peer) -> Self {
-        let (state, wanted) = (watch::Sender::new(State::Responsive), Notify::new());
+    pub fn new(target: ProbeTarget) -> Self {
+        let (state, probe_wanted) = (watch::Sender::new(State::Responsive), Notify::new());
         let (last_response, is_reported) = (Mutex::new(None), AtomicBool::new(false));
-        let prober = Prober { peer, state, wanted, last_response, is_reported };
+        let prober = Prober { target, state, probe_wanted, last_response, is_reported };
         Self { prober: Arc::new(prober), task: Arc::default() }
     }
 
@@ -115,7 +120,8 @@ impl Liveness {
         self.prober.record_response();
     }
 
-    /// Records that the edge hangs for another node. It is probed at once, with a shorter timeout.
+    /// Records that another node reports the edge as hung. It is probed immediately, with a shorter
+    /// timeout.
     pub fn record_report(&self) {
         self.prober.is_reported.store(true, Ordering::Relaxed);
         self.start_probes();
@@ -123,14 +129,15 @@ impl Liveness {
 
     fn start_probes(&self) {
         self.task.get_or_init(|| JoinSet::from_iter([Arc::clone(&self.prober).run()]));
-        self.prober.wanted.notify_one();
+        self.prober.probe_wanted.notify_one();
     }
 
-    /// Returns when a request that waits from now on should be abandoned: as soon as the edge hangs if it `can_move`
-    /// elsewhere, and otherwise after five times as long. The result is the limit that applied.
+    /// Returns when a request that waits from now on should be abandoned: as soon as the edge hangs
+    /// if `can_fail_over` returns true, and otherwise after five times as long. The result is the
+    /// limit that applied.
     ///
     /// Cancel-safe.
-    pub async fn wait_until_abandoned(&self, can_move: impl Fn() -> bool) -> Duration {
+    pub async fn wait_until_abandoned(&self, can_fail_over: impl Fn() -> bool) -> Duration {
         let prober = &self.prober;
         loop {
             sleep(prober.ticks(TICKS_BETWEEN_PROBES)).await;
@@ -138,7 +145,7 @@ impl Liveness {
             self.start_probes();
             // The sender lives as long as `self`.
             drop(states.wait_for(|state| *state >= State::Hung).await);
-            if can_move() {
+            if can_fail_over() {
                 return prober.ticks(TICKS);
             }
             if prober.state() == State::Lost {
@@ -154,7 +161,7 @@ impl Prober {
     }
 
     fn ticks(&self, count: u32) -> Duration {
-        self.peer.probe_timeout * count / TICKS
+        self.target.probe_timeout * count / TICKS
     }
 
     fn last_response(&self) -> Option<Instant> {
@@ -176,7 +183,7 @@ impl Prober {
             return;
         }
         self.state.send_replace(new);
-        let edge = &self.peer.name;
+        let edge = &self.target.name;
         if new == State::Responsive {
             info!(target: "event", edge, "edge responds again");
         } else if old == State::Responsive {
@@ -191,7 +198,7 @@ impl Prober {
             let due = self.last_response().map(|last| last + self.ticks(TICKS_BETWEEN_PROBES));
             if self.state.receiver_count() == 0 && !self.is_reported() {
                 connection = None; // a firewall may drop an idle one silently
-                self.wanted.notified().await;
+                self.probe_wanted.notified().await;
             } else if let Some(due) = due.filter(|due| *due > sys::now()) {
                 sleep_until(due.into()).await;
             } else {
@@ -217,7 +224,7 @@ impl Prober {
                 0 => self.set_state(State::Responsive),
                 TICKS_UNTIL_LOST.. => self.set_state(State::Lost),
                 TICKS.. => self.set_state(State::Hung),
-                TICKS_IF_UNHEALTHY.. if self.is_reported() || (self.peer.is_marked_unhealthy)() => {
+                TICKS_IF_UNHEALTHY.. if self.is_reported() || (self.target.is_marked_unhealthy)() => {
                     self.set_state(State::Hung);
                 }
                 _ => {}
@@ -236,10 +243,10 @@ impl Prober {
     }
 
     /// Any status will do. The deadline only replaces a connection whose retransmissions have become rare.
-    async fn probe(&self, kept: &mut Option<Connection>) -> Result<(), CallError> {
-        let Peer { address, identity, .. } = &self.peer;
+    async fn probe(&self, pooled: &mut Option<Connection>) -> Result<(), CallError> {
+        let ProbeTarget { address, identity, .. } = &self.target;
         let deadline = sys::now() + self.ticks(2 * TICKS);
-        let mut connection = match kept.take() {
+        let mut connection = match pooled.take() {
             Some(connection) => connection,
             None => {
                 ApiClient::with_identity(address, identity, NodeRole::Edge)
@@ -252,15 +259,15 @@ impl Prober {
         let agent = HeaderValue::from_static("Meridian-probe");
         request.headers_mut().insert(header::USER_AGENT, agent);
         connection.send(request, deadline).await?;
-        *kept = Some(connection);
+        *pooled = Some(connection);
         Ok(())
     }
 }
 
-/// Whether nothing came from the edge's machine.
+/// Whether the error means that nothing was received from the edge's machine.
 fn is_silence(error: &CallError) -> bool {
     match error {
-        CallError::Overdue { .. } => true,
+        CallError::TimedOut { .. } => true,
         CallError::Connect(error) => matches!(
             error.kind(),
             ErrorKind::TimedOut | ErrorKind::HostUnreachable | ErrorKind::NetworkUnreachable

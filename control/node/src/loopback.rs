@@ -12,22 +12,22 @@ use crate::client_body::ClientBody;
 use crate::listener::api::ApiHandler;
 use crate::listener::connection::Connection;
 use crate::problem::{Code, Problem};
-use crate::response::{Answer, without_body};
+use crate::response::{ApiResponse, without_body};
 
-/// Health, which is no secret. Load balancers ask for it by the names of sites.
-const HEALTH: [&str; 2] = ["/healthz", "/readyz"];
+/// Health checks are not secret, and load balancers request them with the host names of sites.
+const HEALTH_PATHS: [&str; 2] = ["/healthz", "/readyz"];
 
 /// Checks `request` with the guard of its listener.
 ///
 /// # Errors
 /// If a web page may have sent it: cause and remedy, for a response with status 403.
-pub fn check<B>(guard: &LoopbackGuard, request: &Request<B>) -> Result<(), String> {
-    if request.method().is_safe() && HEALTH.contains(&request.uri().path()) {
+pub fn check_request<B>(guard: &LoopbackGuard, request: &Request<B>) -> Result<(), String> {
+    if request.method().is_safe() && HEALTH_PATHS.contains(&request.uri().path()) {
         return Ok(());
     }
     let authority = request.uri().authority().map(Authority::as_str);
-    let field = |name: &str| request.headers().get(name).map(HeaderValue::as_bytes);
-    guard.check(request.method().as_str(), authority, field)
+    let header = |name: &str| request.headers().get(name).map(HeaderValue::as_bytes);
+    guard.check(request.method().as_str(), authority, header)
 }
 
 /// An API protected by the guard of its listener.
@@ -49,12 +49,12 @@ impl<H: ApiHandler> ApiHandler for Guarded<H> {
         &self,
         request: Request<ClientBody>,
         connection: Arc<Connection>,
-    ) -> BoxFuture<'_, Answer> {
-        let Err(why) = check(&self.guard, &request) else {
+    ) -> BoxFuture<'_, ApiResponse> {
+        let Err(reason) = check_request(&self.guard, &request) else {
             return self.handler.handle_request(request, connection);
         };
-        let refused = Problem::new(Code::ForeignRequest, why).response();
+        let rejection = Problem::new(Code::ForeignRequest, reason).to_response();
         let is_head = *request.method() == Method::HEAD;
-        Box::pin(ready(if is_head { without_body(refused) } else { refused }))
+        Box::pin(ready(if is_head { without_body(rejection) } else { rejection }))
     }
 }

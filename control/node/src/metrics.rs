@@ -10,7 +10,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
 use crate::metrics_format;
-use crate::response::{self, Answer};
+use crate::response::{self, ApiResponse};
 
 /// The remaining lifetime of this node's mTLS certificate.
 #[derive(Debug, Default)]
@@ -32,13 +32,13 @@ impl CertificateGauge {
 }
 
 /// The response to a `request` for `/metrics`.
-pub fn render_metrics(registry: &Registry, request: &HeaderMap) -> Answer {
+pub fn render_metrics(registry: &Registry, request: &HeaderMap) -> ApiResponse {
     let mut text = String::new();
     match encode(&mut text, registry) {
         Ok(()) => {
-            let (content_type, text) = metrics_format::negotiated(request, text);
+            let (content_type, text) = metrics_format::negotiate_format(request, text);
             let content_type = HeaderValue::from_static(content_type);
-            response::bytes_of(StatusCode::OK, content_type, Bytes::from(text))
+            response::from_bytes(StatusCode::OK, content_type, Bytes::from(text))
         }
         Err(error) => {
             tracing::error!(%error, "could not write metrics");

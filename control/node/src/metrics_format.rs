@@ -1,10 +1,10 @@
-//! The two text formats of `/metrics`, and which of them a request gets.
+//! The two text formats of `/metrics`, and the content negotiation between them.
 //!
-//! Nodes write OpenMetrics; [`classic`] makes the older format of Prometheus from it.
+//! Nodes write OpenMetrics; [`classic`] converts it to the older Prometheus format.
 //!
 //! # Invariants
-//! - Without `Accept`, or with one that names neither format, the answer is OpenMetrics.
-//! - Both formats have the same series: one that scrapes now this and now that sees no change.
+//! - Without `Accept`, or with one that names neither format, the response is OpenMetrics.
+//! - Both formats have the same series: a scraper that switches between them sees no change.
 
 mod classic;
 
@@ -33,8 +33,8 @@ const CLASSIC: Format = Format {
     content_type: "text/plain; version=0.0.4; charset=utf-8",
 };
 
-/// The `Content-Type` and the text of an answer to a request with these fields.
-pub fn negotiated(request: &HeaderMap, open_metrics: String) -> (&'static str, String) {
+/// The `Content-Type` and the body of the response to a request with these headers.
+pub fn negotiate_format(request: &HeaderMap, open_metrics: String) -> (&'static str, String) {
     if prefers_classic(request) {
         (CLASSIC.content_type, classic::from_open_metrics(&open_metrics))
     } else {
@@ -44,23 +44,23 @@ pub fn negotiated(request: &HeaderMap, open_metrics: String) -> (&'static str, S
 
 fn prefers_classic(request: &HeaderMap) -> bool {
     let lines = request.get_all(ACCEPT).iter().filter_map(|line| line.to_str().ok());
-    let ranges: Vec<Range<'_>> = lines.flat_map(|line| line.split(',')).map(Range::of).collect();
+    let ranges: Vec<MediaRange<'_>> = lines.flat_map(|line| line.split(',')).map(MediaRange::parse).collect();
     let (open, classic) = (OPEN_METRICS.quality(&ranges), CLASSIC.quality(&ranges));
-    // Browsers take anything, but show only plain text: they save the other format as a file.
-    let is_browser = ranges.iter().any(|range| range.is("text", "html"));
+    // Browsers accept anything, but display only plain text: they save the other format as a file.
+    let is_browser = ranges.iter().any(|range| range.is_type("text", "html"));
     classic > open || (is_browser && classic >= open)
 }
 
 /// A member of `Accept` (RFC 9110 §12.5.1).
-struct Range<'a> {
+struct MediaRange<'a> {
     kind: &'a str,
     subtype: &'a str,
     version: Option<&'a str>,
     quality: f32,
 }
 
-impl<'a> Range<'a> {
-    fn of(member: &'a str) -> Self {
+impl<'a> MediaRange<'a> {
+    fn parse(member: &'a str) -> Self {
         let mut parts = member.split(';').map(str::trim);
         let (kind, subtype) =
             parts.next().and_then(|name| name.split_once('/')).unwrap_or_default();
@@ -75,32 +75,32 @@ impl<'a> Range<'a> {
         range
     }
 
-    fn is(&self, kind: &str, subtype: &str) -> bool {
+    fn is_type(&self, kind: &str, subtype: &str) -> bool {
         self.kind.eq_ignore_ascii_case(kind) && self.subtype.eq_ignore_ascii_case(subtype)
     }
 }
 
 impl Format {
-    /// How much a request wants it: what the most specific range says that includes it, or 0.
-    fn quality(&self, ranges: &[Range<'_>]) -> f32 {
+    /// The q-value of the most specific range that includes this format, or 0.
+    fn quality(&self, ranges: &[MediaRange<'_>]) -> f32 {
         let matching =
-            ranges.iter().filter_map(|range| Some((self.matched(range)?, range.quality)));
+            ranges.iter().filter_map(|range| Some((self.specificity(range)?, range.quality)));
         let best = matching.max_by_key(|(specificity, _)| *specificity);
         best.map_or(0.0, |(_, quality)| quality)
     }
 
-    /// How specific a range is that includes this format.
-    fn matched(&self, range: &Range<'_>) -> Option<u8> {
-        if range.is(self.kind, self.subtype) {
+    /// The specificity of `range`, if it includes this format.
+    fn specificity(&self, range: &MediaRange<'_>) -> Option<u8> {
+        if range.is_type(self.kind, self.subtype) {
             return match range.version {
                 None => Some(2),
                 Some(version) => (version == self.version).then_some(3),
             };
         }
-        if range.is(self.kind, "*") {
+        if range.is_type(self.kind, "*") {
             return Some(1);
         }
-        range.is("*", "*").then_some(0)
+        range.is_type("*", "*").then_some(0)
     }
 }
 
@@ -109,7 +109,7 @@ mod tests {
     use http::HeaderMap;
     use http::header::ACCEPT;
 
-    use super::{CLASSIC, OPEN_METRICS, negotiated};
+    use super::{CLASSIC, OPEN_METRICS, negotiate_format};
 
     #[test]
     fn answers_in_the_preferred_format() {
@@ -150,7 +150,7 @@ mod tests {
                 request.append(ACCEPT, line.parse().unwrap());
             }
             let (content_type, text) =
-                negotiated(&request, "# TYPE a unknown\na 1\n# EOF\n".to_owned());
+                negotiate_format(&request, "# TYPE a unknown\na 1\n# EOF\n".to_owned());
             assert_eq!(content_type, want, "{accept:?}");
             assert_eq!(text.ends_with("# EOF\n"), want == open, "{accept:?}: {text}");
         }

@@ -4,7 +4,8 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::sys::platform::read_max_open_files;
 
-/// The kernel's usual ceiling (`fs.nr_open`). Some container runtimes report a thousand times as much.
+/// The kernel's default ceiling (`fs.nr_open`). Some container runtimes report a thousand times as
+/// much.
 const MAX: u64 = 1 << 20;
 
 /// Raises the soft limit to the hard limit. If the system refuses, the current limit stays.
@@ -23,7 +24,7 @@ pub fn limit() -> usize {
 }
 
 /// Lowers `wanted`, the value of `key`, to `available` files. Logs a warning if it does.
-pub fn fit(key: &str, wanted: usize, available: usize) -> usize {
+pub fn clamp_to_limit(key: &str, wanted: usize, available: usize) -> usize {
     let fitted = wanted.min(available.max(1));
     if fitted < wanted {
         let limit = limit();

@@ -1,10 +1,10 @@
 //! Errors as `application/problem+json` (RFC 9457) with a `code`.
 //!
-//! [`Problem`] is an error of the origin, of the links and of the console. Control replicas have codes of their own,
-//! which clients read as a type.
+//! [`Problem`] is an error of the origin, of the links and of the console. Control replicas have
+//! their own codes, which clients parse into a type.
 //!
 //! # Invariants
-//! - A response has the header fields that its status requires.
+//! - A response has the headers that its status requires.
 //! - Each code has one status, so that clients can use either.
 
 use std::borrow::Cow;
@@ -18,10 +18,10 @@ use serde::Serialize;
 
 use crate::tokens::Denied;
 
-/// Kinds of errors, for programs.
+/// Machine-readable error codes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Code {
-    /// The request is not well-formed, or a value in it breaks a rule.
+    /// The request is malformed, or a value in it is invalid.
     BadRequest,
     /// The token or key is missing or wrong.
     Unauthorized,
@@ -35,7 +35,7 @@ pub enum Code {
     UnknownNode,
     /// There is no link between the nodes.
     NoLink,
-    /// The resource has other methods.
+    /// The resource does not support the method.
     MethodNotAllowed,
     /// Another request with this key is in progress.
     IdempotencyInFlight,
@@ -47,19 +47,19 @@ pub enum Code {
     RequestTimeout,
     /// The body is larger than the limit.
     TooLarge,
-    /// The listener does not answer to this name.
+    /// The listener does not serve this host name.
     Misdirected,
     /// The cause is in this process: its log says more.
     Internal,
     /// This node is not configured for it.
     NotOffered,
-    /// Another node does not answer.
+    /// Another node does not respond.
     Unreachable,
     /// A limit is reached for now.
     Overloaded,
-    /// As many as may be there are open.
+    /// The max number of open resources is reached.
     TooMany,
-    /// The disk has no room; nothing was changed.
+    /// The disk is full; nothing was changed.
     DiskFull,
     /// The node is not ready yet.
     NotReady,
@@ -68,7 +68,7 @@ pub enum Code {
 }
 
 impl Code {
-    const fn token_and_status(self) -> (&'static str, StatusCode) {
+    const fn name_and_status(self) -> (&'static str, StatusCode) {
         match self {
             Self::BadRequest => ("bad_request", StatusCode::BAD_REQUEST),
             Self::Unauthorized => ("unauthorized", StatusCode::UNAUTHORIZED),
@@ -99,9 +99,9 @@ impl Code {
 /// An error for a client.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Problem {
-    /// For programs.
+    /// Machine-readable code.
     pub code: Code,
-    /// For people: the value and the rule that it breaks, or the remedy.
+    /// Human-readable text: the value and the rule that it violates, or the remedy.
     pub detail: String,
     /// The methods of the resource.
     allowed: Option<Cow<'static, str>>,
@@ -113,17 +113,16 @@ impl Problem {
         Self { code, detail: detail.into(), allowed: None }
     }
 
-    /// The resource has no `method`, but those in `allowed`: the value of `Allow`.
+    /// A 405 for `method`. `allowed` is the value of `Allow`.
     pub fn not_allowed(method: &Method, allowed: impl Into<Cow<'static, str>>) -> Self {
         let allowed = allowed.into();
         let detail = format!("{method} is not allowed here, only {allowed}");
         Self { allowed: Some(allowed), ..Self::new(Code::MethodNotAllowed, detail) }
     }
 
-    /// The response.
-    pub fn response<B: From<Bytes>>(&self) -> Response<B> {
-        let (token, status) = self.code.token_and_status();
-        let mut response = response(status, &Members::new(status, token, &self.detail));
+    pub fn to_response<B: From<Bytes>>(&self) -> Response<B> {
+        let (token, status) = self.code.name_and_status();
+        let mut response = response(status, &ProblemBody::new(status, token, &self.detail));
         let allowed = self.allowed.as_deref().map(HeaderValue::from_str);
         if let Some(Ok(allowed)) = allowed {
             response.headers_mut().insert(ALLOW, allowed);
@@ -144,7 +143,7 @@ impl From<Denied> for Problem {
 
 /// The body of an error: the members of RFC 9457 §3.1, and `code`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
-pub struct Members<'a> {
+pub struct ProblemBody<'a> {
     /// `about:blank`: status and code suffice (RFC 9457 §4.2.1).
     #[serde(rename = "type")]
     kind: &'static str,
@@ -154,39 +153,39 @@ pub struct Members<'a> {
     detail: &'a str,
 }
 
-impl<'a> Members<'a> {
-    /// `code` is for programs, `detail` for people.
+impl<'a> ProblemBody<'a> {
+    /// `code` is machine-readable, `detail` human-readable.
     pub fn new(status: StatusCode, code: &'a str, detail: &'a str) -> Self {
         let title = status.canonical_reason().unwrap_or("Unassigned");
         Self { kind: "about:blank", title, status: status.as_u16(), code, detail }
     }
 }
 
-/// A response with the body `problem`: [`Members`] or more.
+/// A response with the body `problem`: [`ProblemBody`] or more.
 pub fn response(status: StatusCode, problem: &impl Serialize) -> Response<Bytes> {
     let mut response = bare_response(status, problem);
-    let fields = response.headers_mut();
+    let headers = response.headers_mut();
     match status {
         // RFC 9110 §11.6.1 requires a challenge; §10.2.3: when to retry.
         StatusCode::UNAUTHORIZED => {
-            fields.insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
+            headers.insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
         }
         StatusCode::SERVICE_UNAVAILABLE => {
-            fields.insert(RETRY_AFTER, HeaderValue::from_static("1"));
+            headers.insert(RETRY_AFTER, HeaderValue::from_static("1"));
         }
         _ => {}
     }
     response
 }
 
-/// Like [`response`], without the fields that the status requires, for deliberate faults.
+/// Like [`response`], without the headers that the status requires, for injected faults.
 pub fn bare_response(status: StatusCode, problem: &impl Serialize) -> Response<Bytes> {
     // Serialising text and numbers cannot fail; if it did, the status would remain.
     let mut response = Response::new(serde_json::to_vec(problem).unwrap_or_default().into());
     *response.status_mut() = status;
-    let fields = response.headers_mut();
-    fields.insert(CONTENT_TYPE, HeaderValue::from_static("application/problem+json"));
-    fields.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    let headers = response.headers_mut();
+    headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/problem+json"));
+    headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
     response
 }
 
@@ -195,7 +194,7 @@ mod tests {
     use http::StatusCode;
     use serde_json::{Value, json};
 
-    use super::{Members, response};
+    use super::{ProblemBody, response};
 
     #[test]
     fn problems_have_all_members_and_required_fields() {
@@ -207,7 +206,7 @@ mod tests {
         ];
         for (status, title, field) in rows {
             let code = StatusCode::from_u16(status).unwrap();
-            let response = response(code, &Members::new(code, "some_code", "what is wrong"));
+            let response = response(code, &ProblemBody::new(code, "some_code", "what is wrong"));
             let body: Value = serde_json::from_slice(response.body()).unwrap();
             let want = json!({
                 "type": "about:blank", "title": title, "status": status, "code": "some_code",

@@ -1,7 +1,8 @@
-//! Takes over a changed configuration file while the node runs.
+//! Reloads a changed configuration file while the node runs.
 //!
 //! # Invariants
-//! - A file counts as a whole or not at all: it is checked first, and then the node takes it, or the last one goes on.
+//! - A file applies completely or not at all: it is validated first, and then either the node
+//!   applies it or the previous configuration stays active.
 //! - One reload at a time.
 
 use std::fmt;
@@ -22,19 +23,18 @@ use parking_lot::{Mutex, MutexGuard};
 use serde::Serialize;
 use tracing::{info, warn};
 
-use crate::problem::{self, Members};
+use crate::problem::{self, ProblemBody};
 use crate::sys;
 
-/// Keys that a line of the log names; the answer has all.
-const LOGGED: usize = 20;
+/// Max keys named in a log line; the response lists all.
+const MAX_LOGGED_KEYS: usize = 20;
 
-/// Makes a node use a configuration, all of it or, with an error, nothing.
-pub type Take<C> = Box<dyn Fn(&C) -> Result<(), String> + Send>;
+/// Applies a configuration to a node: completely or, with an error, not at all.
+pub type ApplyFn<C> = Box<dyn Fn(&C) -> Result<(), String> + Send>;
 
-/// See the module.
-pub struct Reloads<C> {
+pub struct Reloader<C> {
     file: Option<PathBuf>,
-    /// Takes the place of the content of `file`, and includes the files that do exist.
+    /// Used instead of the content of `file`. The files that it includes do exist.
     text: Option<String>,
     state: Mutex<State<C>>,
     /// Has its own lock, because a reload holds the other one while it reads files.
@@ -50,34 +50,34 @@ struct LastReload {
 }
 
 struct State<C> {
-    /// What counts now.
+    /// The active configuration.
     running: C,
-    /// The node; `None` until it runs.
-    node: Option<Take<C>>,
-    /// What cannot fail, such as the level of the log.
+    /// Applies a configuration to the node; `None` until the node runs.
+    node: Option<ApplyFn<C>>,
+    /// Applies process-wide settings that cannot fail, such as the log level.
     process: Option<fn(&C)>,
 }
 
-/// What a reload has changed, as `POST /v1/reload` answers.
+/// What a reload has changed: the response of `POST /v1/reload`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
-pub struct Reloaded {
-    /// Keys whose new value counts.
+pub struct ReloadReport {
+    /// Keys whose new value has taken effect.
     pub applied: Vec<String>,
-    /// Keys whose new value counts after a restart.
+    /// Keys whose new value takes effect after a restart.
     #[serde(rename = "needs_restart")]
     pub restart: Vec<String>,
 }
 
-/// Why the last configuration goes on.
+/// Why the previous configuration stays active.
 #[derive(Debug, thiserror::Error)]
 pub enum ReloadError {
-    /// It was made from arguments.
+    /// The node was configured by command-line arguments.
     #[error("this node runs without a configuration file")]
     NoFile,
-    /// It is starting.
+    /// The node is still starting.
     #[error("this node is not ready to reload its configuration yet")]
     NotRunning,
-    /// The file breaks rules.
+    /// The file fails validation.
     #[error("{0}")]
     Violations(#[from] Violations),
     /// Something that the file names cannot be used.
@@ -85,13 +85,13 @@ pub enum ReloadError {
     Unusable(String),
 }
 
-impl<C> fmt::Debug for Reloads<C> {
+impl<C> fmt::Debug for Reloader<C> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Reloads").field("file", &self.file).finish_non_exhaustive()
     }
 }
 
-impl<C: Role + Clone + Send + 'static> Reloads<C> {
+impl<C: Role + Clone + Send + 'static> Reloader<C> {
     /// For a node that starts with `running`, from `file` if it has one.
     pub fn new(running: C, file: Option<&Path>) -> Arc<Self> {
         let state = State { running, node: None, process: None };
@@ -103,13 +103,14 @@ impl<C: Role + Clone + Send + 'static> Reloads<C> {
     ///
     /// # Errors
     /// If it is invalid.
-    pub fn of_text(text: String, name: &Path) -> Result<Arc<Self>, Violations> {
+    pub fn from_text(text: String, name: &Path) -> Result<Arc<Self>, Violations> {
         let state = State { running: parse(&text, name)?, node: None, process: None };
         let (state, last) = (Mutex::new(state), Mutex::default());
         Ok(Arc::new(Self { file: Some(name.to_owned()), text: Some(text), state, last }))
     }
 
-    /// Tells changes of its files. `None`: there is no file, or it is just being replaced. Blocks.
+    /// A fingerprint for detecting changes of its files. `None`: there is no file, or it is just
+    /// being replaced. Blocks.
     pub fn take_fingerprint(&self, last: Option<Fingerprint>) -> Option<Fingerprint> {
         match &self.text {
             Some(text) => Some(Fingerprint::from_text(text, self.file()?, last)),
@@ -126,23 +127,23 @@ impl<C: Role + Clone + Send + 'static> Reloads<C> {
         self.file.as_deref()
     }
 
-    /// The configuration that counts now. Waits for a reload.
+    /// The active configuration. Waits for a reload in progress.
     pub fn running(&self) -> C {
         self.state().running.clone()
     }
 
-    /// Something of the configuration that counts now; `None` while another one is taken over.
-    pub fn look<T>(&self, at: impl FnOnce(&C) -> T) -> Option<T> {
-        self.state.try_lock().map(|state| at(&state.running))
+    /// Reads a value from the active configuration; `None` during a reload.
+    pub fn try_inspect<T>(&self, read: impl FnOnce(&C) -> T) -> Option<T> {
+        self.state.try_lock().map(|state| read(&state.running))
     }
 
-    /// `node` takes each configuration from now on.
-    pub fn taken_by(&self, node: impl Fn(&C) -> Result<(), String> + Send + 'static) {
+    /// Sets the function that applies each reloaded configuration to the node.
+    pub fn set_handler(&self, node: impl Fn(&C) -> Result<(), String> + Send + 'static) {
         self.state().node = Some(Box::new(node));
     }
 
-    /// `process` takes each configuration that the node has taken.
-    pub fn then(&self, process: fn(&C)) {
+    /// Sets a function that runs after the node has applied a configuration.
+    pub fn set_process_hook(&self, process: fn(&C)) {
         self.state().process = Some(process);
     }
 
@@ -150,13 +151,13 @@ impl<C: Role + Clone + Send + 'static> Reloads<C> {
     ///
     /// # Errors
     /// Why nothing has changed.
-    pub fn reload(&self, by: &str) -> Result<Reloaded, ReloadError> {
-        let outcome = self.reloaded();
+    pub fn reload(&self, by: &str) -> Result<ReloadReport, ReloadError> {
+        let outcome = self.reload_and_record();
         match &outcome {
-            Ok(Reloaded { applied, restart }) => {
-                info!(target: "event", by, changed = listed(applied), "configuration reloaded");
+            Ok(ReloadReport { applied, restart }) => {
+                info!(target: "event", by, changed = format_keys(applied), "configuration reloaded");
                 if !restart.is_empty() {
-                    warn!(target: "event", keys = listed(restart), "a restart is needed for changed keys");
+                    warn!(target: "event", keys = format_keys(restart), "a restart is needed for changed keys");
                 }
             }
             Err(ReloadError::Violations(found)) => {
@@ -171,27 +172,28 @@ impl<C: Role + Clone + Send + 'static> Reloads<C> {
         outcome
     }
 
-    /// The same on a thread for blocking work.
+    /// Like [`Self::reload`], on a thread for blocking work.
     ///
     /// # Errors
     /// As for [`Self::reload`].
-    pub async fn reload_apart(self: Arc<Self>, by: String) -> Result<Reloaded, ReloadError> {
+    pub async fn reload_async(self: Arc<Self>, by: String) -> Result<ReloadReport, ReloadError> {
         let reloading = sys::blocking(move || self.reload(&by)).await;
         reloading.unwrap_or_else(|panicked| Err(ReloadError::Unusable(panicked.to_string())))
     }
 
-    /// Codes and messages for the status of the node, while it does not run with its file.
+    /// Codes and messages for the node's status, while its active configuration differs from its
+    /// file.
     pub fn problems(&self) -> Vec<(&'static str, String)> {
         let last = self.last.lock();
         let failure = last.failure.iter().map(|why| {
             ("reload_failed", format!("the previous configuration stays active: {why}"))
         });
         let restart = (!last.restart.is_empty())
-            .then(|| ("restart_needed", format!("restart it to apply {}", listed(&last.restart))));
+            .then(|| ("restart_needed", format!("restart it to apply {}", format_keys(&last.restart))));
         failure.chain(restart).collect()
     }
 
-    fn reloaded(&self) -> Result<Reloaded, ReloadError> {
+    fn reload_and_record(&self) -> Result<ReloadReport, ReloadError> {
         let file = self.file.as_ref().ok_or(ReloadError::NoFile)?;
         let mut state = self.state();
         let outcome = self.apply_file(file, &mut state);
@@ -200,7 +202,7 @@ impl<C: Role + Clone + Send + 'static> Reloads<C> {
             Ok(done) => *last = LastReload { failure: None, restart: done.restart.clone() },
             // Without the values: reading the status may need no token.
             Err(ReloadError::Violations(found)) => {
-                let found = found.iter().take(LOGGED).map(|one| {
+                let found = found.iter().take(MAX_LOGGED_KEYS).map(|one| {
                     let mut one = one.clone();
                     one.value = None;
                     one.to_string()
@@ -212,7 +214,7 @@ impl<C: Role + Clone + Send + 'static> Reloads<C> {
         outcome
     }
 
-    fn apply_file(&self, file: &Path, state: &mut State<C>) -> Result<Reloaded, ReloadError> {
+    fn apply_file(&self, file: &Path, state: &mut State<C>) -> Result<ReloadReport, ReloadError> {
         let text = self.text.clone().map_or_else(|| read_text(file), Ok)?;
         let wanted: C = parse(&text, file)?;
         let changes = diff_config(&state.running, wanted);
@@ -221,49 +223,49 @@ impl<C: Role + Clone + Send + 'static> Reloads<C> {
         respell_reloaded(&mut applied, &text);
         respell_reloaded(&mut restart, &text);
         if !restart.is_empty() {
-            // The rest has to fit what stays as it was.
+            // The applied changes must be valid together with the keys that keep their old values.
             check(&effective, &format!("{} without the changes that need a restart", file.display()))?;
         }
-        let take = state.node.as_ref().ok_or(ReloadError::NotRunning)?;
-        take(&effective).map_err(ReloadError::Unusable)?;
+        let apply = state.node.as_ref().ok_or(ReloadError::NotRunning)?;
+        apply(&effective).map_err(ReloadError::Unusable)?;
         if let Some(process) = state.process {
             process(&effective);
         }
         state.running = effective;
-        Ok(Reloaded { applied, restart })
+        Ok(ReloadReport { applied, restart })
     }
 }
 
-/// The answer to `POST /v1/reload`, for all roles.
-pub fn answer<B: From<Bytes>>(outcome: Result<Reloaded, ReloadError>) -> Response<B> {
+/// The response to `POST /v1/reload`, for all roles.
+pub fn build_reload_response<B: From<Bytes>>(outcome: Result<ReloadReport, ReloadError>) -> Response<B> {
     let reloaded = match outcome {
         Ok(reloaded) => serde_json::to_vec(&reloaded).unwrap_or_default(),
-        Err(error) => return refusal(&error).map(B::from),
+        Err(error) => return error_response(&error).map(B::from),
     };
     let mut response = Response::new(Bytes::from(reloaded).into());
-    let fields = response.headers_mut();
-    fields.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
-    fields.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    let headers = response.headers_mut();
+    headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
     response
 }
 
 /// A problem with all violations of the file.
 #[derive(Serialize)]
-struct Refused<'a> {
+struct RejectionBody<'a> {
     #[serde(flatten)]
-    problem: Members<'a>,
+    problem: ProblemBody<'a>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    violations: Vec<Broken<'a>>,
+    violations: Vec<ViolationBody<'a>>,
 }
 
 #[derive(Serialize)]
-struct Broken<'a> {
+struct ViolationBody<'a> {
     key: &'a str,
     value: Option<&'a str>,
     rule: String,
 }
 
-fn refusal(error: &ReloadError) -> Response<Bytes> {
+fn error_response(error: &ReloadError) -> Response<Bytes> {
     let (status, code) = match error {
         ReloadError::NoFile => (StatusCode::NOT_IMPLEMENTED, "not_offered"),
         ReloadError::NotRunning => (StatusCode::SERVICE_UNAVAILABLE, "not_ready"),
@@ -273,7 +275,7 @@ fn refusal(error: &ReloadError) -> Response<Bytes> {
     };
     let (detail, violations) = match error {
         ReloadError::Violations(found) => {
-            let broken = found.iter().map(|one| Broken {
+            let bodies = found.iter().map(|one| ViolationBody {
                 key: &one.key,
                 value: one.value.as_deref(),
                 rule: match (one.line, one.is_included) {
@@ -283,18 +285,18 @@ fn refusal(error: &ReloadError) -> Response<Bytes> {
                     (None, false) => one.rule.clone(),
                 },
             });
-            ("the file is not valid: see violations".to_owned(), broken.collect())
+            ("the file is not valid: see violations".to_owned(), bodies.collect())
         }
         error => (error.to_string(), Vec::new()),
     };
-    let problem = Members::new(status, code, &detail);
-    problem::response(status, &Refused { problem, violations })
+    let problem = ProblemBody::new(status, code, &detail);
+    problem::response(status, &RejectionBody { problem, violations })
 }
 
 /// The first keys, and how many more there are.
-fn listed(keys: &[String]) -> String {
-    let first = keys.iter().take(LOGGED).map(String::as_str).collect::<Vec<_>>().join(" ");
-    match keys.len().saturating_sub(LOGGED) {
+fn format_keys(keys: &[String]) -> String {
+    let first = keys.iter().take(MAX_LOGGED_KEYS).map(String::as_str).collect::<Vec<_>>().join(" ");
+    match keys.len().saturating_sub(MAX_LOGGED_KEYS) {
         0 => first,
         more => format!("{first} and {more} more"),
     }
@@ -310,7 +312,7 @@ mod tests {
     use meridian_config::origin::Origin;
     use parking_lot::Mutex;
 
-    use super::{ReloadError, Reloads};
+    use super::{ReloadError, Reloader};
 
     const ORIGIN: &str =
         "name = 'o'\nregion = 'iad'\nlisten = '127.0.0.1:1'\nadmin = '127.0.0.1:2'\n";
@@ -325,11 +327,11 @@ mod tests {
         let file = folder.path().join("origin.toml");
         write(&file, "[content]\nsample = true");
         let first: Origin = load(&file).unwrap();
-        let reloads = Reloads::new(first.clone(), Some(&file));
+        let reloads = Reloader::new(first.clone(), Some(&file));
         assert!(matches!(reloads.reload("test"), Err(ReloadError::NotRunning)));
         let taken: Arc<Mutex<Vec<Origin>>> = Arc::default();
         let seen = Arc::clone(&taken);
-        reloads.taken_by(move |config| {
+        reloads.set_handler(move |config| {
             if config.content.folder.is_some() {
                 return Err("no such folder".to_owned());
             }

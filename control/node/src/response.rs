@@ -20,20 +20,20 @@ use tokio::sync::mpsc;
 #[derive(Debug)]
 pub enum Body {
     /// The complete body.
-    Whole(Full<Bytes>),
-    /// Pieces as they arrive; at the end, the content of the cell is sent last.
+    Complete(Full<Bytes>),
+    /// Chunks as they arrive; when the channel closes, the content of the cell is sent last.
     Stream(mpsc::Receiver<Bytes>, Arc<OnceLock<Bytes>>),
 }
 
 impl Default for Body {
     fn default() -> Self {
-        Self::Whole(Full::default())
+        Self::Complete(Full::default())
     }
 }
 
 impl From<Bytes> for Body {
     fn from(bytes: Bytes) -> Self {
-        Self::Whole(Full::new(bytes))
+        Self::Complete(Full::new(bytes))
     }
 }
 
@@ -46,39 +46,39 @@ impl hyper::body::Body for Body {
         context: &mut task::Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
         match self.get_mut() {
-            Self::Whole(whole) => Pin::new(whole).poll_frame(context),
-            Self::Stream(pieces, last) => pieces.poll_recv(context).map(|piece| {
+            Self::Complete(full) => Pin::new(full).poll_frame(context),
+            Self::Stream(chunks, last) => chunks.poll_recv(context).map(|chunk| {
                 let last = || Arc::get_mut(last).and_then(OnceLock::take);
-                piece.or_else(last).map(|piece| Ok(Frame::data(piece)))
+                chunk.or_else(last).map(|chunk| Ok(Frame::data(chunk)))
             }),
         }
     }
 
     fn is_end_stream(&self) -> bool {
         match self {
-            Self::Whole(whole) => whole.is_end_stream(),
+            Self::Complete(full) => full.is_end_stream(),
             Self::Stream(..) => false,
         }
     }
 
     fn size_hint(&self) -> SizeHint {
         match self {
-            Self::Whole(whole) => whole.size_hint(),
+            Self::Complete(full) => full.size_hint(),
             Self::Stream(..) => SizeHint::default(),
         }
     }
 }
 
 /// A response of an API.
-pub type Answer = Response<Body>;
+pub type ApiResponse = Response<Body>;
 
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
 const NO_STORE: HeaderValue = HeaderValue::from_static("no-store");
 
 /// `value` as JSON.
-pub fn json<T: Serialize>(status: StatusCode, value: &T) -> Answer {
+pub fn json<T: Serialize>(status: StatusCode, value: &T) -> ApiResponse {
     match serde_json::to_vec(value) {
-        Ok(bytes) => bytes_of(status, JSON, bytes.into()),
+        Ok(bytes) => from_bytes(status, JSON, bytes.into()),
         Err(error) => {
             tracing::error!(%error, "could not serialise a response as JSON");
             empty(StatusCode::INTERNAL_SERVER_ERROR)
@@ -86,26 +86,26 @@ pub fn json<T: Serialize>(status: StatusCode, value: &T) -> Answer {
     }
 }
 
-/// `bytes` with the media type `kind`.
-pub fn bytes_of(status: StatusCode, kind: HeaderValue, bytes: Bytes) -> Answer {
-    let mut answer = empty(status);
-    answer.headers_mut().insert(CONTENT_TYPE, kind);
-    *answer.body_mut() = bytes.into();
-    answer
+/// `bytes` with the media type `content_type`.
+pub fn from_bytes(status: StatusCode, content_type: HeaderValue, bytes: Bytes) -> ApiResponse {
+    let mut response = empty(status);
+    response.headers_mut().insert(CONTENT_TYPE, content_type);
+    *response.body_mut() = bytes.into();
+    response
 }
 
-/// Text for people and probes.
-pub fn text(status: StatusCode, text: &'static str) -> Answer {
-    let kind = HeaderValue::from_static("text/plain; charset=utf-8");
-    bytes_of(status, kind, Bytes::from_static(text.as_bytes()))
+/// A plain-text response, for people and probes.
+pub fn text(status: StatusCode, text: &'static str) -> ApiResponse {
+    let content_type = HeaderValue::from_static("text/plain; charset=utf-8");
+    from_bytes(status, content_type, Bytes::from_static(text.as_bytes()))
 }
 
 /// Without a body.
-pub fn empty(status: StatusCode) -> Answer {
-    let mut answer = Response::new(Body::default());
-    *answer.status_mut() = status;
-    answer.headers_mut().insert(CACHE_CONTROL, NO_STORE);
-    answer
+pub fn empty(status: StatusCode) -> ApiResponse {
+    let mut response = Response::new(Body::default());
+    *response.status_mut() = status;
+    response.headers_mut().insert(CACHE_CONTROL, NO_STORE);
+    response
 }
 
 /// The response to HEAD: the same head without a body (RFC 9110 §9.3.2).

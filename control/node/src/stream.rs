@@ -1,8 +1,9 @@
-//! The bytes of a connection, in clear text or over TLS: for listeners, and for clients of nodes, origins and other
-//! servers.
+//! The byte stream of a connection, in plaintext or over TLS: for listeners, and for clients of
+//! nodes, origins and other servers.
 //!
 //! # Invariants
-//! - TLS keeps a part of what it takes: after writing, a connection has to be flushed until that succeeds.
+//! - TLS buffers some of the written data: after writing, a connection must be flushed until that
+//!   succeeds.
 
 use std::future::poll_fn;
 use std::io::{self, IoSlice};
@@ -25,69 +26,70 @@ use tokio_rustls::{TlsAcceptor, TlsConnector, server};
 use crate::sys::TcpStream;
 
 /// Slices up to this total size are written as one.
-const MAX_JOINED: usize = 4096;
+const MAX_COALESCED: usize = 4096;
 
 /// A connection.
 #[derive(Debug)]
 pub enum Stream {
-    /// In clear text.
-    Clear(TcpStream),
+    /// Plaintext TCP.
+    Plain(TcpStream),
     /// Over TLS, from a client.
-    Accepted(Box<server::TlsStream<Rewound>>),
+    TlsServer(Box<server::TlsStream<PrefixedStream>>),
     /// Over TLS, to a server.
-    Opened(Box<Secured<TcpStream>>),
-    /// In clear text, to a server at a Unix socket.
+    TlsClient(Box<Secured<TcpStream>>),
+    /// Plaintext, to a server at a Unix socket.
     Unix(UnixStream),
     /// Closed, since its handshake did not succeed.
     Closed,
 }
 
-/// What both sides have said in the handshake of a connection.
+/// The result of a TLS handshake.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Handshake {
-    /// The name that the client asked for (SNI), in lower case.
+    /// The SNI name, in lower case.
     pub server_name: Option<String>,
-    /// The names in the certificate of the other side, in lower case. Empty: it has shown none.
+    /// The names in the peer's certificate, in lower case. Empty: it presented none.
     pub peer_names: Vec<String>,
     /// Whether both agreed on HTTP/2 (ALPN).
     pub is_http2: bool,
 }
 
 impl Stream {
-    /// Completes the handshake that a client has begun with the bytes in `early`. The caller limits the time.
+    /// Completes the TLS handshake that a client has started with the bytes in `prefix`. The caller
+    /// enforces the timeout.
     ///
     /// # Errors
-    /// If it fails. The client has been told why.
-    pub async fn accept(self, early: Bytes, config: Arc<ServerConfig>) -> io::Result<Self> {
-        let stream = Rewound { early, stream: self.clear()? };
-        Ok(Self::Accepted(Box::new(TlsAcceptor::from(config).accept(stream).await?)))
+    /// If the handshake fails. The client has been sent an alert.
+    pub async fn accept(self, prefix: Bytes, config: Arc<ServerConfig>) -> io::Result<Self> {
+        let stream = PrefixedStream { prefix, stream: self.into_plain()? };
+        Ok(Self::TlsServer(Box::new(TlsAcceptor::from(config).accept(stream).await?)))
     }
 
     /// Begins TLS with a server, which must have a certificate for `name`. The caller limits the time.
     ///
     /// # Errors
     /// If the handshake fails.
-    pub async fn secure(
+    pub async fn connect_tls(
         self,
         config: Arc<ClientConfig>,
         name: ServerName<'static>,
     ) -> io::Result<Self> {
-        Ok(Self::Opened(Box::new(TlsConnector::from(config).connect(name, self.clear()?).await?)))
+        Ok(Self::TlsClient(Box::new(TlsConnector::from(config).connect(name, self.into_plain()?).await?)))
     }
 
-    fn clear(self) -> io::Result<TcpStream> {
+    fn into_plain(self) -> io::Result<TcpStream> {
         match self {
-            Self::Clear(stream) => Ok(stream),
+            Self::Plain(stream) => Ok(stream),
             _ => Err(io::ErrorKind::NotConnected.into()),
         }
     }
 
-    /// The TCP connection below, if there is one.
+    /// The underlying TCP connection, if there is one.
     pub fn tcp(&self) -> Option<&TcpStream> {
         match self {
-            Self::Clear(stream) => Some(stream),
-            Self::Accepted(stream) => Some(&stream.get_ref().0.stream),
-            Self::Opened(stream) => Some(stream.get_ref().0),
+            Self::Plain(stream) => Some(stream),
+            Self::TlsServer(stream) => Some(&stream.get_ref().0.stream),
+            Self::TlsClient(stream) => Some(stream.get_ref().0),
             Self::Unix(_) | Self::Closed => None,
         }
     }
@@ -95,42 +97,42 @@ impl Stream {
     /// Whether both sides agreed on HTTP/2 in the handshake.
     pub fn is_http2(&self) -> bool {
         let alpn = match self {
-            Self::Accepted(stream) => stream.get_ref().1.alpn_protocol(),
-            Self::Opened(stream) => stream.get_ref().1.alpn_protocol(),
-            Self::Clear(_) | Self::Unix(_) | Self::Closed => None,
+            Self::TlsServer(stream) => stream.get_ref().1.alpn_protocol(),
+            Self::TlsClient(stream) => stream.get_ref().1.alpn_protocol(),
+            Self::Plain(_) | Self::Unix(_) | Self::Closed => None,
         };
         alpn == Some(H2)
     }
 
-    /// Whether it is open and has received nothing, as far as known. Otherwise it is of no use any more: what has come
-    /// is lost. Costs a system call only after an event.
-    pub fn is_quiet(&mut self) -> bool {
-        let mut room = [0];
-        let mut room = ReadBuf::new(&mut room);
-        // Bypasses tokio's cooperative budget, which would report "pending". Takes new session tickets on the way: they
-        // belong to no response.
-        let looking = poll_fn(|context| Pin::new(&mut *self).poll_read(context, &mut room));
-        pin!(unconstrained(looking)).poll(&mut Context::from_waker(Waker::noop())).is_pending()
+    /// Whether it is open and has received nothing, as far as is known. Otherwise it is no longer
+    /// usable, because the received data is lost. Costs a system call only after an event.
+    pub fn is_idle(&mut self) -> bool {
+        let mut buf = [0];
+        let mut buf = ReadBuf::new(&mut buf);
+        // Bypasses tokio's cooperative budget, which would report "pending". Also consumes new
+        // session tickets, which belong to no response.
+        let reading = poll_fn(|context| Pin::new(&mut *self).poll_read(context, &mut buf));
+        pin!(unconstrained(reading)).poll(&mut Context::from_waker(Waker::noop())).is_pending()
     }
 
-    /// What its handshake has said; `None` in clear text.
+    /// The result of its TLS handshake; `None` in plaintext.
     pub fn handshake(&self) -> Option<Handshake> {
         match self {
-            Self::Accepted(stream) => Some(Handshake::of(stream.get_ref().1)),
-            Self::Opened(stream) => Some(Handshake::with(stream.get_ref().1)),
-            Self::Clear(_) | Self::Unix(_) | Self::Closed => None,
+            Self::TlsServer(stream) => Some(Handshake::from_server(stream.get_ref().1)),
+            Self::TlsClient(stream) => Some(Handshake::from_state(stream.get_ref().1)),
+            Self::Plain(_) | Self::Unix(_) | Self::Closed => None,
         }
     }
 }
 
 impl Handshake {
-    /// That of a client.
-    pub fn of(connection: &ServerConnection) -> Self {
+    /// The handshake of an accepted connection.
+    pub fn from_server(connection: &ServerConnection) -> Self {
         let server_name = connection.server_name().map(str::to_ascii_lowercase);
-        Self { server_name, ..Self::with(connection) }
+        Self { server_name, ..Self::from_state(connection) }
     }
 
-    fn with(state: &CommonState) -> Self {
+    fn from_state(state: &CommonState) -> Self {
         // A certificate that was accepted is readable; without names it proves nothing.
         let names = state.peer_certificates().and_then(|chain| names_of(chain).ok());
         let is_http2 = state.alpn_protocol() == Some(H2);
@@ -140,13 +142,13 @@ impl Handshake {
 
 impl From<TcpStream> for Stream {
     fn from(stream: TcpStream) -> Self {
-        Self::Clear(stream)
+        Self::Plain(stream)
     }
 }
 
 impl From<Secured<TcpStream>> for Stream {
     fn from(stream: Secured<TcpStream>) -> Self {
-        Self::Opened(Box::new(stream))
+        Self::TlsClient(Box::new(stream))
     }
 }
 
@@ -154,19 +156,20 @@ impl AsyncRead for Stream {
     fn poll_read(
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
-        into: &mut ReadBuf<'_>,
+        buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         match self.get_mut() {
-            Self::Clear(stream) => Pin::new(stream).poll_read(context, into),
-            Self::Unix(stream) => Pin::new(stream).poll_read(context, into),
-            Self::Accepted(stream) => match Pin::new(stream).poll_read(context, into) {
-                // A client that ends without a last word. Its messages tell their lengths.
+            Self::Plain(stream) => Pin::new(stream).poll_read(context, buf),
+            Self::Unix(stream) => Pin::new(stream).poll_read(context, buf),
+            Self::TlsServer(stream) => match Pin::new(stream).poll_read(context, buf) {
+                // The client closed without `close_notify`. HTTP framing detects truncated
+                // messages.
                 Poll::Ready(Err(error)) if error.kind() == io::ErrorKind::UnexpectedEof => {
                     Poll::Ready(Ok(()))
                 }
                 read => read,
             },
-            Self::Opened(stream) => Pin::new(stream).poll_read(context, into),
+            Self::TlsClient(stream) => Pin::new(stream).poll_read(context, buf),
             Self::Closed => Poll::Ready(Ok(())),
         }
     }
@@ -179,10 +182,10 @@ impl AsyncWrite for Stream {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         match self.get_mut() {
-            Self::Clear(stream) => Pin::new(stream).poll_write(context, bytes),
+            Self::Plain(stream) => Pin::new(stream).poll_write(context, bytes),
             Self::Unix(stream) => Pin::new(stream).poll_write(context, bytes),
-            Self::Accepted(stream) => Pin::new(stream).poll_write(context, bytes),
-            Self::Opened(stream) => Pin::new(stream).poll_write(context, bytes),
+            Self::TlsServer(stream) => Pin::new(stream).poll_write(context, bytes),
+            Self::TlsClient(stream) => Pin::new(stream).poll_write(context, bytes),
             Self::Closed => Poll::Ready(Err(io::ErrorKind::BrokenPipe.into())),
         }
     }
@@ -194,76 +197,76 @@ impl AsyncWrite for Stream {
     ) -> Poll<io::Result<usize>> {
         match self.get_mut() {
             // `writev` passes through the file layer of the kernel, which costs more than a small copy.
-            Self::Clear(stream)
-                if slices.iter().map(|slice| slice.len()).sum::<usize>() <= MAX_JOINED =>
+            Self::Plain(stream)
+                if slices.iter().map(|slice| slice.len()).sum::<usize>() <= MAX_COALESCED =>
             {
-                let mut room = [const { MaybeUninit::uninit() }; MAX_JOINED];
-                let mut joined = ReadBuf::uninit(&mut room);
+                let mut storage = [const { MaybeUninit::uninit() }; MAX_COALESCED];
+                let mut joined = ReadBuf::uninit(&mut storage);
                 slices.iter().for_each(|slice| joined.put_slice(slice));
                 Pin::new(stream).poll_write(context, joined.filled())
             }
-            Self::Clear(stream) => Pin::new(stream).poll_write_vectored(context, slices),
+            Self::Plain(stream) => Pin::new(stream).poll_write_vectored(context, slices),
             Self::Unix(stream) => Pin::new(stream).poll_write_vectored(context, slices),
-            Self::Accepted(stream) => Pin::new(stream).poll_write_vectored(context, slices),
-            Self::Opened(stream) => Pin::new(stream).poll_write_vectored(context, slices),
+            Self::TlsServer(stream) => Pin::new(stream).poll_write_vectored(context, slices),
+            Self::TlsClient(stream) => Pin::new(stream).poll_write_vectored(context, slices),
             Self::Closed => Poll::Ready(Err(io::ErrorKind::BrokenPipe.into())),
         }
     }
 
     fn is_write_vectored(&self) -> bool {
         match self {
-            Self::Clear(stream) => stream.is_write_vectored(),
+            Self::Plain(stream) => stream.is_write_vectored(),
             Self::Unix(stream) => stream.is_write_vectored(),
-            Self::Accepted(stream) => stream.is_write_vectored(),
-            Self::Opened(stream) => stream.is_write_vectored(),
+            Self::TlsServer(stream) => stream.is_write_vectored(),
+            Self::TlsClient(stream) => stream.is_write_vectored(),
             Self::Closed => false,
         }
     }
 
     fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
-            Self::Clear(stream) => Pin::new(stream).poll_flush(context),
+            Self::Plain(stream) => Pin::new(stream).poll_flush(context),
             Self::Unix(stream) => Pin::new(stream).poll_flush(context),
-            Self::Accepted(stream) => Pin::new(stream).poll_flush(context),
-            Self::Opened(stream) => Pin::new(stream).poll_flush(context),
+            Self::TlsServer(stream) => Pin::new(stream).poll_flush(context),
+            Self::TlsClient(stream) => Pin::new(stream).poll_flush(context),
             Self::Closed => Poll::Ready(Ok(())),
         }
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
-            Self::Clear(stream) => Pin::new(stream).poll_shutdown(context),
+            Self::Plain(stream) => Pin::new(stream).poll_shutdown(context),
             Self::Unix(stream) => Pin::new(stream).poll_shutdown(context),
-            Self::Accepted(stream) => Pin::new(stream).poll_shutdown(context),
-            Self::Opened(stream) => Pin::new(stream).poll_shutdown(context),
+            Self::TlsServer(stream) => Pin::new(stream).poll_shutdown(context),
+            Self::TlsClient(stream) => Pin::new(stream).poll_shutdown(context),
             Self::Closed => Poll::Ready(Ok(())),
         }
     }
 }
 
-/// A socket of which the first bytes were read already.
+/// A socket whose first bytes were already read, and are replayed.
 #[derive(Debug)]
-pub struct Rewound {
-    early: Bytes,
+pub struct PrefixedStream {
+    prefix: Bytes,
     stream: TcpStream,
 }
 
-impl AsyncRead for Rewound {
+impl AsyncRead for PrefixedStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
-        into: &mut ReadBuf<'_>,
+        buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        if self.early.has_remaining() {
-            let length = self.early.len().min(into.remaining());
-            into.put_slice(&self.early.split_to(length));
+        if self.prefix.has_remaining() {
+            let length = self.prefix.len().min(buf.remaining());
+            buf.put_slice(&self.prefix.split_to(length));
             return Poll::Ready(Ok(()));
         }
-        Pin::new(&mut self.stream).poll_read(context, into)
+        Pin::new(&mut self.stream).poll_read(context, buf)
     }
 }
 
-impl AsyncWrite for Rewound {
+impl AsyncWrite for PrefixedStream {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,

@@ -21,9 +21,9 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use rand::RngExt;
 
-use crate::sys::datagrams::Datagrams;
+use crate::sys::datagrams::DatagramSocket;
 #[cfg(not(feature = "simulation"))]
-use crate::sys::handover::{Offer, Step};
+use crate::sys::handover::{SocketOffer, Step};
 
 #[cfg(not(feature = "simulation"))]
 pub use tokio::net::TcpStream;
@@ -49,14 +49,15 @@ pub fn wall() -> Duration {
     wall
 }
 
-/// Another number after each jump of the clocks; 0 before the first.
+/// Seed of the last clock jump; 0 before the first.
 #[cfg(feature = "simulation")]
 static JUMP: std::sync::atomic::AtomicU64 = std::sync::atomic::AtomicU64::new(0);
 
-/// Makes the clocks of all hosts jump, forwards or back, each by another time that `chance` decides.
+/// Makes the clocks of all hosts jump, forwards or back, each by a different amount derived from
+/// `seed`.
 #[cfg(feature = "simulation")]
-pub fn jump(chance: u64) {
-    JUMP.store(chance.max(1), std::sync::atomic::Ordering::Relaxed);
+pub fn jump_clocks(seed: u64) {
+    JUMP.store(seed.max(1), std::sync::atomic::Ordering::Relaxed);
 }
 
 /// Error of this host's clock: up to an hour, different after each start; since a jump up to 400
@@ -95,40 +96,40 @@ pub fn jittered(span: Duration) -> Duration {
 #[cfg(not(feature = "simulation"))]
 #[expect(clippy::unused_async, reason = "the simulated network takes its time")]
 pub async fn listen(address: SocketAddr) -> io::Result<TcpListener> {
-    TcpListener::of(Reserved::at(address)?.0)
+    TcpListener::from_std(ReservedListener::bind(address)?.0)
 }
 
 /// A listener at `address` on the simulated network.
 #[cfg(feature = "simulation")]
 pub async fn listen(address: SocketAddr) -> io::Result<TcpListener> {
-    Reserved::at(address)?.open().await
+    ReservedListener::bind(address)?.open().await
 }
 
 /// An address that is bound before it accepts connections.
 #[cfg(not(feature = "simulation"))]
 #[derive(Debug)]
-pub struct Reserved(std::net::TcpListener);
+pub struct ReservedListener(std::net::TcpListener);
 
 /// An address that is bound when it starts to accept connections.
 #[cfg(feature = "simulation")]
 #[derive(Debug)]
-pub struct Reserved(SocketAddr);
+pub struct ReservedListener(SocketAddr);
 
 #[cfg(not(feature = "simulation"))]
-impl Reserved {
-    /// Binds `address`, which other listeners may share, or takes the listener there of the process that this one
-    /// replaces. Port 0 takes any free port.
-    pub fn at(address: SocketAddr) -> io::Result<Self> {
-        handover::listener(address).unwrap_or_else(|| listener(address)).map(Self)
+impl ReservedListener {
+    /// Binds `address`, which other listeners may share, or inherits the old process's listener at
+    /// that address. Port 0 takes any free port.
+    pub fn bind(address: SocketAddr) -> io::Result<Self> {
+        handover::inherited_listener(address).unwrap_or_else(|| bind_listener(address)).map(Self)
     }
 
     /// A listener for another core, which gets a part of the connections.
     pub fn share(&self) -> io::Result<Self> {
         let address = self.address()?;
         if platform::BALANCES_LISTENERS {
-            return Self::at(address);
+            return Self::bind(address);
         }
-        handover::listener(address).unwrap_or_else(|| self.0.try_clone()).map(Self)
+        handover::inherited_listener(address).unwrap_or_else(|| self.0.try_clone()).map(Self)
     }
 
     /// The address with its actual port.
@@ -138,15 +139,15 @@ impl Reserved {
 
     /// Starts to accept, on the current runtime, as soon as this process may.
     pub async fn open(self) -> io::Result<TcpListener> {
-        handover::reached(Step::Begun).await;
-        TcpListener::of(self.0)
+        handover::wait_for(Step::Accepting).await;
+        TcpListener::from_std(self.0)
     }
 }
 
 #[cfg(feature = "simulation")]
-impl Reserved {
+impl ReservedListener {
     /// Stores `address`.
-    pub fn at(address: SocketAddr) -> io::Result<Self> {
+    pub fn bind(address: SocketAddr) -> io::Result<Self> {
         Ok(Self(address))
     }
 
@@ -169,7 +170,7 @@ impl Reserved {
 /// A listener without a runtime. `SO_REUSEPORT` lets cores share a port, and keeps it bound during
 /// a restart.
 #[cfg(not(feature = "simulation"))]
-pub fn listener(address: SocketAddr) -> io::Result<std::net::TcpListener> {
+pub fn bind_listener(address: SocketAddr) -> io::Result<std::net::TcpListener> {
     use socket2::{Domain, Protocol, Socket, Type};
 
     let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
@@ -185,14 +186,14 @@ pub fn listener(address: SocketAddr) -> io::Result<std::net::TcpListener> {
 #[cfg(not(feature = "simulation"))]
 #[derive(Debug)]
 pub struct TcpListener {
-    _offer: Offer,
+    _offer: SocketOffer,
     socket: tokio::net::TcpListener,
 }
 
 #[cfg(not(feature = "simulation"))]
 impl TcpListener {
-    fn of(socket: std::net::TcpListener) -> io::Result<Self> {
-        let offer = Offer::of(&socket)?;
+    fn from_std(socket: std::net::TcpListener) -> io::Result<Self> {
+        let offer = SocketOffer::new(&socket)?;
         Ok(Self { _offer: offer, socket: tokio::net::TcpListener::from_std(socket)? })
     }
 
@@ -231,17 +232,17 @@ impl std::fmt::Debug for TcpListener {
     }
 }
 
-/// A socket for datagrams.
+/// Binds a UDP socket.
 #[cfg(not(feature = "simulation"))]
 #[expect(clippy::unused_async, reason = "the simulated network takes its time")]
-pub async fn datagrams(address: SocketAddr) -> io::Result<Datagrams> {
-    Datagrams::of(handover::datagrams(address).unwrap_or_else(|| datagram_socket(address))?)
+pub async fn bind_datagrams(address: SocketAddr) -> io::Result<DatagramSocket> {
+    DatagramSocket::from_std(handover::inherited_datagrams(address).unwrap_or_else(|| datagram_socket(address))?)
 }
 
-/// A socket for datagrams on the simulated network.
+/// Binds a UDP socket on the simulated network.
 #[cfg(feature = "simulation")]
-pub async fn datagrams(address: SocketAddr) -> io::Result<Datagrams> {
-    turmoil::net::UdpSocket::bind(address).await.map(Datagrams)
+pub async fn bind_datagrams(address: SocketAddr) -> io::Result<DatagramSocket> {
+    turmoil::net::UdpSocket::bind(address).await.map(DatagramSocket)
 }
 
 /// Like `datagrams`, without a runtime.
@@ -252,11 +253,12 @@ pub fn datagram_socket(address: SocketAddr) -> io::Result<std::net::UdpSocket> {
     Ok(socket)
 }
 
-/// A socket for datagrams at `address`, which others may share. Without a runtime, and never simulated.
+/// A UDP socket at `address`, which other sockets may share. Needs no runtime, and is never
+/// simulated.
 pub fn shared_datagram_socket(address: SocketAddr) -> io::Result<std::net::UdpSocket> {
     use socket2::{Domain, Protocol, Socket, Type};
 
-    if let Some(inherited) = handover::datagrams(address) {
+    if let Some(inherited) = handover::inherited_datagrams(address) {
         return inherited;
     }
     let socket = Socket::new(Domain::for_address(address), Type::DGRAM, Some(Protocol::UDP))?;
@@ -268,25 +270,25 @@ pub fn shared_datagram_socket(address: SocketAddr) -> io::Result<std::net::UdpSo
 
 /// A listener created by another process.
 #[cfg(not(feature = "simulation"))]
-pub fn taken_listener(socket: OwnedFd) -> io::Result<TcpListener> {
-    TcpListener::of(socket.into())
+pub fn listener_from_fd(socket: OwnedFd) -> io::Result<TcpListener> {
+    TcpListener::from_std(socket.into())
 }
 
 /// A datagram socket created by another process.
 #[cfg(not(feature = "simulation"))]
-pub fn taken_datagrams(socket: OwnedFd) -> io::Result<Datagrams> {
-    Datagrams::of(socket.into())
+pub fn datagrams_from_fd(socket: OwnedFd) -> io::Result<DatagramSocket> {
+    DatagramSocket::from_std(socket.into())
 }
 
 /// Sockets of the system do not exist in the simulated network.
 #[cfg(feature = "simulation")]
-pub fn taken_listener(_: OwnedFd) -> io::Result<TcpListener> {
+pub fn listener_from_fd(_: OwnedFd) -> io::Result<TcpListener> {
     Err(io::ErrorKind::Unsupported.into())
 }
 
 /// Sockets of the system do not exist in the simulated network.
 #[cfg(feature = "simulation")]
-pub fn taken_datagrams(_: OwnedFd) -> io::Result<Datagrams> {
+pub fn datagrams_from_fd(_: OwnedFd) -> io::Result<DatagramSocket> {
     Err(io::ErrorKind::Unsupported.into())
 }
 
@@ -298,7 +300,7 @@ pub async fn blocking<T: Send + 'static>(
     tokio::task::spawn_blocking(work).await
 }
 
-/// Runs `work` at once: there is one thread, and simulated time does not pass.
+/// Runs `work` inline: there is one thread, and simulated time does not pass.
 #[cfg(feature = "simulation")]
 #[expect(clippy::unused_async, reason = "the real one waits")]
 pub async fn blocking<T: Send + 'static>(
@@ -355,16 +357,16 @@ pub async fn connect_checked(
     Ok(stream)
 }
 
-/// Has the system ask, every `interval`, whether the other machine is still there while `stream` is silent.
+/// Enables TCP keepalive, with probes after `stream` has been idle for `interval`.
 #[cfg(not(feature = "simulation"))]
-pub fn keep_alive(stream: &TcpStream, interval: Duration) -> io::Result<()> {
-    let asking = socket2::TcpKeepalive::new().with_time(interval);
-    socket2::SockRef::from(stream).set_tcp_keepalive(&asking)
+pub fn set_keepalive(stream: &TcpStream, interval: Duration) -> io::Result<()> {
+    let keepalive = socket2::TcpKeepalive::new().with_time(interval);
+    socket2::SockRef::from(stream).set_tcp_keepalive(&keepalive)
 }
 
 /// Simulated machines do not vanish.
 #[cfg(feature = "simulation")]
-pub fn keep_alive(_: &TcpStream, _: Duration) -> io::Result<()> {
+pub fn set_keepalive(_: &TcpStream, _: Duration) -> io::Result<()> {
     Ok(())
 }
 
@@ -403,7 +405,7 @@ pub fn reset_when_closed(stream: &TcpStream) -> io::Result<()> {
     stream.set_zero_linger()
 }
 
-/// The simulated network has no difference between both.
+/// The simulated network does not distinguish RST from FIN.
 #[cfg(feature = "simulation")]
 pub fn reset_when_closed(_: &TcpStream) -> io::Result<()> {
     Err(io::ErrorKind::Unsupported.into())

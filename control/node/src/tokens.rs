@@ -31,35 +31,34 @@ pub struct Fingerprint([u8; 32]);
 
 impl Fingerprint {
     /// The fingerprint of `secret`.
-    pub fn of(secret: &str) -> Self {
+    pub fn from_secret(secret: &str) -> Self {
         Self(Sha256::digest(secret.as_bytes()).into())
     }
 
-    /// Whether `shown` has this fingerprint, in constant time.
-    pub fn fits(&self, shown: &str) -> bool {
-        self.is(&Self::of(shown))
+    /// Whether `presented` has this fingerprint, in constant time.
+    pub fn matches_secret(&self, presented: &str) -> bool {
+        self.matches(&Self::from_secret(presented))
     }
 
-    fn is(&self, other: &Self) -> bool {
+    fn matches(&self, other: &Self) -> bool {
         self.0.ct_eq(&other.0).into()
     }
 }
 
 /// The tokens that a listener accepts.
 #[derive(Debug)]
-pub struct Tokens(Vec<Known>);
+pub struct Tokens(Vec<StoredToken>);
 
 /// Tokens that a changed configuration replaces while the node runs.
 #[derive(Debug)]
 pub struct CurrentTokens(RwLock<Arc<Tokens>>);
 
 impl CurrentTokens {
-    /// Begins with these.
     pub fn new(tokens: Tokens) -> Self {
         Self(RwLock::new(Arc::new(tokens)))
     }
 
-    /// Accepts these from now on, and no others.
+    /// Replaces all accepted tokens.
     pub fn replace(&self, tokens: Tokens) {
         *self.0.write() = Arc::new(tokens);
     }
@@ -103,7 +102,7 @@ impl Grant {
     /// If the token is limited to other sites.
     pub fn check_site(&self, site: Option<&str>) -> Result<(), Denied> {
         match &self.sites {
-            Some(own) if own.iter().all(|name| Some(name.as_str()) != site) => {
+            Some(sites) if sites.iter().all(|name| Some(name.as_str()) != site) => {
                 Err(self.deny("this request affects more than that"))
             }
             _ => Ok(()),
@@ -118,7 +117,7 @@ impl Grant {
 }
 
 #[derive(Debug)]
-struct Known {
+struct StoredToken {
     grant: Grant,
     scopes: Vec<Scope>,
     fingerprint: Fingerprint,
@@ -139,7 +138,7 @@ pub struct TokenError {
 /// Why a request is not allowed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Denied {
-    /// It has no secret.
+    /// The request has no bearer token.
     #[error("an Authorization: Bearer header with a token is required")]
     NoToken,
     /// Its secret belongs to no token.
@@ -153,14 +152,14 @@ pub enum Denied {
         /// The required scope.
         scope: Scope,
     },
-    /// It goes beyond the sites of its token.
+    /// The request affects sites outside the token's list.
     #[error("the token {name:?} is limited to sites = {sites:?}: {why}")]
     OtherSite {
         /// The token's name.
         name: String,
         /// The token's sites.
         sites: Vec<String>,
-        /// What goes beyond them.
+        /// Which part of the request exceeds those sites.
         why: String,
     },
 }
@@ -183,23 +182,23 @@ impl Tokens {
         Self::read_files(tokens, |_| false)
     }
 
-    fn read_files(tokens: &[Token], may_share: fn(&Known) -> bool) -> Result<Self, TokenError> {
-        let mut all: Vec<Known> = Vec::new();
+    fn read_files(tokens: &[Token], may_share: fn(&StoredToken) -> bool) -> Result<Self, TokenError> {
+        let mut all: Vec<StoredToken> = Vec::new();
         for token in tokens {
-            let secret = secret_in(&token.file).map_err(|why| token_error(token, why))?;
+            let secret = read_secret(&token.file).map_err(|why| token_error(token, why))?;
             let grant =
                 Grant { name: token.name.clone(), sites: token.sites.as_deref().map(Arc::from) };
-            let known = Known {
+            let stored = StoredToken {
                 grant,
                 scopes: token.scopes.clone(),
-                fingerprint: Fingerprint::of(&secret),
+                fingerprint: Fingerprint::from_secret(&secret),
             };
-            let same = all.iter().find(|other| other.fingerprint == known.fingerprint);
-            if let Some(other) = same.filter(|other| !may_share(other) || !may_share(&known)) {
+            let same = all.iter().find(|other| other.fingerprint == stored.fingerprint);
+            if let Some(other) = same.filter(|other| !may_share(other) || !may_share(&stored)) {
                 let why = format!("has the same secret as token {}", other.grant.name);
                 return Err(token_error(token, why));
             }
-            all.push(known);
+            all.push(stored);
         }
         Ok(Self(all))
     }
@@ -217,10 +216,10 @@ impl Tokens {
 
     /// The token in `headers`, if it is limited to sites.
     pub fn find_site_token(&self, headers: &HeaderMap) -> Option<&Grant> {
-        let shown = Fingerprint::of(bearer(headers).ok()?);
+        let presented = Fingerprint::from_secret(parse_bearer(headers).ok()?);
         let limited = self.0.iter().filter(|token| token.grant.sites.is_some());
         limited.fold(None, |found, token| {
-            token.fingerprint.is(&shown).then_some(&token.grant).or(found)
+            token.fingerprint.matches(&presented).then_some(&token.grant).or(found)
         })
     }
 
@@ -229,15 +228,15 @@ impl Tokens {
     /// # Errors
     /// Why the request is not allowed.
     pub fn grant(&self, headers: &HeaderMap, scope: Scope) -> Result<&Grant, Denied> {
-        let shown = Fingerprint::of(bearer(headers)?);
-        let (mut allowed, mut known) = (None, None);
+        let presented = Fingerprint::from_secret(parse_bearer(headers)?);
+        let (mut allowed, mut stored) = (None, None);
         for token in &self.0 {
-            if token.fingerprint.is(&shown) {
-                known = Some(token); // continues, so that every token takes the same time
+            if token.fingerprint.matches(&presented) {
+                stored = Some(token); // continues, so that every token takes the same time
                 allowed = allowed.or(token.scopes.contains(&scope).then_some(token));
             }
         }
-        match (allowed, known) {
+        match (allowed, stored) {
             (Some(token), _) => Ok(&token.grant),
             (None, Some(token)) => {
                 Err(Denied::MissingScope { name: token.grant.name.clone(), scope })
@@ -251,11 +250,12 @@ fn token_error(token: &Token, why: String) -> TokenError {
     TokenError { name: token.name.clone(), file: token.file.clone(), why }
 }
 
-/// The secret in `Authorization: Bearer` (RFC 6750 §2.1); the scheme has no case (RFC 9110 §11.1).
+/// The secret in `Authorization: Bearer` (RFC 6750 §2.1); the scheme is case-insensitive (RFC 9110
+/// §11.1).
 ///
 /// # Errors
 /// If there is none.
-pub fn bearer(headers: &HeaderMap) -> Result<&str, Denied> {
+pub fn parse_bearer(headers: &HeaderMap) -> Result<&str, Denied> {
     headers
         .get(AUTHORIZATION)
         .and_then(|value| value.to_str().ok())
@@ -266,8 +266,8 @@ pub fn bearer(headers: &HeaderMap) -> Result<&str, Denied> {
         .ok_or(Denied::NoToken)
 }
 
-/// The value of `Authorization` for `secret`, if it is a valid field value.
-pub fn bearer_of(secret: &str) -> Option<HeaderValue> {
+/// The value of `Authorization` for `secret`, if it is a valid header value.
+pub fn format_bearer(secret: &str) -> Option<HeaderValue> {
     let mut value = HeaderValue::try_from(format!("Bearer {secret}")).ok()?;
     value.set_sensitive(true);
     Some(value)
@@ -277,7 +277,7 @@ pub fn bearer_of(secret: &str) -> Option<HeaderValue> {
 ///
 /// # Errors
 /// What is wrong with the file, without the secret.
-pub fn secret_in(file: &Path) -> Result<String, String> {
+pub fn read_secret(file: &Path) -> Result<String, String> {
     let rule = || "must contain one line, a secret of at least 16 visible characters".to_owned();
     let text = read_text_file(file, MAX_FILE).map_err(|error| match error {
         TextError::Read(error) => format!("cannot be read: {error}"),
@@ -296,7 +296,7 @@ mod tests {
     use meridian_config::shared::{Scope, Token};
     use tempfile::TempDir;
 
-    use super::{Denied, Tokens, secret_in};
+    use super::{Denied, Tokens, read_secret};
 
     fn token(folder: &TempDir, name: &str, text: &str, scope: Scope) -> Token {
         let file = folder.path().join(name);
@@ -327,7 +327,7 @@ mod tests {
         ];
         for (text, want) in rows {
             let file = token(&folder, "a", text, Scope::Edge).file;
-            let got = secret_in(&file);
+            let got = read_secret(&file);
             assert_eq!(got.as_deref().ok(), want, "{text:?}");
             let Err(why) = got else { continue };
             assert_eq!(why, "must contain one line, a secret of at least 16 visible characters");

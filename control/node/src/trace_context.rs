@@ -1,10 +1,11 @@
-//! W3C Trace Context: the fields `traceparent` and `tracestate`, which tie requests to a trace.
+//! W3C Trace Context: the headers `traceparent` and `tracestate`, which tie requests to a trace.
 //!
-//! Reads, makes and writes them. Who is believed, and what is recorded, is decided elsewhere.
+//! Parses, creates and writes them. Which senders are trusted, and what is recorded, is decided
+//! elsewhere.
 //!
 //! # Invariants
-//! - What the specification calls invalid counts as absent, and takes its `tracestate` with it.
-//! - Written fields have version 00, whatever the version of the received ones.
+//! - An invalid `traceparent` is treated as absent, and so is its `tracestate`.
+//! - Written headers have version 00, whatever the version of the received ones.
 
 use std::fmt;
 
@@ -12,18 +13,18 @@ use http::header::{HeaderMap, HeaderName, HeaderValue};
 
 /// The trace and the span that a request belongs to.
 pub const TRACEPARENT: HeaderName = HeaderName::from_static("traceparent");
-/// What tracing systems add to it.
+/// Vendor-specific trace data.
 pub const TRACESTATE: HeaderName = HeaderName::from_static("tracestate");
 
 /// `traceparent` in version 00: version, trace, span and flags in hexadecimal digits.
-const LENGTH: usize = 55;
-/// The most members of `tracestate`.
+const TRACEPARENT_LEN: usize = 55;
+/// Max members of `tracestate`.
 const MAX_MEMBERS: usize = 32;
 const SAMPLED: u8 = 1;
-/// The trace has a random number. Only version 00 says so.
+/// Flag: the trace ID is random. Only defined for version 00.
 const RANDOM: u8 = 2;
 
-/// A span of a trace, as requests name it.
+/// Identifies a span of a trace, as in `traceparent`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TraceContext {
     trace: TraceId,
@@ -31,13 +32,13 @@ pub struct TraceContext {
     flags: u8,
 }
 
-/// The number of a trace. Its text has 32 hexadecimal digits.
+/// A trace ID. It is written as 32 hexadecimal digits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct TraceId(u128);
 
 impl fmt::Display for TraceId {
-    fn fmt(&self, to: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(to, "{:032x}", self.0)
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:032x}", self.0)
     }
 }
 
@@ -49,45 +50,45 @@ impl TraceId {
 }
 
 impl TraceContext {
-    /// The span that `fields` name. `None` if they name none, several, or an invalid one.
-    pub fn of(fields: &HeaderMap) -> Option<Self> {
-        let mut lines = fields.get_all(TRACEPARENT).iter();
+    /// Parses `traceparent`. `None` if it is absent, repeated or invalid.
+    pub fn from_headers(headers: &HeaderMap) -> Option<Self> {
+        let mut lines = headers.get_all(TRACEPARENT).iter();
         let first = lines.next()?;
         if lines.next().is_some() { None } else { Self::parse(first.as_bytes()) }
     }
 
     /// Parses the value of `traceparent`. Later versions may only append to version 00.
     pub fn parse(text: &[u8]) -> Option<Self> {
-        let (head, more) = text.split_at_checked(LENGTH)?;
+        let (head, suffix) = text.split_at_checked(TRACEPARENT_LEN)?;
         let mut parts = head.split(|byte| *byte == b'-');
-        let mut part = |digits: usize| number(parts.next().filter(|part| part.len() == digits)?);
+        let mut part = |digits: usize| parse_hex(parts.next().filter(|part| part.len() == digits)?);
         let (version, trace, span, flags) = (part(2)?, part(32)?, part(16)?, part(2)?);
-        let is_whole = match version {
-            0 => more.is_empty(),
+        let is_complete = match version {
+            0 => suffix.is_empty(),
             0xff => false,
-            _ => more.first().is_none_or(|byte| *byte == b'-'),
+            _ => suffix.first().is_none_or(|byte| *byte == b'-'),
         };
-        let known = if version == 0 { SAMPLED | RANDOM } else { SAMPLED };
-        (is_whole && trace != 0 && span != 0).then_some(Self {
+        let known_flags = if version == 0 { SAMPLED | RANDOM } else { SAMPLED };
+        (is_complete && trace != 0 && span != 0).then_some(Self {
             trace: TraceId(trace),
             span: u64::try_from(span).ok()?,
-            flags: u8::try_from(flags).ok()? & known,
+            flags: u8::try_from(flags).ok()? & known_flags,
         })
     }
 
     /// The first span of a new trace.
-    pub fn begin(is_sampled: bool) -> Self {
+    pub fn new_root(is_sampled: bool) -> Self {
         let trace = TraceId(rand::random::<u128>().max(1));
-        Self { trace, span: new_span(), flags: if is_sampled { SAMPLED } else { 0 } }
+        Self { trace, span: new_span_id(), flags: if is_sampled { SAMPLED } else { 0 } }
     }
 
     /// A new span of the same trace.
     #[must_use]
     pub fn child(self) -> Self {
-        Self { span: new_span(), ..self }
+        Self { span: new_span_id(), ..self }
     }
 
-    /// The same span, which nodes further on do not record.
+    /// The same span, marked so that downstream nodes do not record it.
     #[must_use]
     pub const fn unsampled(self) -> Self {
         Self { flags: self.flags & !SAMPLED, ..self }
@@ -98,12 +99,10 @@ impl TraceContext {
         self.flags & SAMPLED != 0
     }
 
-    /// Its trace.
     pub const fn trace_id(self) -> TraceId {
         self.trace
     }
 
-    /// The number of the span.
     pub const fn span_id(self) -> u64 {
         self.span
     }
@@ -120,19 +119,19 @@ impl TraceContext {
 }
 
 impl fmt::Display for TraceContext {
-    fn fmt(&self, to: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(to, "00-{}-{:016x}-{:02x}", self.trace, self.span, self.flags)
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "00-{}-{:016x}-{:02x}", self.trace, self.span, self.flags)
     }
 }
 
-/// The trace that a request with these fields belongs to, for logs.
-pub fn trace_id(fields: &HeaderMap) -> Option<TraceId> {
-    TraceContext::of(fields).map(TraceContext::trace_id)
+/// The trace ID of a request with these headers, for logs.
+pub fn trace_id(headers: &HeaderMap) -> Option<TraceId> {
+    TraceContext::from_headers(headers).map(TraceContext::trace_id)
 }
 
-/// What tracing systems say in `tracestate`, in one line. `None` if it is absent, empty or invalid.
-pub fn state(fields: &HeaderMap) -> Option<HeaderValue> {
-    let lines = fields.get_all(TRACESTATE).iter().map(HeaderValue::to_str);
+/// The `tracestate` headers, joined into one line. `None` if they are absent, empty or invalid.
+pub fn parse_tracestate(headers: &HeaderMap) -> Option<HeaderValue> {
+    let lines = headers.get_all(TRACESTATE).iter().map(HeaderValue::to_str);
     let text = lines.collect::<Result<Vec<_>, _>>().ok()?.join(",");
     let members = text.split(',').map(|member| member.trim_matches([' ', '\t']));
     let members: Vec<&str> = members.filter(|member| !member.is_empty()).collect();
@@ -143,21 +142,21 @@ pub fn state(fields: &HeaderMap) -> Option<HeaderValue> {
     is_valid.then(|| HeaderValue::try_from(members.join(",")).ok())?
 }
 
-/// Replaces both fields: `state` is that of the trace of `context`.
-pub fn write(fields: &mut HeaderMap, context: TraceContext, state: Option<HeaderValue>) {
-    fields.insert(TRACEPARENT, context.to_value());
+/// Replaces both headers. `state` is the `tracestate` that belongs to `context`.
+pub fn write_headers(headers: &mut HeaderMap, context: TraceContext, state: Option<HeaderValue>) {
+    headers.insert(TRACEPARENT, context.to_value());
     match state {
-        Some(state) => drop(fields.insert(TRACESTATE, state)),
-        None => drop(fields.remove(TRACESTATE)),
+        Some(state) => drop(headers.insert(TRACESTATE, state)),
+        None => drop(headers.remove(TRACESTATE)),
     }
 }
 
-fn new_span() -> u64 {
+fn new_span_id() -> u64 {
     rand::random::<u64>().max(1)
 }
 
-/// The number in these digits. Capital letters are invalid.
-fn number(digits: &[u8]) -> Option<u128> {
+/// Parses lowercase hexadecimal digits. Uppercase letters are invalid.
+fn parse_hex(digits: &[u8]) -> Option<u128> {
     digits.iter().try_fold(0, |number, digit| {
         let value = match digit {
             b'0'..=b'9' => digit - b'0',
@@ -170,9 +169,9 @@ fn number(digits: &[u8]) -> Option<u128> {
 
 /// The name of a tracing system, or of one of its tenants: `tenant@system`.
 fn is_key(key: &str) -> bool {
-    let is_name = |name: &str, most: usize, may_begin: fn(u8) -> bool| {
-        name.len() <= most
-            && name.bytes().next().is_some_and(may_begin)
+    let is_name = |name: &str, max_len: usize, is_valid_start: fn(u8) -> bool| {
+        name.len() <= max_len
+            && name.bytes().next().is_some_and(is_valid_start)
             && name.bytes().all(|byte| {
                 byte.is_ascii_lowercase()
                     || byte.is_ascii_digit()
@@ -198,7 +197,7 @@ fn is_value(value: &str) -> bool {
 mod tests {
     use http::HeaderMap;
 
-    use super::{TRACEPARENT, TRACESTATE, TraceContext, state, trace_id, write};
+    use super::{TRACEPARENT, TRACESTATE, TraceContext, parse_tracestate, trace_id, write_headers};
 
     const TRACE: &str = "12345678901234567890123456789012";
     const SPAN: &str = "1234567890123456";
@@ -243,7 +242,7 @@ mod tests {
             (String::new(), None),
         ];
         for (text, flags) in rows {
-            let read = TraceContext::of(&fields(&TRACEPARENT, &[&text]));
+            let read = TraceContext::from_headers(&fields(&TRACEPARENT, &[&text]));
             let want = flags.map(|flags| format!("00-{TRACE}-{SPAN}-{flags}"));
             assert_eq!(read.map(|context| context.to_string()), want, "{text}");
         }
@@ -287,22 +286,22 @@ mod tests {
             (&["foo =1"], None),
         ];
         for (lines, want) in rows {
-            let read = state(&fields(&TRACESTATE, lines));
+            let read = parse_tracestate(&fields(&TRACESTATE, lines));
             assert_eq!(read.as_ref().map(|value| value.to_str().unwrap()), want, "{lines:?}");
         }
     }
 
     #[test]
     fn continues_a_trace_with_new_spans() {
-        let first = TraceContext::begin(true);
+        let first = TraceContext::new_root(true);
         let second = first.child();
         assert_eq!(first.trace_id(), second.trace_id());
         assert_ne!(first.span_id(), second.span_id());
         assert!(second.is_sampled() && !second.unsampled().is_sampled());
-        assert_ne!(first.trace_id(), TraceContext::begin(true).trace_id());
+        assert_ne!(first.trace_id(), TraceContext::new_root(true).trace_id());
         let mut written = fields(&TRACESTATE, &["old=1"]);
-        write(&mut written, second, None);
-        assert_eq!(TraceContext::of(&written), Some(second));
+        write_headers(&mut written, second, None);
+        assert_eq!(TraceContext::from_headers(&written), Some(second));
         assert!(!written.contains_key(TRACESTATE), "it is that of another trace");
     }
 }

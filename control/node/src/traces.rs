@@ -1,15 +1,17 @@
 //! Traces: records requests as spans, and sends these to an OpenTelemetry collector.
 //!
-//! - [`settings`] where they go, from the configuration and the environment
+//! - [`settings`] exporter settings, from the configuration and the environment
 //! - [`span`] one step of a trace, with the names of OpenTelemetry's conventions for HTTP
-//! - `exporter` the thread that sends them, `collector` its HTTP client
-//! - `counts` how many were sent and lost, for metrics
+//! - `exporter` the thread that sends spans, `collector` its HTTP client
+//! - `counts` metrics of sent and lost spans
 //!
-//! A process has one [`Tracer`], or none: then nothing is recorded, and a request costs one look here.
+//! A process has one [`Tracer`], or none: then nothing is recorded, and a request costs a single
+//! check.
 //!
 //! # Invariants
-//! - A request waits for nothing here. Spans for which the exporter has no room are lost, and counted.
-//! - The decision to record a trace is made once, where it begins. All other nodes follow it.
+//! - A request never waits here. Spans that do not fit into the exporter's queue are dropped, and
+//!   counted.
+//! - The sampling decision is made once, where the trace starts. All other nodes follow it.
 
 mod collector;
 mod counts;
@@ -26,9 +28,9 @@ use meridian_config::shared::traces::{ClientTraces, Traces};
 use prometheus_client::registry::Registry;
 
 use crate::sys;
-use crate::trace_context::{TRACEPARENT, TRACESTATE, TraceContext, write};
+use crate::trace_context::{TRACEPARENT, TRACESTATE, TraceContext, write_headers};
 use crate::traces::exporter::Exporter;
-use crate::traces::settings::{Process, Settings, TracesError};
+use crate::traces::settings::{ProcessInfo, Settings, TracesError};
 use crate::traces::span::{Kind, Span};
 
 static TRACER: OnceLock<Tracer> = OnceLock::new();
@@ -38,21 +40,22 @@ pub fn tracer() -> Option<&'static Tracer> {
     TRACER.get()
 }
 
-/// Begins the span of a request to another process, if the trace in `fields` is recorded, and names it there.
-pub fn call(method: &Method, fields: &mut HeaderMap) -> Option<Span> {
-    let mut span = tracer()?.call(TraceContext::of(fields)?)?;
-    span.method(method);
-    fields.insert(TRACEPARENT, span.context().to_value());
+/// Starts the span of a request to another process, if the trace in `headers` is sampled, and sets
+/// its `traceparent`.
+pub fn start_client_span(method: &Method, headers: &mut HeaderMap) -> Option<Span> {
+    let mut span = tracer()?.start_client_span(TraceContext::from_headers(headers)?)?;
+    span.record_method(method);
+    headers.insert(TRACEPARENT, span.context().to_value());
     Some(span)
 }
 
-/// Begins to record traces, if the configuration or the environment names a collector. Blocks.
+/// Starts to record traces, if the configuration or the environment names a collector. Blocks.
 ///
 /// # Errors
-/// If they are wrong. A collector that does not answer is no error.
-pub fn start(config: &Traces, process: &Process<'_>) -> Result<(), TracesError> {
+/// If the settings are invalid. An unreachable collector is not an error.
+pub fn start(config: &Traces, process: &ProcessInfo<'_>) -> Result<(), TracesError> {
     let variable = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
-    let Some(settings) = Settings::of(config, process, variable)? else { return Ok(()) };
+    let Some(settings) = Settings::resolve(config, process, variable)? else { return Ok(()) };
     let tracer = Tracer::new(config, settings)?;
     if TRACER.set(tracer).is_err() {
         tracing::debug!("tracing is already started");
@@ -61,7 +64,7 @@ pub fn start(config: &Traces, process: &Process<'_>) -> Result<(), TracesError> 
 }
 
 /// Adds to the metrics of a node how many spans were sent and lost.
-pub fn register(registry: &mut Registry) {
+pub fn register_metrics(registry: &mut Registry) {
     counts::register(registry, || tracer().map_or((0, 0), |tracer| tracer.exporter.counts()));
 }
 
@@ -70,19 +73,21 @@ pub fn count_lost() -> u64 {
     tracer().map_or(0, |tracer| tracer.exporter.counts().1)
 }
 
-/// Sends what is recorded, for at most `limit`. Returns whether the collector got everything. Blocks.
+/// Flushes the recorded spans, for at most `limit`. Returns whether the collector received all of
+/// them. Blocks.
 pub fn finish(limit: Duration) -> bool {
     tracer().is_none_or(|tracer| tracer.exporter.finish(limit))
 }
 
-/// Tells the next node not to begin a trace, if this one records traces and has not begun one.
-pub fn decline(fields: &mut HeaderMap) {
-    if tracer().is_some() && !fields.contains_key(TRACEPARENT) {
-        fields.insert(TRACEPARENT, TraceContext::begin(false).to_value());
+/// Adds an unsampled `traceparent`, so that the next node starts no trace, if this node records
+/// traces and has not started one.
+pub fn mark_unsampled(headers: &mut HeaderMap) {
+    if tracer().is_some() && !headers.contains_key(TRACEPARENT) {
+        headers.insert(TRACEPARENT, TraceContext::new_root(false).to_value());
     }
 }
 
-/// Decides what is recorded.
+/// Makes sampling decisions, and creates spans.
 #[derive(Debug)]
 pub struct Tracer {
     /// The share of new traces that is recorded.
@@ -102,97 +107,98 @@ impl Tracer {
         })
     }
 
-    /// Begins the span of a request that this process answers, if it is recorded. `fields` then name that
-    /// span; otherwise they keep only a trace that is not recorded.
+    /// Starts the span of an incoming request, if it is sampled. `traceparent` then names that
+    /// span; otherwise it is only kept if it is unsampled.
     ///
-    /// `is_trusted`: whether the sender is a node, a trusted proxy or has a token, not just any client.
-    pub fn serve(
+    /// `is_trusted`: whether the sender is a node, a trusted proxy or has a token, not just any
+    /// client.
+    pub fn start_server_span(
         &self,
-        fields: &mut HeaderMap,
+        headers: &mut HeaderMap,
         is_trusted: impl FnOnce(&HeaderMap) -> bool,
     ) -> Option<Span> {
-        let Some(parent) = TraceContext::of(fields) else { return self.begin(fields, None) };
+        let Some(parent) = TraceContext::from_headers(headers) else { return self.start_trace(headers, None) };
         if self.clients == ClientTraces::Continue && !parent.is_sampled() {
-            return None; // most requests of other nodes: without a look at who they are
+            return None; // most requests from other nodes: skips the trust check
         }
-        let is_trusted = is_trusted(fields);
+        let is_trusted = is_trusted(headers);
         if !is_trusted && self.clients == ClientTraces::Link {
-            return self.begin(fields, Some(parent));
+            return self.start_trace(headers, Some(parent));
         }
         if !parent.is_sampled() {
             return None;
         }
-        if !is_trusted && !self.client_limit.admits(sys::wall()) {
-            fields.insert(TRACEPARENT, parent.unsampled().to_value());
+        if !is_trusted && !self.client_limit.try_acquire(sys::wall()) {
+            headers.insert(TRACEPARENT, parent.unsampled().to_value());
             return None;
         }
         let span = Span::new(parent.child(), Some(parent), Kind::Server, self.exporter.queue());
-        fields.insert(TRACEPARENT, span.context().to_value());
+        headers.insert(TRACEPARENT, span.context().to_value());
         Some(span)
     }
 
-    /// Begins a trace, which may refer to that of a client.
-    fn begin(&self, fields: &mut HeaderMap, link: Option<TraceContext>) -> Option<Span> {
+    /// Starts a trace, which may link to the client's trace.
+    fn start_trace(&self, headers: &mut HeaderMap, link: Option<TraceContext>) -> Option<Span> {
         if rand::random::<f64>() >= self.sample {
-            if fields.remove(TRACEPARENT).is_some() {
-                fields.remove(TRACESTATE);
+            if headers.remove(TRACEPARENT).is_some() {
+                headers.remove(TRACESTATE);
             }
             return None;
         }
-        let context = TraceContext::begin(true);
+        let context = TraceContext::new_root(true);
         let mut span = Span::new(context, None, Kind::Server, self.exporter.queue());
-        span.refer(link);
-        write(fields, context, None);
+        span.add_link(link);
+        write_headers(headers, context, None);
         Some(span)
     }
 
-    /// Begins the span of a command or another work that no request asked for. It is always recorded.
-    pub fn work(&self, name: &'static str, parent: Option<TraceContext>) -> Span {
-        let context = parent.map_or_else(|| TraceContext::begin(true), TraceContext::child);
+    /// Starts the span of a command or other work that no request caused. It is always recorded.
+    pub fn start_internal_span(&self, name: &'static str, parent: Option<TraceContext>) -> Span {
+        let context = parent.map_or_else(|| TraceContext::new_root(true), TraceContext::child);
         let mut span = Span::new(context, parent, Kind::Internal, self.exporter.queue());
-        span.name(name);
+        span.set_name(name);
         span
     }
 
     /// Begins the span of a request to another process, if `parent` is recorded.
-    pub fn call(&self, parent: TraceContext) -> Option<Span> {
+    pub fn start_client_span(&self, parent: TraceContext) -> Option<Span> {
         let queue = self.exporter.queue();
         parent.is_sampled().then(|| Span::new(parent.child(), Some(parent), Kind::Client, queue))
     }
 
     /// Records a step of `parent` that began `ago` and ends now.
-    pub fn ended(&self, name: &'static str, parent: TraceContext, ago: Duration) -> Span {
+    pub fn record_past_span(&self, name: &'static str, parent: TraceContext, ago: Duration) -> Span {
         let queue = self.exporter.queue();
         let mut span = Span::new(parent.child(), Some(parent), Kind::Internal, queue);
-        span.name(name);
-        span.began_before(ago);
+        span.set_name(name);
+        span.backdate_start(ago);
         span
     }
 }
 
-/// How many traces clients may have recorded. Counts by the second.
+/// Per-second rate limit for traces that clients ask to have recorded.
 #[derive(Debug)]
 struct ClientLimit {
-    most: u64,
-    /// The second, and below it the traces in it.
+    max: u64,
+    /// The current second in the high 32 bits, and its trace count in the low 32 bits.
     window: AtomicU64,
 }
 
 impl ClientLimit {
-    const COUNT: u64 = (1 << 32) - 1;
+    const COUNT_MASK: u64 = (1 << 32) - 1;
 
-    fn new(most: u32) -> Self {
-        Self { most: most.into(), window: AtomicU64::new(0) }
+    fn new(max: u32) -> Self {
+        Self { max: max.into(), window: AtomicU64::new(0) }
     }
 
-    /// Counts one more at `now`, if it is below the limit.
-    fn admits(&self, now: Duration) -> bool {
-        let second = now.as_secs() & Self::COUNT;
-        let more = |window: u64| {
-            let count = if window >> 32 == second { window & Self::COUNT } else { 0 };
-            (count < self.most).then_some(second << 32 | (count + 1))
+    /// Counts one more trace at `now`, if that is within the limit.
+    fn try_acquire(&self, now: Duration) -> bool {
+        let second = now.as_secs() & Self::COUNT_MASK;
+        let increment = |window: u64| {
+            let count = if window >> 32 == second { window & Self::COUNT_MASK } else { 0 };
+            (count < self.max).then_some(second << 32 | (count + 1))
         };
-        self.window.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more).is_ok()
+        self.window.fetch_update(Ordering::Relaxed, Ordering::Relaxed, increment).is_ok()
     }
 }
 

@@ -21,7 +21,7 @@ pub fn accepts_trailers(request: &HeaderMap) -> bool {
     codings.any(|coding| coding.trim().eq_ignore_ascii_case("trailers"))
 }
 
-/// Whether it wants them packed.
+/// Whether the sender of a request wants trailers packed.
 #[inline]
 pub fn wants_packed(request: &HeaderMap) -> bool {
     request.get(header::TE).is_some_and(|codings| codings == TE_PACKED)
@@ -74,12 +74,12 @@ fn pack(trailers: &HeaderMap) -> HeaderMap {
 
 /// A response body whose trailers may be packed.
 #[derive(Debug)]
-pub struct Packing<B> {
+pub struct PackedTrailersBody<B> {
     body: B,
     is_packed: bool,
 }
 
-impl<B: Body> Packing<B> {
+impl<B: Body> PackedTrailersBody<B> {
     /// Announces packed trailers in the `headers` of the response, if they are wanted and it can have any.
     pub fn new(body: B, headers: &mut HeaderMap, is_wanted: bool) -> Self {
         let is_packed = is_wanted && body.size_hint().exact().is_none();
@@ -90,7 +90,7 @@ impl<B: Body> Packing<B> {
     }
 }
 
-impl<B: Body + Unpin> Body for Packing<B> {
+impl<B: Body + Unpin> Body for PackedTrailersBody<B> {
     type Data = B::Data;
     type Error = B::Error;
 

@@ -9,7 +9,7 @@ use http::{HeaderMap, StatusCode};
 use meridian_config::shared::Scope;
 use meridian_control_front::api_error::ApiError;
 use meridian_control_node::reload::{self, ReloadError};
-use meridian_control_node::response::{Answer, json};
+use meridian_control_node::response::{ApiResponse, json};
 use meridian_control_wire::members::{MemberChange, Members, TransferLeader};
 use meridian_control_wire::problem::ErrorCode;
 
@@ -32,7 +32,7 @@ fn require_raft(context: &Context) -> Result<&Replication, ApiError> {
 }
 
 /// `POST /raft/{rpc}`.
-pub(super) async fn handle_raft_rpc(call: Call<'_>) -> Result<Answer, ApiError> {
+pub(super) async fn handle_raft_rpc(call: Call<'_>) -> Result<ApiResponse, ApiError> {
     let Call { context, name, request, client_ip, .. } = call;
     let unknown = || ApiError::new(ErrorCode::NotFound, format!("no endpoint at /raft/{name}"));
     let rpc = Rpc::from_path_segment(name).ok_or_else(unknown)?;
@@ -40,23 +40,23 @@ pub(super) async fn handle_raft_rpc(call: Call<'_>) -> Result<Answer, ApiError> 
 }
 
 /// `GET /v1/admin/members`.
-pub(super) fn list_members(context: &Context, headers: &HeaderMap) -> Result<Answer, ApiError> {
+pub(super) fn list_members(context: &Context, headers: &HeaderMap) -> Result<ApiResponse, ApiError> {
     context.tokens.authorize(headers, Scope::Operate)?;
     Ok(json(StatusCode::OK, &Members { members: require_raft(context)?.members() }))
 }
 
 /// `POST /v1/reload`.
-pub(super) async fn reload_config(call: Call<'_>) -> Result<Answer, ApiError> {
+pub(super) async fn reload_config(call: Call<'_>) -> Result<ApiResponse, ApiError> {
     let by = call.context.tokens.authorize(call.request.headers(), Scope::Operate)?;
     let reloaded = match call.context.reloads.get() {
-        Some(reloads) => Arc::clone(reloads).reload_apart(by).await,
+        Some(reloads) => Arc::clone(reloads).reload_async(by).await,
         None => Err(ReloadError::NoFile),
     };
-    Ok(reload::answer(reloaded))
+    Ok(reload::build_reload_response(reloaded))
 }
 
 /// `POST /v1/admin/members`: 200 when the change is complete, 202 while it continues.
-pub(super) async fn change_members(call: Call<'_>) -> Result<Answer, ApiError> {
+pub(super) async fn change_members(call: Call<'_>) -> Result<ApiResponse, ApiError> {
     let Call { context, request, .. } = call;
     let token = context.tokens.authorize(request.headers(), Scope::Operate)?;
     let replication = require_raft(context)?;
@@ -86,7 +86,7 @@ fn membership_error(error: &MembershipError) -> ApiError {
 }
 
 /// `POST /v1/admin/transfer-leader`: 202, since the other replica must win an election first.
-pub(super) async fn transfer_leader(call: Call<'_>) -> Result<Answer, ApiError> {
+pub(super) async fn transfer_leader(call: Call<'_>) -> Result<ApiResponse, ApiError> {
     let Call { context, request, .. } = call;
     let token = context.tokens.authorize(request.headers(), Scope::Operate)?;
     let replication = require_raft(context)?;
@@ -97,7 +97,7 @@ pub(super) async fn transfer_leader(call: Call<'_>) -> Result<Answer, ApiError> 
 }
 
 /// `POST /v1/admin/snapshot`: 202, since it is written in the background.
-pub(super) async fn trigger_snapshot(call: Call<'_>) -> Result<Answer, ApiError> {
+pub(super) async fn trigger_snapshot(call: Call<'_>) -> Result<ApiResponse, ApiError> {
     let Call { context, request, .. } = call;
     let token = context.tokens.authorize(request.headers(), Scope::Operate)?;
     let replication = require_raft(context)?;

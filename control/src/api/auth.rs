@@ -10,9 +10,9 @@ pub(super) mod site_tokens;
 use http::HeaderMap;
 use meridian_config::shared::Scope;
 use meridian_control_front::api_error::ApiError;
-use meridian_control_node::identity::{IN_CLEAR_TEXT, Identity};
+use meridian_control_node::identity::{PLAINTEXT_TOKEN_ERROR, Identity};
 use meridian_control_node::listener::connection::Connection;
-use meridian_control_node::tokens::{Fingerprint, bearer};
+use meridian_control_node::tokens::{Fingerprint, parse_bearer};
 use meridian_control_tls::node_role::NodeRole;
 use meridian_control_wire::endpoint::{Access, Endpoint};
 use meridian_control_wire::problem::ErrorCode;
@@ -31,11 +31,11 @@ pub(super) fn check_certificate(
     let forbidden = |detail: String| Err(ApiError::new(ErrorCode::Forbidden, detail));
     match allowed_roles(endpoint.access) {
         Some(roles) => identity
-            .admit(connection.handshake(), roles)
+            .authorize(connection.handshake(), roles)
             .or_else(|error| forbidden(error.to_string())),
         None if endpoint.access.is_empty() => Ok(()),
-        None if identity.takes_tokens(connection.handshake(), connection.from()) => Ok(()),
-        None => forbidden(IN_CLEAR_TEXT.to_owned()),
+        None if identity.accepts_tokens(connection.handshake(), connection.client_ip()) => Ok(()),
+        None => forbidden(PLAINTEXT_TOKEN_ERROR.to_owned()),
     }
 }
 
@@ -63,8 +63,8 @@ pub(super) fn authorize_read(
     {
         return Ok(());
     }
-    if !context.identity.takes_tokens(connection.handshake(), connection.from()) {
-        return Err(ApiError::new(ErrorCode::Forbidden, IN_CLEAR_TEXT));
+    if !context.identity.accepts_tokens(connection.handshake(), connection.client_ip()) {
+        return Err(ApiError::new(ErrorCode::Forbidden, PLAINTEXT_TOKEN_ERROR));
     }
     // A token may follow up on its own kind of change, as `meridian purge --wait` does.
     let write_scope = match route.resource {
@@ -88,8 +88,8 @@ fn is_node_read(
 ) -> bool {
     let role = connection.handshake().and_then(|handshake| NodeRole::of(&handshake.peer_names));
     let has_secret = || {
-        let secrets = context.replica_secret.as_ref().zip(bearer(headers).ok());
-        secrets.is_some_and(|(secret, presented)| Fingerprint::of(secret.expose()).fits(presented))
+        let secrets = context.replica_secret.as_ref().zip(parse_bearer(headers).ok());
+        secrets.is_some_and(|(secret, presented)| Fingerprint::from_secret(secret.expose()).matches_secret(presented))
     };
     match route.resource {
         "edges" | "tls_hosts" => role == Some(NodeRole::Front),

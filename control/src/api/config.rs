@@ -15,7 +15,7 @@ use meridian_config::control::consistency::DataClass;
 use meridian_config::shared::Scope;
 use meridian_config::site_secrets::is_encrypted;
 use meridian_control_front::api_error::ApiError;
-use meridian_control_node::response::{Answer, empty, json};
+use meridian_control_node::response::{ApiResponse, empty, json};
 use meridian_control_node::trace_context::TraceContext;
 use meridian_control_tls::site_tls::PREFIX as SECRETS;
 use meridian_control_wire::cursor::Position;
@@ -43,7 +43,7 @@ const MAX_KEY_LEN: usize = 255;
 const MAX_ATTEMPTS: u32 = 8;
 
 /// `GET /v1/config/{key}`.
-pub(super) async fn get_value(call: Call<'_>) -> Result<Answer, ApiError> {
+pub(super) async fn get_value(call: Call<'_>) -> Result<ApiResponse, ApiError> {
     let Call { context, name: key, .. } = call;
     check_key(key)?;
     let revision = context.store(DataClass::Config).register(key).await.map_err(store_error)?;
@@ -54,12 +54,12 @@ pub(super) async fn get_value(call: Call<'_>) -> Result<Answer, ApiError> {
 }
 
 /// `PUT /v1/config/{key}`.
-pub(super) async fn put_value(call: Call<'_>) -> Result<Answer, ApiError> {
+pub(super) async fn put_value(call: Call<'_>) -> Result<ApiResponse, ApiError> {
     let Call { context, name: key, request, started_at, .. } = call;
     let grant = context.tokens.grant(request.headers(), Scope::Config)?;
     check_writable(key)?;
     let condition = parse_cp_condition(request.headers())?;
-    let trace = TraceContext::of(request.headers());
+    let trace = TraceContext::from_headers(request.headers());
     let NewValue { value } = read_json(context, request).await?;
     let ValidatedValue { value, plaintext } = ValidatedValue::new(context, key, value).await?;
     let recorder = SiteRecorder::begin(context, key).await?;
@@ -138,7 +138,7 @@ fn narrow_condition(requested: &Condition, observed: Option<u64>) -> (Condition,
 }
 
 /// `DELETE /v1/config/{key}`.
-pub(super) async fn delete_value(call: Call<'_>) -> Result<Answer, ApiError> {
+pub(super) async fn delete_value(call: Call<'_>) -> Result<ApiResponse, ApiError> {
     let Call { context, name: key, request, started_at, .. } = call;
     let headers = request.headers();
     let by = context.tokens.authorize(headers, Scope::Config)?;
@@ -148,7 +148,7 @@ pub(super) async fn delete_value(call: Call<'_>) -> Result<Answer, ApiError> {
     let recorder = SiteRecorder::begin(context, key).await?;
     let revision = context.store(DataClass::Config).change_register(change).await.map_err(store_error)?;
     tracing::info!(token = by, key, revision = revision.seq, "configuration key removed");
-    trace_site(context, TraceContext::of(headers), &revision, key, started_at);
+    trace_site(context, TraceContext::from_headers(headers), &revision, key, started_at);
     if let Some(recorder) = recorder {
         recorder.finish(None, &by, None).await;
     }
@@ -180,7 +180,7 @@ pub(super) fn to_view(
     SingleValue { key: key.to_owned(), value, position: Position::of(revision.seq) }
 }
 
-fn build_response(context: &Context, key: &str, revision: &Revision) -> Answer {
+fn build_response(context: &Context, key: &str, revision: &Revision) -> ApiResponse {
     let mut response = json(StatusCode::OK, &to_view(context, key, revision, SecretsMode::Redacted));
     if let Ok(etag) = HeaderValue::try_from(format!("\"{}\"", revision.seq)) {
         response.headers_mut().insert(ETAG, etag);

@@ -9,7 +9,7 @@ use meridian_config::control::consistency::DataClass;
 use meridian_config::shared::Scope;
 use meridian_config::timestamp;
 use meridian_control_front::api_error::ApiError;
-use meridian_control_node::response::{Answer, json};
+use meridian_control_node::response::{ApiResponse, json};
 use meridian_control_wire::problem::ErrorCode;
 use meridian_control_wire::register::{Conflict, Conflicts, NewValue, RepeatedPurge};
 use meridian_control_wire::site_history::HISTORY_PREFIX;
@@ -30,7 +30,7 @@ use crate::replication::ap::operation::parse_key_part;
 use crate::replication::store::EntryChange;
 
 /// `GET /v1/conflicts`.
-pub(super) async fn list_conflicts(context: &Context) -> Result<Answer, ApiError> {
+pub(super) async fn list_conflicts(context: &Context) -> Result<ApiResponse, ApiError> {
     let Some(store) = &context.ap else {
         return Ok(json(StatusCode::OK, &Conflicts { conflicts: Vec::new() }));
     };
@@ -74,7 +74,7 @@ async fn find_purge(context: &Context, id: &str) -> Result<RepeatedPurge, ApiErr
 
 /// `POST /v1/conflicts/{key}/resolve` with `{"value":...}`: replaces all values, or those in
 /// `If-Match`.
-pub(super) async fn resolve_conflict(call: Call<'_>) -> Result<Answer, ApiError> {
+pub(super) async fn resolve_conflict(call: Call<'_>) -> Result<ApiResponse, ApiError> {
     let Call { context, name: key, request, level, .. } = call;
     let grant = context.tokens.grant(request.headers(), Scope::Config)?;
     check_key(key)?;

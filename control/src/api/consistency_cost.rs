@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use http::{HeaderMap, HeaderName, Method, Request, StatusCode};
 use meridian_config::control::consistency::Engine;
-use meridian_control_node::response::{Answer, json};
+use meridian_control_node::response::{ApiResponse, json};
 use meridian_control_node::sys;
 use meridian_control_wire::pacelc::{Condition, ConsistencyCosts};
 
@@ -62,7 +62,7 @@ impl Measurement {
     }
 
     /// Records the response to a request that started at `started_at`.
-    pub(super) fn record_response(self, context: &Context, response: &Answer, started_at: Instant) {
+    pub(super) fn record_response(self, context: &Context, response: &ApiResponse, started_at: Instant) {
         let status = response.status();
         if status.is_client_error() || status == StatusCode::NOT_IMPLEMENTED {
             return; // independent of the replicas
@@ -96,7 +96,7 @@ fn current_condition(context: &Context, now: Instant) -> Condition {
 }
 
 /// `GET /v1/pacelc`.
-pub(super) fn get_costs(context: &Context) -> Answer {
+pub(super) fn get_costs(context: &Context) -> ApiResponse {
     let condition = current_condition(context, sys::now());
     let (replica, rows) = (context.config.name.clone(), context.pacelc.cost_rows());
     json(StatusCode::OK, &ConsistencyCosts { replica, condition, rows })

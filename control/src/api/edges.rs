@@ -11,10 +11,10 @@ use meridian_config::units::{Address, NodeName};
 use meridian_control_front::api_error::ApiError;
 use meridian_control_node::client::{ApiClient, CallError};
 use meridian_control_node::query::find_params;
-use meridian_control_node::response::{Answer, bytes_of, empty, json};
+use meridian_control_node::response::{ApiResponse, from_bytes, empty, json};
 use meridian_control_node::sys;
 use meridian_control_node::sys::millis;
-use meridian_control_node::tokens::{Denied, Fingerprint, bearer};
+use meridian_control_node::tokens::{Denied, Fingerprint, parse_bearer};
 use meridian_control_tls::node_role::NodeRole;
 use meridian_control_wire::cursor::Cursor;
 use meridian_control_wire::frame::ByeReason;
@@ -40,7 +40,7 @@ use crate::replication::store::{Barrier, ControlStore as _, LogPosition};
 use crate::seeding;
 
 /// `GET /v1/edges`.
-pub(super) fn get_edges(context: &Context) -> Answer {
+pub(super) fn get_edges(context: &Context) -> ApiResponse {
     let now = sys::now();
     let edges = list_edges(context);
     let observers = context.registry.table().observers(now);
@@ -51,7 +51,7 @@ pub(super) fn get_edges(context: &Context) -> Answer {
 }
 
 /// `GET /v1/observations`.
-pub(super) fn get_observations(context: &Context) -> Answer {
+pub(super) fn get_observations(context: &Context) -> ApiResponse {
     let observer = context.config.name.clone();
     let mut observations = context.registry.table().observations(observer, sys::now());
     // Otherwise the other replicas would report the missing leader at startup until their next
@@ -62,7 +62,7 @@ pub(super) fn get_observations(context: &Context) -> Answer {
 }
 
 /// `POST /v1/edges`: 201 for a new name, 200 for a known one, whose old secret becomes invalid.
-pub(super) async fn register_edge(call: Call<'_>) -> Result<Answer, ApiError> {
+pub(super) async fn register_edge(call: Call<'_>) -> Result<ApiResponse, ApiError> {
     let Call { context, request, .. } = call;
     let token = match context.tokens.authorize(request.headers(), Scope::Edge) {
         Ok(token) => token,
@@ -82,7 +82,7 @@ pub(super) async fn register_edge(call: Call<'_>) -> Result<Answer, ApiError> {
     let stored_disk = disk_histories::load_merged(context, registration.name.as_str()).await;
     let (id, region) = (registration.name.clone(), registration.region.clone());
     let url = registration.url.clone();
-    let fingerprint = Fingerprint::of(secret.expose());
+    let fingerprint = Fingerprint::from_secret(secret.expose());
     let registering = context.registry.register_edge(context.store(DataClass::Health), registration, fingerprint);
     let known = registering.await.map_err(store_error)?;
     let history = match (stored_disk, disk) {
@@ -125,9 +125,9 @@ fn new_secret() -> Result<Secret, ApiError> {
 }
 
 /// `POST /v1/edge/{id}/beat`: recorded immediately, in the memory of the replica that receives it.
-pub(super) async fn handle_heartbeat(call: Call<'_>) -> Result<Answer, ApiError> {
+pub(super) async fn handle_heartbeat(call: Call<'_>) -> Result<ApiResponse, ApiError> {
     let Call { context, name: id, request, .. } = call;
-    let secret = bearer(request.headers())?.to_owned();
+    let secret = parse_bearer(request.headers())?.to_owned();
     let ping: Ping = read_json(context, request).await?;
     record_signal(context, id, &secret, EdgeSignal::Heartbeat, ping)?;
     Ok(empty(StatusCode::NO_CONTENT))
@@ -149,9 +149,9 @@ fn record_signal(
 }
 
 /// `POST /v1/edge/{id}/ping`.
-pub(super) async fn handle_ping(call: Call<'_>) -> Result<Answer, ApiError> {
+pub(super) async fn handle_ping(call: Call<'_>) -> Result<ApiResponse, ApiError> {
     let Call { context, name: id, request, .. } = call;
-    let (secret, store) = (bearer(request.headers())?.to_owned(), context.store(DataClass::Purges));
+    let (secret, store) = (parse_bearer(request.headers())?.to_owned(), context.store(DataClass::Purges));
     authenticate(context, id, request.headers()).await?; // it may have just registered at another replica
     let is_forwarded = request.headers().contains_key(FORWARDED);
     let signal = if is_forwarded { EdgeSignal::ForwardedPing } else { EdgeSignal::Ping };
@@ -178,7 +178,7 @@ pub(super) async fn handle_ping(call: Call<'_>) -> Result<Answer, ApiError> {
 
 /// `POST /v1/edge/{id}/limits`: exchanges rate limit counters, in the memory of the replica that
 /// receives them.
-pub(super) async fn exchange_limits(call: Call<'_>) -> Result<Answer, ApiError> {
+pub(super) async fn exchange_limits(call: Call<'_>) -> Result<ApiResponse, ApiError> {
     let Call { context, name: id, request, .. } = call;
     let edge = authenticate_locally(context, id, request.headers())?;
     let report: LimitReport = read_json(context, request).await?;
@@ -220,10 +220,10 @@ pub(super) async fn authenticate(
 }
 
 fn authenticate_locally(context: &Context, id: &str, headers: &HeaderMap) -> Result<NodeName, ApiError> {
-    let secret = bearer(headers)?;
+    let secret = parse_bearer(headers)?;
     let table = context.registry.table();
     let member = table.member(id).ok_or_else(|| edge_auth_error(EdgeAuthError::UnknownEdge))?;
-    if member.secret.fits(secret) {
+    if member.secret.matches_secret(secret) {
         Ok(member.registration.name.clone())
     } else {
         Err(edge_auth_error(EdgeAuthError::WrongSecret))
@@ -231,7 +231,7 @@ fn authenticate_locally(context: &Context, id: &str, headers: &HeaderMap) -> Res
 }
 
 /// `GET /v1/edge/{id}/stream`: an endless stream of frames from `Last-Event-ID` on.
-pub(super) async fn open_stream(call: Call<'_>) -> Result<Answer, ApiError> {
+pub(super) async fn open_stream(call: Call<'_>) -> Result<ApiResponse, ApiError> {
     let Call { context, name: id, request, .. } = call;
     let edge = authenticate(context, id, request.headers()).await?;
     let cursor = match request.headers().get("last-event-id") {
@@ -250,7 +250,7 @@ pub(super) async fn open_stream(call: Call<'_>) -> Result<Answer, ApiError> {
 }
 
 /// `POST /v1/edge/{id}/ack`.
-pub(super) async fn handle_ack(call: Call<'_>) -> Result<Answer, ApiError> {
+pub(super) async fn handle_ack(call: Call<'_>) -> Result<ApiResponse, ApiError> {
     let Call { context, name: id, request, .. } = call;
     let edge = authenticate(context, id, request.headers()).await?;
     let ack: Ack = read_json(context, request).await?;
@@ -269,7 +269,7 @@ fn bad_cursor_error(detail: &str) -> ApiError {
 
 /// `DELETE /v1/edges/{id}`, by an operator, or by the edge itself when it stops. A running edge
 /// would register again with its next ping, so stop it first.
-pub(super) async fn remove_edge(call: Call<'_>) -> Result<Answer, ApiError> {
+pub(super) async fn remove_edge(call: Call<'_>) -> Result<ApiResponse, ApiError> {
     let Call { context, name: id, request, .. } = call;
     let (head, body) = request.into_parts();
     let headers = &head.headers;
@@ -304,7 +304,7 @@ fn unknown_edge_error(id: &str) -> ApiError {
 /// `GET /v1/edges/{id}/explain?url=U[&header=N:V...]`: the explanation of that edge for `U`.
 ///
 /// Uses the address of the edge in `[peers]`, or else the one from its registration.
-pub(super) async fn explain_url(call: Call<'_>) -> Result<Answer, ApiError> {
+pub(super) async fn explain_url(call: Call<'_>) -> Result<ApiResponse, ApiError> {
     let Call { context, name: id, request, .. } = call;
     let query = request.uri().query();
     let url = query_param(query, "url").ok_or_else(|| {
@@ -333,7 +333,7 @@ pub(super) async fn explain_url(call: Call<'_>) -> Result<Answer, ApiError> {
     let client = ApiClient::with_identity(address.as_str(), &context.identity, NodeRole::Edge);
     match client.call(request, limits.body_size.to_usize(), sys::now() + timeout).await {
         Ok(response) => relay_response(id, response),
-        Err(CallError::Overdue { .. }) => {
+        Err(CallError::TimedOut { .. }) => {
             let detail = format!("edge {id} did not answer within {timeout:?}");
             Err(ApiError::new(ErrorCode::UpstreamTimeout, detail))
         }
@@ -362,7 +362,7 @@ fn registered_address(registration: &Registration) -> Result<Address, ApiError> 
 }
 
 /// Relays the response of an edge. Only JSON is accepted.
-fn relay_response(id: &str, response: Response<Bytes>) -> Result<Answer, ApiError> {
+fn relay_response(id: &str, response: Response<Bytes>) -> Result<ApiResponse, ApiError> {
     let content_type = response.headers().get(CONTENT_TYPE).map(HeaderValue::as_bytes).unwrap_or_default();
     let media_type = content_type.split(|byte| *byte == b';').next().unwrap_or_default().trim_ascii();
     let content_type = if media_type.eq_ignore_ascii_case(b"application/json") {
@@ -373,5 +373,5 @@ fn relay_response(id: &str, response: Response<Bytes>) -> Result<Answer, ApiErro
         let detail = format!("edge {id} answered {} without JSON", response.status());
         return Err(ApiError::new(ErrorCode::UpstreamBadAnswer, detail));
     };
-    Ok(bytes_of(response.status(), content_type, response.into_body()))
+    Ok(from_bytes(response.status(), content_type, response.into_body()))
 }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use http::{HeaderValue, StatusCode};
 use http_body_util::{BodyExt, Limited};
 use meridian_control_front::api_error::ApiError;
-use meridian_control_node::response::{Answer, bytes_of};
+use meridian_control_node::response::{ApiResponse, from_bytes};
 use meridian_control_node::sys;
 use meridian_control_wire::problem::ErrorCode;
 
@@ -25,7 +25,7 @@ pub(super) enum ExchangeKind {
 }
 
 /// Handles a request from another replica.
-pub(super) async fn handle_exchange(call: Call<'_>, kind: ExchangeKind) -> Result<Answer, ApiError> {
+pub(super) async fn handle_exchange(call: Call<'_>, kind: ExchangeKind) -> Result<ApiResponse, ApiError> {
     let Call { context, request, client_ip, .. } = call;
     let Some(store) = &context.ap else {
         let detail = "this replica has no data in ap mode: see [consistency]";
@@ -55,7 +55,7 @@ pub(super) async fn handle_exchange(call: Call<'_>, kind: ExchangeKind) -> Resul
             exchange.build_message(peer_vector).await.map_err(|error| exchange_error(&error))?.to_bytes()
         }
     };
-    Ok(bytes_of(StatusCode::OK, HeaderValue::from_static("application/octet-stream"), bytes))
+    Ok(from_bytes(StatusCode::OK, HeaderValue::from_static("application/octet-stream"), bytes))
 }
 
 fn exchange_error(error: &ExchangeError) -> ApiError {

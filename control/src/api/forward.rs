@@ -14,7 +14,7 @@ use http_body_util::Full;
 use meridian_config::units::NodeName;
 use meridian_control_front::api_error::ApiError;
 use meridian_control_node::client_body::ClientBody;
-use meridian_control_node::response::{Answer, Body};
+use meridian_control_node::response::{ApiResponse, Body};
 use meridian_control_node::{sys, traces};
 
 use crate::api::input::read_body;
@@ -37,7 +37,7 @@ pub(super) enum ForwardResult {
     /// This replica must handle the request.
     Local(Request<ClientBody>),
     /// The leader's response.
-    Forwarded(Answer),
+    Forwarded(ApiResponse),
 }
 
 /// Forwards `request` to the leader of `store`, unless that is this replica. The timeout includes
@@ -118,14 +118,14 @@ async fn send_once(
     if let Ok(value) = HeaderValue::from_str(context.config.name.as_str()) {
         headers.insert(FORWARDED, value);
     }
-    let mut span = traces::call(&method, request.headers_mut());
+    let mut span = traces::start_client_span(&method, request.headers_mut());
     if let Some(span) = &mut span {
-        span.set("server.address", name.to_string());
+        span.set_attribute("server.address", name.to_string());
     }
     let timeout = deadline.saturating_duration_since(sys::now());
     let response = context.peers.call(name, request, MAX_RESPONSE_SIZE, timeout).await;
     if let (Some(span), Ok(response)) = (&mut span, &response) {
-        span.answered(response.status());
+        span.record_status(response.status());
     }
     response
 }
@@ -135,8 +135,8 @@ fn is_not_leader(response: &Response<Bytes>) -> bool {
 }
 
 /// Converts the leader's response, and removes the headers that this replica sets itself.
-fn to_api_response(response: Response<Bytes>) -> Answer {
-    let mut response = response.map(|bytes| Body::Whole(Full::new(bytes)));
+fn to_api_response(response: Response<Bytes>) -> ApiResponse {
+    let mut response = response.map(|bytes| Body::Complete(Full::new(bytes)));
     let headers = response.headers_mut();
     for name in [CONNECTION, TRANSFER_ENCODING, CONTENT_LENGTH, DATE] {
         headers.remove(name);

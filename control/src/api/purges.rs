@@ -10,7 +10,7 @@ use meridian_config::timestamp;
 use meridian_config::units::{HumanDuration, NodeName};
 use meridian_control_front::api_error::ApiError;
 use meridian_control_node::client_body::ClientBody;
-use meridian_control_node::response::{Answer, json};
+use meridian_control_node::response::{ApiResponse, json};
 use meridian_control_node::sys;
 use meridian_control_node::tokens::Grant;
 use meridian_control_node::trace_context::TraceContext;
@@ -79,7 +79,7 @@ impl PurgeOptions {
             let detail = format!("ack=region:{region}: no edge of that region is registered");
             return Err(ApiError::new(ErrorCode::BadRequest, detail));
         }
-        let trace = TraceContext::of(request.headers());
+        let trace = TraceContext::from_headers(request.headers());
         Ok(Self { wait, timeout, trace, started_at: call.started_at, level: call.level })
     }
 }
@@ -118,7 +118,7 @@ fn parse_ack_params(context: &Context, query: Option<&str>) -> Result<AckParams,
 
 /// `POST /v1/purges`: responds when the purge is durable, and when the edges in `?ack=` have
 /// applied it or the wait times out. `edges` lists them.
-pub(super) async fn create_purge(call: Call<'_>) -> Result<Answer, ApiError> {
+pub(super) async fn create_purge(call: Call<'_>) -> Result<ApiResponse, ApiError> {
     let grant = call.context.tokens.grant(call.request.headers(), Scope::Purge)?;
     let options = PurgeOptions::parse(&call)?;
     let Call { context, request, .. } = call;
@@ -207,7 +207,7 @@ fn hash_purge(params: &PurgeOrder) -> [u8; 32] {
 }
 
 /// `GET /v1/purges/{id}`.
-pub(super) async fn get_purge(call: Call<'_>) -> Result<Answer, ApiError> {
+pub(super) async fn get_purge(call: Call<'_>) -> Result<ApiResponse, ApiError> {
     let Call { context, name: id, request, .. } = call;
     let reader = context.tokens.find_site_token(request.headers());
     let not_found = || {
@@ -263,7 +263,7 @@ fn parse_position(query: Option<&str>, name: &str) -> Result<Option<u64>, ApiErr
 }
 
 /// `GET /v1/purges?after=POSITION`, or `?before=POSITION&most=N`.
-pub(super) async fn list_purges(call: Call<'_>) -> Result<Answer, ApiError> {
+pub(super) async fn list_purges(call: Call<'_>) -> Result<ApiResponse, ApiError> {
     let Call { context, request, .. } = call;
     let query = request.uri().query();
     let (after, before) = (parse_position(query, "after")?, parse_position(query, "before")?);
@@ -288,7 +288,7 @@ pub(super) async fn list_purges(call: Call<'_>) -> Result<Answer, ApiError> {
 }
 
 /// The newest purges, optionally before an entry, with their delivery counts.
-async fn list_newest(context: &Context, before: Option<u64>, max: usize) -> Result<Answer, ApiError> {
+async fn list_newest(context: &Context, before: Option<u64>, max: usize) -> Result<ApiResponse, ApiError> {
     let store = context.store(DataClass::Purges);
     let state = store.state();
     let mut end = before.unwrap_or(u64::MAX).min(state.last.saturating_add(1)); // exclusive
@@ -327,7 +327,7 @@ async fn list_newest(context: &Context, before: Option<u64>, max: usize) -> Resu
 }
 
 /// The purges after an entry, or after the beginning of the log.
-async fn list_oldest(context: &Context, after: Option<u64>) -> Result<Answer, ApiError> {
+async fn list_oldest(context: &Context, after: Option<u64>) -> Result<ApiResponse, ApiError> {
     let after = after.unwrap_or_else(|| context.store(DataClass::Purges).state().low_water);
     let mut purges: Vec<PurgeEntry> = Vec::new();
     let mut cursor = after;

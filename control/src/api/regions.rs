@@ -5,7 +5,7 @@ use meridian_config::control::consistency::DataClass;
 use meridian_config::shared::Scope;
 use meridian_config::units::Region;
 use meridian_control_front::api_error::ApiError;
-use meridian_control_node::response::{Answer, json};
+use meridian_control_node::response::{ApiResponse, json};
 use meridian_control_node::sys;
 use meridian_control_wire::problem::ErrorCode;
 use meridian_control_wire::{IntentOrder, Regions};
@@ -18,13 +18,13 @@ use crate::replication::command::CommandRejection;
 use crate::replication::store::OperationError;
 
 /// `GET /v1/regions`.
-pub(super) fn list_regions(context: &Context) -> Answer {
+pub(super) fn list_regions(context: &Context) -> ApiResponse {
     let regions = context.registry.table().regions(sys::now());
     json(StatusCode::OK, &Regions { regions })
 }
 
 /// `PUT /v1/regions/{r}/intent`: returns the region when the change is durable.
-pub(super) async fn set_intent(call: Call<'_>) -> Result<Answer, ApiError> {
+pub(super) async fn set_intent(call: Call<'_>) -> Result<ApiResponse, ApiError> {
     let Call { context, name: label, request, .. } = call;
     let token = context.tokens.authorize(request.headers(), Scope::Operate)?;
     let unknown = || ApiError::new(ErrorCode::NotFound, format!("unknown region {label}"));

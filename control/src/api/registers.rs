@@ -11,7 +11,7 @@ use http::StatusCode;
 use meridian_config::control::consistency::DataClass;
 use meridian_config::shared::Scope;
 use meridian_control_front::api_error::ApiError;
-use meridian_control_node::response::{Answer, json};
+use meridian_control_node::response::{ApiResponse, json};
 use meridian_control_wire::problem::ErrorCode;
 use meridian_control_wire::register::{Register, Registers};
 use meridian_control_wire::rollout::ROLLOUT_PREFIX;
@@ -35,7 +35,7 @@ const MAX_PAGE_BYTES: usize = 4 << 20;
 
 /// `GET /v1/config?after=KEY`: all registers except those of seeds, rollouts, secrets and disks of edges. `only=keys`
 /// leaves out the values.
-pub(super) async fn list_registers(call: Call<'_>) -> Result<Answer, ApiError> {
+pub(super) async fn list_registers(call: Call<'_>) -> Result<ApiResponse, ApiError> {
     let Call { context, request, .. } = call;
     let grant = context.tokens.grant(request.headers(), Scope::Config)?;
     let query = request.uri().query();
@@ -107,7 +107,7 @@ fn build_page<T>(all: Vec<(String, T)>, after: &str, to_view: impl Fn(&str, &T) 
 }
 
 /// `GET /v1/config/{key}`.
-pub(super) async fn get_register(call: Call<'_>) -> Result<Answer, ApiError> {
+pub(super) async fn get_register(call: Call<'_>) -> Result<ApiResponse, ApiError> {
     rollouts::reject_rollout_key(call.name)?;
     if let Some(site) = call.name.strip_prefix(HISTORY_PREFIX) {
         let detail = format!("a history may contain secrets: use /v1/sites/{site}/history");
@@ -120,7 +120,7 @@ pub(super) async fn get_register(call: Call<'_>) -> Result<Answer, ApiError> {
 }
 
 /// `PUT /v1/config/{key}`.
-pub(super) async fn put_register(call: Call<'_>) -> Result<Answer, ApiError> {
+pub(super) async fn put_register(call: Call<'_>) -> Result<ApiResponse, ApiError> {
     rollouts::reject_rollout_key(call.name)?;
     if let Some(site) = call.name.strip_prefix(HISTORY_PREFIX) {
         return sites::import_history(call, site).await;
@@ -132,7 +132,7 @@ pub(super) async fn put_register(call: Call<'_>) -> Result<Answer, ApiError> {
 }
 
 /// `DELETE /v1/config/{key}`.
-pub(super) async fn delete_register(call: Call<'_>) -> Result<Answer, ApiError> {
+pub(super) async fn delete_register(call: Call<'_>) -> Result<ApiResponse, ApiError> {
     match call.context.ap_store(DataClass::Config) {
         Some(store) => siblings::delete_value(store, call).await,
         None => config::delete_value(call).await,

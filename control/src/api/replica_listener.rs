@@ -10,7 +10,7 @@ use meridian_control_node::boxed::BoxFuture;
 use meridian_control_node::client_body::ClientBody;
 use meridian_control_node::listener::api::ApiHandler;
 use meridian_control_node::listener::connection::Connection;
-use meridian_control_node::response::Answer;
+use meridian_control_node::response::ApiResponse;
 use meridian_control_wire::problem::ErrorCode;
 
 use crate::api::Api;
@@ -24,7 +24,7 @@ impl ApiHandler for ReplicaApi {
         &self,
         request: Request<ClientBody>,
         connection: Arc<Connection>,
-    ) -> BoxFuture<'_, Answer> {
+    ) -> BoxFuture<'_, ApiResponse> {
         if request.uri().path().starts_with("/raft/") {
             return self.0.handle_request(request, connection);
         }

@@ -10,7 +10,7 @@ use meridian_config::control::Control;
 use meridian_config::control::consistency::{DataClass, Consistency, Engine};
 use meridian_control_front::api_error::ApiError;
 use meridian_control_node::client_body::ClientBody;
-use meridian_control_node::response::Answer;
+use meridian_control_node::response::ApiResponse;
 use meridian_control_wire::endpoint::Endpoint;
 use meridian_control_wire::problem::ErrorCode;
 
@@ -33,7 +33,7 @@ pub(super) struct Route {
 
 pub(super) type Handler = for<'c> fn(Call<'c>) -> HandlerFuture<'c>;
 
-pub(super) type HandlerFuture<'c> = Pin<Box<dyn Future<Output = Result<Answer, ApiError>> + Send + 'c>>;
+pub(super) type HandlerFuture<'c> = Pin<Box<dyn Future<Output = Result<ApiResponse, ApiError>> + Send + 'c>>;
 
 /// A request with its context.
 pub(super) struct Call<'c> {

@@ -6,7 +6,7 @@ use meridian_config::control::consistency::DataClass;
 use meridian_config::hex;
 use meridian_config::shared::Scope;
 use meridian_control_front::api_error::ApiError;
-use meridian_control_node::response::{Answer, json};
+use meridian_control_node::response::{ApiResponse, json};
 use meridian_control_node::sys;
 use meridian_control_wire::endpoint::Parameter;
 use meridian_control_wire::problem::{Broken, ErrorCode};
@@ -35,7 +35,7 @@ const REPLAYED: HeaderName = HeaderName::from_static("idempotency-replayed");
 
 /// `POST /v1/seeds`: responds when the seed is durable. Rejects a seed that cannot fit into the
 /// caches.
-pub(super) async fn create_seed(call: Call<'_>) -> Result<Answer, ApiError> {
+pub(super) async fn create_seed(call: Call<'_>) -> Result<ApiResponse, ApiError> {
     let Call { context, request, .. } = call;
     let by = context.tokens.authorize(request.headers(), Scope::Publish)?;
     if context.ap_store(DataClass::Config).is_some() {
@@ -86,7 +86,7 @@ fn replay_response(
     id: &str,
     existing: &Revision,
     order: &SeedOrder,
-) -> Result<Answer, ApiError> {
+) -> Result<ApiResponse, ApiError> {
     let record = SeedRecord::from_revision(existing).ok_or_else(|| store_error(OperationError::Unreadable))?;
     if record.fingerprint() != seeding::fingerprint(order) {
         return Err(store_error(OperationError::Rejected(CommandRejection::Mismatch)));
@@ -165,7 +165,7 @@ fn check_seed(context: &Context, order: &SeedOrder, total: u64) -> Result<(), Ap
 }
 
 /// `GET /v1/seeds/{id}`.
-pub(super) async fn get_seed(context: &Context, id: &str) -> Result<Answer, ApiError> {
+pub(super) async fn get_seed(context: &Context, id: &str) -> Result<ApiResponse, ApiError> {
     let existing = find_seed(context, id).await?.ok_or_else(|| unknown_seed_error(id))?;
     let record = SeedRecord::from_revision(&existing).ok_or_else(|| store_error(OperationError::Unreadable))?;
     seeding::sync_scheduler(context);
@@ -177,7 +177,7 @@ fn unknown_seed_error(id: &str) -> ApiError {
 }
 
 /// `GET /v1/seeds`.
-pub(super) fn list_seeds(context: &Context) -> Answer {
+pub(super) fn list_seeds(context: &Context) -> ApiResponse {
     seeding::sync_scheduler(context);
     let mut registers = context.store(DataClass::Config).registers(PREFIX);
     registers.sort_by_key(|(_, revision)| std::cmp::Reverse(revision.seq));
@@ -193,7 +193,7 @@ pub(super) fn list_seeds(context: &Context) -> Answer {
 }
 
 /// `DELETE /v1/seeds/{id}`: edges finish their current tasks, and get no more.
-pub(super) async fn cancel_seed(call: Call<'_>) -> Result<Answer, ApiError> {
+pub(super) async fn cancel_seed(call: Call<'_>) -> Result<ApiResponse, ApiError> {
     let Call { context, name: id, request, .. } = call;
     let token = context.tokens.authorize(request.headers(), Scope::Publish)?;
     let cancelled = seeding::cancel(context, id).await.map_err(store_error)?;
@@ -205,7 +205,7 @@ pub(super) async fn cancel_seed(call: Call<'_>) -> Result<Answer, ApiError> {
 }
 
 /// `POST /v1/edge/{id}/seeds`.
-pub(super) async fn exchange_tasks(call: Call<'_>) -> Result<Answer, ApiError> {
+pub(super) async fn exchange_tasks(call: Call<'_>) -> Result<ApiResponse, ApiError> {
     let Call { context, name: id, request, .. } = call;
     let edge = authenticate(context, id, request.headers()).await?;
     let report: SeedReport = read_json(context, request).await?;

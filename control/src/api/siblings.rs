@@ -12,7 +12,7 @@ use http::{HeaderValue, StatusCode};
 use meridian_config::shared::Scope;
 use meridian_config::timestamp;
 use meridian_control_front::api_error::ApiError;
-use meridian_control_node::response::{Answer, empty, json};
+use meridian_control_node::response::{ApiResponse, empty, json};
 use meridian_control_node::tokens::Grant;
 use meridian_control_wire::cursor::{At, Cursor, Point, Position};
 use meridian_control_wire::problem::ErrorCode;
@@ -52,7 +52,7 @@ pub(super) struct Precondition {
 }
 
 /// `GET /v1/config/{key}`.
-pub(super) fn get_value(context: &Context, store: &ApStore, key: &str) -> Result<Answer, ApiError> {
+pub(super) fn get_value(context: &Context, store: &ApStore, key: &str) -> Result<ApiResponse, ApiError> {
     check_key(key)?;
     let found = store.log.register(key).filter(|register| register.exists());
     let to_error = || ApiError::new(ErrorCode::NotFound, format!("no configuration key {key}"));
@@ -60,7 +60,7 @@ pub(super) fn get_value(context: &Context, store: &ApStore, key: &str) -> Result
 }
 
 /// `PUT /v1/config/{key}`.
-pub(super) async fn put_value(store: &ApStore, call: Call<'_>) -> Result<Answer, ApiError> {
+pub(super) async fn put_value(store: &ApStore, call: Call<'_>) -> Result<ApiResponse, ApiError> {
     let Call { context, name: key, request, level, .. } = call;
     check_key(key)?;
     let grant = context.tokens.grant(request.headers(), Scope::Config)?;
@@ -73,7 +73,7 @@ pub(super) async fn put_value(store: &ApStore, call: Call<'_>) -> Result<Answer,
 }
 
 /// `DELETE /v1/config/{key}`.
-pub(super) async fn delete_value(store: &ApStore, call: Call<'_>) -> Result<Answer, ApiError> {
+pub(super) async fn delete_value(store: &ApStore, call: Call<'_>) -> Result<ApiResponse, ApiError> {
     let Call { context, name: key, request, level, .. } = call;
     check_key(key)?;
     let grant = context.tokens.grant(request.headers(), Scope::Config)?;
@@ -166,7 +166,7 @@ pub(super) fn to_view(
 }
 
 /// The response with [`to_view`] as its body, and the entity tag.
-pub(super) fn build_response(context: &Context, store: &ApStore, key: &str, register: &Register) -> Answer {
+pub(super) fn build_response(context: &Context, store: &ApStore, key: &str, register: &Register) -> ApiResponse {
     let mut response = json(StatusCode::OK, &to_view(context, store, key, register, SecretsMode::Redacted));
     if let Ok(tag) = HeaderValue::try_from(format_etag(register)) {
         response.headers_mut().insert(ETAG, tag);

@@ -7,7 +7,7 @@ use meridian_control_node::client_body::ClientBody;
 use meridian_control_node::listener::connection::Connection;
 use meridian_control_node::trace_context::TRACEPARENT;
 use meridian_control_node::traces::span::Span;
-use meridian_control_node::traces::{decline, tracer};
+use meridian_control_node::traces::{mark_unsampled, tracer};
 use meridian_control_wire::endpoint::{Access, Found};
 
 use crate::api::route::Route;
@@ -30,15 +30,15 @@ pub(super) fn start_span(
         return None;
     };
     let has_token = |headers: &HeaderMap| context.tokens.grant(headers, scope).is_ok();
-    let Some(mut span) = tracer.serve(request.headers_mut(), has_token) else {
-        decline(request.headers_mut()); // the leader may be another replica
+    let Some(mut span) = tracer.start_server_span(request.headers_mut(), has_token) else {
+        mark_unsampled(request.headers_mut()); // the leader may be another replica
         return None;
     };
     let scheme = if connection.handshake().is_some() { "https" } else { "http" };
-    span.request(request.method(), request.uri(), request.version(), scheme);
+    span.record_request(request.method(), request.uri(), request.version(), scheme);
     if let Found::Route(route, _) = matched {
-        span.name(format!("{} {}", route.endpoint.method, route.endpoint.path));
-        span.set("http.route", route.endpoint.path);
+        span.set_name(format!("{} {}", route.endpoint.method, route.endpoint.path));
+        span.set_attribute("http.route", route.endpoint.path);
     }
     Some(span)
 }

@@ -6,7 +6,7 @@ use http::{HeaderMap, StatusCode};
 use meridian_config::control::Control;
 use meridian_config::control::consistency::DataClass;
 use meridian_control_front::api_error::ApiError;
-use meridian_control_node::response::{Answer, json, text};
+use meridian_control_node::response::{ApiResponse, json, text};
 use meridian_control_node::sys;
 use meridian_control_node::sys::millis;
 use meridian_control_wire::cursor::Position;
@@ -22,7 +22,7 @@ use crate::context::Context;
 use crate::replication::quorum_status::{ReplicationView, PeerView};
 
 /// `GET /v1/status`.
-pub(super) fn get_status(context: &Context) -> Answer {
+pub(super) fn get_status(context: &Context) -> ApiResponse {
     let now = sys::now();
     let (edges, regions) = {
         let mut table = context.registry.table();
@@ -56,7 +56,7 @@ pub(super) fn get_status(context: &Context) -> Answer {
             sound: context.stores.is_healthy(),
             position: context.registry.position(),
         },
-        certificate_expires: context.identity.expires().map(Moment::at),
+        certificate_expires: context.identity.expires_at().map(Moment::at),
         certificates,
         acme_directory: config.acme.as_ref().map(|acme| acme.directory.clone()),
         problems: Some(problems),
@@ -119,7 +119,7 @@ fn saturate_u32(number: usize) -> u32 {
 }
 
 /// `GET /metrics`.
-pub(super) fn get_metrics(context: &Context, headers: &HeaderMap) -> Answer {
+pub(super) fn get_metrics(context: &Context, headers: &HeaderMap) -> ApiResponse {
     let now = sys::now();
     let (edges, regions) = {
         let mut table = context.registry.table();
@@ -132,12 +132,12 @@ pub(super) fn get_metrics(context: &Context, headers: &HeaderMap) -> Answer {
     }
     context.metrics.observe(&edges, &regions, context.registry.position());
     context.metrics.observe_certificates(&list_certificates(context), sys::wall());
-    context.metrics.own_certificate.observe(context.identity.expires(), sys::wall());
+    context.metrics.own_certificate.observe(context.identity.expires_at(), sys::wall());
     context.metrics.render(headers)
 }
 
 /// `GET /readyz`: whether the last change could be stored.
-pub(super) fn readyz(context: &Context) -> Result<Answer, ApiError> {
+pub(super) fn readyz(context: &Context) -> Result<ApiResponse, ApiError> {
     if context.stores.is_healthy() {
         return Ok(text(StatusCode::OK, "ready\n"));
     }

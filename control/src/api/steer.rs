@@ -12,7 +12,7 @@ use meridian_config::control::consistency::DataClass;
 use meridian_control_front::api_error::ApiError;
 use meridian_control_front::steering::client_location::{ParsedLocation, parse_location};
 use meridian_control_front::steering::nearest_edge::{LocalHealth, EdgeMap};
-use meridian_control_node::response::{Answer, json};
+use meridian_control_node::response::{ApiResponse, json};
 use meridian_control_node::sys;
 use meridian_control_wire::frame::Mode;
 use meridian_control_wire::problem::ErrorCode;
@@ -26,7 +26,7 @@ use crate::context::Context;
 use crate::replication::store::{Barrier, ReadLevel};
 
 /// Responds with the requested consistency, and reports the actual one.
-pub(super) async fn get_steering(call: Call<'_>) -> Result<Answer, ApiError> {
+pub(super) async fn get_steering(call: Call<'_>) -> Result<ApiResponse, ApiError> {
     let Call { context, request, started_at, .. } = call;
     let (store, headers) = (context.store(DataClass::Health), request.headers());
     let level = match store.mode() {
@@ -53,7 +53,7 @@ pub(super) async fn get_steering(call: Call<'_>) -> Result<Answer, ApiError> {
 }
 
 /// Returns the ranking; `edge` is `null` if no edge is usable.
-fn rank_edges(context: &Context, query: Option<&str>) -> Result<Answer, ApiError> {
+fn rank_edges(context: &Context, query: Option<&str>) -> Result<ApiResponse, ApiError> {
     let rule = "must be a label such as fra, lat,lon such as 50.03,8.57, or an IP address";
     let from = query_param(query, "from").ok_or_else(|| {
         ApiError::new(ErrorCode::BadRequest, format!("the parameter from is missing: it {rule}"))

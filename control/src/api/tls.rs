@@ -11,8 +11,8 @@ use http::{HeaderValue, StatusCode};
 use meridian_config::control::consistency::DataClass;
 use meridian_config::hex;
 use meridian_control_front::api_error::ApiError;
-use meridian_control_node::response::{Answer, bytes_of, empty, json};
-use meridian_control_node::tokens::bearer;
+use meridian_control_node::response::{ApiResponse, from_bytes, empty, json};
+use meridian_control_node::tokens::parse_bearer;
 use meridian_control_tls::site_tls::{CERTIFICATE, PREFIX, is_for_edges};
 use meridian_control_wire::front_tls::{FrontTls, LocalHosts};
 use meridian_control_wire::problem::ErrorCode;
@@ -27,14 +27,14 @@ use crate::context::Context;
 const OCTET_STREAM: HeaderValue = HeaderValue::from_static("application/octet-stream");
 
 /// `GET /v1/tls`: 304 if the front door has sent the current ETag.
-pub(super) fn get_certificates(call: Call<'_>) -> Result<Answer, ApiError> {
+pub(super) fn get_certificates(call: Call<'_>) -> Result<ApiResponse, ApiError> {
     let Call { context, request, .. } = call;
     let keyring = context.keyring.as_ref().filter(|_| context.config.acme.is_some());
     let keyring = keyring.ok_or_else(|| {
         let detail = "this replica orders no certificates: it has no [acme]";
         ApiError::new(ErrorCode::NotOffered, detail)
     })?;
-    if !keyring.is_proof(bearer(request.headers())?) {
+    if !keyring.is_proof(parse_bearer(request.headers())?) {
         let detail = "the encryption_key_file of this front door differs from \
             acme.encryption_key_file of the replicas";
         return Err(ApiError::new(ErrorCode::Forbidden, detail));
@@ -51,14 +51,14 @@ pub(super) fn get_certificates(call: Call<'_>) -> Result<Answer, ApiError> {
         let body = serde_json::to_vec(&body).map_err(|error| {
             ApiError::new(ErrorCode::Internal, format!("cannot write the certificates: {error}"))
         })?;
-        bytes_of(StatusCode::OK, OCTET_STREAM, body.into())
+        from_bytes(StatusCode::OK, OCTET_STREAM, body.into())
     };
     response.headers_mut().insert(ETAG, etag);
     Ok(response)
 }
 
 /// `GET /v1/tls/hosts`: works without an encryption key and without `[acme]`.
-pub(super) fn get_local_hosts(context: &Context) -> Answer {
+pub(super) fn get_local_hosts(context: &Context) -> ApiResponse {
     let sites = context.store(DataClass::Config).sites(u64::MAX);
     json(StatusCode::OK, &LocalHosts { hosts: list_local_hosts(&sites) })
 }

@@ -13,7 +13,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use http::header::{CONTENT_TYPE, USER_AGENT};
 use http::{Method, Request};
 use instant_acme::{BodyWrapper, BytesResponse, Error, HttpClient, Problem};
-use meridian_control_node::tokens::secret_in;
+use meridian_control_node::tokens::read_secret;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
@@ -28,7 +28,7 @@ pub(crate) struct AccountBinding {
 
 /// Reads an HMAC key in base64url, or in base64 as some CAs show it. Blocks.
 pub(crate) fn read_hmac_key(file: &Path) -> Result<hmac::Key, String> {
-    let text = secret_in(file)?.trim_end_matches('=').replace('+', "-").replace('/', "_");
+    let text = read_secret(file)?.trim_end_matches('=').replace('+', "-").replace('/', "_");
     let key = URL_SAFE_NO_PAD.decode(text);
     let key = key.map_err(|_may_leak_key| "must contain the HMAC key from the CA, in base64url")?;
     Ok(hmac::Key::new(hmac::HMAC_SHA256, &key))

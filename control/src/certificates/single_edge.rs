@@ -91,14 +91,14 @@ impl EdgeAcmeClient {
             tokio::select! {
                 biased; // a stopping process must not start an order
                 () = stop.cancelled() => {}
-                () = handover::replaced() => {}
+                () = handover::wait_until_replaced() => {}
                 () = self.order_certificates(edge) => {}
             }
         }
     }
 
     async fn order_certificates(self, edge: Arc<dyn SingleEdge>) {
-        handover::reached(Step::Begun).await; // until then the CA would reach the old process
+        handover::wait_for(Step::Accepting).await; // until then the CA would reach the old process
         let store = loop {
             let (state, reader) = (self.state.clone(), Arc::clone(&edge));
             let acquired = sys::blocking(move || acquire_store(&state, reader)).await;

@@ -12,7 +12,7 @@ use http::uri::PathAndQuery;
 use http::{HeaderValue, Request, Response, Uri};
 use http_body_util::{BodyExt, Full, Limited};
 use instant_acme::{BodyWrapper, BytesResponse, Error, HttpClient};
-use meridian_control_node::client::{ApiClient, CallError, Trusted};
+use meridian_control_node::client::{ApiClient, CallError, ClusterCa};
 use meridian_control_node::sys;
 use meridian_control_tls::error::TlsError;
 use tokio_rustls::rustls::pki_types::ServerName;
@@ -25,7 +25,7 @@ const MAX_RESPONSE_SIZE: usize = 1 << 20;
 
 /// Sends requests to a CA.
 #[derive(Clone)]
-pub(crate) struct Transport(Trusted);
+pub(crate) struct Transport(ClusterCa);
 
 /// Why a request to a CA failed.
 #[derive(Debug, thiserror::Error)]
@@ -48,7 +48,7 @@ impl Transport {
     /// # Errors
     /// If there is no root certificate.
     pub(crate) fn new(file: Option<&Path>) -> Result<Self, TlsError> {
-        Trusted::read_or_system(file).map(Self)
+        ClusterCa::read_or_system(file).map(Self)
     }
 
     async fn send_request(
@@ -77,7 +77,7 @@ impl Transport {
         let connect_error = |error| match error {
             CallError::Connect(source) => TransportError::Connect(host.clone(), source),
             CallError::Broken { source, .. } => TransportError::ConnectionLost(host.clone(), source),
-            CallError::Overdue { .. } => TransportError::TimedOut(host.clone()),
+            CallError::TimedOut { .. } => TransportError::TimedOut(host.clone()),
             CallError::TooLarge { .. } => TransportError::BadResponse(host.clone(), error.into()),
         };
         let deadline = sys::now() + TIMEOUT;

@@ -139,9 +139,9 @@ mod tests {
             "url": "http://127.0.0.1:1", "admin": "http://127.0.0.1:2",
         }))
         .unwrap();
-        let (edge, secret) = (registration.name.clone(), Fingerprint::of("new"));
+        let (edge, secret) = (registration.name.clone(), Fingerprint::from_secret("new"));
         let received = |secret| EdgeAck { edge: edge.clone(), secret, cursor: store.log.cursor(0) };
-        gossip.receive(vec![received(secret), received(Fingerprint::of("old"))]);
+        gossip.receive(vec![received(secret), received(Fingerprint::from_secret("old"))]);
         assert!(hub.progress().positions().is_empty());
         let enrolled = EdgeEvent::Enrolled { registration: Box::new(registration), secret };
         ledger.on_events(vec![enrolled], 1);

@@ -219,7 +219,7 @@ mod tests {
     fn each_edge_is_traced_once() {
         let (start, mut progress) = (Instant::now(), DeliveryTracker::new(2));
         let at = |ms: u64| start + Duration::from_millis(ms);
-        let trace = TraceContext::begin(true);
+        let trace = TraceContext::new_root(true);
         let delivered = |name: &str, ms| {
             vec![DeliveryEvent { trace, edge: edge(name), latency: Duration::from_millis(ms) }]
         };

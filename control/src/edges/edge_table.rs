@@ -266,7 +266,7 @@ impl EdgeTable {
         now: Instant,
     ) -> Result<bool, EdgeAuthError> {
         let member = self.members.get_mut(name).ok_or(EdgeAuthError::UnknownEdge)?;
-        if !member.secret.fits(secret) {
+        if !member.secret.matches_secret(secret) {
             return Err(EdgeAuthError::WrongSecret);
         }
         let last = match signal {

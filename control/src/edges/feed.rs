@@ -272,8 +272,8 @@ impl Broadcaster {
 fn record_spans(delivered: Vec<DeliveryEvent>) {
     let Some(tracer) = tracer() else { return };
     for DeliveryEvent { trace, edge, latency } in delivered {
-        let mut span = tracer.ended("deliver", trace, latency);
-        span.set("meridian.edge", edge.to_string());
+        let mut span = tracer.record_past_span("deliver", trace, latency);
+        span.set_attribute("meridian.edge", edge.to_string());
     }
 }
 

@@ -17,7 +17,7 @@ use meridian_config::hex;
 use meridian_config::shared::Peers;
 use meridian_config::text::read_text_file;
 use meridian_control_node::sys;
-use meridian_control_node::tokens::secret_in;
+use meridian_control_node::tokens::read_secret;
 use meridian_control_tls::authority::public_key_of;
 use meridian_control_tls::certificate::{chain_of, describe, read};
 use meridian_control_tls::kept_secrets::write_secret;
@@ -105,7 +105,7 @@ impl NodeDirectory {
     /// If one of its files cannot be read.
     pub fn read_credentials(&self) -> io::Result<NodeCredentials> {
         let file = self.renewal_secret();
-        let secret = secret_in(&file).and_then(Secret::new).map_err(|reason| file_error(&file, reason))?;
+        let secret = read_secret(&file).and_then(Secret::new).map_err(|reason| file_error(&file, reason))?;
         Ok(NodeCredentials { public_key: self.read_public_key()?, secret })
     }
 

@@ -100,7 +100,7 @@ impl ReplicaClient {
                 client::CallError::Broken { sent, source } => {
                     CallError::ConnectionLost { name, sent, source }
                 }
-                client::CallError::Overdue { sent } => {
+                client::CallError::TimedOut { sent } => {
                     // The link may be cut: other idle connections would only time out, too.
                     self.pool.remove(name.as_str());
                     CallError::TimedOut { name, sent, limit }

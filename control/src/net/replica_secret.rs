@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use http::HeaderMap;
 use http::header::ORIGIN;
 use meridian_control_front::api_error::ApiError;
-use meridian_control_node::tokens::{Fingerprint, bearer};
+use meridian_control_node::tokens::{Fingerprint, parse_bearer};
 use meridian_control_wire::problem::ErrorCode;
 
 /// Accepts a request with the shared secret of the replicas; without a configured secret, one from
@@ -16,7 +16,7 @@ pub(crate) fn authenticate_replica(
     client_ip: IpAddr,
 ) -> Result<(), ApiError> {
     let detail = match secret {
-        Some(secret) if !secret.fits(bearer(headers)?) => {
+        Some(secret) if !secret.matches_secret(parse_bearer(headers)?) => {
             "wrong secret for the replicas of this cluster"
         }
         None if !client_ip.to_canonical().is_loopback() => {
@@ -38,7 +38,7 @@ mod tests {
 
     #[test]
     fn accepts_the_secret_or_local_programs() {
-        let secret = Fingerprint::of("0123456789abcdef");
+        let secret = Fingerprint::from_secret("0123456789abcdef");
         let shown = ("authorization", "Bearer 0123456789abcdef");
         let page = ("origin", "http://127.0.0.1:8090");
         let rows: [(Option<&Fingerprint>, &str, &[_], bool); 7] = [

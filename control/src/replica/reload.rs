@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use meridian_config::control::Control;
 use meridian_control_front::steering::settings::SteeringSettings;
-use meridian_control_node::reload::Reloads;
+use meridian_control_node::reload::Reloader;
 use meridian_control_node::tokens::Tokens;
 
 use crate::context::Context;
@@ -14,9 +14,9 @@ use crate::replica::BoundReplica;
 impl BoundReplica {
     /// Applies configuration changes from `reloads` from now on.
     #[must_use]
-    pub fn with_reloads(self, reloads: Arc<Reloads<Control>>) -> Self {
+    pub fn with_reloads(self, reloads: Arc<Reloader<Control>>) -> Self {
         let context = Arc::downgrade(&self.context);
-        reloads.taken_by(move |config| {
+        reloads.set_handler(move |config| {
             let context = context.upgrade().ok_or("the replica has stopped")?;
             apply_config(&context, config).map_err(|error| error.to_string())
         });

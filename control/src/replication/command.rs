@@ -279,7 +279,7 @@ mod tests {
         let registration = json!({"name": "fra-1", "region": "fra", "city": "", "url": "http://a",
             "location": [50.0, 8.5], "admin": "http://b"});
         let registration = serde_json::from_value(registration).unwrap();
-        let secret = Fingerprint::of("0123456789abcdef");
+        let secret = Fingerprint::from_secret("0123456789abcdef");
         let purge: PurgeOrder = serde_json::from_value(json!({"tag": "a", "soft": true})).unwrap();
         let key = Some(IdempotencyKey { key: [1; 32], fingerprint: [2; 32] });
         let name = || "fra-1".parse().unwrap();

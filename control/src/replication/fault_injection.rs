@@ -44,7 +44,7 @@ pub fn inject(fault: InjectedFault) {
 
 /// Makes the clocks of all hosts jump by up to 400 days, by amounts derived from `seed`.
 pub fn jump_clocks(seed: u64) {
-    meridian_control_node::sys::jump(seed);
+    meridian_control_node::sys::jump_clocks(seed);
 }
 
 /// Whether the fault is injected.

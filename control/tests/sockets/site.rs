@@ -160,7 +160,7 @@ impl Stage {
         let roots = roots::only(self.authority.certificate.as_bytes()).unwrap();
         let settings = Arc::new(for_origins(roots, None, false).unwrap());
         let stream = Stream::from(TcpStream::connect(address).await?);
-        let mut stream = stream.secure(settings, host.try_into().unwrap()).await?;
+        let mut stream = stream.connect_tls(settings, host.try_into().unwrap()).await?;
         let request =
             format!("GET /a HTTP/1.1\r\nHost: {host}\r\n{fields}Connection: close\r\n\r\n");
         stream.write_all(request.as_bytes()).await?;

@@ -14,7 +14,7 @@ use http::{HeaderMap, HeaderValue, header};
 use meridian_config::loopback::LoopbackGuard;
 use meridian_config::units::Host;
 use meridian_control_node::problem::{Code, Problem};
-use meridian_control_node::tokens::{Fingerprint, bearer};
+use meridian_control_node::tokens::{Fingerprint, parse_bearer};
 
 /// Decides about requests.
 #[derive(Debug)]
@@ -38,7 +38,7 @@ impl Access {
     pub(crate) fn new(address: SocketAddr, hosts: &[Host], key: &str) -> Self {
         let guard = LoopbackGuard::new(address);
         let is_private = guard.is_loopback() && hosts.is_empty();
-        Self { guard: guard.with_hosts(hosts, None), is_private, key: Fingerprint::of(key) }
+        Self { guard: guard.with_hosts(hosts, None), is_private, key: Fingerprint::from_secret(key) }
     }
 
     /// Refuses a request for another name.
@@ -66,8 +66,8 @@ impl Access {
             return Err(Problem::new(Code::ForeignRequest, detail));
         }
         // A page that was open before a restart has an old key, and goes on to show the cluster.
-        match bearer(fields) {
-            Ok(shown) if self.key.fits(shown) => Ok(Caller::Changes),
+        match parse_bearer(fields) {
+            Ok(shown) if self.key.matches_secret(shown) => Ok(Caller::Changes),
             _ if self.is_private => Ok(Caller::Reads),
             _ => Err(no_key("reading from another machine requires the console key")),
         }

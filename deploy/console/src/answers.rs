@@ -153,7 +153,7 @@ mod tests {
     use std::time::Duration;
 
     use http_body_util::BodyExt;
-    use meridian_control_node::response::Answer;
+    use meridian_control_node::response::ApiResponse;
     use serde_json::json;
     use tokio::time::timeout;
     use tokio_util::sync::CancellationToken;
@@ -163,7 +163,7 @@ mod tests {
     use crate::feed::{CLUSTER, Feed, Topic, Viewer};
 
     /// Reads a stream until it says `text`.
-    async fn until(stream: &mut Answer, text: &str) {
+    async fn until(stream: &mut ApiResponse, text: &str) {
         let mut read = String::new();
         while !read.contains(text) {
             let frame = timeout(Duration::from_secs(30), stream.body_mut().frame()).await;

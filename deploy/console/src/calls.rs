@@ -12,9 +12,9 @@ use http::header::{ACCEPT, AUTHORIZATION, HeaderValue, USER_AGENT};
 use http::{HeaderName, Request, Response, StatusCode};
 use meridian_control_node::client::pool::{Pool, Retry};
 use meridian_control_node::client::request::{BuilderExt, CONSISTENCY};
-use meridian_control_node::client::{ApiClient, CallError, Trusted};
+use meridian_control_node::client::{ApiClient, CallError, ClusterCa};
 use meridian_control_node::sys;
-use meridian_control_node::tokens::bearer_of;
+use meridian_control_node::tokens::format_bearer;
 use meridian_control_tls::node_role::NodeRole;
 use meridian_control_wire::base_url::BaseUrl;
 use parking_lot::Mutex;
@@ -51,7 +51,7 @@ pub(crate) struct Calls {
     /// By URL.
     pool: Pool,
     /// What `https` URLs of nodes need.
-    trusted: Option<Trusted>,
+    trusted: Option<ClusterCa>,
     read_tokens: Mutex<ReadTokens>,
 }
 
@@ -85,15 +85,15 @@ pub(crate) enum Failure {
 }
 
 impl Calls {
-    pub(crate) fn new(trusted: Option<Trusted>) -> Self {
+    pub(crate) fn new(trusted: Option<ClusterCa>) -> Self {
         Self { pool: Pool::new(Retry::SafeMethods), trusted, read_tokens: Mutex::default() }
     }
 
     /// Uses the tokens of `cluster` from now on.
     pub(crate) fn set_read_tokens(&self, cluster: &Cluster) {
         let mut tokens = self.read_tokens.lock();
-        tokens.of_replicas = cluster.token.as_deref().and_then(bearer_of);
-        tokens.of_edges = cluster.read_token.as_deref().and_then(bearer_of);
+        tokens.of_replicas = cluster.token.as_deref().and_then(format_bearer);
+        tokens.of_edges = cluster.read_token.as_deref().and_then(format_bearer);
         if tokens.challengers.len() > MAX_CHALLENGERS {
             tokens.challengers.clear();
         }

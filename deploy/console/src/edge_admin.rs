@@ -7,7 +7,7 @@ use bytes::Bytes;
 use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE};
 use http::request::Builder;
 use http::{HeaderValue, Request, Response, StatusCode};
-use meridian_control_node::tokens::bearer_of;
+use meridian_control_node::tokens::format_bearer;
 use meridian_control_wire::edge_status::EdgeStatus;
 use meridian_control_wire::outage::{OutageQuery, OutageVerdicts};
 use meridian_control_wire::traffic::EdgeTraffic;
@@ -37,7 +37,7 @@ pub(crate) struct EdgeAdmin {
 /// All edges, with a `timeout` for each call.
 pub(crate) fn list_edges(nodes: &Nodes, timeout: Duration) -> Vec<Edge<EdgeAdmin>> {
     let cluster = nodes.cluster();
-    let token = cluster.edge_token.as_deref().and_then(bearer_of);
+    let token = cluster.edge_token.as_deref().and_then(format_bearer);
     let edges = cluster.nodes.iter().filter(|node| node.role == Role::Edge).map(|node| Edge {
         name: node.name.clone(),
         region: node.region.as_ref().unwrap_or(&node.name).clone(),

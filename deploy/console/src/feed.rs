@@ -14,7 +14,7 @@ use bytes::Bytes;
 use http::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderValue};
 use meridian_config::timestamp;
 use meridian_control_node::problem::{Code, Problem};
-use meridian_control_node::response::{Answer, Body};
+use meridian_control_node::response::{ApiResponse, Body};
 use meridian_control_node::sys;
 use parking_lot::{Mutex, MutexGuard};
 use serde::Serialize;
@@ -188,7 +188,7 @@ impl Feed {
         self: &Arc<Self>,
         last: Option<&str>,
         viewer: Viewer,
-    ) -> Result<Answer, Problem> {
+    ) -> Result<ApiResponse, Problem> {
         let permit = Arc::clone(&self.streams).try_acquire_owned().map_err(|_full| {
             let detail = format!("{MAX_STREAMS} streams are open: close other tabs of the console");
             Problem::new(Code::TooMany, detail)
@@ -200,7 +200,7 @@ impl Feed {
             stop.run_until_cancelled(stream.run(last)).await;
             drop(permit);
         });
-        let mut answer = Answer::new(Body::Stream(taken, Arc::new(OnceLock::new())));
+        let mut answer = ApiResponse::new(Body::Stream(taken, Arc::new(OnceLock::new())));
         let fields = answer.headers_mut();
         fields.insert(CONTENT_TYPE, HeaderValue::from_static("text/event-stream"));
         fields.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));

@@ -53,7 +53,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use meridian_config::units::Host;
-use meridian_control_node::client::Trusted;
+use meridian_control_node::client::ClusterCa;
 use meridian_control_node::listener::api::serve_api;
 use meridian_control_node::listener::limits::Limits;
 use meridian_control_node::sys::{self, TcpListener};
@@ -119,7 +119,7 @@ pub struct Settings {
     /// How to run a load test.
     pub load: LoadCommand,
     /// The authority of the cluster, if its nodes speak HTTPS.
-    pub trusted: Option<Trusted>,
+    pub trusted: Option<ClusterCa>,
 }
 
 impl fmt::Debug for Settings {
@@ -209,7 +209,7 @@ fn limits() -> Limits {
     Limits {
         connections: MAX_CONNECTIONS,
         head_size: LARGEST_HEAD,
-        head_fields: HEAD_FIELDS,
+        max_headers: HEAD_FIELDS,
         streams: STREAMS,
         head_timeout: PATIENCE,
         idle_timeout: IDLE,

@@ -17,9 +17,9 @@ use http::header::{
 use http::request::Parts;
 use http::{HeaderName, HeaderValue, Method, Request, StatusCode};
 use meridian_control_node::problem::{Code, Problem};
-use meridian_control_node::response::{Answer, Body};
+use meridian_control_node::response::{ApiResponse, Body};
 use meridian_control_node::sys;
-use meridian_control_node::tokens::bearer_of;
+use meridian_control_node::tokens::format_bearer;
 use meridian_control_wire::EdgeView;
 use meridian_control_wire::uncounted::UncountedMark;
 use parking_lot::RwLock;
@@ -193,7 +193,7 @@ impl Nodes {
             }
             token = cluster.token.as_deref();
         }
-        if let Some(token) = token.and_then(bearer_of) {
+        if let Some(token) = token.and_then(format_bearer) {
             request.headers_mut().insert(AUTHORIZATION, token);
         }
         self.send_bare(node, request, patience).await
@@ -221,7 +221,7 @@ impl Nodes {
         head: &Parts,
         body: Bytes,
         caller: Caller,
-    ) -> Result<Answer, Problem> {
+    ) -> Result<ApiResponse, Problem> {
         let (name, _) = rest.split_once('/').unwrap_or((rest, ""));
         let path = rest.get(name.len()..).unwrap_or_default();
         let unknown = || Problem::new(Code::NotFound, format!("no node {name}"));
@@ -249,7 +249,7 @@ impl Nodes {
             return Err(no_key("reading this requires the current console key"));
         }
         let (told, body) = told.into_parts();
-        let mut answer = Answer::new(Body::from(body));
+        let mut answer = ApiResponse::new(Body::from(body));
         *answer.status_mut() = told.status;
         copy(&ANSWERED, &told.headers, answer.headers_mut());
         Ok(answer)

@@ -20,7 +20,7 @@ use meridian_control_node::listener::api::ApiHandler;
 use meridian_control_node::listener::connection::Connection;
 use meridian_control_node::problem::{Code, Problem};
 use meridian_control_node::query::{Plus, find_params};
-use meridian_control_node::response::{Answer, bytes_of, json, text, without_body};
+use meridian_control_node::response::{ApiResponse, from_bytes, json, text, without_body};
 use meridian_control_wire::endpoint::Found;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -63,10 +63,10 @@ impl ApiHandler for Service {
         &self,
         request: Request<ClientBody>,
         _connection: Arc<Connection>,
-    ) -> BoxFuture<'_, Answer> {
+    ) -> BoxFuture<'_, ApiResponse> {
         Box::pin(async move {
             let is_head = *request.method() == Method::HEAD;
-            let answer = self.0.answer(request).await.unwrap_or_else(|problem| problem.response());
+            let answer = self.0.answer(request).await.unwrap_or_else(|problem| problem.to_response());
             let mut answer = if is_head { without_body(answer) } else { answer };
             protect(answer.headers_mut());
             answer
@@ -82,7 +82,7 @@ fn protect(fields: &mut HeaderMap) {
 }
 
 impl Console {
-    async fn answer(self: &Arc<Self>, request: Request<ClientBody>) -> Result<Answer, Problem> {
+    async fn answer(self: &Arc<Self>, request: Request<ClientBody>) -> Result<ApiResponse, Problem> {
         let (head, body) = request.into_parts();
         self.access.check_host(&head)?;
         if !head.uri.path().starts_with("/v1/") {
@@ -113,7 +113,7 @@ impl Console {
         head: &Parts,
         body: Bytes,
         caller: Caller,
-    ) -> Result<Answer, Problem> {
+    ) -> Result<ApiResponse, Problem> {
         let (done, lab) = (StatusCode::OK, &self.lab);
         let query = head.uri.query().unwrap_or_default();
         Ok(match does {
@@ -164,7 +164,7 @@ impl Console {
         name: &str,
         query: &str,
         body: &[u8],
-    ) -> Result<Answer, Problem> {
+    ) -> Result<ApiResponse, Problem> {
         let (ok, nodes, name) = (StatusCode::OK, &*self.nodes, sites::parse_name(name));
         Ok(match action {
             SiteAction::List => json(ok, &list_sites(nodes).await?),
@@ -212,14 +212,14 @@ impl Console {
             Ok((route, name)) => self.api(route.does, name, &head, Bytes::new(), caller).await,
             Err(problem) => Err(problem),
         };
-        let answer: Answer = answer.unwrap_or_else(|problem| problem.response());
+        let answer: ApiResponse = answer.unwrap_or_else(|problem| problem.to_response());
         let status = answer.status().as_u16();
         let body = answer.into_body().collect().await.map(Collected::to_bytes).unwrap_or_default();
         let text = || Value::String(String::from_utf8_lossy(&body).into_owned());
         Told { status, answer: serde_json::from_slice(&body).unwrap_or_else(|_| text()) }
     }
 
-    fn file(&self, head: &Parts) -> Result<Answer, Problem> {
+    fn file(&self, head: &Parts) -> Result<ApiResponse, Problem> {
         if !matches!(head.method, Method::GET | Method::HEAD) {
             return Err(Problem::not_allowed(&head.method, "GET, HEAD"));
         }
@@ -227,7 +227,7 @@ impl Console {
             "/healthz" | "/readyz" => Ok(text(StatusCode::OK, "ok\n")),
             path => {
                 let (kind, bytes) = self.files.find(path).ok_or_else(|| nothing(head))?;
-                Ok(bytes_of(StatusCode::OK, kind, bytes))
+                Ok(from_bytes(StatusCode::OK, kind, bytes))
             }
         }
     }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use meridian_config::control::consistency::Engine;
-use meridian_control_node::client::Trusted;
+use meridian_control_node::client::ClusterCa;
 use meridian_control_wire::EdgeView;
 use meridian_control_wire::cursor::Position;
 use meridian_control_wire::purge::PurgeHistory;
@@ -59,7 +59,7 @@ pub struct Moment {
 
 impl Watch {
     /// Watches the cluster that `describe` tells, within a runtime. Nodes with HTTPS need `trusted`.
-    pub fn new(describe: Describe, trusted: Option<Trusted>) -> Self {
+    pub fn new(describe: Describe, trusted: Option<ClusterCa>) -> Self {
         Self::with(Arc::new(Calls::new(trusted)), describe)
     }
 

@@ -15,10 +15,10 @@ use meridian_console::loads::LoadCommand;
 use meridian_console::{Settings, bind};
 use meridian_control_node::client_body::ClientBody;
 use meridian_control_node::listener;
-use meridian_control_node::listener::answers::Answers;
+use meridian_control_node::listener::service::HttpService;
 use meridian_control_node::listener::connection::Connection;
 use meridian_control_node::listener::limits::Limits;
-use meridian_control_node::response::{Answer, Body, json};
+use meridian_control_node::response::{ApiResponse, Body, json};
 use meridian_control_node::sys::{self, TcpStream};
 use meridian_control_wire::cursor::Position;
 use serde_json::{Value, json};
@@ -76,14 +76,14 @@ impl Replica {
     }
 }
 
-impl Answers for Replica {
+impl HttpService for Replica {
     type Body = Body;
 
-    fn answer(
+    fn call(
         self,
         request: Request<ClientBody>,
         _connection: Arc<Connection>,
-    ) -> impl Future<Output = Answer> + Send + 'static {
+    ) -> impl Future<Output = ApiResponse> + Send + 'static {
         ready(match request.uri().path() {
             "/v1/status" => json(StatusCode::OK, &Self::status()),
             "/v1/edges" => {
@@ -96,14 +96,14 @@ impl Answers for Replica {
     }
 }
 
-impl Answers for Edges {
+impl HttpService for Edges {
     type Body = Body;
 
-    fn answer(
+    fn call(
         self,
         _request: Request<ClientBody>,
         _connection: Arc<Connection>,
-    ) -> impl Future<Output = Answer> + Send + 'static {
+    ) -> impl Future<Output = ApiResponse> + Send + 'static {
         self.0.fetch_add(1, Ordering::Relaxed);
         ready(json(StatusCode::NOT_FOUND, &Value::Null))
     }
@@ -113,7 +113,7 @@ fn limits() -> Limits {
     Limits {
         connections: 64,
         head_size: 1 << 16,
-        head_fields: 100,
+        max_headers: 100,
         streams: 10,
         head_timeout: PATIENCE,
         idle_timeout: PATIENCE,

@@ -21,7 +21,7 @@ use meridian_control_node::listener::connection::Connection;
 use meridian_control_node::listener::limits::Limits;
 use meridian_control_node::loopback;
 use meridian_control_node::problem::{Code, Problem};
-use meridian_control_node::response::{Answer, json, text};
+use meridian_control_node::response::{ApiResponse, json, text};
 use meridian_control_node::sys::TcpListener;
 use meridian_control_node::tokens::Tokens;
 use tokio::time::timeout;
@@ -61,7 +61,7 @@ pub(crate) async fn serve(api: Arc<Api>, listener: TcpListener) {
     let limits = Limits {
         connections: MAX_CONNECTIONS,
         head_size: LARGEST_HEAD,
-        head_fields: HEAD_FIELDS,
+        max_headers: HEAD_FIELDS,
         streams: STREAMS,
         head_timeout: PATIENCE,
         idle_timeout: PATIENCE,
@@ -78,16 +78,16 @@ impl ApiHandler for Api {
         &self,
         request: Request<ClientBody>,
         _connection: Arc<Connection>,
-    ) -> BoxFuture<'_, Answer> {
+    ) -> BoxFuture<'_, ApiResponse> {
         Box::pin(
-            async move { self.answer(request).await.unwrap_or_else(|problem| problem.response()) },
+            async move { self.answer(request).await.unwrap_or_else(|problem| problem.to_response()) },
         )
     }
 }
 
 impl Api {
-    async fn answer(&self, request: Request<ClientBody>) -> Result<Answer, Problem> {
-        let checked = loopback::check(&self.guard, &request);
+    async fn answer(&self, request: Request<ClientBody>) -> Result<ApiResponse, Problem> {
+        let checked = loopback::check_request(&self.guard, &request);
         checked.map_err(|why| Problem::new(Code::ForeignRequest, why))?;
         let (path, method) = (request.uri().path().to_owned(), request.method().clone());
         match (&*path, &method) {
@@ -105,7 +105,7 @@ impl Api {
         }
     }
 
-    async fn change(&self, request: Request<ClientBody>) -> Result<Answer, Problem> {
+    async fn change(&self, request: Request<ClientBody>) -> Result<ApiResponse, Problem> {
         self.tokens.authorize(request.headers(), Scope::Operate)?;
         let body = read(request).await?;
         let order: LinkChange = serde_json::from_slice(&body)

@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use meridian_config::loopback::LoopbackGuard;
 use meridian_config::shared::Token;
 use meridian_config::units::{Address, NodeName};
-use meridian_control_node::sys::taken_listener;
+use meridian_control_node::sys::listener_from_fd;
 use meridian_control_node::tokens::Tokens;
 use tokio::net::TcpListener;
 use tokio::runtime::{Builder, Runtime};
@@ -91,7 +91,7 @@ impl Net {
         let table = Arc::new(Table::default());
         let entered = runtime.enter(); // registers listeners with this runtime
         let (listener, address) = prepared(spec.api)?;
-        let listener = taken_listener(listener.into())
+        let listener = listener_from_fd(listener.into())
             .map_err(|source| NetError::Listener { address, source })?;
         let api = Api { table: Arc::clone(&table), tokens, guard: LoopbackGuard::new(address) };
         drop(runtime.spawn(api::serve(Arc::new(api), listener)));

@@ -286,7 +286,7 @@ pub(crate) enum Offer {
 pub(crate) async fn open(server: &Endpoint, offer: Offer) -> io::Result<Stream> {
     let opening = async {
         let stream = sys::connect(server.address()).await?;
-        let Some(tls) = server.tls() else { return Ok(Stream::Clear(stream)) };
+        let Some(tls) = server.tls() else { return Ok(Stream::Plain(stream)) };
         let secured = match offer {
             Offer::Http1 => tls.connect_http1(stream).await,
             Offer::Http2 => tls.connect(stream).await,

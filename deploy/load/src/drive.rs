@@ -172,7 +172,7 @@ impl Worker {
             let due = job.due.map(|after| begun + after);
             if let (Some(due), Some(alarm)) = (due, &mut self.alarm)
                 && due > taken
-                && !matches!(stop.run_until_cancelled(alarm.until(due)).await, Some(Ok(())))
+                && !matches!(stop.run_until_cancelled(alarm.wait_until(due)).await, Some(Ok(())))
             {
                 break;
             }
@@ -194,7 +194,7 @@ impl Worker {
             let goes_on = match &mut self.alarm {
                 _ if pause.is_zero() => true,
                 Some(alarm) => {
-                    let until = alarm.until(Instant::now() + pause);
+                    let until = alarm.wait_until(Instant::now() + pause);
                     matches!(stop.run_until_cancelled(until).await, Some(Ok(())))
                 }
                 None => timeout(pause, stop.cancelled()).await.is_err(),

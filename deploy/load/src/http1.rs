@@ -24,7 +24,7 @@ use crate::cache_status::Claimed;
 
 /// Size of the read buffer.
 const ROOM: usize = 64 << 10;
-const LIMITS: HeadLimits = HeadLimits { fields: 128, bytes: 64 << 10 };
+const LIMITS: HeadLimits = HeadLimits { headers: 128, bytes: 64 << 10 };
 
 /// An open connection.
 pub(crate) struct Connection {
@@ -59,7 +59,7 @@ impl Connection {
     /// Whether another request can be sent: the last answer allowed it, and nothing has arrived
     /// since.
     pub(crate) fn is_free(&mut self) -> bool {
-        self.served && self.stream.is_quiet()
+        self.served && self.stream.is_idle()
     }
 
     /// Sends `request`, which has no body and is not a `HEAD`, and passes the body of the answer to
@@ -138,7 +138,7 @@ impl Answer {
         let mut left = if kept.is_empty() { came } else { &kept };
         while let Some(used) = self.parse_next(left, body)? {
             left = left.get(used..).unwrap_or_default();
-            if let Some((head, _)) = self.head.take_if(|(_, decoder)| decoder.is_over()) {
+            if let Some((head, _)) = self.head.take_if(|(_, decoder)| decoder.is_complete()) {
                 // Unexpected bytes make the connection unusable.
                 let goes_on = head.goes_on && left.is_empty();
                 return Ok(ControlFlow::Break(Head { goes_on, ..head }));
@@ -150,7 +150,7 @@ impl Answer {
 
     /// The connection has ended; returns the head if that completes the answer.
     fn ended(&mut self) -> io::Result<Head> {
-        let head = self.head.take_if(|(_, decoder)| decoder.ends());
+        let head = self.head.take_if(|(_, decoder)| decoder.handle_eof());
         head.map(|(head, _)| head).ok_or_else(|| io::ErrorKind::UnexpectedEof.into())
     }
 
@@ -177,7 +177,7 @@ impl Answer {
             return Err(malformed("unexpected protocol switch"));
         }
         if !status.is_informational() {
-            self.head = Some((Head { status, claimed, goes_on: !head.is_last }, head.rest));
+            self.head = Some((Head { status, claimed, goes_on: !head.must_close }, head.decoder));
         }
         Ok(Some(head.length))
     }
@@ -267,7 +267,7 @@ mod tests {
     #[test]
     fn rejects_invalid_answers() {
         let endless = format!("HTTP/1.1 200 OK\r\nX: {}", "x".repeat(LIMITS.bytes));
-        let many = format!("HTTP/1.1 200 OK\r\n{}\r\n", "X: y\r\n".repeat(LIMITS.fields + 1));
+        let many = format!("HTTP/1.1 200 OK\r\n{}\r\n", "X: y\r\n".repeat(LIMITS.headers + 1));
         for answer in [
             "SSH-2.0-OpenSSH",
             "HTTP/1.1 101 Switching Protocols\r\n\r\n",
@@ -338,7 +338,7 @@ mod tests {
         });
         for (answers, is_idle) in [(0, false), (1, true), (1, false), (1, false), (1, false)] {
             let mut client =
-                Connection::new(Stream::Clear(TcpStream::connect(address).await.unwrap()));
+                Connection::new(Stream::Plain(TcpStream::connect(address).await.unwrap()));
             assert!(!client.is_free(), "it has not served yet");
             for _ in 0..answers {
                 client.ask(b"ask!", |_| Ok(())).await.unwrap();

@@ -19,7 +19,7 @@ use meridian_config::shared::Token;
 use meridian_config::shared::traces::Traces;
 use meridian_config::violation::{KeyPath, Violation, Violations};
 use meridian_control_node::identity::Identity;
-use meridian_control_node::tokens::{Tokens, secret_in};
+use meridian_control_node::tokens::{Tokens, read_secret};
 use meridian_control_tls::node_role::NodeRole;
 use meridian_control_tls::seal::Seals;
 
@@ -51,7 +51,7 @@ impl StartCheck<'_> {
             self.found.push(self.root.error(error.to_string()));
         }
         if let Some(control) = &edge.control {
-            self.read("control.token_file", Some(&control.token_file), secret_in);
+            self.read("control.token_file", Some(&control.token_file), read_secret);
             self.read(
                 "control.encryption_key_file",
                 control.encryption_key_file.as_ref(),
@@ -63,7 +63,7 @@ impl StartCheck<'_> {
         }
         self.report("functions", check_sandbox(edge));
         let secret = edge.shield.as_ref().map(|shield| &shield.secret_file);
-        self.read("shield.secret_file", secret, secret_in);
+        self.read("shield.secret_file", secret, read_secret);
         if let Some(Destination::File(file)) = edge.access_log.as_ref().map(|log| &log.to) {
             let folder = file.parent().filter(|folder| !folder.as_os_str().is_empty());
             self.read("access_log.to", folder, Path::metadata);
@@ -86,7 +86,7 @@ impl StartCheck<'_> {
         self.require_token("listen", control.listen, &control.token);
         let has_peers = control.replicas.len() > 1 || control.consistency.uses(Engine::Ap);
         if (has_peers || control.join.is_some()) && control.cp.engine == CpEngine::Raft {
-            self.read("raft.secret", control.raft.secret.as_ref(), secret_in);
+            self.read("raft.secret", control.raft.secret.as_ref(), read_secret);
         }
         let key = if control.encryption_key_file.is_some() {
             "encryption_key_file"
@@ -108,7 +108,7 @@ impl StartCheck<'_> {
         self.read_identity(front.identity.as_ref(), NodeRole::Front);
         self.report("token", Tokens::read_distinct(&front.token));
         self.require_token("admin", front.admin, &front.token);
-        self.read("secret_file", front.secret_file.as_ref(), secret_in);
+        self.read("secret_file", front.secret_file.as_ref(), read_secret);
         self.check_steering(&front.steering);
         self.check_traces(&front.telemetry);
     }

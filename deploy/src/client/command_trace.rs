@@ -7,9 +7,9 @@ use std::sync::OnceLock;
 
 use http::{HeaderMap, Method};
 use meridian_config::shared::traces::Traces;
-use meridian_control_node::trace_context::{TraceContext, write};
+use meridian_control_node::trace_context::{TraceContext, write_headers};
 use meridian_control_node::traces;
-use meridian_control_node::traces::settings::Process;
+use meridian_control_node::traces::settings::ProcessInfo;
 use meridian_control_node::traces::span::Span;
 
 use crate::cli::config::ConfigCommand;
@@ -28,7 +28,7 @@ pub(crate) fn recorded(
     dispatch: impl FnOnce(Command) -> Result<(), CommandError>,
 ) -> Result<(), CommandError> {
     let Some(name) = change(&command) else { return dispatch(command) };
-    let process = Process { service: "meridian", node: None, region: None, version: VERSION };
+    let process = ProcessInfo { service: "meridian", node: None, region: None, version: VERSION };
     if let Err(error) = traces::start(&Traces::default(), &process) {
         notice(&format!("no trace is recorded: {error}"));
     }
@@ -38,11 +38,11 @@ pub(crate) fn recorded(
     if parent.is_some_and(|parent| !parent.is_sampled()) {
         return dispatch(command); // that trace is not recorded
     }
-    let mut span = tracer.work(name, parent);
+    let mut span = tracer.start_internal_span(name, parent);
     COMMAND.get_or_init(|| span.context());
     let outcome = dispatch(command);
     if outcome.is_err() {
-        span.failed("failed"); // the message may have what the user typed
+        span.record_error("failed"); // the message may have what the user typed
     }
     drop(span);
     if !traces::finish(LAST) {
@@ -54,8 +54,8 @@ pub(crate) fn recorded(
 /// Begins the span of a request that changes something, and names it in `fields`.
 pub(crate) fn request(method: &Method, fields: &mut HeaderMap) -> Option<Span> {
     let command = COMMAND.get().filter(|_| *method != Method::GET)?;
-    write(fields, *command, None);
-    traces::call(method, fields)
+    write_headers(fields, *command, None);
+    traces::start_client_span(method, fields)
 }
 
 /// The name of a command that changes something.

@@ -23,9 +23,9 @@ use meridian_control::joins::directory::{
     CERTIFICATE_LIFETIME, NODE_SECRETS, NodeDirectory, generate_secret, hash_hex, read_text,
     write_text,
 };
-use meridian_control_node::client::Trusted;
+use meridian_control_node::client::ClusterCa;
 use meridian_control_node::sys;
-use meridian_control_node::tokens::secret_in;
+use meridian_control_node::tokens::read_secret;
 use meridian_control_tls::authority::new_key;
 use meridian_control_tls::node_role::NodeRole;
 use meridian_control_wire::join::{JoinRequest, JoinRole, Joined};
@@ -161,7 +161,7 @@ fn read_token(file: &Path) -> Result<Token, CommandError> {
     let read = if file == Path::new("-") {
         read_all_text(io::stdin(), MAX_TOKEN_FILE).map_err(|error| error.to_string())
     } else {
-        secret_in(file)
+        read_secret(file)
     };
     let text = read.map_err(invalid)?.trim().to_owned();
     if let [role, _secret, fingerprint] = text.split('.').collect::<Vec<_>>().as_slice()
@@ -199,7 +199,7 @@ pub(crate) fn join_cluster(args: &JoinArgs) -> Result<(), CommandError> {
         write_text(&directory.renewal_secret(), &generate_secret()).map_err(fail)?;
     }
     let request = JoinRequest { credentials: directory.read_credentials().map_err(fail)?, address };
-    let trusted = Trusted::read(&directory.secret("ca.pem")).map_err(fail)?;
+    let trusted = ClusterCa::read(&directory.secret("ca.pem")).map_err(fail)?;
     let client = Client::new(&args.url, Some(token.text))?.trusting(trusted);
     let joined: Joined =
         runtime.block_on(retry_call(async || client.post("/v1/joins", &request).await))?;

@@ -7,7 +7,7 @@ use meridian_config::edge::{Edge, Site};
 use meridian_config::tls::CertificateSource;
 use meridian_config::violation::{KeyPath, Violation};
 use meridian_control::EdgeAcmeClient;
-use meridian_control_node::reload::Reloads;
+use meridian_control_node::reload::Reloader;
 use meridian_edge_function::sys::{HAS_SANDBOX, NO_SANDBOX};
 use tokio_util::sync::CancellationToken;
 
@@ -24,7 +24,7 @@ fn wrap_error(error: impl Error + Send + Sync + 'static) -> EdgeError {
 
 /// Runs the edge with the configuration of `reloads` until `stop`.
 pub(crate) async fn run_edge(
-    reloads: Arc<Reloads<Edge>>,
+    reloads: Arc<Reloader<Edge>>,
     stop: CancellationToken,
 ) -> Result<(), EdgeError> {
     check_sandbox(&reloads.running()).map_err(|why| EdgeError(why.into()))?;

@@ -14,10 +14,10 @@ use meridian_config::units::{Address, NodeName};
 use meridian_control::joins::directory::{NodeDirectory, write_text};
 use meridian_control_front::error::NodeError;
 use meridian_control_node::client::request::BuilderExt;
-use meridian_control_node::client::{ApiClient, Connection, Trusted};
-use meridian_control_node::reload::Reloads;
+use meridian_control_node::client::{ApiClient, Connection, ClusterCa};
+use meridian_control_node::reload::Reloader;
 use meridian_control_node::sys;
-use meridian_control_node::tokens::secret_in;
+use meridian_control_node::tokens::read_secret;
 use meridian_control_tls::node_role::NodeRole;
 use meridian_control_wire::join::{Renewed, Replicas};
 use serde::de::DeserializeOwned;
@@ -38,7 +38,7 @@ type Addresses = Vec<(NodeName, Address)>;
 type Failure = Box<dyn Error + Send + Sync>;
 
 pub(crate) async fn run_front(
-    reloads: Arc<Reloads<Front>>,
+    reloads: Arc<Reloader<Front>>,
     stop: CancellationToken,
 ) -> Result<(), NodeError> {
     let identity = reloads.running().identity;
@@ -140,12 +140,12 @@ impl Follower {
             None => {
                 let all = [self.replicas.borrow().clone(), self.configured.clone()].concat();
                 let (_, address) = all.get(self.failures % all.len().max(1)).ok_or("no replica")?;
-                let trusted = Trusted::read(&self.directory.secret("ca.pem"))?;
+                let trusted = ClusterCa::read(&self.directory.secret("ca.pem"))?;
                 let name = NodeRole::Control.server_name();
                 ApiClient::with_ca(address.as_str(), trusted, name).connect(deadline).await?
             }
         };
-        let token = secret_in(&self.directory.secret("read-token"))?;
+        let token = read_secret(&self.directory.secret("read-token"))?;
         let request = Request::builder().method(method).uri(path).bearer_auth(Some(&token));
         let response = connection.call(request.json_body(body)?, MAX_RESPONSE, deadline).await?;
         if !response.status().is_success() {

@@ -9,7 +9,7 @@ use std::time::Duration;
 use meridian_config::include::Fingerprint;
 use meridian_config::load::load;
 use meridian_config::role::Role;
-use meridian_control_node::reload::Reloads;
+use meridian_control_node::reload::Reloader;
 use meridian_control_node::sys;
 use tokio::sync::Notify;
 use tokio::time::sleep;
@@ -26,19 +26,19 @@ const LOOK: Duration = Duration::from_secs(1);
 /// If the file is invalid.
 pub(crate) fn from_file<C: Role + Clone + Send + 'static>(
     file: &Path,
-) -> Result<Arc<Reloads<C>>, CommandError> {
-    Ok(Reloads::new(load(file)?, Some(file)))
+) -> Result<Arc<Reloader<C>>, CommandError> {
+    Ok(Reloader::new(load(file)?, Some(file)))
 }
 
 /// What is in the file of a node that has just read it. Blocks.
-pub(super) fn read<C: Role + Clone + Send + 'static>(reloads: &Reloads<C>) -> Option<Fingerprint> {
+pub(super) fn read<C: Role + Clone + Send + 'static>(reloads: &Reloader<C>) -> Option<Fingerprint> {
     reloads.take_fingerprint(None)
 }
 
 /// Reloads when `asked` says so, and when the file has changed while `watches` says that it counts by itself. `read` is
 /// what the node has started with. Never completes.
 pub(super) async fn follow<C: Role + Clone + Send + 'static>(
-    reloads: Arc<Reloads<C>>,
+    reloads: Arc<Reloader<C>>,
     read: Option<Fingerprint>,
     asked: Arc<Notify>,
     watches: fn(&C) -> bool,
@@ -54,7 +54,7 @@ pub(super) async fn follow<C: Role + Clone + Send + 'static>(
             }
             // Also while the file is not watched: `POST /v1/reload` may change that.
             () = sleep(LOOK) => {
-                if reloads.look(watches) != Some(false)
+                if reloads.try_inspect(watches) != Some(false)
                     && seen(&reloads, watched.last.clone()).await.is_some_and(|content| watched.saw(content))
                 {
                     reload(&reloads, "watch").await;
@@ -65,13 +65,13 @@ pub(super) async fn follow<C: Role + Clone + Send + 'static>(
 }
 
 /// What came of it is in the log.
-async fn reload<C: Role + Clone + Send + 'static>(reloads: &Arc<Reloads<C>>, by: &str) {
-    drop(Arc::clone(reloads).reload_apart(by.to_owned()).await);
+async fn reload<C: Role + Clone + Send + 'static>(reloads: &Arc<Reloader<C>>, by: &str) {
+    drop(Arc::clone(reloads).reload_async(by.to_owned()).await);
 }
 
 /// What is in the file. `None`: there is none, or it is just being replaced.
 async fn seen<C: Role + Clone + Send + 'static>(
-    reloads: &Arc<Reloads<C>>,
+    reloads: &Arc<Reloader<C>>,
     last: Option<Fingerprint>,
 ) -> Option<Fingerprint> {
     let reloads = Arc::clone(reloads);

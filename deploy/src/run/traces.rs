@@ -9,7 +9,7 @@ use meridian_config::role::Role;
 use meridian_config::shared::traces::Traces;
 use meridian_config::units::Region;
 use meridian_control_node::traces;
-use meridian_control_node::traces::settings::Process;
+use meridian_control_node::traces::settings::ProcessInfo;
 
 use crate::cli::VERSION;
 use crate::error::CommandError;
@@ -48,10 +48,10 @@ recorded!(Front, "meridian-front", |_| None);
 /// Begins to record what the node `name` does, if it has a collector.
 pub(super) fn start<C: Recorded>(config: &C, name: &str) -> Result<(), CommandError> {
     let region = config.region().map(Region::as_str);
-    let process = Process { service: C::SERVICE, node: Some(name), region, version: VERSION };
+    let process = ProcessInfo { service: C::SERVICE, node: Some(name), region, version: VERSION };
     match traces::start(config.traces(), &process) {
         // The variables may be meant for other programs.
-        Err(error) if error.is_of_environment() => {
+        Err(error) if error.is_env_error() => {
             tracing::warn!(%error, "no traces are recorded");
             Ok(())
         }

@@ -24,7 +24,7 @@ use meridian_config::role::Role;
 use meridian_control_node::problem::{Code, Problem};
 use meridian_control_node::sys::handover::{self, Step};
 use meridian_control_node::sys::socket_passing::{MAX_PASSED, receive_sockets, send_sockets};
-use meridian_control_node::upgrade::{self, Order};
+use meridian_control_node::upgrade::{self, UpgradeRequest};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 use tokio::process::{Child, Command};
@@ -83,17 +83,17 @@ impl Predecessor {
     /// Takes its place when this process is ready. Completes when it has ended.
     async fn succeed(self) -> io::Result<()> {
         let mut channel = UnixStream::from_std(self.0)?;
-        handover::reached(Step::Ready).await;
+        handover::wait_for(Step::Ready).await;
         channel.write_all(&[READY]).await?;
         if channel.read_u8().await? != ENTER {
             return Err(io::ErrorKind::InvalidData.into());
         }
-        handover::reach(Step::Entered);
+        handover::advance_to(Step::OldStopped);
         tracing::info!(
             "the old process has stopped accepting connections; this one accepts them now"
         );
         let _end = channel.read_u8().await; // it says nothing more
-        handover::reach(Step::Alone);
+        handover::advance_to(Step::OldExited);
         tracing::info!("the old process has exited");
         Ok(())
     }
@@ -102,7 +102,7 @@ impl Predecessor {
 /// Waits for the signal or the request that starts an upgrade.
 pub(super) struct Upgrades {
     asked: Signal,
-    orders: mpsc::Receiver<Order>,
+    orders: mpsc::Receiver<UpgradeRequest>,
     before: Option<Predecessor>,
     /// Why this node cannot be replaced.
     refusal: Option<&'static str>,
@@ -125,7 +125,7 @@ impl Upgrades {
         } else {
             None
         };
-        Ok(Self { asked, orders: upgrade::orders(), before, refusal })
+        Ok(Self { asked, orders: upgrade::take_requests(), before, refusal })
     }
 
     /// Takes the place of the process before, if there is one, and then replaces this one when it is asked for that.
@@ -137,7 +137,7 @@ impl Upgrades {
             process::exit(1);
         }
         let _successor = loop {
-            let Order { by, outcome } = self.next().await;
+            let UpgradeRequest { by, outcome } = self.next().await;
             let replaced = self.replace(&by, stop).await;
             // The client may have left, and a signal has none.
             drop(outcome.send(replaced.as_ref().map(Successor::id).map_err(Problem::clone)));
@@ -149,11 +149,11 @@ impl Upgrades {
         pending().await
     }
 
-    async fn next(&mut self) -> Order {
+    async fn next(&mut self) -> UpgradeRequest {
         tokio::select! {
             Some(order) = self.orders.recv() => order,
             Some(()) = self.asked.recv() => {
-                Order { by: "SIGUSR2".to_owned(), outcome: oneshot::channel().0 }
+                UpgradeRequest { by: "SIGUSR2".to_owned(), outcome: oneshot::channel().0 }
             }
             else => pending().await,
         }
@@ -207,7 +207,7 @@ impl Successor {
     /// Starts it, and waits until it is ready.
     async fn start(stop: &CancellationToken) -> Result<Self, UpgradeError> {
         let (own, its) = StdStream::pair()?;
-        give(&own, &handover::offered()?)?;
+        give(&own, &handover::offered_sockets()?)?;
         own.set_nonblocking(true)?;
         let mut channel = UnixStream::from_std(own)?;
         let mut child = spawn(its)?;
@@ -230,9 +230,9 @@ impl Successor {
     async fn enters(&mut self, stop: &CancellationToken) -> io::Result<()> {
         let process = self.id();
         service_manager::follow(process);
-        handover::replace();
+        handover::mark_replaced();
         stop.cancel();
-        if timeout(MAX_SPEECH, handover::silent()).await.is_err() {
+        if timeout(MAX_SPEECH, handover::wait_for_announcers()).await.is_err() {
             tracing::warn!(
                 "this process may still be registered as the node; the new one starts anyway"
             );

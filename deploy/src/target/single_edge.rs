@@ -13,8 +13,8 @@ use http::StatusCode;
 use meridian_config::edge::Edge;
 use meridian_config::load::{AnyRole, load_any};
 use meridian_config::shared::{Scope, Token};
-use meridian_control_node::client::Trusted;
-use meridian_control_node::tokens::secret_in;
+use meridian_control_node::client::ClusterCa;
+use meridian_control_node::tokens::read_secret;
 
 use crate::cli::target::{DEFAULT_DIR, TargetArgs};
 use crate::client::Client;
@@ -105,7 +105,7 @@ impl SingleEdge {
         let is_local = ip.is_unspecified() || ip.to_canonical().is_loopback();
         let edge = match config.identity.as_ref().filter(|_| !is_local) {
             Some(identity) => {
-                let trusted = Trusted::read(&identity.authority);
+                let trusted = ClusterCa::read(&identity.authority);
                 let trusted = trusted.map_err(|error| CommandError::Failed(error.to_string()))?;
                 let edge = Self::at(&format!("https://{}", config.admin))?;
                 Self { client: edge.client.trusting(trusted), ..edge }
@@ -133,7 +133,7 @@ impl SingleEdge {
         reader.or_else(|| env::var(TOKEN_VARIABLE).ok()).or_else(|| {
             let tokens = self.config.iter().flat_map(|config| &config.token);
             let mut tokens = tokens.filter(|token: &&Token| token.scopes.contains(&scope));
-            tokens.find_map(|token| secret_in(&token.file).ok())
+            tokens.find_map(|token| read_secret(&token.file).ok())
         })
     }
 

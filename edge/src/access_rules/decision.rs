@@ -4,7 +4,7 @@ use std::net::IpAddr;
 use std::pin::Pin;
 
 use http::{HeaderMap, HeaderName, HeaderValue, Response};
-use meridian_control_node::forwarded::client_before;
+use meridian_control_node::forwarded::find_client_address;
 
 use crate::downstream::body::Body;
 use crate::downstream::request_state::RequestState;
@@ -55,7 +55,7 @@ pub(crate) type PendingDecision = Pin<Box<dyn Future<Output = AccessDecision> + 
 /// The address of the client, as far as this edge knows.
 pub(crate) fn client_address(core: &Core, headers: &HeaderMap, state: &RequestState<'_>) -> IpAddr {
     let is_proxy = |address| core.edge.is_trusted_proxy(address);
-    let forwarded = state.peer.trusted.then(|| client_before(headers, is_proxy)).flatten();
+    let forwarded = state.peer.trusted.then(|| find_client_address(headers, is_proxy)).flatten();
     forwarded.unwrap_or(state.peer.address.ip()).to_canonical()
 }
 

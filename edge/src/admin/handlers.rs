@@ -13,7 +13,7 @@ use meridian_config::shared::Scope;
 use meridian_control_node::client_body::ClientBody;
 use meridian_control_node::metrics_format;
 use meridian_control_node::query::{Plus, parse_params};
-use meridian_control_node::reload::Reloads;
+use meridian_control_node::reload::Reloader;
 use meridian_control_node::tokens::Denied;
 use meridian_control_wire::edge_admin::{BreakerOrder, BreakerView, StoreView, StoredReceipt};
 use meridian_control_wire::seed::{SeedOutcome, SeedUrl};
@@ -55,7 +55,7 @@ pub(crate) struct Admin {
     pub(crate) stop: CancellationToken,
     pub(crate) guard: Arc<LoopbackGuard>,
     /// Applies a changed configuration file.
-    pub(crate) reloader: Arc<Reloads<EdgeConfig>>,
+    pub(crate) reloader: Arc<Reloader<EdgeConfig>>,
     pub(crate) require_read_token: bool,
 }
 
@@ -82,7 +82,7 @@ impl Admin {
     pub(crate) fn new(
         edge: &Arc<Edge>,
         guard: Arc<LoopbackGuard>,
-        reloader: Arc<Reloads<EdgeConfig>>,
+        reloader: Arc<Reloader<EdgeConfig>>,
         stop: CancellationToken,
     ) -> Self {
         let registry = Arc::new(metrics::build_registry(Arc::clone(edge)));
@@ -224,7 +224,7 @@ impl Admin {
         let mut encoded = String::new();
         match prometheus_client::encoding::text::encode(&mut encoded, &self.registry) {
             Ok(()) => {
-                let (content_type, encoded) = metrics_format::negotiated(call.headers, encoded);
+                let (content_type, encoded) = metrics_format::negotiate_format(call.headers, encoded);
                 text_response(content_type, encoded)
             }
             Err(error) => {

@@ -44,7 +44,7 @@ pub(crate) fn build_registry(edge: Arc<Edge>) -> Registry {
     let limits =
         SeriesLimits { sites: SeriesLimit::new("site", max), origins: SeriesLimit::new("upstream", max) };
     registry.register_collector(Box::new(EdgeCollector(edge, Mutex::new(limits))));
-    traces::register(registry.sub_registry_with_prefix("edge"));
+    traces::register_metrics(registry.sub_registry_with_prefix("edge"));
     registry
 }
 
@@ -73,7 +73,7 @@ impl Collector for EdgeCollector {
             let max_names = self.0.settings().max_label_values;
             tls_metrics::encode(tls, max_names, self.0.clock.now().wall, &mut encoder)?;
         }
-        if let Some(expires) = self.0.certificate.expires() {
+        if let Some(expires) = self.0.certificate.expires_at() {
             tls_metrics::encode_node_certificate(expires, self.0.clock.now().wall, &mut encoder)?;
         }
         self.encode_store(&mut encoder)?;

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use http::Response;
 use meridian_config::shared::Scope;
-use meridian_control_node::reload::answer;
+use meridian_control_node::reload::build_reload_response;
 use meridian_control_node::upgrade;
 
 use crate::admin::handlers::{Admin, AsyncCall, auth_error_response};
@@ -16,7 +16,7 @@ impl Admin {
             Ok(actor) => actor,
             Err(denial) => return auth_error_response(&method, &denial),
         };
-        answer::<Bytes>(self.reloader.reload_apart(actor).await).map(Body::full)
+        build_reload_response::<Bytes>(self.reloader.reload_async(actor).await).map(Body::full)
     }
 
     pub(super) async fn upgrade(self, call: AsyncCall) -> Response<Body> {
@@ -25,6 +25,6 @@ impl Admin {
             Ok(actor) => actor,
             Err(denial) => return auth_error_response(&method, &denial),
         };
-        upgrade::answer::<Bytes>(actor).await.map(Body::full)
+        upgrade::handle_upgrade::<Bytes>(actor).await.map(Body::full)
     }
 }

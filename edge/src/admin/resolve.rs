@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use http::{HeaderMap, Method, Uri};
-use meridian_control_node::forwarded::client_before;
+use meridian_control_node::forwarded::find_client_address;
 use meridian_control_wire::explain::ExplainedFunction;
 use meridian_edge_rules::time::Now;
 
@@ -78,7 +78,7 @@ pub(super) fn resolve_url<'s>(
 
 /// The client in `X-Forwarded-For`, if the request has that header.
 fn find_visitor(edge: &Edge, headers: &HeaderMap) -> Visitor {
-    let address = client_before(headers, |_| false);
+    let address = find_client_address(headers, |_| false);
     let country = address.and_then(|address| edge.settings().geoip.find_country(headers, true, address));
     Visitor { address, country, ..Visitor::UNKNOWN }
 }

@@ -55,7 +55,7 @@ pub(crate) fn build_status(edge: &Edge, ready: bool) -> EdgeStatus {
             epoch: edge.epochs.current(),
         },
         control: edge.ready_after.is_some().then(|| build_control_status(edge)),
-        certificate_expires: edge.certificate.expires().map(Moment::at),
+        certificate_expires: edge.certificate.expires_at().map(Moment::at),
         process: process_metrics::status(&edge.runtimes),
     }
 }

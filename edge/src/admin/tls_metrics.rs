@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, SystemTime};
 
-use meridian_control_node::http3::offer::{Http3, Opening};
+use meridian_control_node::http3::shared::{Http3Shared, HandshakeOutcome};
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::ConstCounter;
@@ -78,7 +78,7 @@ pub(crate) fn encode_node_certificate(
     ConstGauge::new(expires.as_secs_f64() - unix_time(now).as_secs_f64()).encode(metric)
 }
 
-fn encode_http3(http3: &Http3, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
+fn encode_http3(http3: &Http3Shared, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
     let metric = encoder.encode_descriptor(
         "edge_http3_connections",
         "Open client connections over HTTP/3, which are also in edge_connections",
@@ -95,8 +95,8 @@ fn encode_http3(http3: &Http3, encoder: &mut DescriptorEncoder<'_>) -> fmt::Resu
         None,
         MetricType::Counter,
     )?;
-    for (outcome, count) in Opening::ALL.iter().zip(&http3.openings) {
-        let labels = [("result", outcome.token())];
+    for (outcome, count) in HandshakeOutcome::ALL.iter().zip(&http3.handshakes) {
+        let labels = [("result", outcome.label())];
         ConstCounter::new(count.load(Ordering::Relaxed)).encode(metric.encode_family(&labels)?)?;
     }
     let mut metric = encoder.encode_descriptor(

@@ -22,7 +22,7 @@ use std::time::Duration;
 use http::StatusCode;
 use meridian_control_node::backoff::Backoff;
 use meridian_control_node::sys;
-use meridian_control_node::sys::handover::{self, Speaking, Step};
+use meridian_control_node::sys::handover::{self, AnnounceGuard, Step};
 use meridian_control_wire::operation::Pong;
 use meridian_control_wire::{DiskHistory, FailClosed, Leaving, Ping, Registered, Registration};
 use serde_json::Value;
@@ -113,10 +113,10 @@ impl Registrar {
     ///
     /// If another process replaces this one, it registers under the same name, and this one does not unregister.
     pub(crate) async fn run(self, stop: CancellationToken, serving: TaskTracker) {
-        if stop.run_until_cancelled(handover::reached(Step::Entered)).await.is_none() {
+        if stop.run_until_cancelled(handover::wait_for(Step::OldStopped)).await.is_none() {
             return;
         }
-        let announcing = Speaking::begin();
+        let announcing = AnnounceGuard::acquire();
         stop.run_until_cancelled(self.follow_replicas()).await;
         if handover::is_replaced() {
             return self.edge.lag.mark_replaced(); // before the other process registers: see `silent`

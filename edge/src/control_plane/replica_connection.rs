@@ -88,7 +88,7 @@ impl From<client::CallError> for ReplicaError {
         match error {
             client::CallError::Connect(source) => Self::Connect(source),
             client::CallError::Broken { source, .. } => Self::Http(source),
-            client::CallError::Overdue { .. } => Self::Timeout,
+            client::CallError::TimedOut { .. } => Self::Timeout,
             error => Self::InvalidResponse(error.to_string()),
         }
     }
@@ -179,7 +179,7 @@ impl ReplicaConnection {
         }
         let body = match read_body(response, MAX_RESPONSE_SIZE, call_deadline()).await {
             Ok(response) => body_excerpt(response.body()),
-            Err(client::CallError::Overdue { .. }) => return Err(ReplicaError::Timeout),
+            Err(client::CallError::TimedOut { .. }) => return Err(ReplicaError::Timeout),
             Err(_unreadable) => String::new(),
         };
         Err(ReplicaError::Rejected { status, body })

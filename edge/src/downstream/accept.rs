@@ -13,8 +13,8 @@ use std::time::Duration;
 use bytes::BytesMut;
 use meridian_config::edge::Accept;
 use meridian_config::network::ProxyProtocol;
-use meridian_control_node::listener::proxy_header::client_behind;
-use meridian_control_node::sys::{Reserved, TcpStream, handover, millis};
+use meridian_control_node::listener::proxy_header::read_proxy_header;
+use meridian_control_node::sys::{ReservedListener, TcpStream, handover, millis};
 use parking_lot::Mutex;
 use tokio::task::{JoinError, JoinSet, yield_now};
 use tokio::time::{MissedTickBehavior, interval, timeout};
@@ -48,8 +48,8 @@ const HANDOVER_GRACE: Duration = Duration::from_secs(1);
 ///
 /// # Errors
 /// If the address cannot be bound.
-pub(crate) fn listen(address: SocketAddr) -> Result<Reserved, RunError> {
-    Reserved::at(address).map_err(|source| RunError::Listen { address, source })
+pub(crate) fn listen(address: SocketAddr) -> Result<ReservedListener, RunError> {
+    ReservedListener::bind(address).map_err(|source| RunError::Listen { address, source })
 }
 
 /// The limits and the handler of one listener.
@@ -77,7 +77,7 @@ impl<H: Handler> Listener<H> {
     ///
     /// # Errors
     /// If the poller of idle connections fails. The connections are drained then, too.
-    pub(crate) async fn run(self, socket: Reserved, stop: CancellationToken) -> io::Result<()> {
+    pub(crate) async fn run(self, socket: ReservedListener, stop: CancellationToken) -> io::Result<()> {
         let socket = socket.open().await?;
         let open: OpenConnections = Arc::default();
         let (mut tasks, mut idle) = (JoinSet::new(), IdleSockets::new()?);
@@ -87,7 +87,7 @@ impl<H: Handler> Listener<H> {
         loop {
             tokio::select! {
                 () = stop.cancelled() => break,
-                () = handover::replaced() => break,
+                () = handover::wait_until_replaced() => break,
                 _ = sweep.tick() => {
                     self.sweep(&open);
                     self.sweep_idle(&mut idle);
@@ -332,7 +332,7 @@ async fn resolve_client_addr<H: Handler>(
         ProxyProtocol::Required if H::IS_ADMIN => ProxyProtocol::Optional,
         mode => mode,
     };
-    match client_behind(stream, peeked, mode).await {
+    match read_proxy_header(stream, peeked, mode).await {
         Ok(client) => Some(client.unwrap_or(peer)),
         Err(error) => {
             debug!(%error, %peer, "a trusted proxy sent no readable PROXY header");

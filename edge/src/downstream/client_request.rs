@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use http::header::{HeaderName, HeaderValue};
 use http::request::Parts;
 use http::{HeaderMap, Method, StatusCode, Uri, Version, header};
-use meridian_control_node::forwarded::client_before;
+use meridian_control_node::forwarded::find_client_address;
 use meridian_control_node::header_pool::recycle_map;
 use meridian_control_node::interim::Interims;
 use meridian_control_node::trailers::accepts_trailers;
@@ -263,7 +263,7 @@ impl ClientRequest {
     /// The client's address, or for IPv6 its /64, since one customer has all of those addresses.
     /// `is_proxy`: whether an address is that of a trusted proxy.
     pub(crate) fn client_network(&self, is_proxy: impl Fn(IpAddr) -> bool) -> IpAddr {
-        let forwarded = self.trusted.then(|| client_before(&self.headers, is_proxy)).flatten();
+        let forwarded = self.trusted.then(|| find_client_address(&self.headers, is_proxy)).flatten();
         match forwarded.unwrap_or(self.address) {
             IpAddr::V6(address) if address.to_ipv4_mapped().is_none() => {
                 IpAddr::V6(Ipv6Addr::from_bits(address.to_bits() >> 64 << 64))

@@ -16,8 +16,8 @@ use std::sync::{Arc, OnceLock};
 use std::task::Poll;
 use std::time::{Duration, Instant, SystemTime};
 
-use meridian_control_node::http1_framing::Follows;
-use meridian_control_node::http2_frames::Motion;
+use meridian_control_node::http1_framing::BodyFraming;
+use meridian_control_node::http2_frames::IoProgress;
 use meridian_control_node::interim::Http1Interims;
 use meridian_control_node::stream::Handshake;
 use meridian_control_tls::client_roots::ClientChain;
@@ -382,7 +382,7 @@ impl Connection {
 
     /// Starts `tunnel` after the response that announces it.
     pub(crate) fn set_tunnel(&self, tunnel: Tunnel) {
-        self.set_body_framing(Follows::Tunnel);
+        self.set_body_framing(BodyFraming::Tunnel);
         *self.tunnel.lock() = Some(tunnel);
     }
 
@@ -394,28 +394,28 @@ impl Connection {
     }
 
     /// Records the body framing of the last read head.
-    pub(crate) fn set_body_framing(&self, framing: Follows) {
+    pub(crate) fn set_body_framing(&self, framing: BodyFraming) {
         let packed = match framing {
-            Follows::Nothing => NO_BODY,
-            Follows::Chunks => CHUNKED,
-            Follows::Tunnel => TUNNEL,
-            Follows::Length(length) => length.saturating_add(LENGTH),
+            BodyFraming::Empty => NO_BODY,
+            BodyFraming::Chunked => CHUNKED,
+            BodyFraming::Tunnel => TUNNEL,
+            BodyFraming::Length(length) => length.saturating_add(LENGTH),
         };
         self.framing.store(packed, Ordering::Relaxed);
     }
 
     /// Takes the body framing of the last read head.
-    pub(crate) fn take_body_framing(&self) -> Option<Follows> {
+    pub(crate) fn take_body_framing(&self) -> Option<BodyFraming> {
         let packed = self.framing.load(Ordering::Relaxed);
         if packed != UNKNOWN {
             self.framing.store(UNKNOWN, Ordering::Relaxed);
         }
         match packed {
             UNKNOWN => None,
-            NO_BODY => Some(Follows::Nothing),
-            CHUNKED => Some(Follows::Chunks),
-            TUNNEL => Some(Follows::Tunnel),
-            length => Some(Follows::Length(length - LENGTH)),
+            NO_BODY => Some(BodyFraming::Empty),
+            CHUNKED => Some(BodyFraming::Chunked),
+            TUNNEL => Some(BodyFraming::Tunnel),
+            length => Some(BodyFraming::Length(length - LENGTH)),
         }
     }
 
@@ -447,12 +447,12 @@ impl Connection {
     }
 
     /// Records a write and its message bytes, or that the socket is full.
-    pub(crate) fn record_write(&self, progress: Poll<Motion>) {
+    pub(crate) fn record_write(&self, progress: Poll<IoProgress>) {
         let now = self.clock.millis();
         let was_blocked = self.write_blocked.load(Ordering::Relaxed) > 0;
-        if let Poll::Ready(Motion { moves, content }) = progress {
-            self.rate.meter.record_bytes(content);
-            if moves {
+        if let Poll::Ready(IoProgress { has_message, body_bytes }) = progress {
+            self.rate.meter.record_bytes(body_bytes);
+            if has_message {
                 self.last_byte.store(now, Ordering::Relaxed);
             }
             if was_blocked {

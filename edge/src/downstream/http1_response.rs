@@ -15,7 +15,7 @@ use http_body::Body as _;
 use hyper::ext::ReasonPhrase;
 use meridian_control_node::header_pool::recycle_map;
 use meridian_control_node::http1::writer::{
-    self, Outgoing, SMALL, Unsent, set_content_length, write_field,
+    self, MessageWriter, MAX_COPY, SendError, set_content_length, write_header,
 };
 use meridian_edge_rules::lookup::{has_header, list_lines};
 use tokio::io::AsyncWrite;
@@ -65,11 +65,11 @@ pub(crate) async fn send_response<S: Socket, A: FastPathHandler>(
     let is_last = ends_connection(&response, connection);
     let (head, length) = write_head(&mut response, connection, is_last);
     let length = length.map(|length| length + head.len() as u64);
-    let mut writer = Outgoing::new(head, response.into_body(), length.is_none().then(Vec::new));
+    let mut writer = MessageWriter::new(head, response.into_body(), length.is_none().then(Vec::new));
     poll_fn(|context| match writer.poll_write(socket, context) {
         Poll::Ready(sent) => Poll::Ready(sent.map_err(|failure| match failure {
-            Unsent::Refused(error) => error,
-            Unsent::Body(error) => io::Error::other(error),
+            SendError::Io(error) => error,
+            SendError::Body(error) => io::Error::other(error),
         })),
         Poll::Pending => match socket.poll_drain(context) {
             Poll::Ready(Err(error)) => Poll::Ready(Err(error)),
@@ -91,7 +91,7 @@ pub(crate) async fn send_response<S: Socket, A: FastPathHandler>(
 
 /// Whether [`write_small`] can write the response.
 pub(crate) fn is_small(response: &Response<Body>, connection: &Connection) -> bool {
-    response.body().as_slice().is_some_and(|body| body.len() <= SMALL)
+    response.body().as_slice().is_some_and(|body| body.len() <= MAX_COPY)
         && !ends_connection(response, connection)
 }
 
@@ -127,7 +127,7 @@ fn write_head(
         response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
     }
     for (name, value) in response.headers() {
-        write_field(&mut lines, name, value);
+        write_header(&mut lines, name, value);
     }
     recycle_map(response.headers_mut());
     lines.extend_from_slice(b"\r\n");
@@ -150,9 +150,9 @@ fn begin_head(
         Some(_) if matches!(status, StatusCode::NO_CONTENT | StatusCode::NOT_MODIFIED) => {}
         Some(length) => set_content_length(headers, length),
     }
-    let small = length.filter(|length| *length <= SMALL as u64).unwrap_or_default();
+    let small = length.filter(|length| *length <= MAX_COPY as u64).unwrap_or_default();
     let mut lines = Vec::with_capacity(
-        writer::length(headers) + EXTRA_HEAD_CAPACITY + usize::try_from(small).unwrap_or_default(),
+        writer::encoded_len(headers) + EXTRA_HEAD_CAPACITY + usize::try_from(small).unwrap_or_default(),
     );
     let reason = response.extensions().get::<ReasonPhrase>().map(ReasonPhrase::as_bytes);
     let reason = reason.or(status.canonical_reason().map(str::as_bytes)).unwrap_or_default();

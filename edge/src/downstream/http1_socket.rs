@@ -21,8 +21,8 @@ use std::time::{Duration, Instant};
 use bytes::{Buf as _, Bytes};
 use http::Response;
 use meridian_control_node::batch::{JoinBatch, join_batch};
-use meridian_control_node::http1_framing::{Follows, Framing};
-use meridian_control_node::http2_frames::Motion;
+use meridian_control_node::http1_framing::{BodyFraming, Framing};
+use meridian_control_node::http2_frames::IoProgress;
 use meridian_control_node::linger::{Linger, LingerLimits};
 use meridian_edge_access::limit::in_flight::InFlightPermits;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -46,7 +46,7 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Sends TLS `close_notify` if the socket accepts it without blocking. Does nothing in plaintext.
 pub(crate) async fn try_close_notify<S: Socket>(socket: &mut S) {
-    if S::HOLDS {
+    if S::NEEDS_FLUSH {
         poll_fn(|context| {
             let _result = Pin::new(&mut *socket).poll_shutdown(context);
             Poll::Ready(())
@@ -160,7 +160,7 @@ impl<S, A: FastPathHandler> Http1Socket<S, A> {
     fn record_write(&self, written: &Poll<io::Result<usize>>) {
         self.connection.record_write(match written {
             Poll::Pending => Poll::Pending,
-            Poll::Ready(written) => Poll::Ready(Motion::of(written.as_ref().map_or(0, |bytes| *bytes))),
+            Poll::Ready(written) => Poll::Ready(IoProgress::from_len(written.as_ref().map_or(0, |bytes| *bytes))),
         });
     }
 
@@ -168,9 +168,9 @@ impl<S, A: FastPathHandler> Http1Socket<S, A> {
     fn sync_framing(&mut self) -> io::Result<bool> {
         let awaits_framing = matches!(self.framing, Framing::HeadDone);
         match self.connection.take_body_framing() {
-            Some(body_framing) if awaits_framing || body_framing == Follows::Tunnel => {
+            Some(body_framing) if awaits_framing || body_framing == BodyFraming::Tunnel => {
                 self.framing.set_body(body_framing);
-                self.is_between_messages = body_framing == Follows::Nothing;
+                self.is_between_messages = body_framing == BodyFraming::Empty;
             }
             // The head parser and the framing scanner disagree.
             Some(_) => return Err(io::ErrorKind::InvalidData.into()),
@@ -322,7 +322,7 @@ impl<S: Socket, A: FastPathHandler> Http1Socket<S, A> {
             }
             if self.direct.is_done() {
                 self.direct = DirectWrite::default(); // releases the body: the store may evict it
-                self.needs_flush = S::HOLDS;
+                self.needs_flush = S::NEEDS_FLUSH;
             } else if let Some(record) = &mut self.direct.record {
                 record.record_first_byte();
             }
@@ -337,7 +337,7 @@ impl<S: Socket, A: FastPathHandler> Http1Socket<S, A> {
             self.needs_flush = true;
             self.connection.record_write(Poll::Pending);
         } else if std::mem::take(&mut self.needs_flush) {
-            self.connection.record_write(Poll::Ready(Motion::of(0)));
+            self.connection.record_write(Poll::Ready(IoProgress::from_len(0)));
         }
         drained
     }
@@ -345,7 +345,7 @@ impl<S: Socket, A: FastPathHandler> Http1Socket<S, A> {
     /// Whether nothing is left to send, and nothing of the next request is buffered.
     pub(crate) fn is_idle(&self) -> bool {
         let is_sent = self.direct.is_done() && !self.needs_flush;
-        is_sent && self.buffered.is_empty() && self.framing.is_between() && !self.is_half_closed
+        is_sent && self.buffered.is_empty() && self.framing.is_between_messages() && !self.is_half_closed
     }
 
     /// Whether [`Self::send_direct`] may be called: the response has not begun, and no interim one is left to send.
@@ -431,7 +431,7 @@ impl<S: Socket, A: FastPathHandler> Http1Socket<S, A> {
 
     /// Whether the client has sent more than the requests that were answered, or has yet to finish one.
     fn has_unread(&mut self, context: &mut Context<'_>) -> bool {
-        let is_between_messages = self.sync_framing().is_ok() && self.framing.is_between();
+        let is_between_messages = self.sync_framing().is_ok() && self.framing.is_between_messages();
         let mut storage = [MaybeUninit::uninit()];
         let mut buf = ReadBuf::uninit(&mut storage);
         drop(Pin::new(&mut self.socket).poll_read(context, &mut buf));
@@ -468,7 +468,7 @@ impl<S: Socket, A: FastPathHandler> AsyncRead for Http1Socket<S, A> {
         }
         if !self.buffered.is_empty() {
             let Self { framing, buffered, .. } = &mut *self;
-            let has_bare_lf = framing.pass_ahead(buffered, buf)?;
+            let has_bare_lf = framing.forward_buffered(buffered, buf)?;
             self.record_hyper_read(has_bare_lf);
             return Poll::Ready(Ok(()));
         }
@@ -476,7 +476,7 @@ impl<S: Socket, A: FastPathHandler> AsyncRead for Http1Socket<S, A> {
         let read = Pin::new(&mut self.socket).poll_read(context, buf);
         let received = buf.filled().get(before..).unwrap_or_default();
         let is_half_closed = received.is_empty() && matches!(read, Poll::Ready(Ok(())));
-        if is_half_closed && self.framing.is_between() && self.connection.is_serving() {
+        if is_half_closed && self.framing.is_between_messages() && self.connection.is_serving() {
             return self.poll_half_closed(context).map(Err);
         }
         if received.is_empty() {
@@ -484,7 +484,7 @@ impl<S: Socket, A: FastPathHandler> AsyncRead for Http1Socket<S, A> {
             return read;
         }
         let Self { framing, buffered, .. } = &mut *self;
-        let has_bare_lf = framing.pass_read(buffered, buf, before)?;
+        let has_bare_lf = framing.forward_read(buffered, buf, before)?;
         self.record_hyper_read(has_bare_lf);
         read
     }
@@ -559,7 +559,7 @@ impl<S: Socket, A: FastPathHandler> AsyncWrite for Http1Socket<S, A> {
         }
         let Self { socket, linger, .. } = &mut *self;
         linger
-            .get_or_insert_with(|| Linger::begin(LingerLimits::UPLOAD))
+            .get_or_insert_with(|| Linger::start(LingerLimits::UPLOAD))
             .poll(socket, context)
             .map(Ok)
     }

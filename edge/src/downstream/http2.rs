@@ -9,9 +9,9 @@ use http::{HeaderMap, Request, Response, header};
 use http_body::Body as _;
 use meridian_config::edge::Accept;
 use meridian_control_node::client_body::ClientBody;
-use meridian_control_node::http2::service::{Head, Service, Transport, header_lines};
-use meridian_control_node::http2::{Http2, Protocol};
-use meridian_control_node::http2_frames::Motion;
+use meridian_control_node::http2::service::{HeadSender, Service, Transport, header_lines};
+use meridian_control_node::http2::{Http2, Http2State};
+use meridian_control_node::http2_frames::IoProgress;
 use meridian_control_node::interim::Interims;
 use meridian_control_node::linger::LingerLimits;
 use meridian_edge_http2::{HeaderLimits, Limits};
@@ -33,21 +33,21 @@ pub(crate) fn header_limits(limits: &Accept) -> HeaderLimits {
 /// If the socket fails, or the client violates the protocol.
 pub(super) fn serve<'c, T: Transport + 'c, F, A>(
     socket: T,
-    state: Option<Box<Protocol>>,
+    state: Option<Box<Http2State>>,
     buffered: &[u8],
     limits: &Accept,
     connection: &'c Connection,
     handle: F,
-) -> impl Future<Output = io::Result<Option<(T, Box<Protocol>)>>> + use<'c, T, F, A>
+) -> impl Future<Output = io::Result<Option<(T, Box<Http2State>)>>> + use<'c, T, F, A>
 where
     F: Fn(Request<ClientBody>, &Arc<Interims>) -> A + Unpin,
     A: Future<Output = Response<Body>> + Unpin,
 {
     let state = state.unwrap_or_else(|| {
         connection.set_http2();
-        Protocol::new(Limits { streams: limits.max_streams.get(), headers: header_limits(limits) })
+        Http2State::new(Limits { streams: limits.max_streams.get(), headers: header_limits(limits) })
     });
-    let linger = LingerLimits::of_download(limits.send_timeout.get());
+    let linger = LingerLimits::for_download(limits.send_timeout.get());
     let mut http2 = Http2::new(socket, state, buffered, Http2Service { connection, handle }, linger);
     async move {
         loop {
@@ -57,7 +57,7 @@ where
                 () = connection.close_signal.wait() => {}
             }
             if connection.is_closing() {
-                http2.end_gracefully();
+                http2.graceful_shutdown();
             } else if http2.trim() && !connection.is_tls() {
                 return Ok(Some(http2.into_parts()));
             }
@@ -77,13 +77,13 @@ where
     A: Future<Output = Response<Body>> + Unpin,
 {
     type Body = Body;
-    type Answer = A;
+    type Future = A;
 
-    fn answer(&self, request: Request<ClientBody>, interims: &Arc<Interims>) -> A {
+    fn call(&self, request: Request<ClientBody>, interims: &Arc<Interims>) -> A {
         (self.handle)(request, interims)
     }
 
-    fn send_headers(&self, headers: &mut HeaderMap, body: &mut Body, head: Head<'_>) {
+    fn send_headers(&self, headers: &mut HeaderMap, body: &mut Body, head: HeadSender<'_>) {
         let serialized = body.take_head();
         // A serialized head already has `Date` and `Content-Length`.
         if serialized.is_none() {
@@ -96,15 +96,15 @@ where
         head.send(iter_headers(serialized.as_deref().unwrap_or_default()).chain(header_lines(headers)));
     }
 
-    fn received(&self, progress: Motion) {
-        self.connection.record_read(progress.moves);
+    fn on_read(&self, progress: IoProgress) {
+        self.connection.record_read(progress.has_message);
     }
 
-    fn wrote(&self, progress: Poll<Motion>) {
+    fn on_write(&self, progress: Poll<IoProgress>) {
         self.connection.record_write(progress);
     }
 
-    fn flushed(&self) {
+    fn on_flush(&self) {
         self.connection.record_flush();
     }
 }

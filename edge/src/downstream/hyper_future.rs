@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use http::{HeaderValue, Response, header};
-use meridian_control_node::trailers::Packing;
+use meridian_control_node::trailers::PackedTrailersBody;
 
 use crate::downstream::body::Body;
 use crate::downstream::connection::Connection;
@@ -21,7 +21,7 @@ pub(super) struct InfallibleFuture<F> {
 }
 
 impl<F: Future<Output = Response<Body>> + Unpin> Future for InfallibleFuture<F> {
-    type Output = Result<Response<Packing<Body>>, Infallible>;
+    type Output = Result<Response<PackedTrailersBody<Body>>, Infallible>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let mut response = ready!(Pin::new(&mut self.future).poll(context));
@@ -30,7 +30,7 @@ impl<F: Future<Output = Response<Body>> + Unpin> Future for InfallibleFuture<F> 
             response.headers_mut().entry(header::CONNECTION).or_insert(close);
         }
         let (mut head, body) = response.into_parts();
-        let body = Packing::new(body, &mut head.headers, self.packs_trailers);
+        let body = PackedTrailersBody::new(body, &mut head.headers, self.packs_trailers);
         Poll::Ready(Ok(Response::from_parts(head, body)))
     }
 }

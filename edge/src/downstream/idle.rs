@@ -6,7 +6,7 @@
 
 use std::net::SocketAddr;
 
-use meridian_control_node::http2::Protocol;
+use meridian_control_node::http2::Http2State;
 use meridian_control_node::sys::TcpStream;
 use tokio::sync::OwnedSemaphorePermit;
 
@@ -28,7 +28,7 @@ pub(super) struct IdleState {
     /// It was idle for too long.
     pub(super) is_expired: bool,
     /// Set over HTTP/2.
-    pub(super) http2: Option<Box<Protocol>>,
+    pub(super) http2: Option<Box<Http2State>>,
 }
 
 impl IdleState {

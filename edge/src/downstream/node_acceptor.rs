@@ -84,7 +84,7 @@ impl NodeTlsAcceptor {
         let hello = LazyConfigAcceptor::new(Acceptor::default(), socket).await?;
         let stream = complete_handshake(hello, config, &self.permits).await?;
         connection.set_tls_version(stream.get_ref().1.protocol_version());
-        connection.finish_node_handshake(Handshake::of(stream.get_ref().1));
+        connection.finish_node_handshake(Handshake::from_server(stream.get_ref().1));
         Ok(DownstreamTls::new(stream, None))
     }
 }

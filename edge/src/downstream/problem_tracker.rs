@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use meridian_config::edge::Edge as EdgeConfig;
-use meridian_control_node::reload::Reloads;
+use meridian_control_node::reload::Reloader;
 use meridian_control_wire::node_problem::{NodeProblem, Problems};
 use parking_lot::Mutex;
 
@@ -15,7 +15,7 @@ use crate::downstream::error_window::ErrorWindow;
 pub(crate) struct ProblemTracker {
     /// Problems that events have raised: messages by code and subject.
     raised: Mutex<BTreeMap<&'static str, BTreeMap<String, String>>>,
-    pub(crate) reloader: OnceLock<Arc<Reloads<EdgeConfig>>>,
+    pub(crate) reloader: OnceLock<Arc<Reloader<EdgeConfig>>>,
     pub(crate) history: Mutex<ProblemHistory>,
     /// Cached for heartbeats, which are too frequent to scan every site.
     pub(crate) summary: Mutex<Vec<NodeProblem>>,

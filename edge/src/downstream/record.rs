@@ -145,13 +145,13 @@ impl RequestRecord {
     /// Ends the span of the request.
     fn end_span(&self, mut span: Span) {
         if let Some(counters) = &self.site {
-            span.set("meridian.site", counters.site.to_string());
+            span.set_attribute("meridian.site", counters.site.to_string());
         }
         if let Some(outcome) = self.outcome {
-            span.set("meridian.cache", outcome.as_str());
+            span.set_attribute("meridian.cache", outcome.as_str());
         }
         if let Ok(status) = StatusCode::from_u16(self.status) {
-            span.answered(status);
+            span.record_status(status);
         }
     }
 

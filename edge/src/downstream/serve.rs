@@ -19,10 +19,10 @@ use hyper::service::Service;
 use hyper_util::rt::TokioIo;
 use meridian_config::edge::Accept;
 use meridian_control_node::client_body::ClientBody;
-use meridian_control_node::http1_framing::Follows;
-use meridian_control_node::http2::Protocol;
+use meridian_control_node::http1_framing::BodyFraming;
+use meridian_control_node::http2::Http2State;
 use meridian_control_node::interim::Interims;
-use meridian_control_node::trailers::{Packing, wants_packed};
+use meridian_control_node::trailers::{PackedTrailersBody, wants_packed};
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tracing::debug;
 
@@ -90,12 +90,12 @@ pub(super) enum HttpProtocol {
     Unknown,
     Http1,
     /// With its state, unless it is new.
-    Http2(Option<Box<Protocol>>),
+    Http2(Option<Box<Http2State>>),
 }
 
 impl HttpProtocol {
     /// For a parked `connection` that has been idle `idle_since` that time.
-    pub(super) fn resume(http2: Option<Box<Protocol>>, idle_since: u64, connection: &Connection) -> Self {
+    pub(super) fn resume(http2: Option<Box<Http2State>>, idle_since: u64, connection: &Connection) -> Self {
         if http2.is_none() {
             return Self::Http1;
         }
@@ -120,7 +120,7 @@ pub(super) async fn serve_http<S: Socket + Send + 'static, H: Handler>(
     protocol: HttpProtocol,
     limits: &Accept,
     service: ConnectionService<H>,
-) -> Option<(S, Option<Box<Protocol>>)> {
+) -> Option<(S, Option<Box<Http2State>>)> {
     let connection = &Arc::clone(&service.connection);
     let detected = match protocol {
         HttpProtocol::Http1 | HttpProtocol::Http2(_) => Ok((peeked.freeze(), protocol)),
@@ -276,14 +276,14 @@ pub(super) struct ConnectionService<H> {
 }
 
 impl<H: Handler> Service<Request<Incoming>> for ConnectionService<H> {
-    type Response = Response<Packing<Body>>;
+    type Response = Response<PackedTrailersBody<Body>>;
     type Error = Infallible;
     type Future = InfallibleFuture<H::Future>;
 
     fn call(&self, request: Request<Incoming>) -> Self::Future {
-        self.connection.set_body_framing(Follows::of(request.body()));
+        self.connection.set_body_framing(BodyFraming::from_body(request.body()));
         let packs_trailers = wants_packed(request.headers());
-        let request = request.map(ClientBody::of_http1);
+        let request = request.map(ClientBody::from_http1);
         let future = self.handler.call(request, &self.connection, self.peer, None);
         InfallibleFuture { future, connection: Arc::clone(&self.connection), packs_trailers }
     }

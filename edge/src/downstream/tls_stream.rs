@@ -142,7 +142,7 @@ impl AsyncWrite for DownstreamTls {
 }
 
 impl Transport for DownstreamTls {
-    const HOLDS: bool = true;
+    const NEEDS_FLUSH: bool = true;
 
     fn tcp(&self) -> Option<&TcpStream> {
         Some(&self.tls.get_ref().0.stream)

@@ -38,7 +38,7 @@ pub(crate) async fn send_upstream(
         && client.method == Method::GET
         && !has_body
         && (purpose.is_shared() || is_repeatable(&client.method, client.headers.keys()))
-        && let Some(remainder) = Remainder::of(response.status(), response.headers())
+        && let Some(remainder) = Remainder::from_response(response.status(), response.headers())
         && let UpstreamBody::Arriving(transfer) = response.body_mut()
     {
         let refetch = build_refetch(context.clone(), purpose.is_shared());

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use http::StatusCode;
-use meridian_control_node::trace_context::{TRACEPARENT, TRACESTATE, TraceContext, state};
+use meridian_control_node::trace_context::{TRACEPARENT, TRACESTATE, TraceContext, parse_tracestate};
 use meridian_control_node::traces::span::Span;
 use meridian_control_node::traces::tracer;
 
@@ -22,18 +22,18 @@ pub(super) fn start_span(
     if client.is_signed() {
         return None; // a signed request must stay unchanged
     }
-    let mut span = tracer.call(TraceContext::of(&client.headers)?)?;
-    span.method(&client.method);
+    let mut span = tracer.start_client_span(TraceContext::from_headers(&client.headers)?)?;
+    span.record_method(&client.method);
     let path = client.target.split('?').next().unwrap_or_default(); // a query may be confidential
     let scheme = if upstream.tls.is_some() { "https" } else { "http" };
-    span.set("url.full", format!("{scheme}://{}{path}", upstream.address));
+    span.set_attribute("url.full", format!("{scheme}://{}{path}", upstream.address));
     if let Some((host, port)) = upstream.address.rsplit_once(':') {
-        span.set("server.address", host.to_owned());
-        span.set("server.port", port.parse::<i64>().unwrap_or_default());
+        span.set_attribute("server.address", host.to_owned());
+        span.set_attribute("server.port", port.parse::<i64>().unwrap_or_default());
     }
-    span.set("meridian.upstream", upstream.name.clone());
+    span.set_attribute("meridian.upstream", upstream.name.clone());
     if prior_attempts > 0 {
-        span.set("http.request.resend_count", i64::from(prior_attempts));
+        span.set_attribute("http.request.resend_count", i64::from(prior_attempts));
     }
     Some(span)
 }
@@ -42,8 +42,8 @@ pub(super) fn start_span(
 pub(super) fn end_span(span: Option<Span>, outcome: Result<StatusCode, &FetchError>) {
     let Some(mut span) = span else { return };
     match outcome {
-        Ok(status) => span.answered(status),
-        Err(error) => span.failed(error.token()),
+        Ok(status) => span.record_status(status),
+        Err(error) => span.record_error(error.token()),
     }
 }
 
@@ -62,16 +62,16 @@ pub(super) fn add_trace_headers(
     }
     let trace = match span {
         Some(span) => Some(span.context()),
-        None => TraceContext::of(&client.headers),
+        None => TraceContext::from_headers(&client.headers),
     };
     // Upstreams must not record a part of a trace that this edge does not record.
-    let trace = trace.or_else(|| is_tracing.then(|| TraceContext::begin(false)));
+    let trace = trace.or_else(|| is_tracing.then(|| TraceContext::new_root(false)));
     match trace {
         Some(trace) => headers.set(&TRACEPARENT, &trace.to_value()),
         None => headers.remove(&TRACEPARENT),
     }
     let is_trusted = trace.is_some() && (client.trusted || !is_shared);
-    match state(&client.headers).filter(|_| is_trusted) {
+    match parse_tracestate(&client.headers).filter(|_| is_trusted) {
         Some(state) => headers.set(&TRACESTATE, &state),
         None => headers.remove(&TRACESTATE),
     }

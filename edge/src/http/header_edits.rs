@@ -4,7 +4,7 @@
 //! those that depend on the request.
 
 use http::header::{HeaderMap, HeaderName, HeaderValue};
-use meridian_control_node::http1::writer::write_field;
+use meridian_control_node::http1::writer::write_header;
 use meridian_edge_access::limit::in_flight::InFlightPermits;
 
 /// Placeholder for the cache status in the value of [`HeaderAction::SetTemplate`]. Hosts have no
@@ -123,9 +123,9 @@ impl<'a> HeaderEdits<'a> {
             match change {
                 HeaderAction::Remove => {}
                 HeaderAction::SetIfAbsent(_) if has(name) => {}
-                HeaderAction::SetTemplate(value) => write_field(out, name, &expand_template(value, status())),
+                HeaderAction::SetTemplate(value) => write_header(out, name, &expand_template(value, status())),
                 HeaderAction::SetIfAbsent(value) | HeaderAction::Set(value) | HeaderAction::Add(value) => {
-                    write_field(out, name, value);
+                    write_header(out, name, value);
                 }
             }
         }
@@ -181,11 +181,11 @@ mod tests {
         let has = |name: &HeaderName| before.contains_key(name);
         assert!(all.is_append_only(has) && all.may_overwrite());
         let mut written = Vec::new();
-        before.iter().for_each(|(name, value)| write_field(&mut written, name, value));
+        before.iter().for_each(|(name, value)| write_header(&mut written, name, value));
         all.write(&mut written, || ["hit", "HIT"], has);
         let fields = apply_edits(all.to_vec(), before.clone(), ["hit", "HIT"], |_| false);
         let mut lines = Vec::new();
-        fields.iter().for_each(|(name, value)| write_field(&mut lines, name, value));
+        fields.iter().for_each(|(name, value)| write_header(&mut lines, name, value));
         let sorted = |text: Vec<u8>| {
             let text = String::from_utf8(text).unwrap();
             let mut lines: Vec<String> = text.lines().map(str::to_owned).collect();

@@ -42,7 +42,7 @@ impl ClientHandler {
     /// Replaces the client by the one that a front door of this CDN reports, if the request comes from one.
     fn accept_front_door(&self, request: &mut Request<ClientBody>, peer: &mut Peer<'_>) {
         let edge = &self.0.edge;
-        let is_front = || edge.certificate.admits(peer.connection.node(), &[NodeRole::Front]);
+        let is_front = || edge.certificate.is_authorized(peer.connection.node(), &[NodeRole::Front]);
         let protocol = edge.shield_protocol.as_ref().filter(|_| is_front());
         let Some(client) = protocol.and_then(|protocol| protocol.take_front_client(request.headers_mut()))
         else {

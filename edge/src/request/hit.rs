@@ -8,7 +8,7 @@ use http::header::{self, HeaderName};
 use http::{Request, Response, StatusCode};
 use http_body::Body as _;
 use meridian_control_node::client_body::ClientBody;
-use meridian_control_node::http1::writer::{SMALL, write_field};
+use meridian_control_node::http1::writer::{MAX_COPY, write_header};
 use meridian_edge_rules::cache_status::CacheStatus;
 use meridian_edge_rules::decide::Decision;
 use meridian_edge_rules::exchange::RequestView;
@@ -36,7 +36,7 @@ use crate::sys::net::HAS_SENDFILE;
 pub(super) fn write_http1(core: &Core, lookup: &LookupResult<'_>) -> Option<Hit> {
     let VerbatimHit { stored, selected, age, status, outcome } = &find_verbatim_hit(core, lookup)?;
     let (copied, rest): (&[u8], _) = match selected.body {
-        StoredBody::One(body) if body.len() <= SMALL => (body, UnsentBody::default()),
+        StoredBody::One(body) if body.len() <= MAX_COPY => (body, UnsentBody::default()),
         StoredBody::One(body) => (&[], UnsentBody::Bytes(body.clone())),
         StoredBody::Many { rope, .. } if rope.chunks().len() == 1 => {
             (&[], UnsentBody::Bytes(rope.chunks().first()?.clone()))
@@ -61,7 +61,7 @@ pub(super) fn write_http1(core: &Core, lookup: &LookupResult<'_>) -> Option<Hit>
     if lookup.has_alt_svc
         && let Some(value) = https::alt_svc(&core.edge)
     {
-        write_field(&mut buffer, &header::ALT_SVC, value);
+        write_header(&mut buffer, &header::ALT_SVC, value);
     }
     buffer.extend_from_slice(b"\r\n");
     buffer.extend_from_slice(copied);

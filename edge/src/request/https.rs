@@ -167,7 +167,7 @@ fn is_below_localhost(host: &str) -> bool {
 
 /// The `Alt-Svc` value, if this edge speaks HTTP/3.
 pub(crate) fn alt_svc(edge: &Edge) -> Option<&HeaderValue> {
-    Some(&edge.tls.as_ref()?.http3.as_ref()?.announcement)
+    Some(&edge.tls.as_ref()?.http3.as_ref()?.alt_svc)
 }
 
 /// Whether the response gets [`alt_svc`]. Only direct HTTPS clients do: a proxy would pass it on to

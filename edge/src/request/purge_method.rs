@@ -117,7 +117,7 @@ fn authorize(
 /// Whether a token may come over the connection of this client.
 fn accepts_tokens(edge: &Edge, state: &RequestState<'_>) -> bool {
     let is_https = state.peer.connection.sni().is_some();
-    is_https || edge.certificate.takes_tokens(state.peer.connection.node(), state.peer.address.ip())
+    is_https || edge.certificate.accepts_tokens(state.peer.connection.node(), state.peer.address.ip())
 }
 
 fn translate(

@@ -13,7 +13,7 @@ use http_body::Body as HttpBody;
 use meridian_config::edge::Accept;
 use meridian_control_node::ambiguous_request::find_ambiguity;
 use meridian_control_node::client_body::ClientBody;
-use meridian_control_node::http1::writer::write_field;
+use meridian_control_node::http1::writer::write_header;
 use meridian_edge_http2::request::TooManyHeaders;
 use meridian_edge_rules::hop_by_hop::max_forwards;
 use meridian_edge_rules::lookup::list_lines;
@@ -173,7 +173,7 @@ fn echo_request<B>(request: &Request<B>) -> Response<Body> {
     let mut text = format!("TRACE {target} {:?}\r\n", request.version()).into_bytes();
     for (name, value) in request.headers() {
         if !SENSITIVE.contains(name) && !is_internal(name) {
-            write_field(&mut text, name, value);
+            write_header(&mut text, name, value);
         }
     }
     text.extend_from_slice(b"\r\n");

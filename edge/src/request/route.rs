@@ -34,7 +34,7 @@ pub(super) fn route_request<'s>(
 ) -> Route<'s> {
     let peer = &mut state.peer;
     if let Some(protocol) = &core.edge.shield_protocol
-        && core.edge.certificate.admits(peer.connection.node(), &[NodeRole::Edge])
+        && core.edge.certificate.is_authorized(peer.connection.node(), &[NodeRole::Edge])
         && let Some(child) = protocol.authenticate_child(request.headers())
     {
         peer.connection.is_from_node.store(true, Ordering::Relaxed);

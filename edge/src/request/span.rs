@@ -27,16 +27,16 @@ pub(super) fn start_span(
     }
     let protocol = edge.shield_protocol.as_ref();
     let protocol =
-        protocol.filter(|_| edge.certificate.admits(state.peer.connection.node(), &[NodeRole::Edge]));
-    let mut span = tracer.serve(request.headers_mut(), |headers| {
+        protocol.filter(|_| edge.certificate.is_authorized(state.peer.connection.node(), &[NodeRole::Edge]));
+    let mut span = tracer.start_server_span(request.headers_mut(), |headers| {
         state.peer.trusted
             || edge.is_trusted_proxy(state.peer.address.ip())
             || protocol.is_some_and(|protocol| protocol.authenticate_child(headers).is_some())
     })?;
     let (uri, headers) = (request.uri(), request.headers());
-    span.request(request.method(), uri, request.version(), state.scheme(headers));
+    span.record_request(request.method(), uri, request.version(), state.scheme(headers));
     if let Some(host) = host::host(uri, headers) {
-        span.set("server.address", host.to_owned());
+        span.set_attribute("server.address", host.to_owned());
     }
     Some(span)
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use meridian_config::edge::Edge as EdgeConfig;
 use meridian_config::units::{Address, NodeName};
-use meridian_control_node::reload::Reloads;
+use meridian_control_node::reload::Reloader;
 use meridian_control_tls::site_tls::SingleEdge;
 use tokio::sync::watch;
 
@@ -25,10 +25,10 @@ impl BoundEdge {
 
     /// Applies the configurations that `reloader` delivers from now on.
     #[must_use]
-    pub fn with_reloader(self, reloader: Arc<Reloads<EdgeConfig>>) -> Self {
+    pub fn with_reloader(self, reloader: Arc<Reloader<EdgeConfig>>) -> Self {
         let (edge, registry) = (Arc::downgrade(&self.edge), Arc::clone(&self.registry));
         let token_file = self.registrar.as_ref().map(|registrar| Arc::clone(&registrar.token));
-        reloader.taken_by(move |config| {
+        reloader.set_handler(move |config| {
             let edge = edge.upgrade().ok_or("the edge has stopped")?;
             let token = config.control.as_ref().map(|control| Token::read(&control.token_file));
             let token = token.transpose().map_err(|error| error.to_string())?;

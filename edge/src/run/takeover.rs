@@ -25,7 +25,7 @@ const RESUMED_TIMEOUT: Duration = Duration::from_millis(500);
 pub(super) async fn take_over(edge: Arc<Edge>, stop: CancellationToken) -> Result<(), RunError> {
     if handover::has_predecessor() {
         stop.run_until_cancelled(prepare_takeover(edge)).await;
-        handover::reach(Step::Begun); // also on shutdown: listeners wait for this step
+        handover::advance_to(Step::Accepting); // also on shutdown: listeners wait for this step
     }
     stop.cancelled().await;
     Ok(())
@@ -34,8 +34,8 @@ pub(super) async fn take_over(edge: Arc<Edge>, stop: CancellationToken) -> Resul
 async fn prepare_takeover(edge: Arc<Edge>) {
     let disk_edge = Arc::clone(&edge);
     run_blocking(move || disk_edge.disk.iter().for_each(|disk| disk.mark_bypassed())).await;
-    handover::reach(Step::Ready);
-    handover::reached(Step::Entered).await;
+    handover::advance_to(Step::Ready);
+    handover::wait_for(Step::OldStopped).await;
     // Wait for the sites and certificates of the control plane: without them, requests that worked
     // until now would fail.
     let Some(max_wait) = edge.ready_after else { return };

@@ -66,7 +66,7 @@ fn check_control(edge: &Edge, history: &mut ProblemHistory, now: Instant, proble
     let lag = edge.control_staleness().unwrap_or_else(|| age(edge.started_at));
     // The lag grows until the next ping.
     let interval = counters.problems.reloader.get().and_then(|reloads| {
-        reloads.look(|config| Some(config.control.as_ref()?.heartbeat_interval.get()))?
+        reloads.try_inspect(|config| Some(config.control.as_ref()?.heartbeat_interval.get()))?
     });
     if let Some(reason) = &*counters.control_rejection.lock() {
         let message = format!("the control plane refuses it: {reason}; check control.token_file");
@@ -222,7 +222,7 @@ fn check_disk(edge: &Edge, problems: &mut Problems) {
 
 fn check_certificates(edge: &Edge, problems: &mut Problems) {
     let now = unix_time(edge.clock.now().wall);
-    problems.check_node_certificate(edge.certificate.expires(), now);
+    problems.check_node_certificate(edge.certificate.expires_at(), now);
     let Some(tls) = &edge.tls else { return };
     for (code, subject, message) in tls.client_tls.list_problems(now) {
         problems.add(code, &subject, message);

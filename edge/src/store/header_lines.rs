@@ -13,7 +13,7 @@ use foldhash::fast::RandomState;
 use http::header::AGE;
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use memchr::{memchr, memchr_iter};
-use meridian_control_node::http1::writer::{length, split_lines, write_field};
+use meridian_control_node::http1::writer::{encoded_len, split_lines, write_header};
 use meridian_edge_rules::cache_status::{CACHE_STATUS, CacheStatus};
 use meridian_edge_rules::stored::StoredHead;
 use meridian_edge_rules::cache_meta::CacheMeta;
@@ -84,7 +84,7 @@ pub(crate) fn intern_head(head: &mut StoredHead<HeaderLines>) -> usize {
 impl HeaderLines {
     /// `headers` are the headers for clients; `surrogate` are those that clients do not get.
     pub(crate) fn from_maps(key: &str, headers: &HeaderMap, surrogate: &HeaderMap) -> Self {
-        let mut lines = Vec::with_capacity(length(surrogate));
+        let mut lines = Vec::with_capacity(encoded_len(surrogate));
         write_lines(&mut lines, surrogate);
         let headers = headers.iter();
         Self::new(
@@ -178,9 +178,9 @@ impl HeaderLines {
     ) -> Option<()> {
         out.extend_from_slice(STATUS_LINE);
         self.template.write(self.values(), out);
-        with_age(age, |value| write_field(out, &AGE, value));
+        with_age(age, |value| write_header(out, &AGE, value));
         if !status.hidden {
-            with_cache_status(status, |value| write_field(out, &CACHE_STATUS, value))?;
+            with_cache_status(status, |value| write_header(out, &CACHE_STATUS, value))?;
         }
         Some(())
     }
@@ -254,7 +254,7 @@ impl MapCache {
 
 fn write_lines(lines: &mut Vec<u8>, headers: &HeaderMap) {
     for (name, value) in headers {
-        write_field(lines, name, value);
+        write_header(lines, name, value);
     }
 }
 

@@ -1,7 +1,7 @@
 //! Divides the open file limit, so that clients cannot use up the descriptors needed for origins
 //! and health checks.
 
-use meridian_control_node::open_files::{fit, limit};
+use meridian_control_node::open_files::{clamp_to_limit, limit};
 
 /// Logs, configuration, the disk, the control plane and the sockets of functions.
 const BASE: usize = 64;
@@ -25,7 +25,7 @@ fn for_admin() -> usize {
 
 /// Lowers `admin_connections` to their share, with a warning.
 pub(crate) fn clamp_admin_connections(configured: usize) -> usize {
-    fit("admin_connections", configured, for_admin())
+    clamp_to_limit("admin_connections", configured, for_admin())
 }
 
 /// Client connections: the rest.

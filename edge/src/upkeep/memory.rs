@@ -50,7 +50,7 @@ impl MemoryMonitor {
             fixed_limit,
             limit: fixed_limit,
             in_flight: config.cache.in_flight.get(),
-            cgroups: Cgroups::of_process(),
+            cgroups: Cgroups::for_process(),
             heap: HeapReader::open(std::process::id()),
             functions: 0,
             sockets: 0,
@@ -119,7 +119,7 @@ impl MemoryMonitor {
         let cgroup_limit = self.cgroups.limit().map(|limit| (limit, "cgroup"));
         self.limit = cgroup_limit.map_or(self.fixed_limit, |limit| limit.min(self.fixed_limit));
         // Without a limit, the cgroup may be that of a whole session.
-        self.sockets = cgroup_limit.and_then(|_| self.cgroups.sockets()).unwrap_or(0);
+        self.sockets = cgroup_limit.and_then(|_| self.cgroups.socket_memory()).unwrap_or(0);
     }
 
     fn apply_budget(&mut self, edge: &Edge) -> EffectiveLimits {

@@ -306,7 +306,7 @@ impl HttpBody for UpstreamBody {
         match self {
             Self::Complete(bytes) => bytes.is_empty(),
             Self::Arriving(this) => {
-                this.abandoned_watch().map_or(this.lease.is_none(), |watch| watch.missing() == Some(0))
+                this.abandoned_watch().map_or(this.lease.is_none(), |watch| watch.remaining_len() == Some(0))
             }
         }
     }
@@ -317,7 +317,7 @@ impl HttpBody for UpstreamBody {
             Self::Arriving(transfer) => transfer,
         };
         if let Some(watch) = this.abandoned_watch() {
-            return watch.missing().map(SizeHint::with_exact).unwrap_or_default();
+            return watch.remaining_len().map(SizeHint::with_exact).unwrap_or_default();
         }
         this.lease.as_ref().map_or(SizeHint::with_exact(0), |lease| lease.size_hint())
     }

@@ -178,11 +178,11 @@ async fn open_stream(upstream: &Upstream, offer: AlpnOffer, limit: Duration) -> 
         Ok(stream)
     };
     if let Some(certificate) = &upstream.certificate {
-        let opened = certificate.connect_by(&upstream.address, NodeRole::Edge, dial).await;
+        let opened = certificate.connect_with(&upstream.address, NodeRole::Edge, dial).await;
         return opened.map_err(connect_error);
     }
     let stream = dial().await.map_err(connect_error)?;
-    let Some(tls) = &upstream.tls else { return Ok(Stream::Clear(stream)) };
+    let Some(tls) = &upstream.tls else { return Ok(Stream::Plain(stream)) };
     let tls = tls.connector();
     let tls_stream = match offer {
         AlpnOffer::Http1 => tls.connect_http1(stream).await,

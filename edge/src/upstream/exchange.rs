@@ -258,7 +258,7 @@ pub(crate) async fn send_request(
                 let Some(body) = spare_body else {
                     return Err(map_exchange_error(upstream, ExchangeError::Closed(source)).into());
                 };
-                if !conn.is_untouched() {
+                if !conn.is_unsent() {
                     upstream.guard.counters.replayed.fetch_add(1, Ordering::Relaxed);
                     upstream.counters.requests.fetch_add(1, Ordering::Relaxed);
                 }
@@ -427,7 +427,7 @@ async fn send_over_http1(
 
 /// The error for a request that was partly sent.
 pub(crate) fn map_exchange_error(upstream: &Upstream, exchange_error: ExchangeError) -> FetchError {
-    let HeadLimits { fields: max_headers, bytes } = upstream.limits.head;
+    let HeadLimits { headers: max_headers, bytes } = upstream.limits.head;
     let upstream = upstream.name.clone();
     match exchange_error {
         ExchangeError::Closed(source) => match HandshakeError::after(&source) {

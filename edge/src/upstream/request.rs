@@ -68,6 +68,6 @@ impl<'a> OriginRequest<'a> {
         let body = std::mem::replace(&mut self.body, RequestBody::Empty);
         let lines = self.headers.as_bytes();
         let write = |head: &mut Vec<u8>| head.extend_from_slice(lines);
-        conn.begin_with(&self.method, &self.target, lines.len(), write, body);
+        conn.start_request_with(&self.method, &self.target, lines.len(), write, body);
     }
 }

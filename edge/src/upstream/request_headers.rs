@@ -6,7 +6,7 @@
 use std::fmt;
 
 use http::{HeaderMap, HeaderName, HeaderValue};
-use meridian_control_node::http1::writer::{split_lines, write_field};
+use meridian_control_node::http1::writer::{split_lines, write_header};
 
 use crate::http::header_kinds::HeaderKinds;
 use crate::store::header_lines::{is_valid_value, parse_lines};
@@ -32,7 +32,7 @@ impl RequestHeaderLines {
 
     pub(crate) fn push(&mut self, name: &HeaderName, value: &HeaderValue) {
         self.kinds = self.kinds.union(HeaderKinds::from_name(name.as_str()));
-        write_field(&mut self.text, name, value);
+        write_header(&mut self.text, name, value);
         if value.is_sensitive() {
             self.sensitive.push(name.clone());
         }

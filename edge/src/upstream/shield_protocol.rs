@@ -26,7 +26,7 @@ use std::time::Duration;
 use http::header::{HeaderMap, HeaderName, HeaderValue};
 use meridian_config::edge::shield::Shield;
 use meridian_control_node::connection_auth::DEDICATED;
-use meridian_control_node::tokens::secret_in;
+use meridian_control_node::tokens::read_secret;
 use meridian_control_wire::cursor::Cursor;
 use sha2::{Digest, Sha256};
 use subtle::ConstantTimeEq;
@@ -161,7 +161,7 @@ impl ShieldProtocol {
     pub(crate) fn new(name: &str, config: &Shield) -> Result<Self, RunError> {
         let path: &Path = &config.secret_file;
         let invalid = |reason| RunError::Token { path: path.to_owned(), reason };
-        let secret = secret_in(path).map_err(invalid)?;
+        let secret = read_secret(path).map_err(invalid)?;
         let digest = Sha256::digest(secret.as_bytes()).into();
         let to_header = |text: &str| {
             HeaderValue::from_str(text)

@@ -58,7 +58,7 @@ struct Scanned {
 pub(crate) fn check_input(mut input: &[u8]) -> Checked {
     while !input.is_empty() {
         let parsed = parse_with_hyper(input);
-        let head = scan_whole_and_split(input, Follows::Nothing)?;
+        let head = scan_whole_and_split(input, Follows::Empty)?;
         if let Some(parsed) = &parsed {
             check_escaping(&head.passed, &parsed.message)?;
         }
@@ -73,7 +73,7 @@ pub(crate) fn check_input(mut input: &[u8]) -> Checked {
         require_equal((head.end, head.length, head.bare_lf), want, "head end differs")?;
         check_fast_path(&input[..length], Some(&parsed))?;
 
-        if parsed.follows != Follows::Nothing {
+        if parsed.follows != Follows::Empty {
             check_body(&input[length..], &parsed, parsed.length - length)?;
         }
         if parsed.message.end != End::Complete {
@@ -138,12 +138,12 @@ fn scan_parts(bytes: &[u8], follows: Follows, size: usize) -> Scanned {
     for part in bytes.chunks(size) {
         let start = into.filled().len();
         into.put_slice(part);
-        let Ok(has_bare_lf) = framing.pass_read(&mut ahead, &mut into, start) else {
+        let Ok(has_bare_lf) = framing.forward_read(&mut ahead, &mut into, start) else {
             return Scanned { end: End::Invalid, length: 0, bare_lf, passed: Vec::new() };
         };
         length += part.len() - ahead.len();
         bare_lf |= has_bare_lf;
-        let is_body_over = follows != Follows::Nothing && framing.is_between_messages();
+        let is_body_over = follows != Follows::Empty && framing.is_between_messages();
         if is_body_over || matches!(framing, Framing::HeadDone) {
             return Scanned { end: End::Complete, length, bare_lf, passed: into.filled().to_vec() };
         }
@@ -165,7 +165,7 @@ fn parse_with_hyper(bytes: &[u8]) -> Option<Parsed> {
     poll_until_idle(|context| {
         is_over = is_over || Pin::new(&mut connection).poll(context).is_ready();
         if let Some(head) = received.take() {
-            let follows = Follows::of(head.body());
+            let follows = Follows::from_body(head.body());
             request = Some((Message::from_request(&head), follows, head.into_body()));
         }
         if let Some((message, _, body)) = &mut request {

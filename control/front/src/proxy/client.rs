@@ -6,7 +6,7 @@ use http::header::{self, HeaderName};
 use http::uri::Authority;
 use http::{HeaderValue, Request, Version};
 use meridian_config::network_set::NetworkSet;
-use meridian_control_node::forwarded::client_before;
+use meridian_control_node::forwarded::find_client_address;
 
 pub(super) const X_FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 pub(super) const X_FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
@@ -38,7 +38,7 @@ impl ClientInfo {
         let is_proxy = |address| trusted.contains(address);
         let is_trusted = is_proxy(address);
         let from_proxy = |name: &HeaderName| is_trusted.then(|| headers.get(name).cloned()).flatten();
-        let steering_ip = is_trusted.then(|| client_before(headers, is_proxy)).flatten();
+        let steering_ip = is_trusted.then(|| find_client_address(headers, is_proxy)).flatten();
         let host = request_authority(request);
         let is_https = from_proxy(&X_FORWARDED_PROTO)
             .map_or(is_https, |scheme| scheme.as_bytes().eq_ignore_ascii_case(b"https"));

@@ -127,7 +127,7 @@ impl Body for EdgeBody {
             Self::Complete(bytes) => SizeHint::with_exact(bytes.len() as u64),
             Self::Streaming(streaming) => match &streaming.active {
                 Some(active) => active.conn.size_hint(),
-                None => streaming.watch.missing().map(SizeHint::with_exact).unwrap_or_default(),
+                None => streaming.watch.remaining_len().map(SizeHint::with_exact).unwrap_or_default(),
             },
             Self::Failed => SizeHint::new(),
         }

@@ -14,7 +14,7 @@ use meridian_config::units::{Address, NodeName};
 use meridian_control_node::http1::client::ClientConnection;
 use meridian_control_node::http1::limits::{HeadLimits, MAX_HEADERS};
 use meridian_control_node::http1::pool::Pools;
-use meridian_control_node::liveness::{HUNG_EDGE, Liveness, Peer};
+use meridian_control_node::liveness::{HUNG_EDGE, Liveness, ProbeTarget};
 use meridian_control_node::sys;
 use meridian_control_tls::node_role::NodeRole;
 use meridian_control_wire::EdgeState;
@@ -38,7 +38,7 @@ const MAX_IDLE: u32 = 1_024;
 const KEEP_ALIVE: Duration = Duration::from_secs(30);
 
 /// Higher than the limits that an edge applies to its origins.
-const LIMITS: HeadLimits = HeadLimits { fields: MAX_HEADERS, bytes: 2 << 20 };
+const LIMITS: HeadLimits = HeadLimits { headers: MAX_HEADERS, bytes: 2 << 20 };
 
 /// A connection to an edge.
 pub(super) type EdgeConnection = Box<ClientConnection<AttemptBody>>;
@@ -64,11 +64,11 @@ impl UpstreamEdge {
         let address = add_port(&self.authority);
         let dial = || async {
             let stream = sys::connect(&address).await?;
-            sys::keep_alive(&stream, KEEP_ALIVE)?;
+            sys::set_keepalive(&stream, KEEP_ALIVE)?;
             Ok(stream)
         };
         // Boxed, or it would be most of the future of each request.
-        let connecting = Box::pin(front.identity.connect_by(&address, NodeRole::Edge, dial));
+        let connecting = Box::pin(front.identity.connect_with(&address, NodeRole::Edge, dial));
         let stream = timeout(front.config.limits.call_timeout.get(), connecting).await??;
         Ok(ClientConnection::new(stream, LIMITS, sys::now()))
     }
@@ -132,9 +132,9 @@ impl EdgePool {
         })
     }
 
-    fn describe_peer(&self, name: &NodeName, authority: &str) -> Peer {
+    fn describe_peer(&self, name: &NodeName, authority: &str) -> ProbeTarget {
         let (front, edge) = (Arc::clone(&self.front), name.clone());
-        Peer {
+        ProbeTarget {
             name: name.to_string(),
             address: add_port(authority),
             identity: front.identity.clone(),

@@ -251,7 +251,7 @@ impl Failover {
             let lacks_host = !head.headers.contains_key(header::HOST);
             let host = lacks_host.then(|| HeaderValue::from_str(&edge.authority).ok()).flatten();
             let headers = head.headers.iter().chain(host.iter().map(|host| (&header::HOST, host)));
-            conn.begin(&head.method, &input.path, headers, upload.attempt_body());
+            conn.start_request(&head.method, &input.path, headers, upload.attempt_body());
             let response = conn.read_head(&forward_interim).await.map_err(AttemptError::Exchange)?;
             edge.liveness.record_response();
             let conn = conn.spawn_upload(&self.uploads, self.choose_timeout(request));

@@ -8,30 +8,30 @@ use memchr::memchr;
 
 use crate::http1::limits::{MAX_TRAILER_SECTION, MAX_TRAILERS, ParseError, build_map};
 
-/// The longest line before a chunk: a size, and extensions, which are ignored.
+/// Max length of a chunk-size line, including extensions, which are ignored.
 const MAX_LINE: usize = 4096;
 
-/// The expected next part.
+/// Decoder state: the part of the body that is expected next.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum BodyDecoder {
     /// This many bytes; 0: the body is complete.
     Length(u64),
     /// Everything until the connection closes.
-    Open,
-    /// The line before a chunk.
-    Size,
+    UntilClose,
+    /// A chunk-size line.
+    ChunkSize,
     /// This many bytes of a chunk, its line end, and further chunks.
     Chunk(u64),
     /// Optional trailers.
     Trailers,
 }
 
-/// What the bytes at the start of the input are.
+/// The kind of data at the start of the input.
 #[derive(Debug)]
 pub enum Part {
     /// Bytes of the body.
     Data,
-    /// The size or the end of a chunk.
+    /// A chunk-size line, or the CRLF after a chunk.
     Framing,
     /// The end of a body that has trailers.
     Trailers(HeaderMap),
@@ -39,7 +39,7 @@ pub enum Part {
 
 impl BodyDecoder {
     /// Whether the body is complete.
-    pub fn is_over(self) -> bool {
+    pub fn is_complete(self) -> bool {
         self == Self::Length(0)
     }
 
@@ -47,7 +47,7 @@ impl BodyDecoder {
     pub fn size_hint(self) -> SizeHint {
         match self {
             Self::Length(left) => SizeHint::with_exact(left),
-            Self::Open | Self::Size | Self::Chunk(_) | Self::Trailers => SizeHint::new(),
+            Self::UntilClose | Self::ChunkSize | Self::Chunk(_) | Self::Trailers => SizeHint::new(),
         }
     }
 
@@ -59,10 +59,10 @@ impl BodyDecoder {
         match self {
             _ if input.is_empty() => Ok(None),
             Self::Length(0) => Ok(None),
-            Self::Open => Ok(Some((Part::Data, input.len()))),
+            Self::UntilClose => Ok(Some((Part::Data, input.len()))),
             Self::Chunk(0) => match input {
                 [b'\r', b'\n', ..] => {
-                    *self = Self::Size;
+                    *self = Self::ChunkSize;
                     Ok(Some((Part::Framing, 2)))
                 }
                 [b'\r'] => Ok(None),
@@ -73,7 +73,7 @@ impl BodyDecoder {
                 *left -= length as u64;
                 Ok(Some((Part::Data, length)))
             }
-            Self::Size => Ok(parse_size(input)?.map(|(size, length)| {
+            Self::ChunkSize => Ok(parse_size(input)?.map(|(size, length)| {
                 *self = if size == 0 { Self::Trailers } else { Self::Chunk(size) };
                 (Part::Framing, length)
             })),
@@ -99,11 +99,11 @@ impl BodyDecoder {
     }
 
     /// Handles the end of the connection. Returns whether that is also the valid end of the body.
-    pub fn ends(&mut self) -> bool {
-        if *self == Self::Open {
+    pub fn handle_eof(&mut self) -> bool {
+        if *self == Self::UntilClose {
             *self = Self::Length(0);
         }
-        self.is_over()
+        self.is_complete()
     }
 }
 
@@ -112,14 +112,14 @@ fn parse_trailers(input: &[u8]) -> Result<Option<(Part, usize)>, ParseError> {
         return Ok(Some((Part::Framing, 2)));
     }
     let malformed = Err(ParseError::Malformed("its trailers are malformed"));
-    let mut room = [EMPTY_HEADER; MAX_TRAILERS];
-    let (length, parsed) = match parse_headers(input, &mut room) {
+    let mut slots = [EMPTY_HEADER; MAX_TRAILERS];
+    let (length, parsed) = match parse_headers(input, &mut slots) {
         Ok(Status::Complete((length, parsed))) if length <= MAX_TRAILER_SECTION => (length, parsed),
         Ok(Status::Partial) if input.len() < MAX_TRAILER_SECTION => return Ok(None),
         Ok(_) => return Err(ParseError::TooLarge),
         Err(_) => return malformed,
     };
-    // The parser accepts a bare LF, where others would read on.
+    // httparse accepts a bare LF as a line end, where other parsers would keep reading.
     let section = input.get(..length).unwrap_or_default();
     if !section.split_inclusive(|byte| *byte == b'\n').all(|line| line.ends_with(b"\r\n")) {
         return malformed;
@@ -171,7 +171,7 @@ mod tests {
             }
         }
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-        Ok(rest.ends().then(|| (text(&body), trailers, text(&buffer))))
+        Ok(rest.handle_eof().then(|| (text(&body), trailers, text(&buffer))))
     }
 
     #[test]
@@ -181,19 +181,19 @@ mod tests {
             (BodyDecoder::Length(0), "", Some(("", 0, ""))),
             (BodyDecoder::Length(5), "hellomore", Some(("hello", 0, "more"))),
             (BodyDecoder::Length(6), "hello", None),
-            (BodyDecoder::Open, "hello", Some(("hello", 0, ""))),
-            (BodyDecoder::Size, "5\r\nhello\r\n0\r\n\r\nmore", Some(("hello", 0, "more"))),
+            (BodyDecoder::UntilClose, "hello", Some(("hello", 0, ""))),
+            (BodyDecoder::ChunkSize, "5\r\nhello\r\n0\r\n\r\nmore", Some(("hello", 0, "more"))),
             (
-                BodyDecoder::Size,
+                BodyDecoder::ChunkSize,
                 "5;x=y\r\nhello\r\nA\r\n, world!!!\r\n0\r\nx: y\r\nz: \r\n\r\n",
                 Some(("hello, world!!!", 2, "")),
             ),
-            (BodyDecoder::Size, "0\r\n\r\n", Some(("", 0, ""))),
-            (BodyDecoder::Size, "5\r\nhello\r\n0\r\n", None),
-            (BodyDecoder::Size, "5\r\nhello\r\n", None),
-            (BodyDecoder::Size, "5\r\nhel", None),
+            (BodyDecoder::ChunkSize, "0\r\n\r\n", Some(("", 0, ""))),
+            (BodyDecoder::ChunkSize, "5\r\nhello\r\n0\r\n", None),
+            (BodyDecoder::ChunkSize, "5\r\nhello\r\n", None),
+            (BodyDecoder::ChunkSize, "5\r\nhel", None),
             (
-                BodyDecoder::Size,
+                BodyDecoder::ChunkSize,
                 "00000000000000001\r\na\r\n00000000000000000\r\n\r\n",
                 Some(("a", 0, "")),
             ),
@@ -227,7 +227,7 @@ mod tests {
             &format!("0\r\nx: {endless}"),
             &format!("0\r\n{}\r\n", "x: y\r\n".repeat(MAX_TRAILERS + 1)),
         ] {
-            assert!(read(BodyDecoder::Size, bytes.as_bytes(), 1 << 20).is_err(), "{bytes:.30}");
+            assert!(read(BodyDecoder::ChunkSize, bytes.as_bytes(), 1 << 20).is_err(), "{bytes:.30}");
         }
     }
 
@@ -237,7 +237,7 @@ mod tests {
             bytes in "([0-3](;a)?\r\n[a-b]{0,3}(\r\n)?){0,6}(x: y\r\n)?[\r\n]{0,4}",
             each in 1_usize..9,
         ) {
-            prop_assert_eq!(read(BodyDecoder::Size, bytes.as_bytes(), 999), read(BodyDecoder::Size, bytes.as_bytes(), each));
+            prop_assert_eq!(read(BodyDecoder::ChunkSize, bytes.as_bytes(), 999), read(BodyDecoder::ChunkSize, bytes.as_bytes(), each));
         }
     }
 }

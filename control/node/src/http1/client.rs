@@ -1,11 +1,11 @@
-//! An HTTP/1.1 connection to a server, for one exchange after the other (RFC 9112).
+//! An HTTP/1.1 client connection, for one request at a time (RFC 9112).
 //!
 //! The task that waits for a response also drives the connection, so no additional task is needed.
 //! Only the rest of a request whose response has already arrived gets its own task.
 //!
 //! # Invariants
-//! - Bytes after a response never become part of the next one: a connection counts as idle only if
-//!   it has received nothing since, not even its end.
+//! - Bytes after a response never become part of the next one: a connection is idle only if it has
+//!   received nothing since, not even EOF.
 
 use std::future::poll_fn;
 use std::io;
@@ -29,20 +29,21 @@ use tokio_util::task::TaskTracker;
 use crate::http1::body::BodyDecoder;
 use crate::http1::head::{build_response, parse_head};
 use crate::http1::limits::{HeadLimits, ParseError};
-use crate::http1::writer::{Outgoing, SMALL, Unsent, list_trailers, write_field};
+use crate::http1::writer::{MessageWriter, MAX_COPY, SendError, list_trailers, write_header};
 use crate::stream::Stream;
 use crate::sys::lock_receive_buffer;
 
 /// Size of a read if the amount of data is unknown.
-const ROOM: usize = 16 << 10;
+const READ_SIZE: usize = 16 << 10;
 /// The headers of most requests fit into this many bytes.
-const USUAL_HEAD: usize = 768;
+const TYPICAL_HEAD_SIZE: usize = 768;
 /// Bytes of a request line without its target, and of the empty line.
 const REQUEST_LINE: usize = 24;
 /// The largest read.
 const MAX_READ: u64 = 128 << 10;
-/// Shorter bodies are not worth a connection that cannot be reused.
-const MIN_LOCKED: u64 = 1 << 20;
+/// Locking the receive buffer prevents reuse of the connection, which is not worth it for shorter
+/// bodies.
+const MIN_BODY_TO_LOCK_BUFFER: u64 = 1 << 20;
 
 /// Receives interim responses (RFC 9110 §15.2).
 pub type OnInterim<'a> = &'a (dyn Fn(StatusCode, &HeaderMap) + Sync);
@@ -50,39 +51,37 @@ pub type OnInterim<'a> = &'a (dyn Fn(StatusCode, &HeaderMap) + Sync);
 /// A part of a body, its end, or an error.
 pub type NextFrame<E> = Option<Result<Frame<Bytes>, ClientError<E>>>;
 
-/// See the module.
 #[derive(Debug)]
 pub struct ClientConnection<B> {
-    stream: Side,
+    stream: Io,
     /// Received bytes that are not parsed yet.
     buffer: BytesMut,
     /// The unsent rest of the request.
-    outgoing: Option<Outgoing<B>>,
+    outgoing: Option<MessageWriter<B>>,
     /// Whether the request is a HEAD.
-    to_head: bool,
-    /// The unread rest of the response.
-    rest: BodyDecoder,
-    is_last: bool,
-    buffers: Buffers,
+    is_head: bool,
+    /// Decodes the unread part of the response body.
+    decoder: BodyDecoder,
+    must_close: bool,
+    buffers: BufferMode,
     limits: HeadLimits,
-    /// When it was opened.
-    began: Instant,
+    opened_at: Instant,
 }
 
 /// How much of a body is buffered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Buffers {
+enum BufferMode {
     Large,
     SmallReads,
-    /// In the kernel, too.
+    /// Small reads, and a small kernel receive buffer.
     Small,
 }
 
 #[derive(Debug)]
-enum Side {
-    Whole(Stream),
+enum Io {
+    Duplex(Stream),
     /// Another task sends the rest of the request.
-    Read(ReadHalf<Stream>),
+    ReadOnly(ReadHalf<Stream>),
 }
 
 /// Why a response is missing or incomplete.
@@ -98,13 +97,13 @@ pub enum ClientError<E> {
     Body(E),
     /// The response is invalid.
     Invalid(ParseError),
-    /// The server refuses the certificate of this node.
+    /// The server rejected this node's certificate.
     Tls(HandshakeError),
 }
 
 impl<E> From<ParseError> for ClientError<E> {
-    fn from(why: ParseError) -> Self {
-        Self::Invalid(why)
+    fn from(error: ParseError) -> Self {
+        Self::Invalid(error)
     }
 }
 
@@ -112,42 +111,43 @@ impl<B> ClientConnection<B> {
     /// A connection that was opened `now`.
     pub fn new(stream: Stream, limits: HeadLimits, now: Instant) -> Box<Self> {
         Box::new(Self {
-            stream: Side::Whole(stream),
+            stream: Io::Duplex(stream),
             buffer: BytesMut::new(),
             outgoing: None,
-            to_head: false,
-            rest: BodyDecoder::Length(0),
-            is_last: false,
-            buffers: Buffers::Large,
+            is_head: false,
+            decoder: BodyDecoder::Length(0),
+            must_close: false,
+            buffers: BufferMode::Large,
             limits,
-            began: now,
+            opened_at: now,
         })
     }
 
-    /// When it was opened.
-    pub const fn began(&self) -> Instant {
-        self.began
+    /// When the connection was opened.
+    pub const fn opened_at(&self) -> Instant {
+        self.opened_at
     }
 
     /// The connection for reuse, without its buffers, if the exchange is complete and allows it.
     pub fn into_idle(mut self: Box<Self>) -> Option<Box<Self>> {
-        let is_over = self.outgoing.is_none() && self.rest.is_over() && self.buffer.is_empty();
+        let is_complete = self.outgoing.is_none() && self.decoder.is_complete() && self.buffer.is_empty();
         self.buffer = BytesMut::new();
         // The kernel does not grow a buffer again once it was set.
-        let is_fast = std::mem::replace(&mut self.buffers, Buffers::Large) != Buffers::Small;
-        (is_over && is_fast && !self.is_last).then_some(self)
+        let has_autotuning = std::mem::replace(&mut self.buffers, BufferMode::Large) != BufferMode::Small;
+        (is_complete && has_autotuning && !self.must_close).then_some(self)
     }
 
-    /// Reads the rest of the body in small parts. With `lacks_memory`, the kernel buffers little, too.
-    pub fn shrink_buffers(&mut self, lacks_memory: bool) {
-        if self.buffers == Buffers::Large {
+    /// Reads the rest of the body in small chunks. With `is_low_on_memory`, also keeps the kernel's
+    /// receive buffer small.
+    pub fn shrink_buffers(&mut self, is_low_on_memory: bool) {
+        if self.buffers == BufferMode::Large {
             self.buffer = BytesMut::from(&self.buffer[..]);
-            self.buffers = Buffers::SmallReads;
+            self.buffers = BufferMode::SmallReads;
         }
-        let is_long = matches!(self.rest, BodyDecoder::Length(left) if left > MIN_LOCKED);
-        if lacks_memory && is_long && self.buffers != Buffers::Small {
-            self.buffers = Buffers::Small;
-            if let Side::Whole(stream) = &self.stream
+        let is_long = matches!(self.decoder, BodyDecoder::Length(left) if left > MIN_BODY_TO_LOCK_BUFFER);
+        if is_low_on_memory && is_long && self.buffers != BufferMode::Small {
+            self.buffers = BufferMode::Small;
+            if let Io::Duplex(stream) = &self.stream
                 && let Some(socket) = stream.tcp()
             {
                 drop(lock_receive_buffer(socket)); // it only saves memory
@@ -155,10 +155,10 @@ impl<B> ClientConnection<B> {
         }
     }
 
-    /// Whether it is still open, as far as known.
+    /// Whether the connection is still open, as far as is known.
     pub fn is_open(&mut self) -> bool {
-        let Side::Whole(stream) = &mut self.stream else { return false };
-        stream.is_quiet()
+        let Io::Duplex(stream) = &mut self.stream else { return false };
+        stream.is_idle()
     }
 }
 
@@ -167,16 +167,16 @@ impl<B: Body<Data = Bytes> + Send + Unpin + 'static> ClientConnection<B> {
     /// origin may pause for up to `limit`.
     pub fn spawn_upload(mut self: Box<Self>, tasks: &TaskTracker, limit: Duration) -> Box<Self> {
         let Some(mut outgoing) = self.outgoing.take() else { return self };
-        let Self { stream, buffer, to_head, rest, buffers, limits, began, .. } = *self;
+        let Self { stream, buffer, is_head, decoder, buffers, limits, opened_at, .. } = *self;
         let stream = match stream {
-            Side::Whole(stream) => {
+            Io::Duplex(stream) => {
                 let (read, mut write) = split(stream);
                 drop(tasks.spawn(async move {
                     let sent = poll_fn(|context| match outgoing.poll_write(&mut write, context) {
                         Poll::Ready(sent) => Poll::Ready(sent.is_ok()),
                         Poll::Pending => {
-                            drop(Pin::new(&mut write).poll_flush(context)); // what TLS has kept
-                            outgoing.poll_held_up(context, limit).map(|()| false)
+                            drop(Pin::new(&mut write).poll_flush(context)); // sends what TLS has buffered
+                            outgoing.poll_write_timeout(context, limit).map(|()| false)
                         }
                     });
                     let is_sent = sent.await;
@@ -187,38 +187,39 @@ impl<B: Body<Data = Bytes> + Send + Unpin + 'static> ClientConnection<B> {
                     };
                     drop(timeout(limit, ending).await); // TLS waits until the server reads
                 }));
-                Side::Read(read)
+                Io::ReadOnly(read)
             }
-            read @ Side::Read(_) => read,
+            read @ Io::ReadOnly(_) => read,
         };
-        let is_last = true;
+        let must_close = true;
         Box::new(Self {
             stream,
             buffer,
             outgoing: None,
-            to_head,
-            rest,
-            is_last,
+            is_head,
+            decoder,
+            must_close,
             buffers,
             limits,
-            began,
+            opened_at,
         })
     }
 
-    /// Starts an exchange. `headers` must announce the length of `body`, or chunks if it has none.
-    pub fn begin<'h>(
+    /// Starts a request. `headers` must declare the length of `body`, or chunked encoding if the
+    /// length is unknown.
+    pub fn start_request<'h>(
         &mut self,
         method: &Method,
         target: &str,
         headers: impl Iterator<Item = (&'h HeaderName, &'h HeaderValue)>,
         body: B,
     ) {
-        let write = |head: &mut _| headers.for_each(|(name, value)| write_field(head, name, value));
-        self.begin_with(method, target, USUAL_HEAD, write, body);
+        let write = |head: &mut _| headers.for_each(|(name, value)| write_header(head, name, value));
+        self.start_request_with(method, target, TYPICAL_HEAD_SIZE, write, body);
     }
 
-    /// The same with a function that writes about `size` bytes of header lines.
-    pub fn begin_with(
+    /// Like `start_request`, with a function that writes about `size` bytes of header lines.
+    pub fn start_request_with(
         &mut self,
         method: &Method,
         target: &str,
@@ -229,7 +230,7 @@ impl<B: Body<Data = Bytes> + Send + Unpin + 'static> ClientConnection<B> {
         let length = body.size_hint().exact();
         let copied = length
             .and_then(|length| usize::try_from(length).ok())
-            .filter(|length| *length <= SMALL);
+            .filter(|length| *length <= MAX_COPY);
         let mut head = Vec::with_capacity(REQUEST_LINE + target.len() + size + copied.unwrap_or(0));
         head.extend_from_slice(method.as_str().as_bytes());
         head.push(b' ');
@@ -240,12 +241,12 @@ impl<B: Body<Data = Bytes> + Send + Unpin + 'static> ClientConnection<B> {
         let trailers =
             length.is_none().then(|| list_trailers(head.get(start..).unwrap_or_default()));
         head.extend_from_slice(b"\r\n");
-        self.to_head = *method == Method::HEAD;
-        self.outgoing = Some(Outgoing::new(head, body, trailers));
+        self.is_head = *method == Method::HEAD;
+        self.outgoing = Some(MessageWriter::new(head, body, trailers));
     }
 
     /// Whether nothing of the request was sent.
-    pub fn is_untouched(&self) -> bool {
+    pub fn is_unsent(&self) -> bool {
         self.outgoing.as_ref().is_some_and(|outgoing| outgoing.written() == 0)
     }
 
@@ -257,11 +258,11 @@ impl<B: Body<Data = Bytes> + Send + Unpin + 'static> ClientConnection<B> {
         limit: Duration,
     ) -> Result<Option<Response<()>>, ClientError<B::Error>> {
         poll_fn(|context| {
-            if let Poll::Ready(answer) = self.poll_head(context, interims)? {
-                return Poll::Ready(Ok(Some(answer)));
+            if let Poll::Ready(response) = self.poll_head(context, interims)? {
+                return Poll::Ready(Ok(Some(response)));
             }
             let Some(outgoing) = &mut self.outgoing else { return Poll::Ready(Ok(None)) };
-            outgoing.poll_held_up(context, limit).map(|()| Err(ClientError::WriteTimeout(limit)))
+            outgoing.poll_write_timeout(context, limit).map(|()| Err(ClientError::WriteTimeout(limit)))
         })
         .await
     }
@@ -282,14 +283,14 @@ impl<B: Body<Data = Bytes> + Send + Unpin + 'static> ClientConnection<B> {
         self.poll_send(context).map_err(ClientError::Body)?;
         loop {
             self.flush_request(context);
-            let mut room = [const { MaybeUninit::uninit() }; ROOM];
-            let mut into = ReadBuf::uninit(&mut room);
-            let read = ready!(Pin::new(&mut self.stream).poll_read(context, &mut into));
+            let mut storage = [const { MaybeUninit::uninit() }; READ_SIZE];
+            let mut buf = ReadBuf::uninit(&mut storage);
+            let read = ready!(Pin::new(&mut self.stream).poll_read(context, &mut buf));
             read.map_err(ClientError::Closed)?;
-            if into.filled().is_empty() {
+            if buf.filled().is_empty() {
                 return Poll::Ready(Err(ClientError::Closed(io::ErrorKind::UnexpectedEof.into())));
             }
-            if let Some(response) = self.parse_heads(into.filled(), interims)? {
+            if let Some(response) = self.parse_heads(buf.filled(), interims)? {
                 return Poll::Ready(Ok(response));
             }
         }
@@ -310,12 +311,12 @@ impl<B: Body<Data = Bytes> + Send + Unpin + 'static> ClientConnection<B> {
             }
             input = &self.buffer;
         }
-        while let Some(head) = parse_head(input, self.to_head, self.limits, build_response)? {
+        while let Some(head) = parse_head(input, self.is_head, self.limits, build_response)? {
             input = input.get(head.length..).unwrap_or_default();
             let status = head.response.status();
             if !status.is_informational() || status == StatusCode::SWITCHING_PROTOCOLS {
-                self.rest = head.rest;
-                self.is_last = head.is_last;
+                self.decoder = head.decoder;
+                self.must_close = head.must_close;
                 self.buffer = BytesMut::from(input);
                 return Ok(Some(head.response));
             }
@@ -328,8 +329,8 @@ impl<B: Body<Data = Bytes> + Send + Unpin + 'static> ClientConnection<B> {
     /// Takes the body if it has a length and arrived with its head. It owns exactly its bytes, so it can be cached
     /// without a copy.
     pub fn take_complete_body(&mut self) -> Option<Bytes> {
-        (self.rest == BodyDecoder::Length(self.buffer.len() as u64)).then(|| {
-            self.rest = BodyDecoder::Length(0);
+        (self.decoder == BodyDecoder::Length(self.buffer.len() as u64)).then(|| {
+            self.decoder = BodyDecoder::Length(0);
             std::mem::take(&mut self.buffer).freeze()
         })
     }
@@ -337,14 +338,14 @@ impl<B: Body<Data = Bytes> + Send + Unpin + 'static> ClientConnection<B> {
     /// The next part of the response body, its end, or an error.
     pub fn poll_frame(&mut self, context: &mut Context<'_>) -> Poll<NextFrame<B::Error>> {
         loop {
-            match self.rest.take_frame(&mut self.buffer) {
+            match self.decoder.take_frame(&mut self.buffer) {
                 Ok(Some(frame)) => return Poll::Ready(Some(Ok(frame))),
-                Ok(None) if self.rest.is_over() => return Poll::Ready(None),
+                Ok(None) if self.decoder.is_complete() => return Poll::Ready(None),
                 Ok(None) => {}
                 Err(error) => return Poll::Ready(Some(Err(error.into()))),
             }
             match ready!(self.poll_fill(context)) {
-                Ok(0) if self.rest.ends() => return Poll::Ready(None),
+                Ok(0) if self.decoder.handle_eof() => return Poll::Ready(None),
                 Ok(0) => {
                     let end = io::ErrorKind::UnexpectedEof.into();
                     return Poll::Ready(Some(Err(ClientError::Closed(end))));
@@ -355,32 +356,32 @@ impl<B: Body<Data = Bytes> + Send + Unpin + 'static> ClientConnection<B> {
         }
     }
 
-    /// Whether the whole response was read.
+    /// Whether the response was read completely.
     pub fn is_end_stream(&self) -> bool {
-        self.rest.is_over()
+        self.decoder.is_complete()
     }
 
     /// The length of the unread body, if known.
     pub fn size_hint(&self) -> SizeHint {
-        self.rest.size_hint()
+        self.decoder.size_hint()
     }
 
     /// Continues to send the request. If the server stops reading it, the response may say why.
     fn poll_send(&mut self, context: &mut Context<'_>) -> Result<(), B::Error> {
         let Some(outgoing) = &mut self.outgoing else { return Ok(()) };
-        let Side::Whole(stream) = &mut self.stream else { return Ok(()) };
+        let Io::Duplex(stream) = &mut self.stream else { return Ok(()) };
         match outgoing.poll_write(stream, context) {
             Poll::Pending => {}
             Poll::Ready(Ok(())) => self.outgoing = None,
-            Poll::Ready(Err(Unsent::Refused(_))) => {}
-            Poll::Ready(Err(Unsent::Body(error))) => return Err(error),
+            Poll::Ready(Err(SendError::Io(_))) => {}
+            Poll::Ready(Err(SendError::Body(error))) => return Err(error),
         }
         Ok(())
     }
 
     /// Sends what TLS has buffered. If that fails, the next read reports why.
     fn flush_request(&mut self, context: &mut Context<'_>) {
-        if let Side::Whole(stream) = &mut self.stream {
+        if let Io::Duplex(stream) = &mut self.stream {
             drop(Pin::new(stream).poll_flush(context));
         }
     }
@@ -388,34 +389,34 @@ impl<B: Body<Data = Bytes> + Send + Unpin + 'static> ClientConnection<B> {
     /// Reads available bytes; 0: the connection has closed.
     fn poll_fill(&mut self, context: &mut Context<'_>) -> Poll<io::Result<usize>> {
         self.flush_request(context);
-        if let BodyDecoder::Length(left) | BodyDecoder::Chunk(left) = self.rest
-            && left > ROOM as u64
-            && self.buffers == Buffers::Large
+        if let BodyDecoder::Length(left) | BodyDecoder::Chunk(left) = self.decoder
+            && left > READ_SIZE as u64
+            && self.buffers == BufferMode::Large
         {
-            let wanted = usize::try_from(left.min(MAX_READ)).unwrap_or(ROOM);
-            if self.buffer.capacity() - self.buffer.len() < ROOM {
+            let wanted = usize::try_from(left.min(MAX_READ)).unwrap_or(READ_SIZE);
+            if self.buffer.capacity() - self.buffer.len() < READ_SIZE {
                 self.buffer.reserve(wanted);
             }
             return pin!(self.stream.read_buf(&mut self.buffer)).poll(context);
         }
         // Holds no buffer while the connection waits.
-        let mut room = [const { MaybeUninit::uninit() }; ROOM];
-        let mut into = ReadBuf::uninit(&mut room);
-        ready!(Pin::new(&mut self.stream).poll_read(context, &mut into))?;
-        self.buffer.extend_from_slice(into.filled());
-        Poll::Ready(Ok(into.filled().len()))
+        let mut storage = [const { MaybeUninit::uninit() }; READ_SIZE];
+        let mut buf = ReadBuf::uninit(&mut storage);
+        ready!(Pin::new(&mut self.stream).poll_read(context, &mut buf))?;
+        self.buffer.extend_from_slice(buf.filled());
+        Poll::Ready(Ok(buf.filled().len()))
     }
 }
 
-impl AsyncRead for Side {
+impl AsyncRead for Io {
     fn poll_read(
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
-        into: &mut ReadBuf<'_>,
+        buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         match self.get_mut() {
-            Self::Whole(stream) => Pin::new(stream).poll_read(context, into),
-            Self::Read(stream) => Pin::new(stream).poll_read(context, into),
+            Self::Duplex(stream) => Pin::new(stream).poll_read(context, buf),
+            Self::ReadOnly(stream) => Pin::new(stream).poll_read(context, buf),
         }
     }
 }
@@ -425,13 +426,13 @@ impl<B: Unpin> AsyncRead for ClientConnection<B> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
-        into: &mut ReadBuf<'_>,
+        buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         if self.buffer.is_empty() {
-            return Pin::new(&mut self.stream).poll_read(context, into);
+            return Pin::new(&mut self.stream).poll_read(context, buf);
         }
-        let length = self.buffer.len().min(into.remaining());
-        into.put_slice(self.buffer.get(..length).unwrap_or_default());
+        let length = self.buffer.len().min(buf.remaining());
+        buf.put_slice(self.buffer.get(..length).unwrap_or_default());
         self.buffer.advance(length);
         Poll::Ready(Ok(()))
     }
@@ -444,22 +445,22 @@ impl<B: Unpin> AsyncWrite for ClientConnection<B> {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         match &mut self.stream {
-            Side::Whole(stream) => Pin::new(stream).poll_write(context, bytes),
-            Side::Read(_) => Poll::Ready(Err(io::ErrorKind::BrokenPipe.into())),
+            Io::Duplex(stream) => Pin::new(stream).poll_write(context, bytes),
+            Io::ReadOnly(_) => Poll::Ready(Err(io::ErrorKind::BrokenPipe.into())),
         }
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         match &mut self.stream {
-            Side::Whole(stream) => Pin::new(stream).poll_flush(context),
-            Side::Read(_) => Poll::Ready(Ok(())),
+            Io::Duplex(stream) => Pin::new(stream).poll_flush(context),
+            Io::ReadOnly(_) => Poll::Ready(Ok(())),
         }
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         match &mut self.stream {
-            Side::Whole(stream) => Pin::new(stream).poll_shutdown(context),
-            Side::Read(_) => Poll::Ready(Ok(())),
+            Io::Duplex(stream) => Pin::new(stream).poll_shutdown(context),
+            Io::ReadOnly(_) => Poll::Ready(Ok(())),
         }
     }
 }
@@ -474,7 +475,7 @@ mod tests {
     use super::*;
     use crate::sys;
 
-    const LIMITS: HeadLimits = HeadLimits { fields: 256, bytes: 64 * 1024 };
+    const LIMITS: HeadLimits = HeadLimits { headers: 256, bytes: 64 * 1024 };
 
     /// An origin that sends these parts and closes, a connection to it, and the result of a request
     /// with the last interim status.
@@ -488,7 +489,7 @@ mod tests {
     ) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let stream = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
-        let mut wire = ClientConnection::new(Stream::Clear(stream), LIMITS, sys::now());
+        let mut wire = ClientConnection::new(Stream::Plain(stream), LIMITS, sys::now());
         let (mut origin, _) = listener.accept().await.unwrap();
         let mut saying = JoinSet::new();
         saying.spawn(async move {
@@ -500,7 +501,7 @@ mod tests {
                 tokio::task::yield_now().await;
             }
         });
-        wire.begin(&Method::GET, "/", std::iter::empty(), String::new());
+        wire.start_request(&Method::GET, "/", std::iter::empty(), String::new());
         let early = AtomicU16::new(0);
         let hear = |status: StatusCode, _: &HeaderMap| {
             early.store(status.as_u16(), Ordering::Relaxed);
@@ -535,6 +536,6 @@ mod tests {
         parts.resize(1_000, vec![b'x'; 1_000]);
         let (_saying, wire, answer, _) = asks(parts).await;
         assert!(matches!(answer, Err(ClientError::Invalid(ParseError::TooLarge))), "{answer:?}");
-        assert!(wire.buffer.len() < LIMITS.bytes + ROOM);
+        assert!(wire.buffer.len() < LIMITS.bytes + READ_SIZE);
     }
 }

@@ -19,14 +19,14 @@ const CODINGS: [&[u8]; 4] = [b"chunked", b"compress", b"deflate", b"gzip"];
 /// A parsed head, and its effect on the connection.
 #[derive(Debug)]
 pub struct Head<T> {
-    /// What the caller has made of it.
+    /// The result of the caller's conversion.
     pub response: T,
     /// Its size in bytes.
     pub length: usize,
-    /// What follows it.
-    pub rest: BodyDecoder,
+    /// The decoder for the body that follows.
+    pub decoder: BodyDecoder,
     /// Whether the connection must not be reused.
-    pub is_last: bool,
+    pub must_close: bool,
 }
 
 /// A head that is still in the read buffer.
@@ -66,23 +66,23 @@ enum Coding {
 }
 
 /// Parses the head at the start of `input` and passes it to `convert`. `None`: it is incomplete.
-/// `to_head`: the response is for a HEAD.
+/// `is_head`: the response is for a HEAD.
 ///
 /// # Errors
 /// If the head is invalid: the response is not used.
 pub fn parse_head<T>(
     input: &[u8],
-    to_head: bool,
+    is_head: bool,
     limits: HeadLimits,
     convert: impl FnOnce(&RawHead<'_>) -> Result<T, ParseError>,
 ) -> Result<Option<Head<T>>, ParseError> {
-    let mut room = [const { MaybeUninit::uninit() }; MAX_HEADERS];
-    let room = room.get_mut(..limits.fields).unwrap_or_default();
+    let mut slots = [const { MaybeUninit::uninit() }; MAX_HEADERS];
+    let slots = slots.get_mut(..limits.headers).unwrap_or_default();
     let mut parsed = httparse::Response::new(&mut []);
     let mut parser = ParserConfig::default();
     // Old servers send `Name : value`. Clients get it without the space (RFC 9112 §5.1).
     parser.allow_spaces_after_header_name_in_responses(true);
-    let length = match parser.parse_response_with_uninit_headers(&mut parsed, input, room) {
+    let length = match parser.parse_response_with_uninit_headers(&mut parsed, input, slots) {
         Ok(Status::Complete(length)) if length <= limits.bytes => length,
         Ok(Status::Partial) if input.len() < limits.bytes => return Ok(None),
         Ok(_) | Err(Error::TooManyHeaders) => return Err(ParseError::TooLarge),
@@ -97,9 +97,9 @@ pub fn parse_head<T>(
         is_http10: parsed.version == Some(0),
         framing: Framing::classify(parsed.headers),
     };
-    let (rest, is_certain) = raw.frame_body(to_head)?;
+    let (decoder, is_certain) = raw.body_framing(is_head)?;
     let closes = raw.framing.has_close || (raw.is_http10 && !raw.framing.has_keep_alive);
-    Ok(Some(Head { response: convert(&raw)?, length, rest, is_last: closes || !is_certain }))
+    Ok(Some(Head { response: convert(&raw)?, length, decoder, must_close: closes || !is_certain }))
 }
 
 /// Converts a head for forwarding, with at most one plain length.
@@ -151,24 +151,25 @@ impl<'a> RawHead<'a> {
         named.map(|header| header.value)
     }
 
-    /// What follows the head, and whether that is certain enough to reuse the connection.
-    fn frame_body(&self, to_head: bool) -> Result<(BodyDecoder, bool), ParseError> {
+    /// The decoder for the body, and whether the framing is unambiguous enough to reuse the
+    /// connection.
+    fn body_framing(&self, is_head: bool) -> Result<(BodyDecoder, bool), ParseError> {
         if self.status.is_informational() {
             return Ok((BodyDecoder::Length(0), true));
         }
         let has_no_body =
-            to_head || matches!(self.status, StatusCode::NO_CONTENT | StatusCode::NOT_MODIFIED);
-        let (rest, is_certain) = match (self.framing.coding, self.framing.length) {
-            // With two ends of its body, or a version without chunks, the next response cannot be found
-            // reliably (RFC 9112 §6.1).
+            is_head || matches!(self.status, StatusCode::NO_CONTENT | StatusCode::NOT_MODIFIED);
+        let (decoder, is_certain) = match (self.framing.coding, self.framing.length) {
+            // With both a length and chunked encoding, or chunked encoding in HTTP/1.0, the next
+            // response cannot be found reliably (RFC 9112 §6.1).
             (Some(Coding::Chunked | Coding::Other { ends_chunked: true }), length) => {
-                (BodyDecoder::Size, length.is_none() && !self.is_http10)
+                (BodyDecoder::ChunkSize, length.is_none() && !self.is_http10)
             }
-            (Some(_), _) => (BodyDecoder::Open, false),
+            (Some(_), _) => (BodyDecoder::UntilClose, false),
             (None, Some(length)) => (BodyDecoder::Length(length?), true),
-            (None, None) => (BodyDecoder::Open, has_no_body),
+            (None, None) => (BodyDecoder::UntilClose, has_no_body),
         };
-        Ok((if has_no_body { BodyDecoder::Length(0) } else { rest }, is_certain))
+        Ok((if has_no_body { BodyDecoder::Length(0) } else { decoder }, is_certain))
     }
 }
 
@@ -242,7 +243,7 @@ fn add_length(before: Option<u64>, line: &[u8]) -> Result<Option<u64>, ParseErro
 mod tests {
     use super::*;
 
-    const LIMITS: HeadLimits = HeadLimits { fields: 256, bytes: 64 * 1024 };
+    const LIMITS: HeadLimits = HeadLimits { headers: 256, bytes: 64 * 1024 };
     const HOLD: bool = true;
     const CLOSE: bool = false;
 
@@ -268,12 +269,12 @@ mod tests {
                 Some((BodyDecoder::Length(4), HOLD)),
                 Some("4"),
             ),
-            (200, "x: y", Some((BodyDecoder::Open, CLOSE)), None),
-            (200, "transfer-encoding: Chunked", Some((BodyDecoder::Size, HOLD)), None),
+            (200, "x: y", Some((BodyDecoder::UntilClose, CLOSE)), None),
+            (200, "transfer-encoding: Chunked", Some((BodyDecoder::ChunkSize, HOLD)), None),
             (
                 200,
                 "content-length: 4\r\ntransfer-encoding: chunked",
-                Some((BodyDecoder::Size, CLOSE)),
+                Some((BodyDecoder::ChunkSize, CLOSE)),
                 None,
             ),
             (204, "content-length: 4", Some((BodyDecoder::Length(0), HOLD)), None),
@@ -287,7 +288,7 @@ mod tests {
             (
                 200,
                 "content-length: 4\r\ntransfer-encoding: nonsense",
-                Some((BodyDecoder::Open, CLOSE)),
+                Some((BodyDecoder::UntilClose, CLOSE)),
                 None,
             ),
             (200, "transfer-encoding: xchunked", None, None),
@@ -310,7 +311,7 @@ mod tests {
         for (status, fields, want, left) in rows {
             let taken = take(&format!("HTTP/1.1 {status} Whatever\r\n{fields}\r\n\r\n"), false);
             let taken = taken.map(|head| head.unwrap()).ok();
-            let got = taken.as_ref().map(|head| (head.rest, !head.is_last));
+            let got = taken.as_ref().map(|head| (head.decoder, !head.must_close));
             assert_eq!(got, want, "{status} {fields}");
             let Some(taken) = taken else { continue };
             let lines = taken.response.headers().get_all(header::CONTENT_LENGTH);
@@ -334,17 +335,17 @@ mod tests {
                 false,
                 Some((BodyDecoder::Length(4), HOLD)),
             ),
-            ("1.0 200 OK\r\ntransfer-encoding: chunked", false, Some((BodyDecoder::Size, CLOSE))),
+            ("1.0 200 OK\r\ntransfer-encoding: chunked", false, Some((BodyDecoder::ChunkSize, CLOSE))),
             (
                 "1.0 200 OK\r\ntransfer-encoding: chunked\r\nconnection: keep-alive",
                 false,
-                Some((BodyDecoder::Size, CLOSE)),
+                Some((BodyDecoder::ChunkSize, CLOSE)),
             ),
             ("1.0 200 OK\r\ntransfer-encoding: gzip", false, None),
         ];
         for (head, to_head, want) in rows {
             let taken = take(&format!("HTTP/{head}\r\n\r\n"), to_head);
-            let got = taken.ok().map(|head| head.unwrap()).map(|head| (head.rest, !head.is_last));
+            let got = taken.ok().map(|head| head.unwrap()).map(|head| (head.decoder, !head.must_close));
             assert_eq!(got, want, "{head}");
         }
     }
@@ -353,10 +354,10 @@ mod tests {
     fn waits_for_complete_heads_and_rejects_invalid_ones() {
         let many = |count: usize| format!("HTTP/1.1 200 OK\r\n{}\r\n", "a: b\r\n".repeat(count));
         let long = |length: usize| format!("HTTP/1.1 200 OK\r\na: {}", "b".repeat(length));
-        let HeadLimits { fields, bytes } = LIMITS;
-        let taken = take(&many(fields), false).unwrap().unwrap();
-        assert_eq!(taken.response.headers().len(), fields);
-        assert_eq!(take(&many(fields + 1), false).unwrap_err(), ParseError::TooLarge);
+        let HeadLimits { headers, bytes } = LIMITS;
+        let taken = take(&many(headers), false).unwrap().unwrap();
+        assert_eq!(taken.response.headers().len(), headers);
+        assert_eq!(take(&many(headers + 1), false).unwrap_err(), ParseError::TooLarge);
         assert!(take(&long(bytes / 2), false).unwrap().is_none(), "more may come");
         assert_eq!(take(&long(bytes), false).unwrap_err(), ParseError::TooLarge);
         for none in ["SSH-2.0-OpenSSH\r\n", "HTTP/9.9 200 OK\r\n\r\n", "HTTP/1.1 99 x\r\n\r\n"] {
@@ -369,7 +370,7 @@ mod tests {
         let spaced = take("HTTP/1.1 200 OK\r\nName : value\r\nContent-Length\t: 2\r\n\r\n", false);
         let spaced = spaced.unwrap().unwrap();
         assert_eq!(
-            (spaced.response.headers()["name"].as_bytes(), spaced.rest),
+            (spaced.response.headers()["name"].as_bytes(), spaced.decoder),
             (&b"value"[..], BodyDecoder::Length(2))
         );
         let reason = head.extensions().get::<ReasonPhrase>();

@@ -16,24 +16,25 @@ pub const MAX_HEADERS: usize = 1_024 + 128;
 /// Limits for the head of a response.
 #[derive(Debug, Clone, Copy)]
 pub struct HeadLimits {
-    /// Number of header fields, at most [`MAX_HEADERS`].
-    pub fields: usize,
-    /// Bytes of the status line and all fields.
+    /// Max number of headers, at most [`MAX_HEADERS`].
+    pub headers: usize,
+    /// Max size of the status line and all headers.
     pub bytes: usize,
 }
 
 /// Why a response is invalid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ParseError {
-    /// It has more fields or bytes than the limits allow.
+    /// It has more headers or bytes than the limits allow.
     #[error("response headers are too large")]
     TooLarge,
-    /// The rule that it breaks.
+    /// Names the violated rule.
     #[error("invalid response: {0}")]
     Malformed(&'static str),
 }
 
-/// Copies headers that were `parsed` from `section`. The map has room for those that a proxy adds.
+/// Copies headers that were `parsed` from `section`. The map has spare capacity for the headers
+/// that a proxy adds.
 pub(crate) fn build_map(section: &[u8], parsed: &[Header<'_>]) -> Result<HeaderMap, ParseError> {
     let malformed = ParseError::Malformed("malformed header");
     let copy = Bytes::copy_from_slice(section);

@@ -13,12 +13,12 @@ use parking_lot::{Mutex, MutexGuard};
 
 use crate::http1::client::ClientConnection;
 
-/// For how long a connection takes new requests, also one of HTTP/2. One in constant use would never learn that the
-/// origin has moved to another address, or has another certificate. Load balancers serve their old addresses for some
-/// minutes.
+/// How long a connection, including an HTTP/2 one, accepts new requests. A connection in constant
+/// use would never notice that the origin has a new address or certificate. Load balancers keep
+/// serving their old addresses for a few minutes.
 pub const MAX_CONNECTION_AGE: Duration = Duration::from_secs(5 * 60);
-/// Margin before the announced end of a connection: the origin's timer started when it sent the
-/// response, this edge's when it received it, and the next request needs time as well.
+/// Safety margin before the origin's keep-alive timeout: the origin's timer started when it sent
+/// the response, this edge's when it received it, and the next request needs time as well.
 const MARGIN: Duration = Duration::from_secs(1);
 const KEEP_ALIVE: HeaderName = HeaderName::from_static("keep-alive");
 
@@ -32,8 +32,8 @@ pub struct Pools<B> {
 
 #[derive(Debug)]
 struct Idle<B> {
-    wire: Box<ClientConnection<B>>,
-    until: Instant,
+    connection: Box<ClientConnection<B>>,
+    expires_at: Instant,
 }
 
 impl<B> Pools<B> {
@@ -43,16 +43,16 @@ impl<B> Pools<B> {
         Self { cores, max_idle: max_idle as usize, idle_timeout }
     }
 
-    fn of(&self, core: usize) -> Option<MutexGuard<'_, Vec<Idle<B>>>> {
+    fn lock_pool(&self, core: usize) -> Option<MutexGuard<'_, Vec<Idle<B>>>> {
         Some(self.cores.get(core)?.lock())
     }
 
     /// Takes an idle connection.
     pub fn take(&self, core: usize, now: Instant) -> Option<Box<ClientConnection<B>>> {
-        let mut pool = self.of(core)?;
+        let mut pool = self.lock_pool(core)?;
         while let Some(mut idle) = pool.pop() {
-            if idle.lasts(now) {
-                return Some(idle.wire);
+            if idle.is_usable(now) {
+                return Some(idle.connection);
             }
         }
         None
@@ -60,58 +60,58 @@ impl<B> Pools<B> {
 
     /// Whether there may be an idle connection.
     pub fn has_idle(&self, core: usize) -> bool {
-        self.of(core).is_some_and(|pool| !pool.is_empty())
+        self.lock_pool(core).is_some_and(|pool| !pool.is_empty())
     }
 
-    /// Returns a connection to the pool for at most `kept`, if there is room.
-    pub fn put(&self, core: usize, wire: Box<ClientConnection<B>>, kept: Duration, now: Instant) {
-        let Some(mut pool) = self.of(core) else { return };
-        let until = (now + kept.min(self.idle_timeout)).min(wire.began() + MAX_CONNECTION_AGE);
-        if now < until && pool.len() < self.max_idle {
-            pool.push(Idle { wire, until });
+    /// Returns a connection to the pool for at most `keep_alive`, unless the pool is full.
+    pub fn put(&self, core: usize, connection: Box<ClientConnection<B>>, keep_alive: Duration, now: Instant) {
+        let Some(mut pool) = self.lock_pool(core) else { return };
+        let expires_at = (now + keep_alive.min(self.idle_timeout)).min(connection.opened_at() + MAX_CONNECTION_AGE);
+        if now < expires_at && pool.len() < self.max_idle {
+            pool.push(Idle { connection, expires_at });
         }
     }
 
     /// Closes connections that were idle for too long.
     pub fn reap(&self, now: Instant) {
         for core in 0..self.cores.len() {
-            if let Some(mut pool) = self.of(core) {
-                pool.retain_mut(|idle| idle.lasts(now));
+            if let Some(mut pool) = self.lock_pool(core) {
+                pool.retain_mut(|idle| idle.is_usable(now));
             }
         }
     }
 
     /// The number of idle connections.
-    pub fn idle(&self) -> usize {
-        (0..self.cores.len()).filter_map(|core| self.of(core)).map(|pool| pool.len()).sum()
+    pub fn idle_count(&self) -> usize {
+        (0..self.cores.len()).filter_map(|core| self.lock_pool(core)).map(|pool| pool.len()).sum()
     }
 }
 
 impl<B> Idle<B> {
-    fn lasts(&mut self, now: Instant) -> bool {
-        now < self.until && self.wire.is_open()
+    fn is_usable(&mut self, now: Instant) -> bool {
+        now < self.expires_at && self.connection.is_open()
     }
 }
 
-/// How long the origin keeps the idle connection, if it says so (`Keep-Alive: timeout=5, max=100`,
-/// RFC 2068 §19.7.1.1), minus a margin.
-pub fn parse_keep_alive(answer: &HeaderMap) -> Option<Duration> {
-    answer.keys().find(|name| **name == KEEP_ALIVE)?; // cheaper than hashing, and most have none
-    let fields = answer.get_all(KEEP_ALIVE).iter().filter_map(|line| line.to_str().ok());
-    let mut least: Option<Duration> = None;
-    for parameter in fields.flat_map(|line| line.split(',')) {
+/// The origin's declared keep-alive timeout (`Keep-Alive: timeout=5, max=100`, RFC 2068 §19.7.1.1),
+/// minus a margin.
+pub fn parse_keep_alive(response: &HeaderMap) -> Option<Duration> {
+    response.keys().find(|name| **name == KEEP_ALIVE)?; // cheaper than hashing, and most have none
+    let lines = response.get_all(KEEP_ALIVE).iter().filter_map(|line| line.to_str().ok());
+    let mut min: Option<Duration> = None;
+    for parameter in lines.flat_map(|line| line.split(',')) {
         let Some((name, value)) = parameter.split_once('=') else { continue };
         let Ok(value) = value.trim().trim_matches('"').parse::<u32>() else { continue };
-        let said = match name.trim() {
+        let declared = match name.trim() {
             name if name.eq_ignore_ascii_case("timeout") => {
                 Duration::from_secs(value.into()).saturating_sub(MARGIN)
             }
             name if name.eq_ignore_ascii_case("max") && value == 0 => Duration::ZERO,
             _ => continue,
         };
-        least = Some(least.map_or(said, |least| least.min(said)));
+        min = Some(min.map_or(declared, |min| min.min(declared)));
     }
-    least
+    min
 }
 
 #[cfg(test)]
@@ -129,9 +129,9 @@ mod tests {
         let stream = TcpStream::connect(origin.local_addr().unwrap()).await.unwrap();
         let (_kept_open, _) = origin.accept().await.unwrap();
         let (second, began) = (Duration::from_secs(1), sys::now());
-        let limits = HeadLimits { fields: 9, bytes: 999 };
+        let limits = HeadLimits { headers: 9, bytes: 999 };
         let pools = Pools::<String>::new(1, 9, Duration::from_secs(60));
-        let mut used = Some(ClientConnection::new(Stream::Clear(stream), limits, began));
+        let mut used = Some(ClientConnection::new(Stream::Plain(stream), limits, began));
         let mut now = began;
         while let Some(wire) = used {
             pools.put(0, wire, Duration::MAX, now);

@@ -12,14 +12,15 @@ use memchr::memchr;
 use tokio::io::AsyncWrite;
 use tokio::time::{Sleep, sleep};
 
-/// Data up to this size is copied next to the lines before it, as one write is cheaper than two.
-pub const SMALL: usize = 4096;
-/// Lines and small data are gathered up to this size.
+/// Data up to this size is copied into the buffer of the preceding lines, as one write is cheaper
+/// than two.
+pub const MAX_COPY: usize = 4096;
+/// Lines and small chunks are buffered up to this size.
 const MAX_BUFFERED: usize = 16 << 10;
 
 /// A message that is being sent.
 #[derive(Debug)]
-pub struct Outgoing<B> {
+pub struct MessageWriter<B> {
     /// Written first: lines with small data between them.
     lines: Vec<u8>,
     data: Bytes,
@@ -28,24 +29,24 @@ pub struct Outgoing<B> {
     /// Set for a chunked body: names of the trailers that may follow it.
     chunks: Option<Vec<HeaderName>>,
     /// The line end of the current chunk follows `data`.
-    owes_end: bool,
+    needs_crlf: bool,
     /// Bytes written so far.
     written: u64,
     /// Set while the connection accepts no data: `written` at the start, and a timer.
-    held_up: Option<(u64, Pin<Box<Sleep>>)>,
-    is_over: bool,
+    stall: Option<(u64, Pin<Box<Sleep>>)>,
+    is_complete: bool,
 }
 
 /// Why the message could not be sent completely.
 #[derive(Debug)]
-pub enum Unsent<E> {
+pub enum SendError<E> {
     /// The connection failed.
-    Refused(io::Error),
+    Io(io::Error),
     /// The body was cut off.
     Body(E),
 }
 
-impl<B: Body<Data = Bytes> + Unpin> Outgoing<B> {
+impl<B: Body<Data = Bytes> + Unpin> MessageWriter<B> {
     /// Starts with `head`. `chunks` makes the body chunked, and names its possible trailers.
     pub fn new(head: Vec<u8>, body: B, chunks: Option<Vec<HeaderName>>) -> Self {
         let (lines, data) = (head, Bytes::new());
@@ -54,10 +55,10 @@ impl<B: Body<Data = Bytes> + Unpin> Outgoing<B> {
             data,
             body,
             chunks,
-            owes_end: false,
+            needs_crlf: false,
             written: 0,
-            held_up: None,
-            is_over: false,
+            stall: None,
+            is_complete: false,
         }
     }
 
@@ -66,21 +67,22 @@ impl<B: Body<Data = Bytes> + Unpin> Outgoing<B> {
         self.written
     }
 
-    /// Whether the connection, and not the body, causes the delay.
-    fn is_held_up(&self) -> bool {
+    /// Whether buffered bytes are waiting for the connection, as opposed to the writer waiting for
+    /// the body.
+    fn has_unsent(&self) -> bool {
         !self.lines.is_empty() || !self.data.is_empty()
     }
 
     /// Ready when the connection has accepted nothing for `limit`.
-    pub fn poll_held_up(&mut self, context: &mut Context<'_>, limit: Duration) -> Poll<()> {
+    pub fn poll_write_timeout(&mut self, context: &mut Context<'_>, limit: Duration) -> Poll<()> {
         let written = self.written;
-        self.held_up.take_if(|(before, _)| *before != written);
-        if !self.is_held_up() {
-            self.held_up = None;
+        self.stall.take_if(|(before, _)| *before != written);
+        if !self.has_unsent() {
+            self.stall = None;
             return Poll::Pending;
         }
-        let (_, since) = self.held_up.get_or_insert_with(|| (written, Box::pin(sleep(limit))));
-        since.as_mut().poll(context)
+        let (_, timer) = self.stall.get_or_insert_with(|| (written, Box::pin(sleep(limit))));
+        timer.as_mut().poll(context)
     }
 
     /// Writes as much as possible; ready when the message is complete.
@@ -88,20 +90,20 @@ impl<B: Body<Data = Bytes> + Unpin> Outgoing<B> {
         &mut self,
         stream: &mut S,
         context: &mut Context<'_>,
-    ) -> Poll<Result<(), Unsent<B::Error>>> {
+    ) -> Poll<Result<(), SendError<B::Error>>> {
         loop {
-            if self.owes_end && self.data.is_empty() {
+            if self.needs_crlf && self.data.is_empty() {
                 self.lines.extend_from_slice(b"\r\n");
-                self.owes_end = false;
+                self.needs_crlf = false;
             }
-            while !self.is_over && self.data.is_empty() && self.lines.len() < MAX_BUFFERED {
+            while !self.is_complete && self.data.is_empty() && self.lines.len() < MAX_BUFFERED {
                 match self.poll_next(context) {
-                    Poll::Ready(next) => next.map_err(Unsent::Body)?,
-                    Poll::Pending if self.is_held_up() => break, // send the buffered bytes meanwhile
+                    Poll::Ready(next) => next.map_err(SendError::Body)?,
+                    Poll::Pending if self.has_unsent() => break, // send the buffered bytes meanwhile
                     Poll::Pending => return Poll::Pending,
                 }
             }
-            if !self.is_held_up() {
+            if !self.has_unsent() {
                 return Poll::Ready(Ok(()));
             }
             let stream = Pin::new(&mut *stream);
@@ -117,11 +119,11 @@ impl<B: Body<Data = Bytes> + Unpin> Outgoing<B> {
                 Ok(0) => Err(io::ErrorKind::WriteZero.into()),
                 written => written,
             };
-            let written = written.map_err(Unsent::Refused)?;
+            let written = written.map_err(SendError::Io)?;
             self.written += written as u64;
-            let of_lines = written.min(self.lines.len());
-            self.lines.drain(..of_lines);
-            self.data.advance(written - of_lines);
+            let from_lines = written.min(self.lines.len());
+            self.lines.drain(..from_lines);
+            self.data.advance(written - from_lines);
         }
     }
 
@@ -135,49 +137,49 @@ impl<B: Body<Data = Bytes> + Unpin> Outgoing<B> {
         match frame.map(Frame::into_data) {
             Some(Ok(data)) if data.is_empty() => {} // an empty chunk would end the body
             Some(Ok(data)) => {
-                let is_in_chunks = self.chunks.is_some();
-                if is_in_chunks {
+                let is_chunked = self.chunks.is_some();
+                if is_chunked {
                     let _infallible = write!(self.lines, "{:x}\r\n", data.len());
                 }
-                if data.len() > SMALL {
-                    (self.data, self.owes_end) = (data, is_in_chunks);
+                if data.len() > MAX_COPY {
+                    (self.data, self.needs_crlf) = (data, is_chunked);
                     return Poll::Ready(Ok(()));
                 }
                 self.lines.extend_from_slice(&data);
-                if is_in_chunks {
+                if is_chunked {
                     self.lines.extend_from_slice(b"\r\n");
                 }
             }
             trailers => {
-                self.is_over = true;
+                self.is_complete = true;
                 let trailers = trailers.and_then(Result::err).map(Frame::into_trailers);
-                self.end(&trailers.and_then(Result::ok).unwrap_or_default());
+                self.write_last_chunk(&trailers.and_then(Result::ok).unwrap_or_default());
             }
         }
         Poll::Ready(Ok(()))
     }
 
     /// Ends a chunked body. Trailers that were not announced are dropped.
-    fn end(&mut self, trailers: &HeaderMap) {
+    fn write_last_chunk(&mut self, trailers: &HeaderMap) {
         let Some(announced) = &self.chunks else { return };
         self.lines.extend_from_slice(b"0\r\n");
         for (name, value) in trailers.iter().filter(|(name, _)| announced.contains(name)) {
-            write_field(&mut self.lines, name, value);
+            write_header(&mut self.lines, name, value);
         }
         self.lines.extend_from_slice(b"\r\n");
     }
 }
 
-/// Writes one field line.
+/// Writes one header line.
 #[inline]
-pub fn write_field(into: &mut Vec<u8>, name: &HeaderName, value: &HeaderValue) {
-    into.extend_from_slice(name.as_str().as_bytes());
-    into.extend_from_slice(b": ");
-    into.extend_from_slice(value.as_bytes());
-    into.extend_from_slice(b"\r\n");
+pub fn write_header(out: &mut Vec<u8>, name: &HeaderName, value: &HeaderValue) {
+    out.extend_from_slice(name.as_str().as_bytes());
+    out.extend_from_slice(b": ");
+    out.extend_from_slice(value.as_bytes());
+    out.extend_from_slice(b"\r\n");
 }
 
-/// The names and values of lines that [`write_field`] has written. No name has a colon, and no value a line break.
+/// The names and values of lines that [`write_header`] has written. No name has a colon, and no value a line break.
 pub fn split_lines(mut lines: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
     std::iter::from_fn(move || {
         let (line, rest) = lines.split_at(memchr(b'\r', lines)?);
@@ -187,7 +189,7 @@ pub fn split_lines(mut lines: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
     })
 }
 
-/// The trailers that such lines announce.
+/// The trailer names that these header lines declare in `Trailer`.
 pub fn list_trailers(lines: &[u8]) -> Vec<HeaderName> {
     let lists = split_lines(lines).filter(|(name, _)| *name == b"trailer");
     lists.flat_map(|(_, list)| parse_names(list)).collect()
@@ -199,16 +201,16 @@ pub fn parse_names(line: &(impl AsRef<[u8]> + ?Sized)) -> impl Iterator<Item = H
     names.filter_map(|name| HeaderName::from_bytes(name.trim_ascii()).ok())
 }
 
-/// Whether `fields` state this length, once and in plain digits.
-pub fn has_content_length(fields: &HeaderMap, length: u64) -> bool {
-    let mut lines = fields.get_all(CONTENT_LENGTH).iter();
-    lines.next().is_some_and(|said| is_decimal(said.as_bytes(), length)) && lines.next().is_none()
+/// Whether `headers` has exactly one `Content-Length`, with this value in plain digits.
+pub fn has_content_length(headers: &HeaderMap, length: u64) -> bool {
+    let mut lines = headers.get_all(CONTENT_LENGTH).iter();
+    lines.next().is_some_and(|value| is_decimal(value.as_bytes(), length)) && lines.next().is_none()
 }
 
 /// Sets `Content-Length`, unless it is right already.
-pub fn set_content_length(fields: &mut HeaderMap, length: u64) {
-    if !has_content_length(fields, length) {
-        fields.insert(CONTENT_LENGTH, HeaderValue::from(length));
+pub fn set_content_length(headers: &mut HeaderMap, length: u64) {
+    if !has_content_length(headers, length) {
+        headers.insert(CONTENT_LENGTH, HeaderValue::from(length));
     }
 }
 
@@ -223,9 +225,9 @@ fn is_decimal(text: &[u8], mut number: u64) -> bool {
     is_same && number == 0 && (text.len() == 1 || !matches!(text, [] | [b'0', ..]))
 }
 
-/// Size of these fields in a head.
-pub fn length(fields: &HeaderMap) -> usize {
-    fields.iter().map(|(name, value)| name.as_str().len() + value.len() + 4).sum()
+/// Size of these headers in HTTP/1 encoding.
+pub fn encoded_len(headers: &HeaderMap) -> usize {
+    headers.iter().map(|(name, value)| name.as_str().len() + value.len() + 4).sum()
 }
 
 #[cfg(test)]
@@ -285,7 +287,7 @@ mod tests {
     fn body() -> Paused {
         let trailers = [("x-a", "1"), ("x-b", "2")]
             .map(|(name, value)| (HeaderName::from_static(name), HeaderValue::from_static(value)));
-        let large = vec![b'l'; SMALL + 1].into();
+        let large = vec![b'l'; MAX_COPY + 1].into();
         let data = [Bytes::from_static(b"small"), Bytes::new(), large, Bytes::from_static(b"end")];
         let frames = data.into_iter().map(Frame::data);
         Paused(frames.chain([Frame::trailers(HeaderMap::from_iter(trailers))]).collect(), false)
@@ -293,7 +295,7 @@ mod tests {
 
     fn written(chunks: Option<Vec<HeaderName>>, each: usize) -> String {
         let mut context = Context::from_waker(Waker::noop());
-        let mut outgoing = Outgoing::new(Vec::from("head\r\n\r\n"), body(), chunks);
+        let mut outgoing = MessageWriter::new(Vec::from("head\r\n\r\n"), body(), chunks);
         let mut narrow = Narrow { taken: vec![], each, left: 0 };
         while !matches!(outgoing.poll_write(&mut narrow, &mut context), Poll::Ready(Ok(()))) {
             narrow.left = 1;
@@ -304,7 +306,7 @@ mod tests {
 
     #[test]
     fn writes_everything_in_small_steps() {
-        let large = "l".repeat(SMALL + 1);
+        let large = "l".repeat(MAX_COPY + 1);
         let plain = format!("head\r\n\r\nsmall{large}end");
         let chunks = format!("5\r\nsmall\r\n1001\r\n{large}\r\n3\r\nend\r\n0\r\n");
         for each in [1, 7, 1000, 1 << 20] {
@@ -333,12 +335,12 @@ mod tests {
     #[test]
     fn distinguishes_slow_connections_from_slow_bodies() {
         let mut context = Context::from_waker(Waker::noop());
-        let mut outgoing = Outgoing::new(Vec::from("head"), body(), None);
+        let mut outgoing = MessageWriter::new(Vec::from("head"), body(), None);
         let mut narrow = Narrow { taken: vec![], each: 99, left: 0 };
         assert!(outgoing.poll_write(&mut narrow, &mut context).is_pending());
-        assert!(outgoing.is_held_up(), "it takes nothing");
+        assert!(outgoing.has_unsent(), "it takes nothing");
         narrow.left = 9;
         assert!(outgoing.poll_write(&mut narrow, &mut context).is_pending());
-        assert!(!outgoing.is_held_up(), "there is nothing to take");
+        assert!(!outgoing.has_unsent(), "there is nothing to take");
     }
 }

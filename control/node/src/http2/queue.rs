@@ -5,66 +5,67 @@ use std::collections::{BinaryHeap, VecDeque};
 
 use meridian_edge_http2::priority::Priority;
 
-/// Marks the places of incremental responses, which follow the others of their urgency.
+/// Set in the rank of incremental responses, which come after the others of the same urgency.
 const INCREMENTAL: u64 = 1 << 63;
 
-/// What a stream is in line for.
+/// What a queued stream is waiting for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Line {
-    /// It has no response yet. These come first, so that every request reaches its origin at once.
+pub(super) enum Lane {
+    /// It has no response yet. These come first, so that every request reaches its origin without
+    /// delay.
     Head,
-    /// It may have content.
-    Content,
-    /// It has content, and waits for the window of the connection.
+    /// It may have body data to send.
+    Data,
+    /// It has body data, and waits for the connection's flow-control window.
     Window,
 }
 
-/// The lowest is next.
+/// Sort key of a queued stream: the lowest is next.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Place {
+struct Rank {
     urgency: u8,
     order: u64,
     id: u32,
 }
 
-/// Streams that wait for a turn.
+/// Streams that are waiting to be polled.
 #[derive(Debug, Default)]
 pub(super) struct Queue {
     heads: VecDeque<u32>,
-    content: BinaryHeap<Reverse<Place>>,
-    window: BinaryHeap<Reverse<Place>>,
-    turns: u64,
+    data: BinaryHeap<Reverse<Rank>>,
+    window: BinaryHeap<Reverse<Rank>>,
+    sequence: u64,
 }
 
 impl Queue {
     #[inline]
-    pub(super) fn push(&mut self, line: Line, id: u32, priority: Priority) {
-        let heap = match line {
-            Line::Head => return self.heads.push_back(id),
-            Line::Content => &mut self.content,
-            Line::Window => &mut self.window,
+    pub(super) fn push(&mut self, lane: Lane, id: u32, priority: Priority) {
+        let heap = match lane {
+            Lane::Head => return self.heads.push_back(id),
+            Lane::Data => &mut self.data,
+            Lane::Window => &mut self.window,
         };
-        self.turns += 1;
-        // The others are sent one after the other, in the order of their requests.
-        let order = if priority.is_incremental { INCREMENTAL | self.turns } else { id.into() };
-        heap.push(Reverse(Place { urgency: priority.urgency, order, id }));
+        self.sequence += 1;
+        // Non-incremental responses are sent one after the other, in request order.
+        let order = if priority.is_incremental { INCREMENTAL | self.sequence } else { id.into() };
+        heap.push(Reverse(Rank { urgency: priority.urgency, order, id }));
     }
 
-    /// The next stream. `has_room`: the window of the connection is open.
+    /// The next stream. `has_window`: the window of the connection is open.
     #[inline]
-    pub(super) fn pop(&mut self, has_room: bool) -> Option<(Line, u32)> {
+    pub(super) fn pop(&mut self, has_window: bool) -> Option<(Lane, u32)> {
         if let Some(id) = self.heads.pop_front() {
-            return Some((Line::Head, id));
+            return Some((Lane::Head, id));
         }
-        if self.window.peek().filter(|_| has_room) > self.content.peek() {
-            return self.window.pop().map(|Reverse(place)| (Line::Window, place.id));
+        if self.window.peek().filter(|_| has_window) > self.data.peek() {
+            return self.window.pop().map(|Reverse(rank)| (Lane::Window, rank.id));
         }
-        self.content.pop().map(|Reverse(place)| (Line::Content, place.id))
+        self.data.pop().map(|Reverse(rank)| (Lane::Data, rank.id))
     }
 
     #[inline]
-    pub(super) fn has_next(&self, has_room: bool) -> bool {
-        self.has_heads() || !self.content.is_empty() || (has_room && !self.window.is_empty())
+    pub(super) fn has_next(&self, has_window: bool) -> bool {
+        self.has_heads() || !self.data.is_empty() || (has_window && !self.window.is_empty())
     }
 
     #[inline]
@@ -72,10 +73,10 @@ impl Queue {
         !self.heads.is_empty()
     }
 
-    /// Takes a stream out of all lines.
+    /// Removes a stream from all lanes.
     pub(super) fn remove(&mut self, id: u32) {
         self.heads.retain(|other| *other != id);
-        self.content.retain(|Reverse(place)| place.id != id);
-        self.window.retain(|Reverse(place)| place.id != id);
+        self.data.retain(|Reverse(rank)| rank.id != id);
+        self.window.retain(|Reverse(rank)| rank.id != id);
     }
 }

@@ -1,4 +1,4 @@
-//! What a connection needs from the listener that it belongs to.
+//! The traits through which an HTTP/2 connection uses its socket and its request handler.
 
 use std::sync::Arc;
 use std::task::Poll;
@@ -11,16 +11,16 @@ use tokio::io::{AsyncRead, AsyncWrite};
 
 use crate::client_body::ClientBody;
 use crate::head::complete_headers;
-use crate::http2_frames::Motion;
+use crate::http2_frames::IoProgress;
 use crate::interim::Interims;
 use crate::sys::TcpStream;
 
-/// The bytes of a client connection.
+/// The byte stream of a client connection.
 pub trait Transport: AsyncRead + AsyncWrite + Unpin {
-    /// Whether it accepts bytes before the kernel takes them: then they need a flush.
-    const HOLDS: bool = false;
+    /// Whether it buffers writes, and so needs a flush.
+    const NEEDS_FLUSH: bool = false;
 
-    /// The socket below it.
+    /// The underlying TCP socket.
     fn tcp(&self) -> Option<&TcpStream>;
 }
 
@@ -30,41 +30,42 @@ impl Transport for TcpStream {
     }
 }
 
-/// Answers the requests of a connection, and learns of its progress.
+/// Handles the requests of a connection, and is notified of its I/O progress.
 pub trait Service: Unpin {
     /// The body of a response.
     type Body: Body<Data = Bytes> + Unpin;
     /// The future of a response.
-    type Answer: Future<Output = Response<Self::Body>> + Unpin;
+    type Future: Future<Output = Response<Self::Body>> + Unpin;
 
-    /// Starts to answer `request`. To send interim responses, it clones `interims` before it returns.
-    fn answer(&self, request: Request<ClientBody>, interims: &Arc<Interims>) -> Self::Answer;
+    /// Starts to handle `request`. To send interim responses, it clones `interims` before it
+    /// returns.
+    fn call(&self, request: Request<ClientBody>, interims: &Arc<Interims>) -> Self::Future;
 
     /// Sends the headers of a response.
-    fn send_headers(&self, headers: &mut HeaderMap, body: &mut Self::Body, head: Head<'_>) {
+    fn send_headers(&self, headers: &mut HeaderMap, body: &mut Self::Body, head: HeadSender<'_>) {
         complete_headers(headers, body);
         head.send(header_lines(headers));
     }
 
     /// Bytes were read.
-    fn received(&self, _motion: Motion) {}
+    fn on_read(&self, _progress: IoProgress) {}
     /// Bytes were written, or the socket is full.
-    fn wrote(&self, _motion: Poll<Motion>) {}
-    /// The kernel has all output.
-    fn flushed(&self) {}
+    fn on_write(&self, _progress: Poll<IoProgress>) {}
+    /// All output has been written to the kernel.
+    fn on_flush(&self) {}
 }
 
-/// The head of a response, which still needs its headers.
+/// Sends the head of a response, once it is given the headers.
 #[derive(Debug)]
-pub struct Head<'s> {
+pub struct HeadSender<'s> {
     pub(super) session: &'s mut Session,
     pub(super) id: u32,
     pub(super) status: StatusCode,
     pub(super) is_last: bool,
 }
 
-impl Head<'_> {
-    /// Sends it with these names and values.
+impl HeadSender<'_> {
+    /// Sends the head with these header names and values.
     pub fn send<'h>(self, headers: impl Iterator<Item = (&'h [u8], &'h [u8])>) {
         self.session.send_head(self.id, self.status, headers, self.is_last);
     }

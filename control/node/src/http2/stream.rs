@@ -1,8 +1,9 @@
-//! One request over HTTP/2, from its head to the last byte of its response.
+//! One HTTP/2 request, from its head to the last byte of its response.
 //!
 //! # Invariants
-//! - A request is answered from its first turn on: one that is cancelled in the same read costs nothing.
-//! - A body is asked for more only when all that it gave is in the output.
+//! - The handler starts at the first poll of the stream: a request that is cancelled in the same
+//!   read costs nothing.
+//! - A body is polled again only when all its previous data is in the output.
 
 use std::mem::replace;
 use std::pin::Pin;
@@ -15,71 +16,71 @@ use http_body::{Body, Frame};
 use meridian_edge_http2::priority::Priority;
 use meridian_edge_http2::{Code, BodyInfo, StreamInfo, Session};
 
-use crate::http2::queue::{Line, Queue};
-use crate::http2::service::{Head, Service, header_lines};
+use crate::http2::queue::{Lane, Queue};
+use crate::http2::service::{HeadSender, Service, header_lines};
 use crate::http2::upload::Upload;
 use crate::http2::wakeups::{Wakeup, Wakeups};
 use crate::interim::Interims;
 
-/// A body up to this size follows its head at once, whatever its priority.
-const SMALL: u64 = 1_024;
+/// A body up to this size follows its head immediately, whatever its priority.
+const SMALL_BODY: u64 = 1_024;
 
-/// See the module.
 pub(super) struct Stream<S: Service> {
     state: State<S>,
     upload: Option<Upload>,
     wakeup: Option<Arc<Wakeup>>,
-    /// Set until the response, if its handler may send any.
+    /// Set until the final response, if the handler may send interim responses.
     interims: Option<Arc<Interims>>,
-    /// If the client states one.
+    /// The priority sent by the client, if any.
     priority: Option<Priority>,
-    /// Whether it is in line for a turn.
+    /// Whether it is queued to be polled.
     is_ready: bool,
-    /// Whether it is in line for the window of the connection.
-    is_starved: bool,
+    /// Whether it is queued for the connection's flow-control window.
+    is_blocked: bool,
 }
 
 enum State<S: Service> {
-    Asked(Request<()>),
-    Waiting(S::Answer),
-    /// With what the body has given, and is not sent yet.
+    Received(Request<()>),
+    Waiting(S::Future),
+    /// The body, and the unsent part of its last chunk.
     Sending(S::Body, Bytes),
     Sent,
 }
 
-/// What the streams of a connection share while it has requests.
+/// State shared by the streams of a connection while it has requests.
 pub(super) struct Shared {
     pub(super) wakeups: Wakeups,
-    /// For the next request. Most never use it, so only one that does costs an allocation.
+    /// Spare value for the next request. Most requests never use it, so only those that do cost an
+    /// allocation.
     pub(super) interims: Arc<Interims>,
 }
 
-/// How a turn has ended.
+/// The result of polling a stream once.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Turn {
+pub(super) enum PollOutcome {
     /// It has more to send.
     Again,
-    /// Until it is woken, or its own window grows.
-    Waits,
-    /// Until the window of the connection grows.
-    Starved,
+    /// It waits for a wakeup, or for its own flow-control window.
+    Pending,
+    /// It waits for the connection's flow-control window.
+    Blocked,
     Done,
 }
 
 impl<S: Service> Stream<S> {
-    pub(super) fn new(request: Request<()>, opened: StreamInfo) -> Self {
-        let upload = match opened.body {
+    pub(super) fn new(request: Request<()>, info: StreamInfo) -> Self {
+        let upload = match info.body {
             BodyInfo::None => None,
             BodyInfo::Expected(length) => Some(Upload::new(length)),
         };
         Self {
-            state: State::Asked(request),
+            state: State::Received(request),
             upload,
             wakeup: None,
             interims: None,
-            priority: opened.priority,
+            priority: info.priority,
             is_ready: false,
-            is_starved: false,
+            is_blocked: false,
         }
     }
 
@@ -87,64 +88,64 @@ impl<S: Service> Stream<S> {
         self.upload.as_ref()
     }
 
-    /// Puts it in line for a turn, unless it is already.
-    pub(super) fn line_up(&mut self, id: u32, queue: &mut Queue) {
+    /// Queues the stream to be polled, unless it is already queued.
+    pub(super) fn schedule(&mut self, id: u32, queue: &mut Queue) {
         if !replace(&mut self.is_ready, true) {
-            let line =
-                if matches!(self.state, State::Sending(..)) { Line::Content } else { Line::Head };
-            queue.push(line, id, self.priority.unwrap_or(Priority::DEFAULT));
+            let lane =
+                if matches!(self.state, State::Sending(..)) { Lane::Data } else { Lane::Head };
+            queue.push(lane, id, self.priority.unwrap_or(Priority::DEFAULT));
         }
     }
 
-    /// The same for the window of the connection.
+    /// Queues the stream for the connection's flow-control window, unless it is already queued.
     pub(super) fn await_window(&mut self, id: u32, queue: &mut Queue) {
-        if !replace(&mut self.is_starved, true) {
-            queue.push(Line::Window, id, self.priority.unwrap_or(Priority::DEFAULT));
+        if !replace(&mut self.is_blocked, true) {
+            queue.push(Lane::Window, id, self.priority.unwrap_or(Priority::DEFAULT));
         }
     }
 
-    pub(super) const fn leave(&mut self, line: Line) {
-        match line {
-            Line::Head | Line::Content => self.is_ready = false,
-            Line::Window => self.is_starved = false,
+    pub(super) const fn mark_dequeued(&mut self, lane: Lane) {
+        match lane {
+            Lane::Head | Lane::Data => self.is_ready = false,
+            Lane::Window => self.is_blocked = false,
         }
     }
 
-    pub(super) const fn is_in_line(&self) -> bool {
-        self.is_ready || self.is_starved
+    pub(super) const fn is_queued(&self) -> bool {
+        self.is_ready || self.is_blocked
     }
 
     pub(super) fn set_priority(&mut self, id: u32, priority: Priority, queue: &mut Queue) {
         self.priority = Some(priority);
-        if self.is_in_line() {
+        if self.is_queued() {
             queue.remove(id);
-            (self.is_ready, self.is_starved) = (false, false);
-            self.line_up(id, queue);
+            (self.is_ready, self.is_blocked) = (false, false);
+            self.schedule(id, queue);
         }
     }
 
-    /// Goes on as far as it can, with one frame of content at most.
-    pub(super) fn turn(
+    /// Makes as much progress as possible, sending at most one DATA frame.
+    pub(super) fn poll_once(
         &mut self,
         id: u32,
         session: &mut Session,
         shared: &mut Shared,
         service: &S,
-    ) -> Turn {
-        let waker = self.wakeup.get_or_insert_with(|| shared.wakeups.for_stream(id)).begin();
+    ) -> PollOutcome {
+        let waker = self.wakeup.get_or_insert_with(|| shared.wakeups.for_stream(id)).arm();
         let context = &mut Context::from_waker(&waker);
-        let (taken, is_wanted) = self.upload().map_or((0, false), |upload| upload.progress(&waker));
-        if taken > 0 {
-            session.release_capacity(id, taken);
+        let (consumed, is_wanted) = self.upload().map_or((0, false), |upload| upload.take_progress(&waker));
+        if consumed > 0 {
+            session.release_capacity(id, consumed);
         }
-        if let State::Asked(_) = self.state
-            && let State::Asked(request) = replace(&mut self.state, State::Sent)
+        if let State::Received(_) = self.state
+            && let State::Received(request) = replace(&mut self.state, State::Sent)
         {
             let body = self.upload().map(|upload| upload.body(request.headers(), &shared.interims));
             let request = request.map(|()| body.unwrap_or_default());
-            self.state = State::Waiting(service.answer(request, &shared.interims));
+            self.state = State::Waiting(service.call(request, &shared.interims));
             if Arc::strong_count(&shared.interims) > 1 {
-                self.interims.insert(std::mem::take(&mut shared.interims)).watch(&waker);
+                self.interims.insert(std::mem::take(&mut shared.interims)).register_waker(&waker);
             }
         }
         if let State::Waiting(response) = &mut self.state {
@@ -152,35 +153,35 @@ impl<S: Service> Stream<S> {
             if let Some(interims) = &self.interims {
                 send_interims(id, session, interims, polled.is_ready());
             }
-            let Poll::Ready(response) = polled else { return Turn::Waits };
+            let Poll::Ready(response) = polled else { return PollOutcome::Pending };
             let (mut head, mut body) = response.into_parts();
             let (status, is_last) = (head.status, body.is_end_stream());
             service.send_headers(
                 &mut head.headers,
                 &mut body,
-                Head { session, id, status, is_last },
+                HeadSender { session, id, status, is_last },
             );
-            let waits =
-                self.priority.is_some() && body.size_hint().upper().is_none_or(|size| size > SMALL);
+            let must_yield =
+                self.priority.is_some() && body.size_hint().upper().is_none_or(|size| size > SMALL_BODY);
             self.state = if is_last { State::Sent } else { State::Sending(body, Bytes::new()) };
-            if waits && !is_last {
-                return Turn::Again;
+            if must_yield && !is_last {
+                return PollOutcome::Again;
             }
         }
         if let State::Sending(body, unsent) = &mut self.state {
-            match send(id, session, body, unsent, context) {
-                Turn::Done => self.state = State::Sent,
-                turn => return turn,
+            match send_body_frame(id, session, body, unsent, context) {
+                PollOutcome::Done => self.state = State::Sent,
+                outcome => return outcome,
             }
         }
-        // An origin may answer before it has all of the request.
+        // An origin may respond before it has received the complete request.
         if is_wanted && session.is_receiving(id) {
-            return Turn::Waits;
+            return PollOutcome::Pending;
         }
         if self.upload.is_some() {
             session.reset(id, Code::NoError); // the client may stop sending (RFC 9113 §8.1)
         }
-        Turn::Done
+        PollOutcome::Done
     }
 }
 
@@ -195,28 +196,28 @@ fn send_interims(id: u32, session: &mut Session, interims: &Interims, is_final: 
 }
 
 /// Sends the next frame of a body.
-fn send(
+fn send_body_frame(
     id: u32,
     session: &mut Session,
     body: &mut (impl Body<Data = Bytes> + Unpin),
     unsent: &mut Bytes,
     context: &mut Context<'_>,
-) -> Turn {
+) -> PollOutcome {
     let mut has_ended = false;
     if unsent.is_empty() {
         let Poll::Ready(frame) = Pin::new(&mut *body).poll_frame(context) else {
-            return Turn::Waits;
+            return PollOutcome::Pending;
         };
         match frame.map(|frame| frame.map(Frame::into_data)) {
             None => has_ended = true,
             Some(Ok(Ok(bytes))) => *unsent = bytes,
             Some(Ok(Err(trailers))) => {
                 session.send_trailers(id, header_lines(&trailers.into_trailers().unwrap_or_default()));
-                return Turn::Done;
+                return PollOutcome::Done;
             }
-            Some(Err(_broken)) => {
+            Some(Err(_error)) => {
                 session.reset(id, Code::Internal);
-                return Turn::Done;
+                return PollOutcome::Done;
             }
         }
     }
@@ -224,9 +225,9 @@ fn send(
     let sent = session.send_data(id, unsent, is_last);
     unsent.advance(sent);
     match (unsent.is_empty(), sent) {
-        (true, _) if is_last => Turn::Done,
-        (true, _) | (false, 1..) => Turn::Again,
-        (false, 0) if session.has_send_window() => Turn::Waits,
-        (false, 0) => Turn::Starved,
+        (true, _) if is_last => PollOutcome::Done,
+        (true, _) | (false, 1..) => PollOutcome::Again,
+        (false, 0) if session.has_send_window() => PollOutcome::Pending,
+        (false, 0) => PollOutcome::Blocked,
     }
 }

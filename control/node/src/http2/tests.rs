@@ -54,9 +54,9 @@ struct Answering<'c, F>(F, &'c Connection);
 
 impl<F: Fn(Request<ClientBody>) -> Answer + Unpin> Service for Answering<'_, F> {
     type Body = Full<Bytes>;
-    type Answer = Answer;
+    type Future = Answer;
 
-    fn answer(&self, request: Request<ClientBody>, interims: &Arc<Interims>) -> Answer {
+    fn call(&self, request: Request<ClientBody>, interims: &Arc<Interims>) -> Answer {
         if request.headers().contains_key("x-hint") {
             interims.forward(StatusCode::EARLY_HINTS, HeaderMap::new());
             let (kept, answer) = (Arc::clone(interims), self.0(request));
@@ -65,7 +65,7 @@ impl<F: Fn(Request<ClientBody>) -> Answer + Unpin> Service for Answering<'_, F> 
         self.0(request)
     }
 
-    fn wrote(&self, motion: Poll<Motion>) {
+    fn on_write(&self, motion: Poll<IoProgress>) {
         self.1.is_blocked.store(motion.is_pending(), Ordering::Relaxed);
     }
 }
@@ -101,10 +101,10 @@ async fn with_socket(
 ) {
     let (near, far) = duplex(room);
     let connection = Connection::default();
-    let linger = LingerLimits::of_download(Duration::from_secs(600));
+    let linger = LingerLimits::for_download(Duration::from_secs(600));
     let served = async {
         let mut http2 =
-            Http2::new(near, Protocol::new(LIMITS), &[], Answering(answer, &connection), linger);
+            Http2::new(near, Http2State::new(LIMITS), &[], Answering(answer, &connection), linger);
         loop {
             let serving = poll_fn(|context| {
                 let polled = Pin::new(&mut http2).poll(context);
@@ -113,7 +113,7 @@ async fn with_socket(
             });
             tokio::select! {
                 _ended = serving => break,
-                () = connection.ends.notified() => http2.end_gracefully(),
+                () = connection.ends.notified() => http2.graceful_shutdown(),
                 () = connection.trims.notified() => {
                     assert!(http2.trim());
                     connection.trimmed.notify_one();
@@ -359,7 +359,7 @@ async fn count_bytes_ahead(first: Vec<u8>, second: Vec<u8>) -> usize {
 
 #[tokio::test]
 async fn responses_are_sent_in_the_order_of_their_priorities() {
-    let (buffered, all) = (0..2 * FULL, 2_000_000..2_000_001);
+    let (buffered, all) = (0..2 * MAX_OUTPUT, 2_000_000..2_000_001);
     let rows = [
         ("u=5", "u=0", buffered.clone()),
         ("u=5, i", "", buffered.clone()),

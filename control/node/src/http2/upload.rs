@@ -1,8 +1,9 @@
-//! The body of a request, on its way from the connection to the code that reads it.
+//! Buffers a request body between the connection and the code that reads it.
 //!
 //! # Invariants
-//! - What waits here is within the window of its stream, in one piece however small its frames were.
-//! - A body whose stream is gone before its end fails: it never looks complete.
+//! - Buffered data fits the stream's flow-control window, and is contiguous however small its
+//!   frames were.
+//! - If the stream ends before the body does, the body fails: it never looks complete.
 
 use std::mem::take;
 use std::pin::Pin;
@@ -21,24 +22,24 @@ use crate::interim::Interims;
 struct Shared {
     bytes: BytesMut,
     trailers: Option<HeaderMap>,
-    /// Set when nothing more comes: whether the body is complete.
+    /// Set when no more data will arrive: whether the body is complete.
     is_complete: Option<bool>,
     /// Bytes that were read or discarded, and are not reported yet.
-    taken: usize,
-    /// The body was dropped: what still comes is discarded.
-    is_unwanted: bool,
+    consumed: usize,
+    /// The body was dropped: further data is discarded.
+    is_discarding: bool,
     reader: Option<Waker>,
     stream: Option<Waker>,
 }
 
 impl Shared {
-    fn is_over(&self) -> bool {
+    fn is_end_stream(&self) -> bool {
         self.is_complete == Some(true) && self.bytes.is_empty() && self.trailers.is_none()
     }
 
-    /// Removes what has come, and lets the stream know.
-    fn take(&mut self) -> BytesMut {
-        self.taken += self.bytes.len();
+    /// Takes the buffered bytes, and wakes the stream.
+    fn take_bytes(&mut self) -> BytesMut {
+        self.consumed += self.bytes.len();
         self.stream.iter().for_each(Waker::wake_by_ref);
         take(&mut self.bytes)
     }
@@ -48,11 +49,11 @@ fn lock(shared: &Mutex<Shared>) -> MutexGuard<'_, Shared> {
     shared.lock()
 }
 
-/// The connection's end of it.
+/// The connection's side of the buffer.
 #[derive(Debug)]
 pub(super) struct Upload {
     shared: Arc<Mutex<Shared>>,
-    /// If it is announced.
+    /// The declared length, if any.
     length: Option<u64>,
 }
 
@@ -61,19 +62,19 @@ impl Upload {
         Self { shared: Arc::default(), length }
     }
 
-    /// The other end, for a request with these headers. Call it once.
+    /// The reading side, for a request with these headers. Call it once.
     pub(super) fn body(&self, headers: &HeaderMap, interims: &Arc<Interims>) -> ClientBody {
-        if lock(&self.shared).is_over() {
+        if lock(&self.shared).is_end_stream() {
             return ClientBody::None;
         }
         let reader = Reader { shared: Arc::clone(&self.shared), left: self.length };
-        ClientBody::of_stream(reader, headers, interims)
+        ClientBody::from_stream(reader, headers, interims)
     }
 
-    pub(super) fn add(&self, bytes: &[u8], is_last: bool) {
-        self.change(|shared| {
-            if shared.is_unwanted {
-                shared.taken += bytes.len();
+    pub(super) fn push_data(&self, bytes: &[u8], is_last: bool) {
+        self.update(|shared| {
+            if shared.is_discarding {
+                shared.consumed += bytes.len();
             } else {
                 shared.bytes.extend_from_slice(bytes);
             }
@@ -81,27 +82,28 @@ impl Upload {
         });
     }
 
-    pub(super) fn end_with(&self, trailers: HeaderMap) {
-        self.change(|shared| (shared.trailers, shared.is_complete) = (Some(trailers), Some(true)));
+    pub(super) fn push_trailers(&self, trailers: HeaderMap) {
+        self.update(|shared| (shared.trailers, shared.is_complete) = (Some(trailers), Some(true)));
     }
 
-    fn change(&self, change: impl FnOnce(&mut Shared)) {
+    fn update(&self, change: impl FnOnce(&mut Shared)) {
         let mut shared = lock(&self.shared);
         change(&mut shared);
         shared.reader.take().into_iter().for_each(Waker::wake);
     }
 
-    /// Bytes that have left since the last call, and whether more are wanted. `stream` is woken when that changes.
-    pub(super) fn progress(&self, stream: &Waker) -> (usize, bool) {
+    /// Bytes consumed since the last call, and whether more are wanted. `stream` is woken when that
+    /// changes.
+    pub(super) fn take_progress(&self, stream: &Waker) -> (usize, bool) {
         let mut shared = lock(&self.shared);
         shared.stream.get_or_insert_with(|| stream.clone());
-        (take(&mut shared.taken), !shared.is_unwanted)
+        (take(&mut shared.consumed), !shared.is_discarding)
     }
 }
 
 impl Drop for Upload {
     fn drop(&mut self) {
-        self.change(|shared| {
+        self.update(|shared| {
             shared.stream = None;
             if !*shared.is_complete.get_or_insert(false) {
                 shared.bytes = BytesMut::new(); // its window is free again
@@ -113,7 +115,7 @@ impl Drop for Upload {
 #[derive(Debug)]
 struct Reader {
     shared: Arc<Mutex<Shared>>,
-    /// Announced bytes that were not read yet.
+    /// Declared bytes that were not read yet.
     left: Option<u64>,
 }
 
@@ -128,7 +130,7 @@ impl Body for Reader {
         let Self { shared, left } = self.get_mut();
         let mut shared = lock(shared);
         if !shared.bytes.is_empty() {
-            let bytes = shared.take().freeze();
+            let bytes = shared.take_bytes().freeze();
             *left = left.map(|left| left.saturating_sub(bytes.len() as u64));
             return Poll::Ready(Some(Ok(Frame::data(bytes))));
         }
@@ -143,7 +145,7 @@ impl Body for Reader {
     }
 
     fn is_end_stream(&self) -> bool {
-        lock(&self.shared).is_over()
+        lock(&self.shared).is_end_stream()
     }
 
     fn size_hint(&self) -> SizeHint {
@@ -154,7 +156,7 @@ impl Body for Reader {
 impl Drop for Reader {
     fn drop(&mut self) {
         let mut shared = lock(&self.shared);
-        shared.is_unwanted = true;
-        shared.take();
+        shared.is_discarding = true;
+        shared.take_bytes();
     }
 }

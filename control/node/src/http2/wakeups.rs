@@ -7,7 +7,7 @@ use std::task::{Wake, Waker};
 
 use parking_lot::Mutex;
 
-/// Those of one connection.
+/// The woken streams of one connection.
 #[derive(Debug, Clone)]
 pub(super) struct Wakeups(Arc<Woken>);
 
@@ -20,7 +20,7 @@ struct Woken {
 impl Wakeups {
     /// For a connection that this task serves from now on.
     #[inline]
-    pub(super) fn of(task: &Waker) -> Self {
+    pub(super) fn new(task: &Waker) -> Self {
         Self(Arc::new(Woken { streams: Mutex::default(), task: task.clone() }))
     }
 
@@ -32,7 +32,7 @@ impl Wakeups {
 
     #[inline]
     pub(super) fn for_stream(&self, id: u32) -> Arc<Wakeup> {
-        Arc::new(Wakeup { id, is_woken: AtomicBool::new(false), all: self.clone() })
+        Arc::new(Wakeup { id, is_woken: AtomicBool::new(false), wakeups: self.clone() })
     }
 }
 
@@ -40,16 +40,16 @@ impl Wakeups {
 #[derive(Debug)]
 pub(super) struct Wakeup {
     id: u32,
-    /// Since its last turn.
+    /// Whether it was woken since its last poll.
     is_woken: AtomicBool,
-    all: Wakeups,
+    wakeups: Wakeups,
 }
 
 impl Wakeup {
-    /// The waker for a turn that begins now.
+    /// Clears the flag, and returns the waker for the poll that starts now.
     #[inline]
-    pub(super) fn begin(self: &Arc<Self>) -> Waker {
-        self.is_woken.swap(false, Ordering::AcqRel); // also sees what those did that found it set
+    pub(super) fn arm(self: &Arc<Self>) -> Waker {
+        self.is_woken.swap(false, Ordering::AcqRel); // also acquires the writes of wakers that found it set
         Waker::from(Arc::clone(self))
     }
 }
@@ -61,7 +61,7 @@ impl Wake for Wakeup {
 
     fn wake_by_ref(self: &Arc<Self>) {
         if !self.is_woken.swap(true, Ordering::AcqRel) {
-            let Woken { streams, task } = &*self.all.0;
+            let Woken { streams, task } = &*self.wakeups.0;
             streams.lock().push(self.id);
             task.wake_by_ref();
         }

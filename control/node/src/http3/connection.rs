@@ -1,19 +1,20 @@
-//! What the listener over TCP keeps of a connection over HTTP/3, as of its own.
+//! The state that a TCP listener keeps for an HTTP/3 connection, as it does for its own
+//! connections.
 
-/// What a listener keeps of a connection.
+/// A listener's per-connection state.
 pub trait Connection: Send + Sync + 'static {
-    /// A handshake begins.
-    fn begins_handshake(&self);
-    /// It has ended. The client asked for the certificate of `name`.
-    fn opened(&self, name: Option<&str>);
-    /// Bytes of requests have come.
-    fn came(&self);
-    /// So many bytes of responses went.
-    fn went(&self, bytes: usize);
-    /// Asks it to end after its requests.
-    fn retire(&self);
-    /// Ready once it is asked to. Cancel safe.
-    fn retired(&self) -> impl Future<Output = ()> + Send;
-    /// Ready when it has to end at once. Cancel safe.
-    fn cut(&self) -> impl Future<Output = ()> + Send;
+    /// The handshake has started.
+    fn on_handshake_start(&self);
+    /// The handshake is complete. `name` is the SNI name.
+    fn on_handshake_done(&self, name: Option<&str>);
+    /// Request bytes were received.
+    fn on_read(&self);
+    /// This many response bytes were sent.
+    fn on_write(&self, bytes: usize);
+    /// Asks the connection to close after its current requests.
+    fn start_drain(&self);
+    /// Ready once the connection is asked to close. Cancel safe.
+    fn wait_for_drain(&self) -> impl Future<Output = ()> + Send;
+    /// Ready when the connection must close immediately. Cancel safe.
+    fn wait_for_abort(&self) -> impl Future<Output = ()> + Send;
 }

@@ -1,18 +1,18 @@
-//! The frames of a stream (RFC 9114 §7), before h3 sees them.
+//! Validates the frames of a stream (RFC 9114 §7) before h3 sees them.
 //!
-//! h3 0.0.8 keeps what comes until a frame is whole, however long that is. It takes an empty DATA frame for the end
-//! of the content, panics at the trailers of a stream that ends within DATA, and waits forever for the rest of a
-//! control frame that is too short. So it gets only whole frames within the limit, and none that it would not
-//! understand.
+//! h3 0.0.8 buffers a frame until it is complete, however long it is. It treats an empty DATA frame
+//! as the end of the body, panics at the trailers of a stream that ends within DATA, and waits
+//! forever for the rest of a control frame that is too short. So it gets only complete frames
+//! within the limit, and none that it would not understand.
 //!
 //! # Invariants
-//! - Content passes as it comes. Of anything else at most `most` bytes are in memory.
+//! - Body data is forwarded as it arrives. Other frames use at most `max_len` bytes of memory.
 
 use bytes::{Buf, Bytes};
 use h3::error::Code;
 use meridian_edge_http2::priority::Priority;
 
-use crate::http3::fault::Fault;
+use crate::http3::error::ProtocolError;
 use crate::http3::field_section;
 
 const DATA: u64 = 0x0;
@@ -20,17 +20,17 @@ const HEADERS: u64 = 0x1;
 const CANCEL_PUSH: u64 = 0x3;
 const SETTINGS: u64 = 0x4;
 const GOAWAY: u64 = 0x7;
-/// The last of those that HTTP/2 has, too.
-const LAST_OF_HTTP2: u64 = 0x9;
+/// The highest frame type that HTTP/2 also has.
+const LAST_HTTP2_TYPE: u64 = 0x9;
 const MAX_PUSH_ID: u64 = 0xd;
 
-/// The types of streams in one direction (RFC 9114 §6.2).
+/// The types of unidirectional streams (RFC 9114 §6.2).
 const CONTROL: u64 = 0;
 const PUSH: u64 = 1;
 
 /// Which frames may come next.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Place {
+enum Phase {
     Head,
     Content,
     /// After the trailers.
@@ -40,64 +40,61 @@ enum Place {
 
 #[derive(Debug, Clone, Copy)]
 enum State {
-    /// In the type of a stream in one direction.
-    Type,
+    /// In the type of a unidirectional stream.
+    StreamType,
     /// The stream has no frames.
     Unframed,
     /// In the type and length of a frame.
-    Between,
-    /// In content, with so many bytes to come.
+    FrameHeader,
+    /// In a DATA frame, with this many bytes left.
     Data(u64),
-    /// In a frame that means nothing here.
+    /// In a frame of an unknown type, which is skipped.
     Ignored(u64),
-    /// In a frame whose payload starts at `from` in `begun`, and ends at `until`.
-    Gathered { kind: u64, from: usize, until: usize },
+    /// In a frame whose payload starts at `from` in `buffer`, and ends at `until`.
+    Buffering { kind: u64, from: usize, until: usize },
 }
 
-/// See the module.
 #[derive(Debug)]
-pub(super) struct Frames {
-    place: Place,
+pub(super) struct FrameFilter {
+    phase: Phase,
     state: State,
-    begun: Vec<u8>,
-    most: usize,
-    /// If the head of the request states one.
+    buffer: Vec<u8>,
+    max_len: usize,
+    /// The priority in the request's headers, if any.
     pub(super) priority: Option<Priority>,
 }
 
-impl Frames {
-    /// Of a request.
-    pub(super) const fn of_request(most: usize) -> Self {
-        Self { place: Place::Head, state: State::Between, begun: Vec::new(), most, priority: None }
+impl FrameFilter {
+    pub(super) const fn for_request(max_len: usize) -> Self {
+        Self { phase: Phase::Head, state: State::FrameHeader, buffer: Vec::new(), max_len, priority: None }
     }
 
-    /// Of a stream in one direction.
-    pub(super) const fn of_client(most: usize) -> Self {
-        Self { place: Place::Control, state: State::Type, begun: Vec::new(), most, priority: None }
+    pub(super) const fn for_uni_stream(max_len: usize) -> Self {
+        Self { phase: Phase::Control, state: State::StreamType, buffer: Vec::new(), max_len, priority: None }
     }
 
-    /// Reads `came` up to the next bytes for h3. `None`: it needs more.
-    pub(super) fn next(&mut self, came: &mut Bytes) -> Result<Option<Bytes>, Fault> {
-        while !came.is_empty() {
+    /// Consumes `input` up to the next bytes for h3. `None`: more input is needed.
+    pub(super) fn next_bytes(&mut self, input: &mut Bytes) -> Result<Option<Bytes>, ProtocolError> {
+        while !input.is_empty() {
             let passed = match self.state {
-                State::Unframed => Some(std::mem::take(came)),
-                State::Type => self.begin_stream(came.get_u8())?,
-                State::Between => self.begin_frame(came.get_u8())?,
+                State::Unframed => Some(std::mem::take(input)),
+                State::StreamType => self.read_stream_type(input.get_u8())?,
+                State::FrameHeader => self.read_frame_header(input.get_u8())?,
                 State::Data(left) => {
-                    let part = came.split_to(within(left, came));
-                    self.state = after(left - part.len() as u64, State::Data);
+                    let part = input.split_to(available_len(left, input));
+                    self.state = next_state(left - part.len() as u64, State::Data);
                     Some(part)
                 }
                 State::Ignored(left) => {
-                    let ignored = within(left, came);
-                    came.advance(ignored);
-                    self.state = after(left - ignored as u64, State::Ignored);
+                    let ignored = available_len(left, input);
+                    input.advance(ignored);
+                    self.state = next_state(left - ignored as u64, State::Ignored);
                     None
                 }
-                State::Gathered { kind, from, until } => {
-                    let part = came.split_to(came.len().min(until - self.begun.len()));
-                    self.begun.extend_from_slice(&part);
-                    if self.begun.len() == until { self.finish(kind, from)? } else { None }
+                State::Buffering { kind, from, until } => {
+                    let part = input.split_to(input.len().min(until - self.buffer.len()));
+                    self.buffer.extend_from_slice(&part);
+                    if self.buffer.len() == until { self.finish_frame(kind, from)? } else { None }
                 }
             };
             if passed.is_some() {
@@ -108,85 +105,85 @@ impl Frames {
     }
 
     /// Whether the stream may end here.
-    pub(super) fn end(&self) -> Result<(), Fault> {
+    pub(super) fn check_end(&self) -> Result<(), ProtocolError> {
         match self.state {
-            State::Type | State::Unframed => Ok(()),
-            State::Between if self.begun.is_empty() => Ok(()),
-            _ => Err(Fault::Connection(Code::H3_FRAME_ERROR, "a stream ended within a frame")),
+            State::StreamType | State::Unframed => Ok(()),
+            State::FrameHeader if self.buffer.is_empty() => Ok(()),
+            _ => Err(ProtocolError::Connection(Code::H3_FRAME_ERROR, "a stream ended within a frame")),
         }
     }
 
-    fn begin_stream(&mut self, byte: u8) -> Result<Option<Bytes>, Fault> {
-        self.begun.push(byte);
-        let Some(kind) = number(&mut self.begun.as_slice()) else { return Ok(None) };
+    fn read_stream_type(&mut self, byte: u8) -> Result<Option<Bytes>, ProtocolError> {
+        self.buffer.push(byte);
+        let Some(kind) = decode_varint(&mut self.buffer.as_slice()) else { return Ok(None) };
         if kind == PUSH {
             let reason = "clients push nothing";
-            return Err(Fault::Connection(Code::H3_STREAM_CREATION_ERROR, reason));
+            return Err(ProtocolError::Connection(Code::H3_STREAM_CREATION_ERROR, reason));
         }
-        self.state = if kind == CONTROL { State::Between } else { State::Unframed };
-        Ok(Some(std::mem::take(&mut self.begun).into()))
+        self.state = if kind == CONTROL { State::FrameHeader } else { State::Unframed };
+        Ok(Some(std::mem::take(&mut self.buffer).into()))
     }
 
-    fn begin_frame(&mut self, byte: u8) -> Result<Option<Bytes>, Fault> {
-        self.begun.push(byte);
-        let mut head = self.begun.as_slice();
-        let (Some(kind), Some(length)) = (number(&mut head), number(&mut head)) else {
+    fn read_frame_header(&mut self, byte: u8) -> Result<Option<Bytes>, ProtocolError> {
+        self.buffer.push(byte);
+        let mut head = self.buffer.as_slice();
+        let (Some(kind), Some(length)) = (decode_varint(&mut head), decode_varint(&mut head)) else {
             return Ok(None);
         };
-        match (kind, self.place) {
-            (DATA, Place::Content) => {
-                let head = std::mem::take(&mut self.begun);
-                self.state = after(length, State::Data);
+        match (kind, self.phase) {
+            (DATA, Phase::Content) => {
+                let head = std::mem::take(&mut self.buffer);
+                self.state = next_state(length, State::Data);
                 Ok((length > 0).then(|| head.into()))
             }
-            (HEADERS, Place::Head | Place::Content)
-            | (CANCEL_PUSH | SETTINGS | GOAWAY | MAX_PUSH_ID, Place::Control) => {
-                let length = self.limited(kind, length)?;
-                let from = self.begun.len();
-                self.state = State::Gathered { kind, from, until: from + length };
-                if length == 0 { self.finish(kind, from) } else { Ok(None) }
+            (HEADERS, Phase::Head | Phase::Content)
+            | (CANCEL_PUSH | SETTINGS | GOAWAY | MAX_PUSH_ID, Phase::Control) => {
+                let length = self.check_length(kind, length)?;
+                let from = self.buffer.len();
+                self.state = State::Buffering { kind, from, until: from + length };
+                if length == 0 { self.finish_frame(kind, from) } else { Ok(None) }
             }
-            (0..=LAST_OF_HTTP2 | MAX_PUSH_ID, _) => {
+            (0..=LAST_HTTP2_TYPE | MAX_PUSH_ID, _) => {
                 let reason = "this frame is not allowed here";
-                Err(Fault::Connection(Code::H3_FRAME_UNEXPECTED, reason))
+                Err(ProtocolError::Connection(Code::H3_FRAME_UNEXPECTED, reason))
             }
             _ => {
-                self.limited(kind, length)?;
-                self.begun.clear();
-                self.state = after(length, State::Ignored);
+                self.check_length(kind, length)?;
+                self.buffer.clear();
+                self.state = next_state(length, State::Ignored);
                 Ok(None)
             }
         }
     }
 
-    /// The length of a frame that is no content, if it is within the limit.
-    fn limited(&self, kind: u64, length: u64) -> Result<usize, Fault> {
-        let within = usize::try_from(length).ok().filter(|length| *length <= self.most);
-        within.ok_or(match (kind, self.place) {
-            (HEADERS, Place::Head) => Fault::TooLong,
-            _ => Fault::Connection(Code::H3_EXCESSIVE_LOAD, "a frame is longer than the limit"),
+    /// The length of a frame other than DATA, if it is within the limit.
+    fn check_length(&self, kind: u64, length: u64) -> Result<usize, ProtocolError> {
+        let allowed = usize::try_from(length).ok().filter(|length| *length <= self.max_len);
+        allowed.ok_or(match (kind, self.phase) {
+            (HEADERS, Phase::Head) => ProtocolError::HeadTooLarge,
+            _ => ProtocolError::Connection(Code::H3_EXCESSIVE_LOAD, "a frame is longer than the limit"),
         })
     }
 
-    /// A whole frame.
-    fn finish(&mut self, kind: u64, from: usize) -> Result<Option<Bytes>, Fault> {
-        let frame = Bytes::from(std::mem::take(&mut self.begun));
+    /// Validates a completely buffered frame.
+    fn finish_frame(&mut self, kind: u64, from: usize) -> Result<Option<Bytes>, ProtocolError> {
+        let frame = Bytes::from(std::mem::take(&mut self.buffer));
         let mut payload = frame.get(from..).unwrap_or_default();
-        self.state = State::Between;
+        self.state = State::FrameHeader;
         match kind {
             HEADERS => {
-                let checked = field_section::check(payload, self.place == Place::Head)?;
-                self.place = if self.place == Place::Head { Place::Content } else { Place::End };
+                let checked = field_section::check_section(payload, self.phase == Phase::Head)?;
+                self.phase = if self.phase == Phase::Head { Phase::Content } else { Phase::End };
                 self.priority = self.priority.or(checked.priority);
                 if let Some(section) = checked.escaped {
                     return Ok(Some(encode_headers(&section)));
                 }
             }
             SETTINGS => {}
-            _ if number(&mut payload).is_some() && payload.is_empty() => {}
+            _ if decode_varint(&mut payload).is_some() && payload.is_empty() => {}
             _ => {
                 let reason = "this frame consists of one number";
-                return Err(Fault::Connection(Code::H3_FRAME_ERROR, reason));
+                return Err(ProtocolError::Connection(Code::H3_FRAME_ERROR, reason));
             }
         }
         Ok(Some(frame))
@@ -199,23 +196,24 @@ fn encode_headers(section: &[u8]) -> Bytes {
     [&[0x1][..], &length.to_be_bytes(), section].concat().into()
 }
 
-/// The state with so many bytes `left` of a frame.
-fn after(left: u64, of_frame: fn(u64) -> State) -> State {
-    if left == 0 { State::Between } else { of_frame(left) }
+/// The state when `left` bytes of a frame remain.
+fn next_state(left: u64, in_frame: fn(u64) -> State) -> State {
+    if left == 0 { State::FrameHeader } else { in_frame(left) }
 }
 
-/// How much of `came` belongs to a frame with so many bytes `left`.
-fn within(left: u64, came: &Bytes) -> usize {
-    came.len().min(usize::try_from(left).unwrap_or(usize::MAX))
+/// How much of `input` belongs to a frame with `left` bytes remaining.
+fn available_len(left: u64, input: &Bytes) -> usize {
+    input.len().min(usize::try_from(left).unwrap_or(usize::MAX))
 }
 
-/// A number (RFC 9000 §16), if it is complete: its first two bits are its length.
-fn number(from: &mut &[u8]) -> Option<u64> {
+/// Decodes a variable-length integer (RFC 9000 §16), if it is complete: its first two bits give its
+/// length.
+fn decode_varint(from: &mut &[u8]) -> Option<u64> {
     let length = 1 << (from.first()? >> 6);
     let (bytes, rest) = from.split_at_checked(length)?;
     *from = rest;
-    let all = bytes.iter().fold(0, |number, byte| number << 8 | u64::from(*byte));
-    Some(all & (u64::MAX >> (66 - 8 * length)))
+    let value = bytes.iter().fold(0, |number, byte| number << 8 | u64::from(*byte));
+    Some(value & (u64::MAX >> (66 - 8 * length)))
 }
 
 #[cfg(test)]
@@ -227,22 +225,22 @@ mod tests {
     const HEAD: &[u8] = &[1, 5, 0, 0, 0xd1, 0xd7, 0xc1];
 
     /// What h3 gets of a stream that comes in parts of this size, with its end.
-    fn passed(mut frames: Frames, stream: &[u8], each: usize) -> Result<Vec<u8>, Fault> {
+    fn passed(mut frames: FrameFilter, stream: &[u8], each: usize) -> Result<Vec<u8>, ProtocolError> {
         let mut passed = Vec::new();
         for part in stream.chunks(each) {
             let mut part = Bytes::copy_from_slice(part);
-            while let Some(bytes) = frames.next(&mut part)? {
+            while let Some(bytes) = frames.next_bytes(&mut part)? {
                 passed.extend_from_slice(&bytes);
             }
-            assert!(part.is_empty() && frames.begun.len() <= MAX_LENGTH + 16);
+            assert!(part.is_empty() && frames.buffer.len() <= MAX_LENGTH + 16);
         }
-        frames.end().map(|()| passed)
+        frames.check_end().map(|()| passed)
     }
 
     fn fails(stream: &[u8], with: Code) {
         for each in [1, 3, 7_000] {
-            match passed(Frames::of_request(MAX_LENGTH), stream, each) {
-                Err(Fault::Connection(code, _)) if code == with => {}
+            match passed(FrameFilter::for_request(MAX_LENGTH), stream, each) {
+                Err(ProtocolError::Connection(code, _)) if code == with => {}
                 other => panic!("{stream:?}: {other:?}"),
             }
         }
@@ -256,7 +254,7 @@ mod tests {
         let stream = [&ignored, HEAD, &empty, &content, &ignored, &content, &trailers].concat();
         let want = [HEAD, &content, &content, &trailers].concat();
         for each in [1, 2, 5, 5_000, stream.len()] {
-            assert_eq!(passed(Frames::of_request(MAX_LENGTH), &stream, each).unwrap(), want);
+            assert_eq!(passed(FrameFilter::for_request(MAX_LENGTH), &stream, each).unwrap(), want);
         }
     }
 
@@ -273,7 +271,7 @@ mod tests {
         fails(&HEAD[..4], Code::H3_FRAME_ERROR);
         fails(&after_head(&[0x40, 33, 0x80, 1, 0, 0]), Code::H3_EXCESSIVE_LOAD);
         let long = [1, 0x80, 1, 0, 0, 0];
-        assert_eq!(passed(Frames::of_request(MAX_LENGTH), &long, 1), Err(Fault::TooLong));
+        assert_eq!(passed(FrameFilter::for_request(MAX_LENGTH), &long, 1), Err(ProtocolError::HeadTooLarge));
     }
 
     #[test]
@@ -293,9 +291,9 @@ mod tests {
         ] {
             let stream = [kind, rest].concat();
             for each in [1, 100] {
-                let passed = passed(Frames::of_client(MAX_LENGTH), &stream, each);
+                let passed = passed(FrameFilter::for_uni_stream(MAX_LENGTH), &stream, each);
                 let found = passed.map(drop).map_err(|fault| match fault {
-                    Fault::Connection(code, _) => code,
+                    ProtocolError::Connection(code, _) => code,
                     other => panic!("{other:?}"),
                 });
                 assert_eq!(found, want, "{stream:?}");

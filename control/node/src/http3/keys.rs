@@ -1,9 +1,10 @@
-//! The keys of QUIC's tokens and resets, from the secrets of session tickets. So every core knows them, and a
-//! restarted node, too, if it keeps those secrets.
+//! Keys for QUIC tokens and stateless resets, derived from the session ticket secrets. So every
+//! core has them, and so does a restarted node if it persists those secrets.
 //!
-//! - A token shows that a client gets what is sent to its address (RFC 9000 §8.1).
-//! - A reset tells a client that its connection is gone (§10.3). Its key is of this node alone: another one with the
-//!   same key would end connections of this one for anyone who sends it their IDs.
+//! - A token proves that a client receives what is sent to its address (RFC 9000 §8.1).
+//! - A reset tells a client that its connection is gone (§10.3). Its key is specific to this node:
+//!   another node with the same key would end this node's connections for anyone who sends it their
+//!   IDs.
 
 use std::sync::Arc;
 
@@ -13,73 +14,73 @@ use meridian_control_tls::tickets::Tickets;
 use quinn::crypto::{AeadKey, CryptoError, HandshakeTokenKey, HmacKey};
 
 /// Length of a signature.
-const SIGNATURE: usize = 32;
+const SIGNATURE_LEN: usize = 32;
 
-/// See the module.
-pub(super) struct Keys {
+pub(super) struct QuicKeys {
     pub(super) tickets: Arc<Tickets>,
     /// The name of this node.
     pub(super) node: String,
 }
 
-impl Keys {
-    fn of_resets(&self) -> hmac::Key {
-        let [present, ..] = self.derived(&[b"quic reset ", self.node.as_bytes()]);
-        hmac::Key::new(HMAC_SHA256, &present)
+impl QuicKeys {
+    fn reset_key(&self) -> hmac::Key {
+        let [current, ..] = self.derive_keys(&[b"quic reset ", self.node.as_bytes()]);
+        hmac::Key::new(HMAC_SHA256, &current)
     }
 
-    fn derived(&self, purpose: &[&[u8]]) -> [[u8; 32]; 3] {
+    fn derive_keys(&self, purpose: &[&[u8]]) -> [[u8; 32]; 3] {
         self.tickets.keys_for(purpose).expect("a secret is enough for 255 such keys")
     }
 }
 
-impl HmacKey for Keys {
+impl HmacKey for QuicKeys {
     fn sign(&self, data: &[u8], signature: &mut [u8]) {
-        signature.copy_from_slice(hmac::sign(&self.of_resets(), data).as_ref());
+        signature.copy_from_slice(hmac::sign(&self.reset_key(), data).as_ref());
     }
 
     fn signature_len(&self) -> usize {
-        SIGNATURE
+        SIGNATURE_LEN
     }
 
     fn verify(&self, data: &[u8], signature: &[u8]) -> Result<(), CryptoError> {
-        hmac::verify(&self.of_resets(), data, signature).map_err(|_wrong| CryptoError)
+        hmac::verify(&self.reset_key(), data, signature).map_err(|_error| CryptoError)
     }
 }
 
-impl HandshakeTokenKey for Keys {
-    /// `random` is another one for each token.
+impl HandshakeTokenKey for QuicKeys {
+    /// `random` differs for each token.
     fn aead_from_hkdf(&self, random: &[u8]) -> Box<dyn AeadKey> {
-        let keys = self.derived(&[b"quic token ", random]);
+        let keys = self.derive_keys(&[b"quic token ", random]);
         let keys = keys.iter().filter_map(|key| UnboundKey::new(&AES_256_GCM, key).ok());
         Box::new(TokenKeys(keys.map(LessSafeKey::new).collect()))
     }
 }
 
-/// The keys of one token. The first seals it; after a turn of the secrets another one opens it.
+/// The keys of one token. The first encrypts it; after a rotation of the secrets another one
+/// decrypts it.
 struct TokenKeys(Vec<LessSafeKey>);
 
-/// Each key seals one token.
-fn only() -> Nonce {
+/// A fixed nonce is safe, because each key encrypts only one token.
+fn zero_nonce() -> Nonce {
     Nonce::assume_unique_for_key([0; NONCE_LEN])
 }
 
 impl AeadKey for TokenKeys {
-    fn seal(&self, data: &mut Vec<u8>, more: &[u8]) -> Result<(), CryptoError> {
-        let present = self.0.first().ok_or(CryptoError)?;
-        present
-            .seal_in_place_append_tag(only(), Aad::from(more), data)
+    fn seal(&self, data: &mut Vec<u8>, aad: &[u8]) -> Result<(), CryptoError> {
+        let current = self.0.first().ok_or(CryptoError)?;
+        current
+            .seal_in_place_append_tag(zero_nonce(), Aad::from(aad), data)
             .map_err(|_opaque| CryptoError)
     }
 
-    fn open<'a>(&self, data: &'a mut [u8], more: &[u8]) -> Result<&'a mut [u8], CryptoError> {
-        let sealed = data.to_vec(); // a wrong key destroys what it tries to open
+    fn open<'a>(&self, data: &'a mut [u8], aad: &[u8]) -> Result<&'a mut [u8], CryptoError> {
+        let ciphertext = data.to_vec(); // a failed decryption destroys its input
         for key in &self.0 {
-            let mut tried = sealed.clone();
-            if let Ok(plain) = key.open_in_place(only(), Aad::from(more), &mut tried) {
-                let opened = data.get_mut(..plain.len()).ok_or(CryptoError)?;
-                opened.copy_from_slice(plain);
-                return Ok(opened);
+            let mut copy = ciphertext.clone();
+            if let Ok(plain) = key.open_in_place(zero_nonce(), Aad::from(aad), &mut copy) {
+                let output = data.get_mut(..plain.len()).ok_or(CryptoError)?;
+                output.copy_from_slice(plain);
+                return Ok(output);
             }
         }
         Err(CryptoError)
@@ -92,8 +93,8 @@ mod tests {
 
     use super::*;
 
-    fn keys(secrets: Secrets, node: &str) -> Keys {
-        Keys { tickets: Arc::new(Tickets::new(secrets).unwrap()), node: node.to_owned() }
+    fn keys(secrets: Secrets, node: &str) -> QuicKeys {
+        QuicKeys { tickets: Arc::new(Tickets::new(secrets).unwrap()), node: node.to_owned() }
     }
 
     #[test]
@@ -102,7 +103,7 @@ mod tests {
         let (here, later) = (keys(secrets, "a"), keys(secrets.turned().unwrap(), "b"));
         let mut token = b"an address".to_vec();
         here.aead_from_hkdf(b"1").seal(&mut token, b"").unwrap();
-        let opened = |with: &Keys, random: &[u8]| {
+        let opened = |with: &QuicKeys, random: &[u8]| {
             let mut token = token.clone();
             with.aead_from_hkdf(random).open(&mut token, b"").ok().map(|plain| plain.to_vec())
         };
@@ -116,7 +117,7 @@ mod tests {
     fn resets_are_of_one_node_and_survive_its_restart() {
         let secrets = Secrets::random().unwrap();
         let signed = |node| {
-            let mut signature = [0; SIGNATURE];
+            let mut signature = [0; SIGNATURE_LEN];
             keys(secrets, node).sign(b"id", &mut signature);
             signature
         };

@@ -1,12 +1,12 @@
-//! The streams of a connection, as h3 needs them: quinn below, with [`Frames`] between.
+//! Adapts quinn's streams to h3, with [`FrameFilter`] in between.
 //!
-//! Takes the place of h3-quinn 0.0.10, which panics if a stream is refused while it is read, and which ends
-//! streams with code 0, that HTTP/3 does not have.
+//! Replaces h3-quinn 0.0.10, which panics if a stream is rejected while it is read, and which ends
+//! streams with code 0, which HTTP/3 does not define.
 //!
 //! # Invariants
-//! - Every stream ends with a code of HTTP/3: a response that is not complete is reset, and a request that is not
-//!   read to its end is refused without an error.
-//! - Unsent bytes of a connection are limited by what its network takes.
+//! - Every stream ends with an HTTP/3 code: an incomplete response is reset, and a request that is
+//!   not read to its end is stopped without an error.
+//! - The unsent bytes of a connection are limited by its congestion window.
 
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -24,117 +24,120 @@ use parking_lot::Mutex;
 use quinn::{ConnectionError, ReadError, VarInt, WriteError};
 
 use crate::http3::connection::Connection;
-use crate::http3::fault::Fault;
-use crate::http3::frames::Frames;
+use crate::http3::error::ProtocolError;
+use crate::http3::frames::FrameFilter;
 
 /// Size of a read.
-const READ: usize = 64 << 10;
-/// Unsent bytes of a connection at first: more than a network takes at once.
+const READ_SIZE: usize = 64 << 10;
+/// Initial and min send window of a connection: more than the initial congestion window.
 pub(super) const MIN_UNSENT: u64 = 128 << 10;
-/// The most unsent bytes of a connection, as kernels have it for TCP.
+/// Max send window of a connection, like the kernel's limit for TCP.
 const MAX_UNSENT: u64 = 4 << 20;
 
-/// A response that only says 431, for heads that h3 does not get: `:status` by its name in the static table.
-const TOO_LONG: &[u8] = b"\x01\x08\0\0\x5f\x09\x03431";
+/// A bare 431 response, for heads that are not passed to h3: `:status` by its name in the static
+/// table.
+const RESPONSE_431: &[u8] = b"\x01\x08\0\0\x5f\x09\x03431";
 
-/// The numbers of requests on a connection are four apart (RFC 9000 §2.1).
-const NEXT: u64 = 4;
+/// The IDs of request streams are four apart (RFC 9000 §2.1).
+const STREAM_ID_STEP: u64 = 4;
 
-/// A future that is ready when a client has all of its response, or does not want it any more.
-pub(super) type Over = Pin<Box<dyn Future<Output = ()> + Send>>;
+/// A future that is ready when the client has received its complete response, or has cancelled the
+/// request.
+pub(super) type Delivered = Pin<Box<dyn Future<Output = ()> + Send>>;
 
-/// What h3 does not tell about the requests of a connection.
+/// Request state of a connection that h3 does not expose.
 #[derive(Default)]
-pub(super) struct Requests {
-    /// Of the last request that h3 got.
-    over: Mutex<Option<Over>>,
-    /// The number of the next request.
+pub(super) struct RequestTracker {
+    /// For the last request passed to h3.
+    delivered: Mutex<Option<Delivered>>,
+    /// The stream ID of the next request.
     next: AtomicU64,
-    /// Requests are refused from this number on, plus one; 0: none.
-    refused: AtomicU64,
+    /// One more than the first rejected stream ID; 0: none is rejected.
+    reject_from: AtomicU64,
 }
 
-impl Requests {
-    /// For the last request that h3 got.
-    pub(super) fn over(&self) -> Option<Over> {
-        self.over.lock().take()
+impl RequestTracker {
+    /// Takes the delivery future of the last request passed to h3.
+    pub(super) fn take_delivered(&self) -> Option<Delivered> {
+        self.delivered.lock().take()
     }
 
-    /// Refuses further requests after `more`, which clients may then repeat elsewhere.
-    pub(super) fn refuse_after(&self, more: u64) {
+    /// Accepts `more` further requests and rejects the rest, which clients may then retry
+    /// elsewhere.
+    pub(super) fn reject_after(&self, more: u64) {
         let next = self.next.load(Ordering::Relaxed);
-        // h3 announces the same number.
-        let refused = if next == 0 { 0 } else { next + more * NEXT };
-        self.refused.store(refused + 1, Ordering::Relaxed);
+        // h3 sends the same ID in its GOAWAY.
+        let reject_from = if next == 0 { 0 } else { next + more * STREAM_ID_STEP };
+        self.reject_from.store(reject_from + 1, Ordering::Relaxed);
     }
 
-    fn refuses(&self, number: u64) -> bool {
-        let refused = self.refused.load(Ordering::Relaxed);
-        refused > 0 && number >= refused - 1
+    fn is_rejected(&self, stream_id: u64) -> bool {
+        let reject_from = self.reject_from.load(Ordering::Relaxed);
+        reject_from > 0 && stream_id >= reject_from - 1
     }
 }
 
-type Coming<T> = Option<Pin<Box<dyn Future<Output = Result<T, ConnectionError>> + Send>>>;
+type PendingStream<T> = Option<Pin<Box<dyn Future<Output = Result<T, ConnectionError>> + Send>>>;
 
-/// A connection.
-pub(super) struct Streams<C> {
+/// A QUIC connection, as h3 sees it.
+pub(super) struct QuicAdapter<C> {
     quic: quinn::Connection,
     connection: Arc<C>,
-    pub(super) requests: Arc<Requests>,
-    most_head: usize,
-    next_request: Coming<(quinn::SendStream, quinn::RecvStream)>,
-    next_of_client: Coming<quinn::RecvStream>,
-    next_of_node: Coming<quinn::SendStream>,
+    pub(super) requests: Arc<RequestTracker>,
+    max_head: usize,
+    next_request: PendingStream<(quinn::SendStream, quinn::RecvStream)>,
+    next_accepted_uni: PendingStream<quinn::RecvStream>,
+    next_opened_uni: PendingStream<quinn::SendStream>,
 }
 
-impl<C: Connection> Streams<C> {
-    pub(super) fn new(quic: quinn::Connection, connection: &Arc<C>, most_head: usize) -> Self {
+impl<C: Connection> QuicAdapter<C> {
+    pub(super) fn new(quic: quinn::Connection, connection: &Arc<C>, max_head: usize) -> Self {
         Self {
             quic,
             connection: Arc::clone(connection),
             requests: Arc::default(),
-            most_head,
+            max_head,
             next_request: None,
-            next_of_client: None,
-            next_of_node: None,
+            next_accepted_uni: None,
+            next_opened_uni: None,
         }
     }
 
-    fn sending(&self, stream: quinn::SendStream) -> Sending<C> {
+    fn wrap_send(&self, stream: quinn::SendStream) -> SendHalf<C> {
         let (quic, connection) = (self.quic.clone(), Arc::clone(&self.connection));
-        let state = Progress::Unanswered;
-        Sending { stream, quic, connection, writing: None, wrote: 0, state }
+        let state = SendState::NotStarted;
+        SendHalf { stream, quic, connection, writing: None, written: 0, state }
     }
 
-    fn receiving(&self, stream: quinn::RecvStream, frames: Frames) -> Receiving<C> {
+    fn wrap_recv(&self, stream: quinn::RecvStream, frames: FrameFilter) -> RecvHalf<C> {
         let (quic, connection) = (self.quic.clone(), Arc::clone(&self.connection));
-        Receiving { stream, frames, quic, connection, came: Bytes::new(), is_over: false }
+        RecvHalf { stream, frames, quic, connection, input: Bytes::new(), is_closed: false }
     }
 }
 
-impl<C: Connection> QuicConnection<Bytes> for Streams<C> {
-    type RecvStream = Receiving<C>;
+impl<C: Connection> QuicConnection<Bytes> for QuicAdapter<C> {
+    type RecvStream = RecvHalf<C>;
     type OpenStreams = Self;
 
     fn poll_accept_recv(
         &mut self,
         context: &mut Context<'_>,
-    ) -> Poll<Result<Receiving<C>, ConnectionErrorIncoming>> {
+    ) -> Poll<Result<RecvHalf<C>, ConnectionErrorIncoming>> {
         let quic = &self.quic;
-        let next = self.next_of_client.get_or_insert_with(|| {
+        let next = self.next_accepted_uni.get_or_insert_with(|| {
             let quic = quic.clone();
             Box::pin(async move { quic.accept_uni().await })
         });
         let stream = ready!(next.as_mut().poll(context));
-        self.next_of_client = None;
-        let stream = stream.map_err(lost)?;
-        Poll::Ready(Ok(self.receiving(stream, Frames::of_client(self.most_head))))
+        self.next_accepted_uni = None;
+        let stream = stream.map_err(map_connection_error)?;
+        Poll::Ready(Ok(self.wrap_recv(stream, FrameFilter::for_uni_stream(self.max_head))))
     }
 
     fn poll_accept_bidi(
         &mut self,
         context: &mut Context<'_>,
-    ) -> Poll<Result<Both<C>, ConnectionErrorIncoming>> {
+    ) -> Poll<Result<RequestHalves<C>, ConnectionErrorIncoming>> {
         loop {
             let quic = &self.quic;
             let next = self.next_request.get_or_insert_with(|| {
@@ -143,186 +146,186 @@ impl<C: Connection> QuicConnection<Bytes> for Streams<C> {
             });
             let streams = ready!(next.as_mut().poll(context));
             self.next_request = None;
-            let (sending, receiving) = streams.map_err(lost)?;
-            let number = u64::from(sending.id());
-            let mut both = Both {
-                sending: self.sending(sending),
-                receiving: self.receiving(receiving, Frames::of_request(self.most_head)),
+            let (send, recv) = streams.map_err(map_connection_error)?;
+            let stream_id = u64::from(send.id());
+            let mut halves = RequestHalves {
+                send: self.wrap_send(send),
+                recv: self.wrap_recv(recv, FrameFilter::for_request(self.max_head)),
             };
-            if self.requests.refuses(number) {
-                both.refuse(Code::H3_REQUEST_REJECTED);
+            if self.requests.is_rejected(stream_id) {
+                halves.reject(Code::H3_REQUEST_REJECTED);
                 continue;
             }
-            self.requests.next.store(number + NEXT, Ordering::Relaxed);
-            let stopped = both.sending.stream.stopped();
-            let over: Over = Box::pin(async move { drop(stopped.await) });
-            *self.requests.over.lock() = Some(over);
-            return Poll::Ready(Ok(both));
+            self.requests.next.store(stream_id + STREAM_ID_STEP, Ordering::Relaxed);
+            let stopped = halves.send.stream.stopped();
+            let delivered: Delivered = Box::pin(async move { drop(stopped.await) });
+            *self.requests.delivered.lock() = Some(delivered);
+            return Poll::Ready(Ok(halves));
         }
     }
 
     fn opener(&self) -> Self {
-        Self::new(self.quic.clone(), &self.connection, self.most_head)
+        Self::new(self.quic.clone(), &self.connection, self.max_head)
     }
 }
 
-impl<C: Connection> OpenStreams<Bytes> for Streams<C> {
-    type BidiStream = Both<C>;
-    type SendStream = Sending<C>;
+impl<C: Connection> OpenStreams<Bytes> for QuicAdapter<C> {
+    type BidiStream = RequestHalves<C>;
+    type SendStream = SendHalf<C>;
 
     /// Servers open none.
     fn poll_open_bidi(
         &mut self,
         _context: &mut Context<'_>,
-    ) -> Poll<Result<Both<C>, StreamErrorIncoming>> {
+    ) -> Poll<Result<RequestHalves<C>, StreamErrorIncoming>> {
         Poll::Ready(Err(StreamErrorIncoming::Unknown("only clients send requests".into())))
     }
 
     fn poll_open_send(
         &mut self,
         context: &mut Context<'_>,
-    ) -> Poll<Result<Sending<C>, StreamErrorIncoming>> {
+    ) -> Poll<Result<SendHalf<C>, StreamErrorIncoming>> {
         let quic = &self.quic;
-        let next = self.next_of_node.get_or_insert_with(|| {
+        let next = self.next_opened_uni.get_or_insert_with(|| {
             let quic = quic.clone();
             Box::pin(async move { quic.open_uni().await })
         });
         let stream = ready!(next.as_mut().poll(context));
-        self.next_of_node = None;
-        let stream = stream.map_err(|error| of_connection(lost(error)))?;
-        Poll::Ready(Ok(self.sending(stream)))
+        self.next_opened_uni = None;
+        let stream = stream.map_err(|error| to_stream_error(map_connection_error(error)))?;
+        Poll::Ready(Ok(self.wrap_send(stream)))
     }
 
     fn close(&mut self, code: Code, reason: &[u8]) {
-        self.quic.close(number(code), reason);
+        self.quic.close(to_varint(code), reason);
     }
 }
 
-/// A request and its response.
-pub(super) struct Both<C: Connection> {
-    sending: Sending<C>,
-    receiving: Receiving<C>,
+/// The bidirectional stream of a request.
+pub(super) struct RequestHalves<C: Connection> {
+    send: SendHalf<C>,
+    recv: RecvHalf<C>,
 }
 
-impl<C: Connection> Both<C> {
-    fn refuse(&mut self, code: Code) {
-        SendStream::<Bytes>::reset(&mut self.sending, code.value());
-        self.receiving.stop_sending(code.value());
+impl<C: Connection> RequestHalves<C> {
+    fn reject(&mut self, code: Code) {
+        SendStream::<Bytes>::reset(&mut self.send, code.value());
+        self.recv.stop_sending(code.value());
     }
 }
 
-impl<C: Connection> BidiStream<Bytes> for Both<C> {
-    type SendStream = Sending<C>;
-    type RecvStream = Receiving<C>;
+impl<C: Connection> BidiStream<Bytes> for RequestHalves<C> {
+    type SendStream = SendHalf<C>;
+    type RecvStream = RecvHalf<C>;
 
-    fn split(mut self) -> (Sending<C>, Receiving<C>) {
-        self.sending.state = Progress::Answered;
-        if let Some(priority) = self.receiving.frames.priority {
+    fn split(mut self) -> (SendHalf<C>, RecvHalf<C>) {
+        self.send.state = SendState::Responding;
+        if let Some(priority) = self.recv.frames.priority {
             let rank = i32::from(Priority::DEFAULT.urgency) - i32::from(priority.urgency);
-            drop(self.sending.stream.set_priority(rank)); // an error: it has ended already
+            drop(self.send.stream.set_priority(rank)); // fails if the stream has already ended
         }
-        (self.sending, self.receiving)
+        (self.send, self.recv)
     }
 }
 
-impl<C: Connection> RecvStream for Both<C> {
+impl<C: Connection> RecvStream for RequestHalves<C> {
     type Buf = Bytes;
 
     fn poll_data(
         &mut self,
         context: &mut Context<'_>,
     ) -> Poll<Result<Option<Bytes>, StreamErrorIncoming>> {
-        let fault = match ready!(self.receiving.poll(context)) {
-            Ok(came) => return Poll::Ready(Ok(came)),
-            Err(Stop::Quic(error)) => return Poll::Ready(Err(unread(error))),
-            Err(Stop::Fault(fault)) => fault,
+        let violation = match ready!(self.recv.poll_bytes(context)) {
+            Ok(input) => return Poll::Ready(Ok(input)),
+            Err(RecvError::Quic(error)) => return Poll::Ready(Err(map_read_error(error))),
+            Err(RecvError::Protocol(violation)) => violation,
         };
-        if fault == Fault::TooLong {
-            self.sending.answer_too_long(context);
-            self.receiving.stop_sending(Code::H3_NO_ERROR.value());
-        } else if fault == Fault::Message {
-            self.refuse(Code::H3_MESSAGE_ERROR);
+        if violation == ProtocolError::HeadTooLarge {
+            self.send.send_431(context);
+            self.recv.stop_sending(Code::H3_NO_ERROR.value());
+        } else if violation == ProtocolError::Message {
+            self.reject(Code::H3_MESSAGE_ERROR);
         }
-        Poll::Ready(Err(self.receiving.refuse(fault)))
+        Poll::Ready(Err(self.recv.reject(violation)))
     }
 
     fn stop_sending(&mut self, code: u64) {
-        self.receiving.stop_sending(code);
+        self.recv.stop_sending(code);
     }
 
     fn recv_id(&self) -> StreamId {
-        self.receiving.recv_id()
+        self.recv.recv_id()
     }
 }
 
-impl<C: Connection> SendStream<Bytes> for Both<C> {
+impl<C: Connection> SendStream<Bytes> for RequestHalves<C> {
     fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), StreamErrorIncoming>> {
-        self.sending.poll_ready(context)
+        self.send.poll_ready(context)
     }
 
     fn send_data<D: Into<WriteBuf<Bytes>>>(&mut self, data: D) -> Result<(), StreamErrorIncoming> {
-        self.sending.send_data(data)
+        self.send.send_data(data)
     }
 
     fn poll_finish(&mut self, context: &mut Context<'_>) -> Poll<Result<(), StreamErrorIncoming>> {
-        SendStream::<Bytes>::poll_finish(&mut self.sending, context)
+        SendStream::<Bytes>::poll_finish(&mut self.send, context)
     }
 
     fn reset(&mut self, code: u64) {
-        SendStream::<Bytes>::reset(&mut self.sending, code);
+        SendStream::<Bytes>::reset(&mut self.send, code);
     }
 
     fn send_id(&self) -> StreamId {
-        SendStream::<Bytes>::send_id(&self.sending)
+        SendStream::<Bytes>::send_id(&self.send)
     }
 }
 
-/// What the client sends on a stream.
-pub(super) struct Receiving<C: Connection> {
+/// The receiving half of a stream.
+pub(super) struct RecvHalf<C: Connection> {
     stream: quinn::RecvStream,
-    frames: Frames,
+    frames: FrameFilter,
     quic: quinn::Connection,
     connection: Arc<C>,
     /// Bytes that `frames` has not seen yet.
-    came: Bytes,
-    is_over: bool,
+    input: Bytes,
+    is_closed: bool,
 }
 
 /// Why there is nothing more to read.
-enum Stop {
-    Fault(Fault),
+enum RecvError {
+    Protocol(ProtocolError),
     Quic(ReadError),
 }
 
-impl<C: Connection> Receiving<C> {
-    fn poll(&mut self, context: &mut Context<'_>) -> Poll<Result<Option<Bytes>, Stop>> {
+impl<C: Connection> RecvHalf<C> {
+    fn poll_bytes(&mut self, context: &mut Context<'_>) -> Poll<Result<Option<Bytes>, RecvError>> {
         loop {
-            if let Some(next) = self.frames.next(&mut self.came).map_err(Stop::Fault)? {
+            if let Some(next) = self.frames.next_bytes(&mut self.input).map_err(RecvError::Protocol)? {
                 return Poll::Ready(Ok(Some(next)));
             }
-            match ready!(pin!(self.stream.read_chunk(READ, true)).poll(context)) {
+            match ready!(pin!(self.stream.read_chunk(READ_SIZE, true)).poll(context)) {
                 Ok(Some(chunk)) => {
-                    self.connection.came();
-                    self.came = chunk.bytes;
+                    self.connection.on_read();
+                    self.input = chunk.bytes;
                 }
                 Ok(None) => {
-                    self.is_over = true;
-                    self.frames.end().map_err(Stop::Fault)?;
+                    self.is_closed = true;
+                    self.frames.check_end().map_err(RecvError::Protocol)?;
                     return Poll::Ready(Ok(None));
                 }
                 Err(error) => {
-                    self.is_over = true;
-                    return Poll::Ready(Err(Stop::Quic(error)));
+                    self.is_closed = true;
+                    return Poll::Ready(Err(RecvError::Quic(error)));
                 }
             }
         }
     }
 
-    /// Tells the client of its fault, and h3 that the stream is over.
-    fn refuse(&mut self, fault: Fault) -> StreamErrorIncoming {
-        if let Fault::Connection(code, reason) = fault {
-            self.quic.close(number(code), reason.as_bytes());
-            return of_connection(lost(ConnectionError::LocallyClosed));
+    /// Reports the protocol error to the client, and returns the error that ends the stream for h3.
+    fn reject(&mut self, violation: ProtocolError) -> StreamErrorIncoming {
+        if let ProtocolError::Connection(code, reason) = violation {
+            self.quic.close(to_varint(code), reason.as_bytes());
+            return to_stream_error(map_connection_error(ConnectionError::LocallyClosed));
         }
         let error_code = Code::H3_MESSAGE_ERROR.value();
         self.stop_sending(error_code);
@@ -330,91 +333,92 @@ impl<C: Connection> Receiving<C> {
     }
 }
 
-impl<C: Connection> RecvStream for Receiving<C> {
+impl<C: Connection> RecvStream for RecvHalf<C> {
     type Buf = Bytes;
 
     fn poll_data(
         &mut self,
         context: &mut Context<'_>,
     ) -> Poll<Result<Option<Bytes>, StreamErrorIncoming>> {
-        Poll::Ready(match ready!(self.poll(context)) {
-            Ok(came) => Ok(came),
-            Err(Stop::Quic(error)) => Err(unread(error)),
-            Err(Stop::Fault(fault)) => Err(self.refuse(fault)),
+        Poll::Ready(match ready!(self.poll_bytes(context)) {
+            Ok(input) => Ok(input),
+            Err(RecvError::Quic(error)) => Err(map_read_error(error)),
+            Err(RecvError::Protocol(violation)) => Err(self.reject(violation)),
         })
     }
 
     fn stop_sending(&mut self, code: u64) {
-        if !std::mem::replace(&mut self.is_over, true) {
-            drop(self.stream.stop(number(code.into()))); // an error: it has ended already
+        if !std::mem::replace(&mut self.is_closed, true) {
+            drop(self.stream.stop(to_varint(code.into()))); // fails if the stream has already ended
         }
     }
 
     fn recv_id(&self) -> StreamId {
-        id(self.stream.id())
+        to_h3_id(self.stream.id())
     }
 }
 
-impl<C: Connection> Drop for Receiving<C> {
+impl<C: Connection> Drop for RecvHalf<C> {
     fn drop(&mut self) {
         self.stop_sending(Code::H3_NO_ERROR.value());
     }
 }
 
-/// What the node sends on a stream.
-pub(super) struct Sending<C: Connection> {
+/// The sending half of a stream.
+pub(super) struct SendHalf<C: Connection> {
     stream: quinn::SendStream,
     quic: quinn::Connection,
     connection: Arc<C>,
     writing: Option<WriteBuf<Bytes>>,
-    /// Bytes since the last look at the network.
-    wrote: u64,
-    state: Progress,
+    /// Bytes written since the send window was last adjusted.
+    written: u64,
+    state: SendState,
 }
 
-/// How far the node is with what it sends.
+/// The state of the sending half of a stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Progress {
-    Unanswered,
-    /// h3 has refused the request, and leaves it to quinn to finish the stream. Also for control streams.
-    OfLibrary,
-    Answered,
-    Over,
+enum SendState {
+    NotStarted,
+    /// h3 has rejected the request, and leaves it to quinn to finish the stream. Also for control
+    /// streams.
+    HandledByH3,
+    Responding,
+    Finished,
 }
 
-impl<C: Connection> Sending<C> {
-    fn wrote(&mut self, bytes: usize) {
-        if self.state == Progress::Unanswered {
-            self.state = Progress::OfLibrary;
+impl<C: Connection> SendHalf<C> {
+    fn record_write(&mut self, bytes: usize) {
+        if self.state == SendState::NotStarted {
+            self.state = SendState::HandledByH3;
         }
-        self.connection.went(bytes);
-        self.wrote += bytes as u64;
-        if self.wrote >= MIN_UNSENT / 2 {
-            self.wrote = 0;
-            let taken = self.quic.stats().path.cwnd;
-            self.quic.set_send_window((2 * taken).clamp(MIN_UNSENT, MAX_UNSENT));
+        self.connection.on_write(bytes);
+        self.written += bytes as u64;
+        if self.written >= MIN_UNSENT / 2 {
+            self.written = 0;
+            let cwnd = self.quic.stats().path.cwnd;
+            self.quic.set_send_window((2 * cwnd).clamp(MIN_UNSENT, MAX_UNSENT));
         }
     }
 
-    fn answer_too_long(&mut self, context: &mut Context<'_>) {
-        // The stream is new, so there is room.
-        if let Poll::Ready(Ok(_)) = Pin::new(&mut self.stream).poll_write(context, TOO_LONG) {
-            self.state = Progress::OfLibrary;
+    fn send_431(&mut self, context: &mut Context<'_>) {
+        // The stream is new, so its send buffer has space.
+        if let Poll::Ready(Ok(_)) = Pin::new(&mut self.stream).poll_write(context, RESPONSE_431) {
+            self.state = SendState::HandledByH3;
         }
     }
 }
 
-impl<C: Connection> SendStream<Bytes> for Sending<C> {
+impl<C: Connection> SendStream<Bytes> for SendHalf<C> {
     fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), StreamErrorIncoming>> {
         while let Some(data) = &mut self.writing {
             if !data.has_remaining() {
                 self.writing = None;
                 break;
             }
-            let wrote = Pin::new(&mut self.stream).poll_write(context, data.chunk());
-            let wrote = ready!(wrote).map_err(unsent)?;
-            data.advance(wrote);
-            self.wrote(wrote);
+            let written = Pin::new(&mut self.stream).poll_write(context, data.chunk());
+            let written = ready!(written).map_err(map_write_error)?;
+            data.advance(written);
+            self.record_write(written);
         }
         Poll::Ready(Ok(()))
     }
@@ -425,42 +429,42 @@ impl<C: Connection> SendStream<Bytes> for Sending<C> {
     }
 
     fn poll_finish(&mut self, _context: &mut Context<'_>) -> Poll<Result<(), StreamErrorIncoming>> {
-        self.state = Progress::Over;
+        self.state = SendState::Finished;
         let finished = self.stream.finish();
         Poll::Ready(finished.map_err(|closed| StreamErrorIncoming::Unknown(Box::new(closed))))
     }
 
     fn reset(&mut self, code: u64) {
-        if std::mem::replace(&mut self.state, Progress::Over) != Progress::Over {
-            drop(self.stream.reset(number(code.into()))); // an error: it has ended already
+        if std::mem::replace(&mut self.state, SendState::Finished) != SendState::Finished {
+            drop(self.stream.reset(to_varint(code.into()))); // fails if the stream has already ended
         }
     }
 
     fn send_id(&self) -> StreamId {
-        id(self.stream.id())
+        to_h3_id(self.stream.id())
     }
 }
 
-impl<C: Connection> Drop for Sending<C> {
+impl<C: Connection> Drop for SendHalf<C> {
     fn drop(&mut self) {
         match self.state {
-            Progress::Unanswered => self.reset(Code::H3_REQUEST_REJECTED.value()),
-            Progress::Answered => self.reset(Code::H3_REQUEST_CANCELLED.value()),
-            Progress::OfLibrary | Progress::Over => {}
+            SendState::NotStarted => self.reset(Code::H3_REQUEST_REJECTED.value()),
+            SendState::Responding => self.reset(Code::H3_REQUEST_CANCELLED.value()),
+            SendState::HandledByH3 | SendState::Finished => {}
         }
     }
 }
 
-/// A code as quinn has it.
-pub(super) fn number(code: Code) -> VarInt {
+/// Converts an error code for quinn.
+pub(super) fn to_varint(code: Code) -> VarInt {
     VarInt::from_u64(code.value()).unwrap_or(VarInt::MAX)
 }
 
-fn id(id: quinn::StreamId) -> StreamId {
+fn to_h3_id(id: quinn::StreamId) -> StreamId {
     StreamId::try_from(u64::from(id)).expect("both count in 62 bits")
 }
 
-fn lost(error: ConnectionError) -> ConnectionErrorIncoming {
+fn map_connection_error(error: ConnectionError) -> ConnectionErrorIncoming {
     match error {
         ConnectionError::ApplicationClosed(close) => {
             ConnectionErrorIncoming::ApplicationClose { error_code: close.error_code.into_inner() }
@@ -470,26 +474,26 @@ fn lost(error: ConnectionError) -> ConnectionErrorIncoming {
     }
 }
 
-const fn of_connection(connection_error: ConnectionErrorIncoming) -> StreamErrorIncoming {
+const fn to_stream_error(connection_error: ConnectionErrorIncoming) -> StreamErrorIncoming {
     StreamErrorIncoming::ConnectionErrorIncoming { connection_error }
 }
 
-fn unread(error: ReadError) -> StreamErrorIncoming {
+fn map_read_error(error: ReadError) -> StreamErrorIncoming {
     match error {
         ReadError::Reset(code) => {
             StreamErrorIncoming::StreamTerminated { error_code: code.into_inner() }
         }
-        ReadError::ConnectionLost(error) => of_connection(lost(error)),
+        ReadError::ConnectionLost(error) => to_stream_error(map_connection_error(error)),
         error => StreamErrorIncoming::Unknown(Box::new(error)),
     }
 }
 
-fn unsent(error: WriteError) -> StreamErrorIncoming {
+fn map_write_error(error: WriteError) -> StreamErrorIncoming {
     match error {
         WriteError::Stopped(code) => {
             StreamErrorIncoming::StreamTerminated { error_code: code.into_inner() }
         }
-        WriteError::ConnectionLost(error) => of_connection(lost(error)),
+        WriteError::ConnectionLost(error) => to_stream_error(map_connection_error(error)),
         error => StreamErrorIncoming::Unknown(Box::new(error)),
     }
 }

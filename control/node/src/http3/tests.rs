@@ -19,10 +19,10 @@ use tokio::runtime::Builder;
 
 use super::*;
 use crate::client_body::ClientBody;
-use crate::listener::answers::Answers;
+use crate::listener::service::HttpService;
 use crate::listener::connection::Connection as State;
 use crate::listener::limits::Limits as ListenerLimits;
-use crate::listener::quic::Beside;
+use crate::listener::quic::QuicListener;
 use crate::sys;
 
 const CORES: u8 = 4;
@@ -38,10 +38,10 @@ fn hello() -> Response<Full<Bytes>> {
     Response::new(Full::new(Bytes::from_static(b"hello")))
 }
 
-impl Answers for Hello {
+impl HttpService for Hello {
     type Body = Full<Bytes>;
 
-    async fn answer(self, _: Request<ClientBody>, _: Arc<State>) -> Response<Full<Bytes>> {
+    async fn call(self, _: Request<ClientBody>, _: Arc<State>) -> Response<Full<Bytes>> {
         hello()
     }
 }
@@ -51,7 +51,7 @@ fn limits() -> ListenerLimits {
     ListenerLimits {
         connections: 9,
         head_size: 9_999,
-        head_fields: 99,
+        max_headers: 99,
         streams: 99,
         head_timeout: limit,
         idle_timeout: limit,
@@ -87,7 +87,7 @@ async fn answered(server: SocketAddr, client: ClientConfig) -> usize {
 }
 
 /// The same at a new node whose cores hand datagrams over by these ways.
-async fn answered_with(strays: &Arc<Strays>) -> usize {
+async fn answered_with(misrouted: &Arc<MisroutedQueues>) -> usize {
     let (folder, now) = (tempfile::tempdir().unwrap(), sys::wall());
     let authority = Authority::new("test", Scope::Everything, now).unwrap();
     let identity = authority.issue(&["a.example"], Duration::from_secs(86_400), now).unwrap();
@@ -98,16 +98,16 @@ async fn answered_with(strays: &Arc<Strays>) -> usize {
     let tls: Tls = serde_json::from_value(tls).unwrap();
     let pair = CertificateFiles { chain: file.clone(), key: file };
     let shown = ClientTls::read(&tls, &[pair], None, now, sys::wall).unwrap();
-    let http3 = Http3::new(&tls, &shown, 3).unwrap().unwrap();
+    let http3 = Http3Shared::new(&tls, &shown, 3).unwrap().unwrap();
     let (stop, mut address) = (CancellationToken::new(), (Ipv4Addr::LOCALHOST, 0).into());
     for core in 0..CORES {
         let socket = sys::shared_datagram_socket(address).unwrap();
         address = socket.local_addr().unwrap();
-        let (http3, strays, stop) = (Arc::clone(&http3), Arc::clone(strays), stop.clone());
+        let (http3, misrouted, stop) = (Arc::clone(&http3), Arc::clone(misrouted), stop.clone());
         drop(thread::spawn(move || {
-            let listener = Beside::new(Hello, limits());
-            let limits = listener.limits_of_http3();
-            let one = Server { listener, limits, http3, core, strays, node: "e".to_owned() };
+            let listener = QuicListener::new(Hello, limits());
+            let limits = listener.http3_limits();
+            let one = Server { listener, limits, http3, core, misrouted, node: "e".to_owned() };
             let runtime = Builder::new_current_thread().enable_all().build().unwrap();
             runtime.block_on(one.run(socket, stop)).unwrap();
         }));
@@ -128,10 +128,10 @@ async fn answered_with(strays: &Arc<Strays>) -> usize {
 
 #[tokio::test]
 async fn a_client_that_moves_keeps_its_connection() {
-    assert_eq!(answered_with(&Strays::between(CORES.into())).await, 20);
+    assert_eq!(answered_with(&MisroutedQueues::new(CORES.into())).await, 20);
 }
 
 #[tokio::test]
 async fn without_ways_between_cores_a_move_loses_the_connection() {
-    assert!(answered_with(&Strays::between(0)).await < 20);
+    assert!(answered_with(&MisroutedQueues::new(0)).await < 20);
 }

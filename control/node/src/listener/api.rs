@@ -10,21 +10,22 @@ use tokio_util::sync::CancellationToken;
 
 use crate::boxed::BoxFuture;
 use crate::client_body::ClientBody;
-use crate::listener::answers::Answers;
+use crate::listener::service::HttpService;
 use crate::listener::connection::Connection;
 use crate::listener::limits::Limits;
 use crate::listener::serve;
-use crate::response::{Answer, Body};
+use crate::response::{ApiResponse, Body};
 use crate::sys::TcpListener;
 
 /// Handles the requests of an API.
 pub trait ApiHandler: Send + Sync + 'static {
-    /// Answers `request` from `connection`. It must limit its own time, and is dropped if the client leaves.
+    /// Handles `request` from `connection`. The future must enforce its own timeout, and is dropped
+    /// if the client disconnects.
     fn handle_request(
         &self,
         request: Request<ClientBody>,
         connection: Arc<Connection>,
-    ) -> BoxFuture<'_, Answer>;
+    ) -> BoxFuture<'_, ApiResponse>;
 }
 
 /// Like [`serve`], for an API.
@@ -37,10 +38,10 @@ pub fn serve_api(
     Box::pin(serve(listener, limits, handler, stop))
 }
 
-impl Answers for Arc<dyn ApiHandler> {
+impl HttpService for Arc<dyn ApiHandler> {
     type Body = Body;
 
-    async fn answer(self, request: Request<ClientBody>, connection: Arc<Connection>) -> Answer {
+    async fn call(self, request: Request<ClientBody>, connection: Arc<Connection>) -> ApiResponse {
         self.handle_request(request, connection).await
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! A connection's task, socket and requests share a [`Connection`]. A service may end it during its
 //! own response, which test servers need: [`Connection::close`], [`Connection::reset`],
-//! [`Connection::close_when_flushed`]. With a 101 it becomes a tunnel: [`Connection::becomes`].
+//! [`Connection::close_when_flushed`]. With a 101 it becomes a tunnel: [`Connection::upgrade_to_tunnel`].
 //!
 //! # Invariants
 //! - A head is timed from its first byte; a connection is idle only without a request in flight.
@@ -22,10 +22,10 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio::time::sleep_until;
 
-use crate::http1_framing::Follows;
+use crate::http1_framing::BodyFraming;
 use crate::interim::Http1Interims;
-use crate::listener::idle::{Entry, FIRST_REQUEST, IdleConnections, LAST_WORDS};
-use crate::listener::limits::{Limits, Overdue};
+use crate::listener::idle::{Entry, FIRST_REQUEST_GRACE, IdleConnections, CLOSE_TIMEOUT};
+use crate::listener::limits::{Limits, TimeoutKind};
 use crate::stream::Handshake;
 use crate::sys;
 
@@ -36,7 +36,7 @@ pub(super) enum Protocol {
     Http2,
 }
 
-/// What carries the bytes of another protocol.
+/// The future that relays an upgraded connection.
 struct Tunnel(Pin<Box<dyn Future<Output = ()> + Send>>);
 
 impl fmt::Debug for Tunnel {
@@ -48,22 +48,22 @@ impl fmt::Debug for Tunnel {
 /// A connection of a listener.
 #[derive(Debug)]
 pub struct Connection {
-    from: IpAddr,
-    /// The client that a trusted proxy has named.
-    announced: OnceLock<IpAddr>,
-    from_header: OnceLock<HeaderValue>,
-    /// Over TLS.
+    peer_ip: IpAddr,
+    /// The client address reported by a trusted proxy.
+    proxied_ip: OnceLock<IpAddr>,
+    client_ip_header: OnceLock<HeaderValue>,
+    /// Set for TLS connections.
     handshake: OnceLock<Handshake>,
     idle: Arc<IdleConnections>,
     state: Mutex<State>,
     /// A head has begun, which brings the deadline forward.
-    head_began: Notify,
-    /// The task must end the connection at once.
+    head_started: Notify,
+    /// The task must close the connection immediately.
     pub(super) closed: Notify,
     /// The task must end it after the current requests: another connection needs its permit.
-    pub(super) retired: Arc<Notify>,
+    pub(super) drain: Arc<Notify>,
     /// The task must poll again: there is data to flush.
-    pub(super) polled: Notify,
+    pub(super) repoll: Notify,
     pub(super) interims: Http1Interims,
     is_reset: AtomicBool,
     closes_when_flushed: AtomicBool,
@@ -83,25 +83,25 @@ struct State {
     head_since: Option<Instant>,
     /// Since when the socket accepts no data.
     blocked_since: Option<Instant>,
-    wrote: Instant,
+    written_at: Instant,
     /// Bytes arrived between two requests: the next head has begun.
     has_partial_head: bool,
     /// The last request has a body that may not be read completely.
     has_body: bool,
     /// A response has ended, but the kernel may not have all its bytes yet.
     is_unsent: bool,
-    /// Set once it is asked to end: how long it may then be without a request.
-    ends_within: Option<Duration>,
-    /// What follows the last HTTP/1 head, until the socket has taken it.
-    follows: Option<Follows>,
+    /// Set once it is asked to close: how long it may then stay idle.
+    drain_timeout: Option<Duration>,
+    /// The body framing of the last HTTP/1 head, until the socket has taken it.
+    body_framing: Option<BodyFraming>,
     /// A line of the last HTTP/1 head ended with a bare LF.
     has_bare_lf: bool,
     entry: Option<Entry>,
 }
 
 impl Connection {
-    pub(super) fn new(from: IpAddr, idle: Arc<IdleConnections>) -> Arc<Self> {
-        let (now, retired) = (sys::now(), Arc::new(Notify::new()));
+    pub(super) fn new(peer_ip: IpAddr, idle: Arc<IdleConnections>) -> Arc<Self> {
+        let (now, drain) = (sys::now(), Arc::new(Notify::new()));
         let state = State {
             protocol: Protocol::Http1,
             requests: 0,
@@ -110,26 +110,26 @@ impl Connection {
             handshake_since: None,
             head_since: None,
             blocked_since: None,
-            wrote: now,
+            written_at: now,
             has_partial_head: false,
             has_body: false,
             is_unsent: false,
-            ends_within: None,
-            follows: None,
+            drain_timeout: None,
+            body_framing: None,
             has_bare_lf: false,
-            entry: Some(idle.add(now + FIRST_REQUEST, Arc::clone(&retired))),
+            entry: Some(idle.insert(now + FIRST_REQUEST_GRACE, Arc::clone(&drain))),
         };
         Arc::new(Self {
-            from,
-            announced: OnceLock::new(),
-            from_header: OnceLock::new(),
+            peer_ip,
+            proxied_ip: OnceLock::new(),
+            client_ip_header: OnceLock::new(),
             handshake: OnceLock::new(),
             idle,
             state: Mutex::new(state),
-            head_began: Notify::new(),
+            head_started: Notify::new(),
             closed: Notify::new(),
-            retired,
-            polled: Notify::new(),
+            drain,
+            repoll: Notify::new(),
             interims: Http1Interims::default(),
             is_reset: AtomicBool::new(false),
             closes_when_flushed: AtomicBool::new(false),
@@ -138,9 +138,9 @@ impl Connection {
         })
     }
 
-    /// A trusted proxy has named its client.
-    pub(super) fn is_announced(&self, client: IpAddr) {
-        let _set_once = self.announced.set(client);
+    /// Records the client address reported by a trusted proxy.
+    pub(super) fn set_proxied_ip(&self, client: IpAddr) {
+        let _set_once = self.proxied_ip.set(client);
     }
 
     /// Keeps `state` for the next request on this connection.
@@ -154,44 +154,44 @@ impl Connection {
     }
 
     /// The client's address.
-    pub fn from(&self) -> IpAddr {
-        self.announced.get().copied().unwrap_or(self.from)
+    pub fn client_ip(&self) -> IpAddr {
+        self.proxied_ip.get().copied().unwrap_or(self.peer_ip)
     }
 
-    /// The same as a header value, which is formatted once for all its requests.
-    pub fn format_from(&self) -> &HeaderValue {
-        self.from_header.get_or_init(|| {
-            HeaderValue::try_from(self.from().to_string()).expect("an address is visible text")
+    /// The client's address as a header value, formatted once for all its requests.
+    pub fn client_ip_header(&self) -> &HeaderValue {
+        self.client_ip_header.get_or_init(|| {
+            HeaderValue::try_from(self.client_ip().to_string()).expect("an address is visible text")
         })
     }
 
-    /// What the handshake has said: the name that the client asked for, and the names in its certificate.
-    /// `None`: clear text.
+    /// The result of the TLS handshake: the SNI name, and the names in the client's certificate.
+    /// `None`: plaintext.
     pub fn handshake(&self) -> Option<&Handshake> {
         self.handshake.get()
     }
 
-    /// Has `tunnel` run once the response, a 101, is sent: it keeps the connection's permit, and is
-    /// dropped when the listener ends what is idle.
-    pub fn becomes(&self, tunnel: impl Future<Output = ()> + Send + 'static) {
+    /// Runs `tunnel` once the 101 response is sent. It keeps the connection's permit, and is
+    /// dropped when the listener closes idle connections.
+    pub fn upgrade_to_tunnel(&self, tunnel: impl Future<Output = ()> + Send + 'static) {
         let tunnel = Tunnel(Box::pin(tunnel));
-        self.set_follows(Follows::Tunnel);
+        self.set_body_framing(BodyFraming::Tunnel);
         *self.tunnel.lock() = Some(tunnel);
     }
 
-    /// What it has become, if anything: then it is never idle again.
-    pub(super) fn tunnel(&self) -> Option<Pin<Box<dyn Future<Output = ()> + Send>>> {
+    /// Takes the tunnel, if the connection was upgraded. The connection is then never idle again.
+    pub(super) fn take_tunnel(&self) -> Option<Pin<Box<dyn Future<Output = ()> + Send>>> {
         let tunnel = self.tunnel.lock().take()?;
-        self.is_asked_to_end(LAST_WORDS);
+        self.start_drain(CLOSE_TIMEOUT);
         Some(tunnel.0)
     }
 
-    /// Closes it at once; buffered data is lost.
+    /// Closes it immediately; buffered data is lost.
     pub fn close(&self) {
         self.closed.notify_one();
     }
 
-    /// Closes it at once with RST instead of FIN.
+    /// Closes it immediately with RST instead of FIN.
     pub fn reset(&self) {
         self.is_reset.store(true, Ordering::Relaxed);
         self.closed.notify_one();
@@ -200,7 +200,7 @@ impl Connection {
     /// Closes it as soon as the kernel has everything written so far.
     pub fn close_when_flushed(&self) {
         self.closes_when_flushed.store(true, Ordering::Release);
-        self.polled.notify_one();
+        self.repoll.notify_one();
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -216,56 +216,56 @@ impl Connection {
     }
 
     fn enter_idle(&self, state: &mut State) {
-        if state.entry.is_none() && state.ends_within.is_none() {
-            state.entry = Some(self.idle.add(state.idle_since, Arc::clone(&self.retired)));
+        if state.entry.is_none() && state.drain_timeout.is_none() {
+            state.entry = Some(self.idle.insert(state.idle_since, Arc::clone(&self.drain)));
         }
     }
 
     /// Sets the protocol. With HTTP/2, bytes between requests do not begin a head.
-    pub(super) fn speaks(&self, protocol: Protocol) {
+    pub(super) fn set_protocol(&self, protocol: Protocol) {
         let mut state = self.state();
         state.protocol = protocol;
         if protocol == Protocol::Http2 {
-            self.has_no_request_yet(&mut state);
+            self.await_first_request(&mut state);
         }
     }
 
-    /// What came so far is no part of a request.
-    fn has_no_request_yet(&self, state: &mut State) {
+    /// Restarts the wait for the first request: the bytes received so far are not part of one.
+    fn await_first_request(&self, state: &mut State) {
         let now = sys::now();
         (state.idle_since, state.head_since, state.has_partial_head) = (now, None, false);
         self.leave_idle(state);
-        state.entry = Some(self.idle.add(now + FIRST_REQUEST, Arc::clone(&self.retired)));
+        state.entry = Some(self.idle.insert(now + FIRST_REQUEST_GRACE, Arc::clone(&self.drain)));
     }
 
     /// The client has begun a handshake.
-    pub(super) fn begins_handshake(&self) {
+    pub(super) fn on_handshake_start(&self) {
         let mut state = self.state();
-        self.has_no_request_yet(&mut state);
+        self.await_first_request(&mut state);
         state.handshake_since = Some(state.idle_since);
         drop(state);
-        self.head_began.notify_one();
+        self.head_started.notify_one();
     }
 
     /// The handshake is complete.
-    pub(super) fn ended_handshake(&self, handshake: Handshake) {
+    pub(super) fn on_handshake_done(&self, handshake: Handshake) {
         let mut state = self.state();
-        self.has_no_request_yet(&mut state);
+        self.await_first_request(&mut state);
         state.handshake_since = None;
         let _set_once = self.handshake.set(handshake);
     }
 
-    /// A request has arrived; `has_body` tells whether a body may follow.
-    pub(super) fn begin(&self, has_body: bool) {
+    /// A request has arrived. `has_body`: a body may follow.
+    pub(super) fn on_request_start(&self, has_body: bool) {
         let mut state = self.state();
         self.leave_idle(&mut state);
         state.requests += 1;
         (state.head_since, state.has_partial_head, state.has_body) = (None, false, has_body);
     }
 
-    /// A request has ended; `was_sending` tells whether its response waited for the client. With
-    /// HTTP/1.1 the rest of the response is flushed next.
-    pub(super) fn end(&self, was_sending: bool) {
+    /// A request has ended. `was_sending`: its response was waiting for the client. With HTTP/1.1
+    /// the rest of the response is flushed next.
+    pub(super) fn on_request_end(&self, was_sending: bool) {
         let mut state = self.state();
         state.requests -= 1;
         state.sending -= u32::from(was_sending);
@@ -279,11 +279,11 @@ impl Connection {
     }
 
     /// A response starts or stops waiting for the client.
-    pub(super) fn sends(&self, sends: bool) {
+    pub(super) fn set_sending(&self, is_sending: bool) {
         let mut state = self.state();
-        if sends {
+        if is_sending {
             if state.sending == 0 {
-                state.wrote = sys::now();
+                state.written_at = sys::now();
             }
             state.sending += 1;
         } else {
@@ -291,23 +291,24 @@ impl Connection {
         }
     }
 
-    /// The task asks it to end after the current requests, and cuts it so long after the last one.
-    pub(super) fn is_asked_to_end(&self, within: Duration) {
+    /// Marks the connection as closing after its current requests. It is aborted if it is still
+    /// open this long after the last one.
+    pub(super) fn start_drain(&self, timeout: Duration) {
         let mut state = self.state();
         self.leave_idle(&mut state);
-        (state.ends_within, state.idle_since) = (Some(within), sys::now());
+        (state.drain_timeout, state.idle_since) = (Some(timeout), sys::now());
         state.has_body &= state.requests > 0; // an idle connection has read everything
     }
 
-    pub(super) fn set_follows(&self, follows: Follows) {
-        self.state().follows = Some(follows);
+    pub(super) fn set_body_framing(&self, body_framing: BodyFraming) {
+        self.state().body_framing = Some(body_framing);
     }
 
-    pub(super) fn take_follows(&self) -> Option<Follows> {
-        self.state().follows.take()
+    pub(super) fn take_body_framing(&self) -> Option<BodyFraming> {
+        self.state().body_framing.take()
     }
 
-    pub(super) fn note_bare_lf(&self) {
+    pub(super) fn record_bare_lf(&self) {
         self.state().has_bare_lf = true;
     }
 
@@ -316,7 +317,7 @@ impl Connection {
     }
 
     /// The socket delivered bytes.
-    pub(super) fn read_some(&self) {
+    pub(super) fn on_read(&self) {
         let mut state = self.state();
         if state.requests == 0 && state.protocol == Protocol::Http1 && !state.has_partial_head {
             state.has_partial_head = true;
@@ -325,27 +326,27 @@ impl Connection {
     }
 
     /// The socket has no more bytes for now: an incomplete request is a partial head.
-    pub(super) fn read_none(&self) {
+    pub(super) fn on_read_pending(&self) {
         let mut state = self.state();
         if state.requests == 0 && state.has_partial_head && state.head_since.is_none() {
             state.head_since = Some(sys::now());
             drop(state);
-            self.head_began.notify_one();
+            self.head_started.notify_one();
         }
     }
 
-    /// Whether the socket accepted bytes.
-    pub(super) fn wrote(&self, some: bool) {
+    /// Records whether the socket accepted bytes.
+    pub(super) fn on_write(&self, is_accepted: bool) {
         let mut state = self.state();
-        if some {
-            (state.wrote, state.blocked_since) = (sys::now(), None);
+        if is_accepted {
+            (state.written_at, state.blocked_since) = (sys::now(), None);
         } else if state.blocked_since.is_none() {
             state.blocked_since = Some(sys::now());
         }
     }
 
     /// The kernel has everything written so far.
-    pub(super) fn flushed(&self) {
+    pub(super) fn on_flush(&self) {
         let mut state = self.state();
         if state.requests == 0 && std::mem::take(&mut state.is_unsent) && !state.has_partial_head {
             self.enter_idle(&mut state);
@@ -369,40 +370,40 @@ impl Connection {
     }
 
     /// Waits until one of `limits` is exceeded. Cancel safe.
-    pub(super) async fn overdue(&self, limits: &Limits) -> Overdue {
+    pub(super) async fn wait_for_timeout(&self, limits: &Limits) -> TimeoutKind {
         // Limits the delay for events without a notification, such as a blocked socket.
-        let glance = limits.head_timeout.min(limits.idle_timeout).min(limits.send_timeout);
+        let max_sleep = limits.head_timeout.min(limits.idle_timeout).min(limits.send_timeout);
         loop {
             let now = sys::now();
-            let look_again = match self.deadline(limits) {
+            let next_check = match self.deadline(limits) {
                 Some((at, limit)) if at <= now => return limit,
-                Some((at, _)) => at.min(now + glance),
-                None => now + glance,
+                Some((at, _)) => at.min(now + max_sleep),
+                None => now + max_sleep,
             };
             tokio::select! {
-                () = sleep_until(look_again.into()) => {}
-                () = self.head_began.notified() => {}
+                () = sleep_until(next_check.into()) => {}
+                () = self.head_started.notified() => {}
             }
         }
     }
 
-    fn deadline(&self, limits: &Limits) -> Option<(Instant, Overdue)> {
+    fn deadline(&self, limits: &Limits) -> Option<(Instant, TimeoutKind)> {
         let state = self.state();
         if let (Some(since), Some(tls)) = (state.handshake_since, &limits.tls) {
-            return Some((since + tls.handshake_timeout, Overdue::Handshake));
+            return Some((since + tls.handshake_timeout, TimeoutKind::Handshake));
         }
         if let Some(since) = state.blocked_since {
-            return Some((since + limits.send_timeout, Overdue::Send));
+            return Some((since + limits.send_timeout, TimeoutKind::Send));
         }
         if state.requests > 0 {
-            let waits = state.sending > 0;
-            return waits.then(|| (state.wrote + limits.send_timeout, Overdue::Send));
+            let is_sending = state.sending > 0;
+            return is_sending.then(|| (state.written_at + limits.send_timeout, TimeoutKind::Send));
         }
         if let Some(since) = state.head_since {
-            return Some((since + limits.head_timeout, Overdue::Head));
+            return Some((since + limits.head_timeout, TimeoutKind::Head));
         }
-        let limit = state.ends_within.unwrap_or(limits.idle_timeout);
-        Some((state.idle_since + limit, Overdue::Idle))
+        let limit = state.drain_timeout.unwrap_or(limits.idle_timeout);
+        Some((state.idle_since + limit, TimeoutKind::Idle))
     }
 }
 

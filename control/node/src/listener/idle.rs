@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //! - Only a connection without a request is closed for another, the one that has been idle longest.
-//! - A client has [`FIRST_REQUEST`] to send its first request. Otherwise, with many new clients,
+//! - A client has [`FIRST_REQUEST_GRACE`] to send its first request. Otherwise, with many new clients,
 //!   connections would be closed before their requests arrive.
 
 use std::collections::BTreeMap;
@@ -17,15 +17,15 @@ use tokio::time::sleep_until;
 use crate::sys;
 
 /// How long a new connection may take for its first request while others wait for a permit.
-pub(super) const FIRST_REQUEST: Duration = Duration::from_secs(1);
+pub(super) const FIRST_REQUEST_GRACE: Duration = Duration::from_secs(1);
 
 /// How long an idle connection may take to close.
-pub(super) const LAST_WORDS: Duration = Duration::from_secs(1);
+pub(super) const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// When a connection may be closed, and its number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Entry {
-    from: Instant,
+    closable_at: Instant,
     number: u64,
 }
 
@@ -35,11 +35,11 @@ pub(super) struct IdleConnections {
     /// Asks the connection to close.
     entries: Mutex<BTreeMap<Entry, Arc<Notify>>>,
     added: Notify,
-    numbers: AtomicU64,
+    next_number: AtomicU64,
 }
 
-/// What to wait for, in addition to a permit.
-enum Next {
+/// The result of trying to close an idle connection: what to wait for, besides a permit.
+enum Eviction {
     /// A connection was asked to close, with this deadline.
     Closing(Instant),
     /// No connection may be closed before this time.
@@ -54,10 +54,10 @@ impl IdleConnections {
         self.entries.lock()
     }
 
-    /// Adds a connection that may be closed from `from` on.
-    pub(super) fn add(&self, from: Instant, retire: Arc<Notify>) -> Entry {
-        let entry = Entry { from, number: self.numbers.fetch_add(1, Ordering::Relaxed) };
-        self.entries().insert(entry, retire);
+    /// Adds a connection that may be closed from the given time on.
+    pub(super) fn insert(&self, closable_at: Instant, drain: Arc<Notify>) -> Entry {
+        let entry = Entry { closable_at, number: self.next_number.fetch_add(1, Ordering::Relaxed) };
+        self.entries().insert(entry, drain);
         self.added.notify_one();
         entry
     }
@@ -68,33 +68,33 @@ impl IdleConnections {
     }
 
     /// Asks the longest idle connection to close.
-    fn close_longest(&self) -> Next {
+    fn close_longest_idle(&self) -> Eviction {
         let now = sys::now();
         let mut entries = self.entries();
         match entries.first_entry() {
-            None => Next::AllBusy,
-            Some(longest) if longest.key().from > now => Next::Waiting(longest.key().from),
+            None => Eviction::AllBusy,
+            Some(longest) if longest.key().closable_at > now => Eviction::Waiting(longest.key().closable_at),
             Some(longest) => {
                 longest.remove().notify_one();
-                Next::Closing(now + LAST_WORDS)
+                Eviction::Closing(now + CLOSE_TIMEOUT)
             }
         }
     }
 
     /// Waits for a permit, and closes idle connections until there is one.
-    pub(super) async fn permit(&self, permits: &Arc<Semaphore>) -> Option<OwnedSemaphorePermit> {
+    pub(super) async fn acquire_permit(&self, permits: &Arc<Semaphore>) -> Option<OwnedSemaphorePermit> {
         loop {
             if let Ok(permit) = Arc::clone(permits).try_acquire_owned() {
                 return Some(permit);
             }
             let next = async {
-                match self.close_longest() {
-                    Next::Closing(until) => sleep_until(until.into()).await,
-                    Next::Waiting(until) => tokio::select! {
+                match self.close_longest_idle() {
+                    Eviction::Closing(until) => sleep_until(until.into()).await,
+                    Eviction::Waiting(until) => tokio::select! {
                         () = sleep_until(until.into()) => {}
                         () = self.added.notified() => {}
                     },
-                    Next::AllBusy => self.added.notified().await,
+                    Eviction::AllBusy => self.added.notified().await,
                 }
             };
             tokio::select! {

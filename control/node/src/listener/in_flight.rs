@@ -14,33 +14,33 @@ use crate::ambiguous_request::find_ambiguity;
 use crate::boxed::pin_in_place;
 use crate::client_body::{ClientBody, detect_body, needs_body_detection};
 use crate::interim::Interims;
-use crate::listener::answers::Answers;
+use crate::listener::service::HttpService;
 use crate::listener::connection::Connection;
 
 /// The future of a response.
-pub(super) type Answering<B> = Pin<Box<dyn Future<Output = Response<Sent<B>>> + Send>>;
+pub(super) type ResponseFuture<B> = Pin<Box<dyn Future<Output = Response<TrackedBody<B>>> + Send>>;
 
-/// Has `service` answer a request. `interims`: set if the client can receive any.
-pub(super) fn answer<S: Answers>(
+/// Passes a request to `service`. `interims`: set if the client can receive interim responses.
+pub(super) fn dispatch<S: HttpService>(
     service: &S,
     mut request: Request<ClientBody>,
     connection: &Arc<Connection>,
     interims: Option<&Arc<Interims>>,
-) -> Answering<S::Body> {
-    let in_flight = InFlight::begin(connection, !request.body().is_end_stream());
-    let mut closes = false;
+) -> ResponseFuture<S::Body> {
+    let in_flight = InFlight::start(connection, !request.body().is_end_stream());
+    let mut must_close = false;
     if S::IS_PUBLIC {
         if let Some(ambiguity) = find_ambiguity(&request, connection.take_bare_lf()) {
-            closes = request.version() < Version::HTTP_2; // the next bytes could belong to this request
+            must_close = request.version() < Version::HTTP_2; // the next bytes could belong to this request
             request.extensions_mut().insert(ambiguity);
         }
         if let Some(interims) = interims {
             request.extensions_mut().insert(Arc::clone(interims));
         }
     } else if request.extensions().get::<TooManyHeaders>().is_some() {
-        let mut refusal = Response::new(Sent::new(None, in_flight));
-        *refusal.status_mut() = StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE;
-        return Box::pin(std::future::ready(refusal));
+        let mut rejection = Response::new(TrackedBody::new(None, in_flight));
+        *rejection.status_mut() = StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE;
+        return Box::pin(std::future::ready(rejection));
     }
     let (service, connection) = (service.clone(), Arc::clone(connection));
     pin_in_place(|| async move {
@@ -48,11 +48,11 @@ pub(super) fn answer<S: Answers>(
             Box::pin(detect_body(&mut request)).await; // boxed, as few requests need its timer
         }
         // Created here: a captured future would be in the box twice.
-        let mut response = service.answer(request, connection).await;
-        if closes {
+        let mut response = service.call(request, connection).await;
+        if must_close {
             response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
         }
-        response.map(|body| Sent::new(Some(body), in_flight))
+        response.map(|body| TrackedBody::new(Some(body), in_flight))
     })
 }
 
@@ -64,23 +64,23 @@ struct InFlight {
 }
 
 impl InFlight {
-    /// `has_body` tells whether a request body may follow.
-    fn begin(connection: &Arc<Connection>, has_body: bool) -> Self {
-        connection.begin(has_body);
+    /// `has_body`: a request body may follow.
+    fn start(connection: &Arc<Connection>, has_body: bool) -> Self {
+        connection.on_request_start(has_body);
         Self { connection: Arc::clone(connection), is_sending: false }
     }
 
-    fn sends(&mut self, sends: bool) {
-        if self.is_sending != sends {
-            self.is_sending = sends;
-            self.connection.sends(sends);
+    fn set_sending(&mut self, is_sending: bool) {
+        if self.is_sending != is_sending {
+            self.is_sending = is_sending;
+            self.connection.set_sending(is_sending);
         }
     }
 }
 
 impl Drop for InFlight {
     fn drop(&mut self) {
-        self.connection.end(self.is_sending);
+        self.connection.on_request_end(self.is_sending);
     }
 }
 
@@ -89,20 +89,20 @@ impl Drop for InFlight {
 /// While it is not polled, the client must read; while it is pending, the service must produce
 /// data.
 #[derive(Debug)]
-pub(crate) struct Sent<B> {
-    /// `None`: the listener refuses the request.
+pub(crate) struct TrackedBody<B> {
+    /// `None`: the listener rejects the request.
     body: Option<B>,
     in_flight: InFlight,
 }
 
-impl<B> Sent<B> {
+impl<B> TrackedBody<B> {
     fn new(body: Option<B>, mut in_flight: InFlight) -> Self {
-        in_flight.sends(true);
+        in_flight.set_sending(true);
         Self { body, in_flight }
     }
 }
 
-impl<B: Body<Data = Bytes> + Unpin> Body for Sent<B> {
+impl<B: Body<Data = Bytes> + Unpin> Body for TrackedBody<B> {
     type Data = Bytes;
     type Error = B::Error;
 
@@ -113,7 +113,7 @@ impl<B: Body<Data = Bytes> + Unpin> Body for Sent<B> {
         let this = self.get_mut();
         let Some(body) = &mut this.body else { return Poll::Ready(None) };
         let frame = Pin::new(body).poll_frame(context);
-        this.in_flight.sends(frame.is_ready());
+        this.in_flight.set_sending(frame.is_ready());
         frame
     }
 

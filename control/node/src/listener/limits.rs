@@ -13,8 +13,8 @@ pub struct Limits {
     pub connections: usize,
     /// A request's head, in bytes.
     pub head_size: usize,
-    /// Header fields of a request.
-    pub head_fields: usize,
+    /// Max number of headers of a request.
+    pub max_headers: usize,
     /// Concurrent streams of an HTTP/2 connection.
     pub streams: u32,
     /// From the first byte of a head to its end.
@@ -25,22 +25,22 @@ pub struct Limits {
     pub send_timeout: Duration,
     /// Time between the stop and the closing of idle connections.
     pub lame_duck: Duration,
-    /// Time between the stop and the cutting of requests in flight.
+    /// Time from the stop until requests in flight are aborted.
     pub drain_timeout: Duration,
     /// TLS at the same port, if the listener offers it.
     pub tls: Option<Tls>,
 }
 
 impl Limits {
-    /// Those of a request's headers.
+    /// The limits of a request's headers.
     pub(super) const fn headers(&self) -> HeaderLimits {
-        HeaderLimits { size: self.head_size, count: self.head_fields }
+        HeaderLimits { size: self.head_size, count: self.max_headers }
     }
 }
 
-/// A limit that a connection exceeded.
+/// Which timeout of a connection has expired.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum Overdue {
+pub enum TimeoutKind {
     /// [`Limits::head_timeout`].
     Head,
     /// [`Limits::idle_timeout`].
@@ -51,12 +51,12 @@ pub enum Overdue {
     Handshake,
 }
 
-impl Overdue {
-    /// All of them.
+impl TimeoutKind {
+    /// All kinds.
     pub const ALL: [Self; 4] = [Self::Head, Self::Idle, Self::Send, Self::Handshake];
 
-    /// The limit's name, for metrics.
-    pub const fn token(self) -> &'static str {
+    /// The label value in metrics.
+    pub const fn label(self) -> &'static str {
         match self {
             Self::Head => "head_timeout",
             Self::Idle => "idle_timeout",

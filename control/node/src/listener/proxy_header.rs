@@ -1,4 +1,5 @@
-//! The header of the PROXY protocol, in which a load balancer says before all else who its client is.
+//! The PROXY protocol header, in which a load balancer reports the client's address before any
+//! other data.
 
 use std::io;
 use std::net::SocketAddr;
@@ -9,42 +10,42 @@ use meridian_config::network::ProxyProtocol;
 use proxy_header::{Error, ParseConfig, ProxyHeader};
 use tokio::io::{AsyncRead, AsyncReadExt};
 
-/// How headers begin, of version 1 and of version 2.
-const STARTS: [&[u8]; 2] = [b"PROXY ", b"\r\n\r\n\0\r\nQUIT\n"];
+/// The signatures of version 1 and version 2 headers.
+const SIGNATURES: [&[u8]; 2] = [b"PROXY ", b"\r\n\r\n\0\r\nQUIT\n"];
 
-/// The longest header that is read: common ones take 28 to 107 bytes, and certificates may be in them.
-const LONGEST: usize = 4_096;
+/// Max header length: common ones take 28 to 107 bytes, but they may contain certificates.
+const MAX_LEN: usize = 4_096;
 
-/// Reads a header from a proxy that is trusted, if it sends one, and returns the client's address. What is
-/// read beyond it is left in `early`. The caller bounds the time.
+/// Reads the header from a trusted proxy, if it sends one, and returns the client's address. Bytes
+/// read beyond it are left in `buffer`. The caller enforces the timeout.
 ///
 /// # Errors
-/// When the connection breaks, or begins like a header and is none, or lacks a required header.
-pub async fn client_behind(
+/// If the connection fails, the header is malformed, or a required header is missing.
+pub async fn read_proxy_header(
     stream: &mut (impl AsyncRead + Unpin),
-    early: &mut BytesMut,
+    buffer: &mut BytesMut,
     mode: ProxyProtocol,
 ) -> io::Result<Option<SocketAddr>> {
     if mode == ProxyProtocol::Off {
         return Ok(None);
     }
     loop {
-        if stream.read_buf(early).await? == 0 {
+        if stream.read_buf(buffer).await? == 0 {
             return Ok(None);
         }
-        let start = STARTS.into_iter().find(|start| agree(early, start));
-        let Some(start) = start else {
+        let signature = SIGNATURES.into_iter().find(|signature| is_prefix_match(buffer, signature));
+        let Some(signature) = signature else {
             return if mode == ProxyProtocol::Required { Err(report_missing()) } else { Ok(None) };
         };
-        if early.len() < start.len() {
+        if buffer.len() < signature.len() {
             continue;
         }
-        let (client, length) = match ProxyHeader::parse(early, ParseConfig::default()) {
-            Ok((header, length)) => (header.proxied_address().map(|known| known.source), length),
-            Err(Error::BufferTooShort) if early.len() < LONGEST => continue,
+        let (client, length) = match ProxyHeader::parse(buffer, ParseConfig::default()) {
+            Ok((header, length)) => (header.proxied_address().map(|addresses| addresses.source), length),
+            Err(Error::BufferTooShort) if buffer.len() < MAX_LEN => continue,
             Err(error) => return Err(io::Error::new(io::ErrorKind::InvalidData, error)),
         };
-        early.advance(length);
+        buffer.advance(length);
         return Ok(client);
     }
 }
@@ -57,8 +58,8 @@ fn report_missing() -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, WHY)
 }
 
-/// Whether two texts are the same as far as both go.
-fn agree(one: &[u8], other: &[u8]) -> bool {
+/// Whether one slice is a prefix of the other.
+fn is_prefix_match(one: &[u8], other: &[u8]) -> bool {
     let length = one.len().min(other.len());
     one.get(..length) == other.get(..length)
 }
@@ -70,7 +71,7 @@ mod tests {
     use bytes::BytesMut;
     use tokio::io::AsyncWriteExt;
 
-    use super::{ProxyProtocol, client_behind};
+    use super::{ProxyProtocol, read_proxy_header};
 
     async fn read(bytes: &[u8]) -> io::Result<(Option<String>, Vec<u8>)> {
         let mut early = BytesMut::new();
@@ -80,7 +81,7 @@ mod tests {
             far.write_all(bytes).await.ok();
         };
         let receive = async {
-            let client = client_behind(&mut near, &mut early, ProxyProtocol::Optional).await;
+            let client = read_proxy_header(&mut near, &mut early, ProxyProtocol::Optional).await;
             drop(near);
             client
         };

@@ -1,7 +1,8 @@
-//! HTTP/3 next to a listener over TCP, with the same service and limits.
+//! HTTP/3 alongside a TCP listener, with the same service and limits.
 //!
 //! # Invariants
-//! - It has as many permits as the listener. Clients that get none are refused at once, and use TCP.
+//! - It has as many permits as the listener. Clients that get none are refused immediately, and use
+//!   TCP.
 
 use std::fmt;
 use std::io;
@@ -16,15 +17,15 @@ use tokio_util::sync::CancellationToken;
 use crate::client_body::ClientBody;
 use crate::http3;
 use crate::http3::Server;
-use crate::http3::offer::Http3;
-use crate::http3::served::{Entered, Handler, Listener};
-use crate::http3::strays::Strays;
+use crate::http3::shared::Http3Shared;
+use crate::http3::service::{Accepted, Handler, Listener};
+use crate::http3::misrouted::MisroutedQueues;
 use crate::interim::Interims;
-use crate::listener::answers::Answers;
+use crate::listener::service::HttpService;
 use crate::listener::connection::{Connection, Protocol};
-use crate::listener::idle::{IdleConnections, LAST_WORDS};
-use crate::listener::in_flight::{self, Sent};
-use crate::listener::limits::{Limits, Overdue};
+use crate::listener::idle::{IdleConnections, CLOSE_TIMEOUT};
+use crate::listener::in_flight::{self, TrackedBody};
+use crate::listener::limits::{Limits, TimeoutKind};
 use crate::stream::Handshake;
 
 /// Serves HTTP/3 at `socket` until `stop`, then drains. `node` is the name of this node.
@@ -33,29 +34,29 @@ use crate::stream::Handshake;
 /// If the socket cannot be used.
 pub async fn serve(
     socket: UdpSocket,
-    http3: Arc<Http3>,
+    http3: Arc<Http3Shared>,
     limits: Limits,
-    service: impl Answers,
+    service: impl HttpService,
     node: String,
     stop: CancellationToken,
 ) -> io::Result<()> {
-    let (listener, strays) = (Beside::new(service, limits), Strays::between(0));
-    let limits = listener.limits_of_http3();
-    Server { listener, limits, http3, core: 0, strays, node }.run(socket, stop).await
+    let (listener, misrouted) = (QuicListener::new(service, limits), MisroutedQueues::new(0));
+    let limits = listener.http3_limits();
+    Server { listener, limits, http3, core: 0, misrouted, node }.run(socket, stop).await
 }
 
-/// What the connections of a socket share.
-pub(crate) struct Beside<S> {
+/// State shared by the connections of a UDP socket.
+pub(crate) struct QuicListener<S> {
     service: S,
     limits: Arc<Limits>,
     permits: Arc<Semaphore>,
-    /// Only counts: no connection is closed for another one.
+    /// Only for bookkeeping: no connection is closed to admit another.
     idle: Arc<IdleConnections>,
-    /// Cancelled when all have to end after their requests.
-    ending: CancellationToken,
+    /// Cancelled when all connections must close after their current requests.
+    drain: CancellationToken,
 }
 
-impl<S: Answers> Beside<S> {
+impl<S: HttpService> QuicListener<S> {
     pub(crate) fn new(service: S, limits: Limits) -> Self {
         let permits = Semaphore::new(limits.connections.min(Semaphore::MAX_PERMITS));
         Self {
@@ -63,13 +64,13 @@ impl<S: Answers> Beside<S> {
             limits: Arc::new(limits),
             permits: Arc::new(permits),
             idle: Arc::default(),
-            ending: CancellationToken::new(),
+            drain: CancellationToken::new(),
         }
     }
 
-    pub(crate) fn limits_of_http3(&self) -> http3::served::Limits {
+    pub(crate) fn http3_limits(&self) -> http3::service::Limits {
         let limits = &self.limits;
-        http3::served::Limits {
+        http3::service::Limits {
             headers: limits.headers(),
             head_timeout: limits.head_timeout,
             send_timeout: limits.send_timeout,
@@ -79,11 +80,11 @@ impl<S: Answers> Beside<S> {
     }
 }
 
-impl<S: Answers> Listener for Beside<S> {
-    type Handler = Answering<S>;
+impl<S: HttpService> Listener for QuicListener<S> {
+    type Handler = QuicHandler<S>;
     type Entry = (OwnedSemaphorePermit, Box<dyn Send>);
 
-    fn enter(&self, peer: SocketAddr) -> Option<Entered<Answering<S>, Self::Entry>> {
+    fn accept(&self, peer: SocketAddr) -> Option<Accepted<QuicHandler<S>, Self::Entry>> {
         // QUIC has no PROXY header.
         if self.service.proxy_protocol() == ProxyProtocol::Required
             && self.service.trusts_proxy(peer.ip())
@@ -92,105 +93,105 @@ impl<S: Answers> Listener for Beside<S> {
         }
         let permit = Arc::clone(&self.permits).try_acquire_owned().ok()?;
         let service = self.service.clone();
-        let connection = Conveyed {
+        let connection = QuicConnection {
             state: Connection::new(peer.ip(), Arc::clone(&self.idle)),
             limits: Arc::clone(&self.limits),
-            overdue: Box::new(move |limit| service.overdue(limit)),
-            ending: self.ending.child_token(),
+            on_timeout: Box::new(move |limit| service.record_timeout(limit)),
+            drain: self.drain.child_token(),
         };
-        let entry = (permit, Box::new(self.service.connected()) as Box<dyn Send>);
-        let handler = Answering(self.service.clone());
-        Some(Entered { connection: Arc::new(connection), handler, entry })
+        let entry = (permit, Box::new(self.service.track_connection()) as Box<dyn Send>);
+        let handler = QuicHandler(self.service.clone());
+        Some(Accepted { connection: Arc::new(connection), handler, entry })
     }
 
-    fn retire(&self) {
-        self.ending.cancel();
+    fn start_drain(&self) {
+        self.drain.cancel();
     }
 }
 
 /// A connection over HTTP/3.
-pub(crate) struct Conveyed {
+pub(crate) struct QuicConnection {
     state: Arc<Connection>,
     limits: Arc<Limits>,
-    /// Counts a limit that it exceeded.
-    overdue: Box<dyn Fn(Overdue) + Send + Sync>,
-    /// Cancelled when it has to end after its requests.
-    ending: CancellationToken,
+    /// Counts an expired timeout.
+    on_timeout: Box<dyn Fn(TimeoutKind) + Send + Sync>,
+    /// Cancelled when it must close after its current requests.
+    drain: CancellationToken,
 }
 
-impl fmt::Debug for Conveyed {
+impl fmt::Debug for QuicConnection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Conveyed").field("state", &self.state).finish_non_exhaustive()
     }
 }
 
-impl http3::connection::Connection for Conveyed {
-    fn begins_handshake(&self) {
-        self.state.begins_handshake();
+impl http3::connection::Connection for QuicConnection {
+    fn on_handshake_start(&self) {
+        self.state.on_handshake_start();
     }
 
-    fn opened(&self, name: Option<&str>) {
+    fn on_handshake_done(&self, name: Option<&str>) {
         let server_name = name.map(str::to_ascii_lowercase);
         let (peer_names, is_http2) = (Vec::new(), true); // HTTP/3 is used like HTTP/2
-        self.state.ended_handshake(Handshake { server_name, peer_names, is_http2 });
-        self.state.speaks(Protocol::Http2);
+        self.state.on_handshake_done(Handshake { server_name, peer_names, is_http2 });
+        self.state.set_protocol(Protocol::Http2);
     }
 
-    fn came(&self) {
-        self.state.read_some();
+    fn on_read(&self) {
+        self.state.on_read();
     }
 
-    fn went(&self, _bytes: usize) {
-        self.state.wrote(true);
+    fn on_write(&self, _bytes: usize) {
+        self.state.on_write(true);
     }
 
-    fn retire(&self) {
-        self.ending.cancel();
+    fn start_drain(&self) {
+        self.drain.cancel();
     }
 
-    async fn retired(&self) {
-        self.ending.cancelled().await;
+    async fn wait_for_drain(&self) {
+        self.drain.cancelled().await;
     }
 
-    async fn cut(&self) {
+    async fn wait_for_abort(&self) {
         loop {
             let limit = tokio::select! {
                 () = self.state.closed.notified() => return,
-                limit = self.state.overdue(&self.limits) => limit,
+                limit = self.state.wait_for_timeout(&self.limits) => limit,
             };
-            let was_ending = self.ending.is_cancelled();
-            if limit == Overdue::Idle && was_ending {
+            let was_draining = self.drain.is_cancelled();
+            if limit == TimeoutKind::Idle && was_draining {
                 return;
             }
-            (self.overdue)(limit);
-            if limit != Overdue::Idle {
+            (self.on_timeout)(limit);
+            if limit != TimeoutKind::Idle {
                 return;
             }
-            self.state.is_asked_to_end(LAST_WORDS);
-            self.ending.cancel();
+            self.state.start_drain(CLOSE_TIMEOUT);
+            self.drain.cancel();
         }
     }
 }
 
-/// Answers the requests of a connection.
+/// Handles the requests of a connection.
 #[derive(Clone)]
-pub(crate) struct Answering<S>(S);
+pub(crate) struct QuicHandler<S>(S);
 
-impl<S: Answers> Handler for Answering<S> {
-    type Connection = Conveyed;
-    type Body = Sent<S::Body>;
+impl<S: HttpService> Handler for QuicHandler<S> {
+    type Connection = QuicConnection;
+    type Body = TrackedBody<S::Body>;
 
-    fn answer(
+    fn call(
         &self,
         request: Request<ClientBody>,
-        connection: &Arc<Conveyed>,
+        connection: &Arc<QuicConnection>,
         _peer: SocketAddr,
         interims: &Arc<Interims>,
-    ) -> impl Future<Output = Response<Sent<S::Body>>> + Send {
-        in_flight::answer(&self.0, request, &connection.state, Some(interims))
+    ) -> impl Future<Output = Response<TrackedBody<S::Body>>> + Send {
+        in_flight::dispatch(&self.0, request, &connection.state, Some(interims))
     }
 
-    fn overdue(&self, limit: Overdue) {
-        self.0.overdue(limit);
+    fn record_timeout(&self, limit: TimeoutKind) {
+        self.0.record_timeout(limit);
     }
 }

@@ -21,9 +21,9 @@ use crate::sys::{self, TcpStream};
 pub(super) struct Socket {
     stream: Stream,
     /// Bytes that were read, but not passed on.
-    early: Bytes,
+    buffered: Bytes,
     connection: Arc<Connection>,
-    /// Over HTTP/1, for a public service.
+    /// Set for HTTP/1 connections of a public service.
     framing: Option<Framing>,
     /// The unsent rest of interim responses.
     interims: Bytes,
@@ -32,10 +32,10 @@ pub(super) struct Socket {
 
 impl Socket {
     pub(super) fn new(stream: TcpStream, connection: Arc<Connection>) -> Self {
-        let stream = Stream::Clear(stream);
+        let stream = Stream::Plain(stream);
         Self {
             stream,
-            early: Bytes::new(),
+            buffered: Bytes::new(),
             connection,
             framing: None,
             interims: Bytes::new(),
@@ -44,30 +44,31 @@ impl Socket {
     }
 
     /// From now on the socket carries HTTP/1 for a public service, and passes on one message at a time.
-    pub(super) fn check_framing(&mut self) {
+    pub(super) fn enable_framing(&mut self) {
         self.framing = Some(Framing::new());
     }
 
-    /// Puts `early` back, to be read again.
-    pub(super) fn unread(&mut self, mut early: BytesMut) {
-        early.extend_from_slice(&self.early);
-        self.early = early.freeze();
+    /// Puts `buffered` back, to be read again.
+    pub(super) fn unread(&mut self, mut buffered: BytesMut) {
+        buffered.extend_from_slice(&self.buffered);
+        self.buffered = buffered.freeze();
     }
 
-    /// Completes the handshake that the client has begun: from now on the socket carries what TLS protects.
-    pub(super) async fn secure(
+    /// Completes the TLS handshake that the client has started. From now on the socket reads and
+    /// writes through TLS.
+    pub(super) async fn accept_tls(
         &mut self,
         config: Arc<ServerConfig>,
     ) -> io::Result<Option<Handshake>> {
-        let (stream, early) = (&mut self.stream, std::mem::take(&mut self.early));
-        *stream = std::mem::replace(stream, Stream::Closed).accept(early, config).await?;
+        let (stream, buffered) = (&mut self.stream, std::mem::take(&mut self.buffered));
+        *stream = std::mem::replace(stream, Stream::Closed).accept(buffered, config).await?;
         Ok(stream.handshake())
     }
 
-    fn note(&self, written: &Poll<io::Result<usize>>) {
+    fn record_write(&self, written: &Poll<io::Result<usize>>) {
         match written {
-            Poll::Ready(Ok(_)) => self.connection.wrote(true),
-            Poll::Pending => self.connection.wrote(false),
+            Poll::Ready(Ok(_)) => self.connection.on_write(true),
+            Poll::Pending => self.connection.on_write(false),
             Poll::Ready(Err(_)) => {}
         }
     }
@@ -76,7 +77,7 @@ impl Socket {
     fn poll_interims(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         while !self.interims.is_empty() {
             let written = Pin::new(&mut self.stream).poll_write(context, &self.interims);
-            self.note(&written);
+            self.record_write(&written);
             match ready!(written)? {
                 0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
                 bytes => self.interims.advance(bytes),
@@ -86,37 +87,37 @@ impl Socket {
     }
 
     /// Returns whether a line of a head ended with a bare LF.
-    fn poll_pass(
+    fn poll_read_framed(
         &mut self,
         context: &mut Context<'_>,
-        into: &mut ReadBuf<'_>,
+        buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<bool>> {
-        let Self { stream, early, connection, framing, .. } = self;
+        let Self { stream, buffered, connection, framing, .. } = self;
         let Some(framing) = framing else {
-            if early.is_empty() {
-                ready!(Pin::new(stream).poll_read(context, into))?;
+            if buffered.is_empty() {
+                ready!(Pin::new(stream).poll_read(context, buf))?;
             } else {
-                into.put_slice(&early.split_to(early.len().min(into.remaining())));
+                buf.put_slice(&buffered.split_to(buffered.len().min(buf.remaining())));
             }
             return Poll::Ready(Ok(false));
         };
-        match connection.take_follows() {
-            Some(follows) => framing.set_body(follows),
-            // hyper reads on after the handler has set what follows.
+        match connection.take_body_framing() {
+            Some(body_framing) => framing.set_body(body_framing),
+            // hyper reads again after the handler has set the body framing.
             None if matches!(framing, Framing::HeadDone) => return Poll::Pending,
             None => {}
         }
-        if !early.is_empty() {
-            return Poll::Ready(framing.pass_ahead(early, into));
+        if !buffered.is_empty() {
+            return Poll::Ready(framing.forward_buffered(buffered, buf));
         }
-        let start = into.filled().len();
-        ready!(Pin::new(stream).poll_read(context, into))?;
-        Poll::Ready(framing.pass_read(early, into, start))
+        let start = buf.filled().len();
+        ready!(Pin::new(stream).poll_read(context, buf))?;
+        Poll::Ready(framing.forward_read(buffered, buf, start))
     }
 }
 
 impl Transport for Socket {
-    const HOLDS: bool = true;
+    const NEEDS_FLUSH: bool = true;
 
     fn tcp(&self) -> Option<&TcpStream> {
         self.stream.tcp()
@@ -138,18 +139,18 @@ impl AsyncRead for Socket {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
-        into: &mut ReadBuf<'_>,
+        buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let before = into.filled().len();
-        let Poll::Ready(has_bare_lf) = self.poll_pass(context, into)? else {
-            self.connection.read_none();
+        let before = buf.filled().len();
+        let Poll::Ready(has_bare_lf) = self.poll_read_framed(context, buf)? else {
+            self.connection.on_read_pending();
             return Poll::Pending;
         };
         if has_bare_lf {
-            self.connection.note_bare_lf();
+            self.connection.record_bare_lf();
         }
-        if into.filled().len() > before {
-            self.connection.read_some();
+        if buf.filled().len() > before {
+            self.connection.on_read();
         }
         Poll::Ready(Ok(()))
     }
@@ -163,7 +164,7 @@ impl AsyncWrite for Socket {
     ) -> Poll<io::Result<usize>> {
         ready!(self.poll_interims(context))?;
         let written = Pin::new(&mut self.stream).poll_write(context, bytes);
-        self.note(&written);
+        self.record_write(&written);
         written
     }
 
@@ -174,7 +175,7 @@ impl AsyncWrite for Socket {
     ) -> Poll<io::Result<usize>> {
         ready!(self.poll_interims(context))?;
         let written = Pin::new(&mut self.stream).poll_write_vectored(context, slices);
-        self.note(&written);
+        self.record_write(&written);
         written
     }
 
@@ -188,7 +189,7 @@ impl AsyncWrite for Socket {
         self.interims = self.connection.interims.take().into();
         ready!(self.poll_interims(context))?;
         ready!(Pin::new(&mut self.stream).poll_flush(context))?;
-        self.connection.flushed();
+        self.connection.on_flush();
         Poll::Ready(Ok(()))
     }
 
@@ -201,6 +202,6 @@ impl AsyncWrite for Socket {
         }
         let Self { stream, framing, lingering, .. } = &mut *self;
         let limits = if framing.is_some() { LingerLimits::UPLOAD } else { LingerLimits::BRIEF };
-        lingering.get_or_insert_with(|| Linger::begin(limits)).poll(stream, context).map(Ok)
+        lingering.get_or_insert_with(|| Linger::start(limits)).poll(stream, context).map(Ok)
     }
 }

@@ -1,11 +1,11 @@
-//! TLS of a listener. Clear text comes in at the same port: no request begins like a handshake.
+//! TLS of a listener. Plaintext arrives on the same port: no request begins like a handshake.
 //!
-//! A service learns from [`Connection::handshake`] whether a connection is TLS, and decides what clear text
-//! is good for.
+//! A service learns from [`Connection::handshake`] whether a connection is TLS, and decides what it
+//! allows in plaintext.
 //!
 //! # Invariants
-//! - At most [`Tls::max_handshakes`] are under way. Without a free place, the one that has taken longest, and
-//!   more than a second, is ended for the next client.
+//! - At most [`Tls::max_handshakes`] are in progress. Without a free permit, the oldest handshake
+//!   is aborted for the next client, if it has taken more than a second.
 //!
 //! [`Connection::handshake`]: crate::listener::connection::Connection::handshake
 
@@ -13,40 +13,39 @@ use std::sync::Arc;
 
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
-use crate::listener::idle::{Entry, FIRST_REQUEST, IdleConnections};
+use crate::listener::idle::{Entry, FIRST_REQUEST_GRACE, IdleConnections};
 use crate::server_tls::Tls;
 use crate::sys;
 
-/// The handshakes of a listener that are under way.
+/// Limits the concurrent handshakes of a listener.
 #[derive(Debug)]
-pub(super) struct Handshakes {
-    places: Arc<Semaphore>,
+pub(super) struct HandshakeLimiter {
+    permits: Arc<Semaphore>,
     slow: IdleConnections,
 }
 
-/// A place for one handshake.
 #[derive(Debug)]
-pub(super) struct Place<'a> {
+pub(super) struct HandshakePermit<'a> {
     entry: Entry,
     slow: &'a IdleConnections,
-    _place: Option<OwnedSemaphorePermit>,
+    _permit: Option<OwnedSemaphorePermit>,
 }
 
-impl Handshakes {
-    pub(super) fn of(tls: Option<&Tls>) -> Self {
-        let most = tls.map_or(0, |tls| tls.max_handshakes).min(Semaphore::MAX_PERMITS);
-        Self { places: Arc::new(Semaphore::new(most)), slow: IdleConnections::default() }
+impl HandshakeLimiter {
+    pub(super) fn new(tls: Option<&Tls>) -> Self {
+        let max = tls.map_or(0, |tls| tls.max_handshakes).min(Semaphore::MAX_PERMITS);
+        Self { permits: Arc::new(Semaphore::new(max)), slow: IdleConnections::default() }
     }
 
-    /// Waits for a place. `retire` ends the connection, if its handshake must make room for another.
-    pub(super) async fn begin(&self, retire: &Arc<Notify>) -> Place<'_> {
-        let place = self.slow.permit(&self.places).await;
-        let entry = self.slow.add(sys::now() + FIRST_REQUEST, Arc::clone(retire));
-        Place { entry, slow: &self.slow, _place: place }
+    /// Waits for a permit. `close` is notified if this handshake must be aborted to admit another.
+    pub(super) async fn acquire(&self, close: &Arc<Notify>) -> HandshakePermit<'_> {
+        let permit = self.slow.acquire_permit(&self.permits).await;
+        let entry = self.slow.insert(sys::now() + FIRST_REQUEST_GRACE, Arc::clone(close));
+        HandshakePermit { entry, slow: &self.slow, _permit: permit }
     }
 }
 
-impl Drop for Place<'_> {
+impl Drop for HandshakePermit<'_> {
     fn drop(&mut self) {
         self.slow.remove(self.entry);
     }

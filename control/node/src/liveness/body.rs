@@ -29,10 +29,10 @@ pub type Refetch<B> = Box<dyn FnOnce(HeaderValue) -> Boxed<Option<Response<B>>> 
 #[error("the edge stopped responding, and the response could not be resumed")]
 pub struct NotResumed;
 
-/// See the module. `B`: the body of the second response.
+/// `B`: the body of the second response.
 pub struct BodyWatch<B> {
     liveness: Liveness,
-    can_move: bool,
+    can_fail_over: bool,
     remainder: Option<Remainder>,
     is_abandoned: bool,
     /// Never locked: the mutex only makes bodies `Sync`.
@@ -57,10 +57,10 @@ impl<B> fmt::Debug for BodyWatch<B> {
 }
 
 impl<B: Body<Data = Bytes> + Unpin> BodyWatch<B> {
-    /// `can_move`: another node can serve the request, so that the client gains from an early end.
-    pub fn new(liveness: Liveness, can_move: bool) -> Self {
+    /// `can_fail_over`: another node can serve the request, so that the client gains from an early end.
+    pub fn new(liveness: Liveness, can_fail_over: bool) -> Self {
         let step = Mutex::new(Step::Reading { refetch: None, silence: None });
-        Self { liveness, can_move, remainder: None, is_abandoned: false, step }
+        Self { liveness, can_fail_over, remainder: None, is_abandoned: false, step }
     }
 
     /// Lets the body continue from another node. Call it before the first read.
@@ -75,8 +75,8 @@ impl<B: Body<Data = Bytes> + Unpin> BodyWatch<B> {
     }
 
     /// The number of bytes still to come, if the body can be resumed.
-    pub fn missing(&self) -> Option<u64> {
-        self.remainder.as_ref().map(Remainder::missing)
+    pub fn remaining_len(&self) -> Option<u64> {
+        self.remainder.as_ref().map(Remainder::remaining_len)
     }
 
     /// Records bytes of the first response.
@@ -95,8 +95,8 @@ impl<B: Body<Data = Bytes> + Unpin> BodyWatch<B> {
             return Poll::Ready(Duration::ZERO);
         };
         let silence = silence.get_or_insert_with(|| {
-            let (liveness, can_move) = (self.liveness.clone(), self.can_move);
-            Box::pin(async move { liveness.wait_until_abandoned(|| can_move).await })
+            let (liveness, can_fail_over) = (self.liveness.clone(), self.can_fail_over);
+            Box::pin(async move { liveness.wait_until_abandoned(|| can_fail_over).await })
         });
         let limit = ready!(silence.as_mut().poll(context));
         let range = self.remainder.as_ref().and_then(Remainder::format_range);
@@ -115,7 +115,7 @@ impl<B: Body<Data = Bytes> + Unpin> BodyWatch<B> {
         let Some(remainder) = &mut self.remainder else {
             return Poll::Ready(Some(Err(NotResumed)));
         };
-        while remainder.missing() > 0 {
+        while remainder.remaining_len() > 0 {
             match step {
                 Step::Requesting(request) => {
                     let second = ready!(request.as_mut().poll(context)).filter(|second| {

@@ -26,8 +26,8 @@ pub struct Remainder {
 }
 
 impl Remainder {
-    /// All of a response to a GET. `None`: it cannot be resumed.
-    pub fn of(status: StatusCode, headers: &HeaderMap) -> Option<Self> {
+    /// The complete body of a response to a GET. `None`: it cannot be resumed.
+    pub fn from_response(status: StatusCode, headers: &HeaderMap) -> Option<Self> {
         let (missing, length) = match status {
             StatusCode::OK => {
                 let length = headers.get(header::CONTENT_LENGTH)?.to_str().ok()?.parse().ok()?;
@@ -46,7 +46,7 @@ impl Remainder {
     }
 
     /// The number of missing bytes.
-    pub(super) fn missing(&self) -> u64 {
+    pub(super) fn remaining_len(&self) -> u64 {
         self.missing.end.saturating_sub(self.missing.start)
     }
 
@@ -63,7 +63,7 @@ impl Remainder {
 
     /// Whether a second response has the missing bytes. It may have more, since servers may ignore `Range`.
     pub(super) fn continue_with(&mut self, status: StatusCode, headers: &HeaderMap) -> bool {
-        let Some(second) = Self::of(status, headers) else { return false };
+        let Some(second) = Self::from_response(status, headers) else { return false };
         self.skip = self.missing.start.saturating_sub(second.missing.start);
         second.representation == self.representation
             && second.missing.start <= self.missing.start
@@ -75,7 +75,7 @@ impl Remainder {
         let skipped = usize::try_from(self.skip).unwrap_or(usize::MAX).min(data.len());
         self.skip -= skipped as u64;
         let mut data = data.split_off(skipped);
-        data.truncate(usize::try_from(self.missing()).unwrap_or(usize::MAX));
+        data.truncate(usize::try_from(self.remaining_len()).unwrap_or(usize::MAX));
         self.advance(data.len());
         data
     }
@@ -124,7 +124,7 @@ mod tests {
             (404, "content-length: 9\netag: \"a\"".to_owned(), false),
         ];
         for (status, lines, want) in rows {
-            let remainder = Remainder::of(status.try_into().unwrap(), &parse_headers(&lines));
+            let remainder = Remainder::from_response(status.try_into().unwrap(), &parse_headers(&lines));
             assert_eq!(remainder.is_some(), want, "{status} {lines}");
         }
     }
@@ -144,7 +144,7 @@ mod tests {
         ];
         for (status, lines, body, want) in rows {
             let first = parse_headers("content-range: bytes 2-6/9\netag: \"a\"");
-            let mut remainder = Remainder::of(StatusCode::PARTIAL_CONTENT, &first).unwrap();
+            let mut remainder = Remainder::from_response(StatusCode::PARTIAL_CONTENT, &first).unwrap();
             remainder.advance(2);
             assert_eq!(remainder.format_range().unwrap(), "bytes=4-6");
             let fits = remainder.continue_with(status.try_into().unwrap(), &parse_headers(lines));
@@ -152,7 +152,7 @@ mod tests {
             if fits {
                 let pieces = body.as_bytes().chunks(2).map(Bytes::from_static);
                 let rest: Vec<_> = pieces.map(|piece| remainder.select_missing(piece)).collect();
-                assert_eq!((rest.concat(), remainder.missing()), (b"456".to_vec(), 0));
+                assert_eq!((rest.concat(), remainder.remaining_len()), (b"456".to_vec(), 0));
             }
         }
     }

@@ -11,7 +11,7 @@ use super::*;
 const TIMEOUT: Duration = Duration::from_millis(1_500);
 
 fn watch_edge(listener: &TcpListener, is_unhealthy: bool) -> Liveness {
-    Liveness::new(Peer {
+    Liveness::new(ProbeTarget {
         name: "iad-1".to_owned(),
         address: listener.local_addr().unwrap().to_string(),
         identity: Identity::default(),

@@ -1,19 +1,20 @@
-//! OpenMetrics as the text format of Prometheus before it, version 0.0.4.
+//! Converts OpenMetrics to the older Prometheus text format, version 0.0.4.
 //!
 //! | OpenMetrics | here |
 //! | --- | --- |
 //! | counters and info metrics have a suffix that their family lacks | the family has it, too |
-//! | `_created`, and `_gsum` and `_gcount` of gauge histograms | families of their own: gauges |
+//! | `_created`, and `_gsum` and `_gcount` of gauge histograms | separate gauge families |
 //! | `stateset`, `info`, `unknown` | `gauge`, `gauge`, `untyped` |
-//! | times in seconds | in milliseconds |
-//! | `# UNIT`, `# EOF`, exemplars | left out |
+//! | timestamps in seconds | in milliseconds |
+//! | `# UNIT`, `# EOF`, exemplars | omitted |
 //!
-//! Names, labels and values stay as they are, down to `le="1.0"`: another spelling is another series.
+//! Names, labels and values stay as they are, down to `le="1.0"`: another spelling is another
+//! series.
 
 use std::fmt::Write;
 
 /// Suffixes of samples that classic types do not have.
-const APART: [&str; 3] = ["_created", "_gcount", "_gsum"];
+const SPLIT_SUFFIXES: [&str; 3] = ["_created", "_gcount", "_gsum"];
 
 /// The same metrics in the classic format.
 pub(super) fn from_open_metrics(open_metrics: &str) -> String {
@@ -21,14 +22,14 @@ pub(super) fn from_open_metrics(open_metrics: &str) -> String {
     let mut family = Family::default();
     for line in open_metrics.lines() {
         let Some(comment) = line.strip_prefix("# ") else {
-            family.sample(line, &mut text);
+            family.add_sample(line, &mut text);
             continue;
         };
         let mut words = comment.splitn(3, ' ');
         let (Some(keyword), Some(name)) = (words.next(), words.next()) else { continue };
         let value = words.next().unwrap_or_default();
         if name != family.name {
-            family.end(&mut text);
+            family.finish(&mut text);
             family = Family { name, ..Family::default() };
         }
         match keyword {
@@ -37,7 +38,7 @@ pub(super) fn from_open_metrics(open_metrics: &str) -> String {
             _ => {}
         }
     }
-    family.end(&mut text);
+    family.finish(&mut text);
     text
 }
 
@@ -48,26 +49,26 @@ struct Family<'t> {
     /// Its type in OpenMetrics.
     kind: &'t str,
     help: &'t str,
-    has_head: bool,
+    has_metadata: bool,
     /// Samples that follow as families of their own, each with its suffix.
-    apart: Vec<(&'static str, Sample<'t>)>,
+    split_off: Vec<(&'static str, Sample<'t>)>,
 }
 
 impl<'t> Family<'t> {
-    fn sample(&mut self, line: &'t str, text: &mut String) {
-        let Some(sample) = Sample::of(line) else { return };
+    fn add_sample(&mut self, line: &'t str, text: &mut String) {
+        let Some(sample) = Sample::parse(line) else { return };
         let suffix = sample.name.strip_prefix(self.name).unwrap_or_default();
-        if let Some(suffix) = APART.into_iter().find(|apart| *apart == suffix) {
-            self.apart.push((suffix, sample));
+        if let Some(suffix) = SPLIT_SUFFIXES.into_iter().find(|split_off| *split_off == suffix) {
+            self.split_off.push((suffix, sample));
             return;
         }
-        self.head(text);
+        self.write_metadata_once(text);
         sample.write(text);
     }
 
     /// Writes name, help and type, once.
-    fn head(&mut self, text: &mut String) {
-        if std::mem::replace(&mut self.has_head, true) {
+    fn write_metadata_once(&mut self, text: &mut String) {
+        if std::mem::replace(&mut self.has_metadata, true) {
             return;
         }
         let (suffix, kind) = match self.kind {
@@ -78,10 +79,10 @@ impl<'t> Family<'t> {
             "summary" => ("", "summary"),
             _ => ("", "untyped"),
         };
-        self.describe(suffix, kind, text);
+        self.write_metadata(suffix, kind, text);
     }
 
-    fn describe(&self, suffix: &str, kind: &str, text: &mut String) {
+    fn write_metadata(&self, suffix: &str, kind: &str, text: &mut String) {
         let name = self.name;
         if name.is_empty() {
             return; // samples before any family
@@ -94,14 +95,14 @@ impl<'t> Family<'t> {
         text.extend(["# TYPE ", name, suffix, " ", kind, "\n"]);
     }
 
-    /// Writes what is left of it. A family without samples keeps its description.
-    fn end(&mut self, text: &mut String) {
-        self.head(text);
-        let apart = std::mem::take(&mut self.apart);
-        for suffix in APART {
-            let mut samples = apart.iter().filter(|(of, _)| *of == suffix).peekable();
+    /// Writes the rest of the family. A family without samples keeps its metadata.
+    fn finish(&mut self, text: &mut String) {
+        self.write_metadata_once(text);
+        let split_off = std::mem::take(&mut self.split_off);
+        for suffix in SPLIT_SUFFIXES {
+            let mut samples = split_off.iter().filter(|(other, _)| *other == suffix).peekable();
             if samples.peek().is_some() {
-                self.describe(suffix, "gauge", text);
+                self.write_metadata(suffix, "gauge", text);
             }
             for (_, sample) in samples {
                 sample.write(text);
@@ -121,7 +122,7 @@ struct Sample<'t> {
 }
 
 impl<'t> Sample<'t> {
-    fn of(line: &'t str) -> Option<Self> {
+    fn parse(line: &'t str) -> Option<Self> {
         let (series, rest) = line.split_at_checked(series_length(line))?;
         let name = series.split('{').next()?;
         let mut words = rest.split_ascii_whitespace().take_while(|word| *word != "#");
@@ -154,13 +155,13 @@ fn series_length(line: &str) -> usize {
     end.unwrap_or(line.len())
 }
 
-/// Adds a help text, in which only OpenMetrics escapes quotes.
+/// Appends a help text. Only OpenMetrics escapes quotes in it.
 fn unescape_quotes(help: &str, text: &mut String) {
-    let mut signs = help.chars();
-    while let Some(sign) = signs.next() {
-        let next = if sign == '\\' { signs.next() } else { None };
+    let mut chars = help.chars();
+    while let Some(current) = chars.next() {
+        let next = if current == '\\' { chars.next() } else { None };
         if next != Some('"') {
-            text.push(sign);
+            text.push(current);
         }
         text.extend(next);
     }

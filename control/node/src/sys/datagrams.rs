@@ -1,9 +1,9 @@
-//! Datagrams that are answered from the address that received them.
+//! UDP sockets that reply from the address that received the datagram.
 //!
 //! A socket that listens on all addresses would use the system's preferred one, and the client
-//! would drop the answer.
+//! would drop the reply.
 
-pub use self::system::Datagrams;
+pub use self::system::DatagramSocket;
 
 #[cfg(not(feature = "simulation"))]
 mod system {
@@ -21,50 +21,50 @@ mod system {
     use tokio::io::Interest;
     use tokio::net::UdpSocket;
 
-    use crate::sys::handover::Offer;
+    use crate::sys::handover::SocketOffer;
 
-    /// A socket for datagrams, which is offered to the process that replaces this one.
+    /// A UDP socket, which is offered to the process that replaces this one.
     #[derive(Debug)]
-    pub struct Datagrams {
-        _offer: Offer,
+    pub struct DatagramSocket {
+        _offer: SocketOffer,
         socket: UdpSocket,
     }
 
     /// The sender of a datagram, and the local address that received it.
     #[derive(Debug, Clone, Copy)]
-    pub struct Route {
+    pub struct ReplyPath {
         pub from: SocketAddr,
-        to: Option<To>,
+        to: Option<PacketInfo>,
     }
 
     #[derive(Debug, Clone, Copy)]
-    enum To {
+    enum PacketInfo {
         V4(in_pktinfo),
         V6(in6_pktinfo),
     }
 
-    impl Datagrams {
+    impl DatagramSocket {
         /// Takes a non-blocking socket.
-        pub fn of(socket: std::net::UdpSocket) -> io::Result<Self> {
+        pub fn from_std(socket: std::net::UdpSocket) -> io::Result<Self> {
             if socket.local_addr()?.is_ipv6() {
                 setsockopt(&socket, Ipv6RecvPacketInfo, &true)?; // covers IPv4, too
             } else {
                 setsockopt(&socket, Ipv4PacketInfo, &true)?;
             }
-            let offer = Offer::of(&socket)?;
+            let offer = SocketOffer::new(&socket)?;
             Ok(Self { _offer: offer, socket: UdpSocket::from_std(socket)? })
         }
 
         /// Receives a datagram into `buffer`, and returns its length and route.
-        pub async fn receive(&self, buffer: &mut [u8]) -> io::Result<(usize, Route)> {
-            self.socket.async_io(Interest::READABLE, || received(&self.socket, buffer)).await
+        pub async fn receive(&self, buffer: &mut [u8]) -> io::Result<(usize, ReplyPath)> {
+            self.socket.async_io(Interest::READABLE, || receive_with_path(&self.socket, buffer)).await
         }
 
         /// Sends `bytes` back along `route`.
-        pub async fn answer(&self, bytes: &[u8], route: Route) -> io::Result<()> {
+        pub async fn reply(&self, bytes: &[u8], route: ReplyPath) -> io::Result<()> {
             let source = match &route.to {
-                Some(To::V4(to)) => Some(ControlMessage::Ipv4PacketInfo(to)),
-                Some(To::V6(to)) => Some(ControlMessage::Ipv6PacketInfo(to)),
+                Some(PacketInfo::V4(to)) => Some(ControlMessage::Ipv4PacketInfo(to)),
+                Some(PacketInfo::V6(to)) => Some(ControlMessage::Ipv6PacketInfo(to)),
                 None => None,
             };
             let (bytes, to) = ([IoSlice::new(bytes)], SockaddrStorage::from(route.from));
@@ -77,29 +77,29 @@ mod system {
         }
     }
 
-    fn received(socket: &UdpSocket, buffer: &mut [u8]) -> io::Result<(usize, Route)> {
+    fn receive_with_path(socket: &UdpSocket, buffer: &mut [u8]) -> io::Result<(usize, ReplyPath)> {
         let mut space = cmsg_space!(in_pktinfo, in6_pktinfo);
         let mut buffer = [IoSliceMut::new(buffer)];
         let (socket, flags) = (socket.as_raw_fd(), MsgFlags::empty());
         let message = recvmsg::<SockaddrStorage>(socket, &mut buffer, Some(&mut space), flags)?;
-        // The system chooses the interface for answers.
+        // The system chooses the interface for replies.
         let to = message.cmsgs()?.find_map(|reported| match reported {
             ControlMessageOwned::Ipv4PacketInfo(to) => {
                 // macOS reports the local address only in `ipi_addr`.
                 let local = if to.ipi_spec_dst.s_addr == 0 { to.ipi_addr } else { to.ipi_spec_dst };
                 let ipi_addr = in_addr { s_addr: 0 };
-                Some(To::V4(in_pktinfo { ipi_ifindex: 0, ipi_spec_dst: local, ipi_addr }))
+                Some(PacketInfo::V4(in_pktinfo { ipi_ifindex: 0, ipi_spec_dst: local, ipi_addr }))
             }
             ControlMessageOwned::Ipv6PacketInfo(to) => {
-                Some(To::V6(in6_pktinfo { ipi6_ifindex: 0, ..to }))
+                Some(PacketInfo::V6(in6_pktinfo { ipi6_ifindex: 0, ..to }))
             }
             _ => None,
         });
-        let from = message.address.as_ref().and_then(address).ok_or(io::ErrorKind::InvalidData)?;
-        Ok((message.bytes, Route { from, to }))
+        let from = message.address.as_ref().and_then(to_socket_addr).ok_or(io::ErrorKind::InvalidData)?;
+        Ok((message.bytes, ReplyPath { from, to }))
     }
 
-    fn address(address: &SockaddrStorage) -> Option<SocketAddr> {
+    fn to_socket_addr(address: &SockaddrStorage) -> Option<SocketAddr> {
         let v4 = address.as_sockaddr_in().map(|address| SocketAddr::from(*address));
         v4.or_else(|| address.as_sockaddr_in6().map(|address| SocketAddr::from(*address)))
     }
@@ -113,23 +113,23 @@ mod system {
 
     use turmoil::net::UdpSocket;
 
-    /// A socket for datagrams.
-    pub struct Datagrams(pub UdpSocket);
+    /// A UDP socket.
+    pub struct DatagramSocket(pub UdpSocket);
 
     /// The sender of a datagram.
     #[derive(Debug, Clone, Copy)]
-    pub struct Route {
+    pub struct ReplyPath {
         pub from: SocketAddr,
     }
 
-    impl Datagrams {
-        /// Receives a datagram, and where its answer goes.
-        pub async fn receive(&self, buffer: &mut [u8]) -> io::Result<(usize, Route)> {
-            self.0.recv_from(buffer).await.map(|(length, from)| (length, Route { from }))
+    impl DatagramSocket {
+        /// Receives a datagram, and returns its length and reply path.
+        pub async fn receive(&self, buffer: &mut [u8]) -> io::Result<(usize, ReplyPath)> {
+            self.0.recv_from(buffer).await.map(|(length, from)| (length, ReplyPath { from }))
         }
 
-        /// Sends an answer.
-        pub async fn answer(&self, bytes: &[u8], route: Route) -> io::Result<()> {
+        /// Sends a reply.
+        pub async fn reply(&self, bytes: &[u8], route: ReplyPath) -> io::Result<()> {
             self.0.send_to(bytes, route.from).await.map(drop)
         }
     }
@@ -143,17 +143,17 @@ mod tests {
     use socket2::{Domain, Socket, Type};
     use tokio::net::UdpSocket;
 
-    use super::Datagrams;
+    use super::DatagramSocket;
 
     /// A socket for all addresses that receives only local traffic.
-    fn everywhere(address: &str) -> (Datagrams, u16) {
+    fn everywhere(address: &str) -> (DatagramSocket, u16) {
         let address: SocketAddr = address.parse().unwrap();
         let socket = Socket::new(Domain::for_address(address), Type::DGRAM, None).unwrap();
         socket.bind_device(Some(b"lo")).unwrap();
         socket.set_nonblocking(true).unwrap();
         socket.bind(&address.into()).unwrap();
         let port = socket.local_addr().unwrap().as_socket().unwrap().port();
-        (Datagrams::of(socket.into()).unwrap(), port)
+        (DatagramSocket::from_std(socket.into()).unwrap(), port)
     }
 
     #[tokio::test]
@@ -167,7 +167,7 @@ mod tests {
                 let mut buffer = [0; 16];
                 let (length, route) = server.receive(&mut buffer).await.unwrap();
                 assert_eq!(&buffer[..length], b"ping");
-                server.answer(b"pong", route).await.unwrap();
+                server.reply(b"pong", route).await.unwrap();
                 let (length, from) = client.recv_from(&mut buffer).await.unwrap();
                 assert_eq!((&buffer[..length], from), (&b"pong"[..], asked), "{all}");
             }

@@ -19,7 +19,7 @@ type AddressCheck<'c> = &'c (dyn Fn(SocketAddr) -> io::Result<()> + Sync);
 
 /// Max addresses of one lookup that are tried.
 const MAX_ADDRESSES: usize = 16;
-/// Without an answer for this long, the next address is tried as well (RFC 8305 §5).
+/// If an attempt is still pending after this time, the next address is tried as well (RFC 8305 §5).
 const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 
 /// Connects to `host:port`. Attempts are paced so that each starts within `limit`.
@@ -46,7 +46,7 @@ pub(super) async fn dial(
             () = lookup.done.cancelled() => {}
             stream = race.finish() => match stream {
                 Some(stream) => return Ok(stream),
-                // A silent name server must not turn a refusal into a timeout.
+                // An unresponsive name server must not turn "connection refused" into a timeout.
                 None => {
                     let wait = resolver.grace_left(&lookup).min(delay);
                     timeout(wait, lookup.done.cancelled()).await.ok();

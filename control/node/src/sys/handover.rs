@@ -1,12 +1,16 @@
-//! How a process replaces another one that runs the same node: its sockets pass on, and these steps follow.
+//! Graceful upgrade: a new process inherits the sockets of the old process of the same node, in
+//! these steps.
 //!
-//! 1. The new process has the sockets of the old one from the start ([`inherit`]), but accepts nothing. When all else
-//!    is prepared, it is [`Step::Ready`]. Until then the old one can go on as if nothing had happened.
-//! 2. The old one accepts no more ([`replace`]), and no longer speaks for the node ([`Speaking`]). Connections that
-//!    neither has accepted wait in the shared sockets.
-//! 3. The new one has [`Step::Entered`]. When it knows what counts now, it has [`Step::Begun`] to accept.
-//! 4. The old one finishes what is in flight, and ends. Only now the new one is [`Step::Alone`], and may use what
-//!    two processes cannot share: the disk, and datagrams of connections.
+//! 1. The new process has the old one's sockets from the start ([`inherit`]), but accepts nothing.
+//!    When everything else is prepared, it reaches [`Step::Ready`]. Until then the old one can
+//!    continue as if nothing had happened.
+//! 2. The old one stops accepting ([`mark_replaced`]), and stops announcing the node
+//!    ([`AnnounceGuard`]). Connections that neither has accepted wait in the shared sockets.
+//! 3. The new one reaches [`Step::OldStopped`]. Once it has the current state, it reaches
+//!    [`Step::Accepting`].
+//! 4. The old one finishes its requests in flight, and exits. Only now does the new one reach
+//!    [`Step::OldExited`], and may use what two processes cannot share: the disk, and the datagrams
+//!    of QUIC connections.
 //!
 //! # Invariants
 //! - In a process that replaces none, nothing here waits.
@@ -28,47 +32,47 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 /// Copies of the sockets that this process uses, in the order in which it opened them.
 static OFFERED: Mutex<BTreeMap<u64, OwnedFd>> = Mutex::new(BTreeMap::new());
 /// Number of the next offer.
-static NEXT: AtomicU64 = AtomicU64::new(0);
+static NEXT_OFFER: AtomicU64 = AtomicU64::new(0);
 /// Set if this process replaces another one.
-static SUCCESSION: OnceLock<Succession> = OnceLock::new();
+static TAKEOVER: OnceLock<Takeover> = OnceLock::new();
 /// Cancelled when another process replaces this one.
 static REPLACED: LazyLock<CancellationToken> = LazyLock::new(CancellationToken::new);
-/// What speaks for this node.
-static SPEAKING: LazyLock<TaskTracker> = LazyLock::new(TaskTracker::new);
+/// Tracks the tasks that announce this node.
+static ANNOUNCERS: LazyLock<TaskTracker> = LazyLock::new(TaskTracker::new);
 
-/// How far a process is that replaces another one.
+/// The progress of a new process that replaces an old one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Step {
     /// It could accept now.
     Ready,
-    /// The process before accepts no more.
-    Entered,
+    /// The old process has stopped accepting.
+    OldStopped,
     /// Listeners may accept.
-    Begun,
-    /// The process before has ended.
-    Alone,
+    Accepting,
+    /// The old process has exited.
+    OldExited,
 }
 
-/// What a process has that replaces another one.
+/// The state of a process that replaces another one.
 #[derive(Debug, Default)]
-struct Succession {
+struct Takeover {
     sockets: Mutex<Inherited>,
     steps: [CancellationToken; 4],
 }
 
-impl Succession {
+impl Takeover {
     fn step(&self, step: Step) -> &CancellationToken {
-        let [ready, entered, begun, alone] = &self.steps;
+        let [ready, old_stopped, accepting, old_exited] = &self.steps;
         match step {
             Step::Ready => ready,
-            Step::Entered => entered,
-            Step::Begun => begun,
-            Step::Alone => alone,
+            Step::OldStopped => old_stopped,
+            Step::Accepting => accepting,
+            Step::OldExited => old_exited,
         }
     }
 }
 
-/// Sockets of the process before.
+/// The sockets of the old process.
 #[derive(Debug, Default)]
 struct Inherited(VecDeque<Socket>);
 
@@ -80,49 +84,50 @@ struct Socket {
 }
 
 impl Inherited {
-    fn of(sockets: Vec<OwnedFd>) -> io::Result<Self> {
-        let described = |socket: OwnedFd| -> io::Result<Socket> {
-            let known = SockRef::from(&socket);
-            let (kind, address) = (known.r#type()?, known.local_addr()?.as_socket());
+    fn from_fds(sockets: Vec<OwnedFd>) -> io::Result<Self> {
+        let describe = |socket: OwnedFd| -> io::Result<Socket> {
+            let reference = SockRef::from(&socket);
+            let (kind, address) = (reference.r#type()?, reference.local_addr()?.as_socket());
             let address = address.ok_or(io::ErrorKind::InvalidInput)?;
             Ok(Socket { address, kind, socket })
         };
-        sockets.into_iter().map(described).collect::<io::Result<_>>().map(Self)
+        sockets.into_iter().map(describe).collect::<io::Result<_>>().map(Self)
     }
 
-    /// One of the sockets at `address`, each in its turn. With more listeners than before, some share one.
-    fn next(&mut self, address: SocketAddr, kind: Type) -> Option<io::Result<OwnedFd>> {
-        let is_it = |socket: &Socket| (socket.address, socket.kind) == (address, kind);
-        let found = self.0.iter().position(is_it).and_then(|at| self.0.remove(at))?;
+    /// A copy of one of the sockets at `address`, round-robin. With more listeners than before,
+    /// some share one.
+    fn next_socket(&mut self, address: SocketAddr, kind: Type) -> Option<io::Result<OwnedFd>> {
+        let is_match = |socket: &Socket| (socket.address, socket.kind) == (address, kind);
+        let found = self.0.iter().position(is_match).and_then(|at| self.0.remove(at))?;
         let copy = found.socket.try_clone();
         self.0.push_back(found);
         Some(copy)
     }
 
     fn listeners_at(&self, address: SocketAddr) -> usize {
-        let is_it = |socket: &&Socket| (socket.address, socket.kind) == (address, Type::STREAM);
-        self.0.iter().filter(is_it).count()
+        let is_match = |socket: &&Socket| (socket.address, socket.kind) == (address, Type::STREAM);
+        self.0.iter().filter(is_match).count()
     }
 }
 
 /// Offers a socket to the next process until it is dropped.
 #[derive(Debug)]
-pub struct Offer(u64);
+pub struct SocketOffer(u64);
 
-impl Offer {
-    /// Offers `socket`, which its owner goes on using.
+impl SocketOffer {
+    /// Offers `socket`, which its owner continues to use.
     ///
     /// # Errors
     /// If no file descriptor is left.
-    pub fn of(socket: &impl AsFd) -> io::Result<Self> {
+    pub fn new(socket: &impl AsFd) -> io::Result<Self> {
         let copy = socket.as_fd().try_clone_to_owned()?;
-        let number = NEXT.fetch_add(1, Ordering::Relaxed);
+        let number = NEXT_OFFER.fetch_add(1, Ordering::Relaxed);
         OFFERED.lock().insert(number, copy);
         Ok(Self(number))
     }
 }
 
-impl Drop for Offer {
+impl Drop for SocketOffer {
     fn drop(&mut self) {
         OFFERED.lock().remove(&self.0);
     }
@@ -132,77 +137,80 @@ impl Drop for Offer {
 ///
 /// # Errors
 /// If no file descriptor is left.
-pub fn offered() -> io::Result<Vec<OwnedFd>> {
+pub fn offered_sockets() -> io::Result<Vec<OwnedFd>> {
     OFFERED.lock().values().map(OwnedFd::try_clone).collect()
 }
 
-/// This process replaces the one that had these sockets. To be called before it opens any.
+/// Makes this process the replacement of the one that had these sockets. Call it before opening any
+/// socket.
 ///
 /// # Errors
-/// If one of them is not at an address.
+/// If one of them is not bound to an IP address.
 pub fn inherit(sockets: Vec<OwnedFd>) -> io::Result<()> {
-    let sockets = Mutex::new(Inherited::of(sockets)?);
-    let succession = Succession { sockets, ..Succession::default() };
-    SUCCESSION.set(succession).map_err(|_set| io::ErrorKind::AlreadyExists.into())
+    let sockets = Mutex::new(Inherited::from_fds(sockets)?);
+    let takeover = Takeover { sockets, ..Takeover::default() };
+    TAKEOVER.set(takeover).map_err(|_set| io::ErrorKind::AlreadyExists.into())
 }
 
 /// Whether this process replaces another one.
 pub fn has_predecessor() -> bool {
-    SUCCESSION.get().is_some()
+    TAKEOVER.get().is_some()
 }
 
-/// Whether the process before still does all the work.
+/// Whether the old process still does all the work.
 pub fn is_preparing() -> bool {
-    SUCCESSION.get().is_some_and(|succession| !succession.step(Step::Ready).is_cancelled())
+    TAKEOVER.get().is_some_and(|takeover| !takeover.step(Step::Ready).is_cancelled())
 }
 
-/// How many listeners the process before has at `address`, until this one is ready. Each needs one here: a
-/// client that waits at a closed listener is lost.
+/// How many listeners the old process has at `address`, until this one is ready. Each needs a
+/// counterpart here: a client that waits at a closed listener is lost.
 pub fn listeners_at(address: SocketAddr) -> usize {
-    SUCCESSION.get().map_or(0, |before| before.sockets.lock().listeners_at(address))
+    TAKEOVER.get().map_or(0, |takeover| takeover.sockets.lock().listeners_at(address))
 }
 
-fn inherited(address: SocketAddr, kind: Type) -> Option<io::Result<OwnedFd>> {
-    SUCCESSION.get()?.sockets.lock().next(address, kind)
+fn inherited_socket(address: SocketAddr, kind: Type) -> Option<io::Result<OwnedFd>> {
+    TAKEOVER.get()?.sockets.lock().next_socket(address, kind)
 }
 
-/// A listener of the process before.
+/// A listener of the old process.
 #[cfg(not(feature = "simulation"))]
-pub(super) fn listener(address: SocketAddr) -> Option<io::Result<std::net::TcpListener>> {
-    inherited(address, Type::STREAM).map(|socket| socket.map(Into::into))
+pub(super) fn inherited_listener(address: SocketAddr) -> Option<io::Result<std::net::TcpListener>> {
+    inherited_socket(address, Type::STREAM).map(|socket| socket.map(Into::into))
 }
 
-/// A socket for datagrams of the process before.
-pub(super) fn datagrams(address: SocketAddr) -> Option<io::Result<UdpSocket>> {
-    inherited(address, Type::DGRAM).map(|socket| socket.map(Into::into))
+/// A UDP socket of the old process.
+pub(super) fn inherited_datagrams(address: SocketAddr) -> Option<io::Result<UdpSocket>> {
+    inherited_socket(address, Type::DGRAM).map(|socket| socket.map(Into::into))
 }
 
-/// This process is that far. When it is ready, it lets go of the sockets that it does not use.
-pub fn reach(step: Step) {
-    let Some(succession) = SUCCESSION.get() else { return };
+/// Records that this process has reached `step`. When it is ready, it releases the inherited
+/// sockets that it does not use.
+pub fn advance_to(step: Step) {
+    let Some(takeover) = TAKEOVER.get() else { return };
     if step == Step::Ready {
-        succession.sockets.lock().0.clear();
+        takeover.sockets.lock().0.clear();
     }
-    succession.step(step).cancel();
+    takeover.step(step).cancel();
 }
 
-/// Completes when this process is that far; at once if it replaces none.
-pub async fn reached(step: Step) {
-    if let Some(succession) = SUCCESSION.get() {
-        succession.step(step).cancelled().await;
+/// Completes when this process has reached `step`; immediately if it replaces none.
+pub async fn wait_for(step: Step) {
+    if let Some(takeover) = TAKEOVER.get() {
+        takeover.step(step).cancelled().await;
     }
 }
 
-/// For a node that is prepared, and may begin as soon as the process before has stopped. Ends with `stop`.
+/// For a node that is prepared, and may accept as soon as the old process has stopped accepting.
+/// Ends with `stop`.
 pub async fn take_over(stop: CancellationToken) {
-    reach(Step::Ready);
-    stop.run_until_cancelled(reached(Step::Entered)).await;
-    reach(Step::Begun);
+    advance_to(Step::Ready);
+    stop.run_until_cancelled(wait_for(Step::OldStopped)).await;
+    advance_to(Step::Accepting);
     stop.cancelled().await;
 }
 
-/// Another process replaces this one: it accepts nothing from now on.
-pub fn replace() {
+/// Records that another process replaces this one, which accepts nothing from now on.
+pub fn mark_replaced() {
     REPLACED.cancel();
 }
 
@@ -212,27 +220,26 @@ pub fn is_replaced() -> bool {
 }
 
 /// Completes when another process replaces this one.
-pub async fn replaced() {
+pub async fn wait_until_replaced() {
     REPLACED.cancelled().await;
 }
 
-/// Held while this process speaks for the node, such as in the register of edges.
+/// Held while this process announces the node to others, such as in the edge registry.
 #[derive(Debug)]
-pub struct Speaking {
+pub struct AnnounceGuard {
     _token: TaskTrackerToken,
 }
 
-impl Speaking {
-    /// Begins to speak.
-    pub fn begin() -> Self {
-        Self { _token: SPEAKING.token() }
+impl AnnounceGuard {
+    pub fn acquire() -> Self {
+        Self { _token: ANNOUNCERS.token() }
     }
 }
 
-/// Completes when nothing here speaks for the node any more.
-pub async fn silent() {
-    SPEAKING.close();
-    SPEAKING.wait().await;
+/// Completes when this process no longer announces the node.
+pub async fn wait_for_announcers() {
+    ANNOUNCERS.close();
+    ANNOUNCERS.wait().await;
 }
 
 #[cfg(test)]
@@ -242,27 +249,27 @@ mod tests {
 
     use socket2::Type;
 
-    use super::{Inherited, Offer, offered};
-    use crate::sys::listener;
+    use super::{Inherited, SocketOffer, offered_sockets};
+    use crate::sys::bind_listener;
     use crate::sys::platform::BALANCES_LISTENERS;
 
     const ANY: ([u8; 4], u16) = ([127, 0, 0, 1], 0);
 
     #[test]
     fn each_listener_is_used_before_one_is_shared() {
-        let first = listener(ANY.into()).unwrap();
+        let first = bind_listener(ANY.into()).unwrap();
         let address = first.local_addr().unwrap();
-        let second = listener(address).unwrap();
+        let second = bind_listener(address).unwrap();
         let datagrams = UdpSocket::bind(SocketAddr::from(ANY)).unwrap();
         let of_datagrams = datagrams.local_addr().unwrap();
         let sockets = vec![first.into(), datagrams.into(), second.into()];
-        let mut inherited = Inherited::of(sockets).unwrap();
+        let mut inherited = Inherited::from_fds(sockets).unwrap();
         assert_eq!((inherited.listeners_at(address), inherited.listeners_at(ANY.into())), (2, 0));
-        assert!(inherited.next(of_datagrams, Type::STREAM).is_none());
-        assert!(inherited.next(of_datagrams, Type::DGRAM).is_some());
+        assert!(inherited.next_socket(of_datagrams, Type::STREAM).is_none());
+        assert!(inherited.next_socket(of_datagrams, Type::DGRAM).is_some());
 
         let mut next =
-            || TcpListener::from(inherited.next(address, Type::STREAM).unwrap().unwrap());
+            || TcpListener::from(inherited.next_socket(address, Type::STREAM).unwrap().unwrap());
         let taken = [next(), next()];
         next(); // a third one shares the queue of the first
         drop(inherited);
@@ -283,10 +290,10 @@ mod tests {
         let socket = UdpSocket::bind(SocketAddr::from(ANY)).unwrap();
         let address = socket.local_addr().unwrap();
         let is_offered = || {
-            let all = offered().unwrap().into_iter().map(UdpSocket::from);
+            let all = offered_sockets().unwrap().into_iter().map(UdpSocket::from);
             all.filter_map(|one| one.local_addr().ok()).any(|one| one == address)
         };
-        let offer = Offer::of(&socket).unwrap();
+        let offer = SocketOffer::new(&socket).unwrap();
         assert!(is_offered());
         drop(offer);
         assert!(!is_offered());

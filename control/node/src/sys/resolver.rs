@@ -19,7 +19,7 @@ use tokio_util::sync::CancellationToken;
 use crate::sys::dns_error::DnsError;
 
 /// Older addresses are refreshed in the background when they are used.
-pub(super) const REFRESH: Duration = Duration::from_secs(5);
+pub(super) const REFRESH_AGE: Duration = Duration::from_secs(5);
 /// Older addresses are used only after their refresh has had [`GRACE`] to finish.
 pub(super) const MAX_AGE: Duration = Duration::from_secs(10);
 /// How long after its start a lookup may delay callers that could do without it.
@@ -28,16 +28,15 @@ const GRACE: Duration = Duration::from_millis(250);
 pub(super) const MIN_INTERVAL: Duration = Duration::from_millis(500);
 /// How long addresses are kept while lookups fail (RFC 8767 §5).
 pub(super) const MAX_STALE: Duration = Duration::from_secs(86_400);
-/// The same if the name no longer exists.
+/// How long addresses are kept if the name no longer exists.
 pub(super) const MAX_STALE_IF_REMOVED: Duration = Duration::from_secs(30);
 /// Max cached names: several origins for each of 10,000 sites.
 pub(super) const MAX_NAMES: usize = if cfg!(test) { 8 } else { 32_768 };
-/// Max lookups at a time. Others are queued.
+/// Max concurrent lookups. Others are queued.
 const MAX_THREADS: usize = 128;
 
 type Query = Box<dyn Fn(&str) -> io::Result<Vec<SocketAddr>> + Send + Sync>;
 
-/// See the module.
 pub(super) struct Resolver {
     query: Query,
     clock: Box<dyn Fn() -> Instant + Send + Sync>,
@@ -55,21 +54,21 @@ struct State {
 struct Entry {
     addresses: Vec<SocketAddr>,
     /// When a lookup last succeeded.
-    resolved: Instant,
+    resolved_at: Instant,
     /// When a lookup last ended.
-    checked: Option<Instant>,
-    used: Instant,
+    checked_at: Option<Instant>,
+    used_at: Instant,
     /// Why the last lookup failed.
     error: Option<String>,
     lookup: Option<Lookup>,
     /// How often the addresses were handed out.
-    turn: usize,
+    rotation: usize,
 }
 
 /// A lookup in progress.
 #[derive(Clone)]
 pub(super) struct Lookup {
-    started: Instant,
+    started_at: Instant,
     pub(super) done: CancellationToken,
 }
 
@@ -102,16 +101,16 @@ impl Resolver {
         limit: Duration,
     ) -> Result<Vec<SocketAddr>, DnsError> {
         let (now, max_wait) = ((self.clock)(), limit - limit / 10);
-        let (is_known, is_old) = {
+        let (is_cached, is_old) = {
             let mut state = self.state.lock();
             let full = || DnsError::new(host, "too many lookups are in progress");
             let entry = state.use_entry(host, now).ok_or_else(full)?;
             (!entry.addresses.is_empty(), entry.is_older(MAX_AGE, now))
         };
-        if let Some(lookup) = self.refresh(host, if is_known { REFRESH } else { MIN_INTERVAL })
-            && (is_old || !is_known)
+        if let Some(lookup) = self.refresh(host, if is_cached { REFRESH_AGE } else { MIN_INTERVAL })
+            && (is_old || !is_cached)
         {
-            let wait = if is_known { self.grace_left(&lookup).min(limit / 4) } else { max_wait };
+            let wait = if is_cached { self.grace_left(&lookup).min(limit / 4) } else { max_wait };
             timeout(wait, lookup.done.cancelled()).await.ok();
         }
         let addresses = self.order_addresses(host);
@@ -127,7 +126,7 @@ impl Resolver {
 
     /// How much longer a caller with an alternative should wait for `lookup`.
     pub(super) fn grace_left(&self, lookup: &Lookup) -> Duration {
-        (lookup.started + GRACE).saturating_duration_since((self.clock)())
+        (lookup.started_at + GRACE).saturating_duration_since((self.clock)())
     }
 
     /// The cached addresses of `host`, with alternating families (RFC 8305 §4). Each call starts with
@@ -139,10 +138,10 @@ impl Resolver {
         let (mut first, mut second): (Vec<SocketAddr>, Vec<SocketAddr>) =
             entry.addresses.iter().partition(|address| address.is_ipv6() == prefers_v6);
         for family in [&mut first, &mut second] {
-            let by = entry.turn.checked_rem(family.len()).unwrap_or(0);
+            let by = entry.rotation.checked_rem(family.len()).unwrap_or(0);
             family.rotate_left(by);
         }
-        entry.turn = entry.turn.wrapping_add(1);
+        entry.rotation = entry.rotation.wrapping_add(1);
         drop(state);
         let pairs = (0..first.len().max(second.len())).flat_map(|n| [first.get(n), second.get(n)]);
         pairs.flatten().copied().collect()
@@ -156,7 +155,7 @@ impl Resolver {
         if entry.lookup.is_some() || !entry.is_older(min_age, now) {
             return entry.lookup.clone();
         }
-        let lookup = Lookup { started: now, done: CancellationToken::new() };
+        let lookup = Lookup { started_at: now, done: CancellationToken::new() };
         entry.lookup = Some(lookup.clone());
         if entry.addresses.is_empty() {
             state.queue.push_front(host.to_owned()); // a caller is waiting
@@ -165,7 +164,7 @@ impl Resolver {
         }
         if state.threads < MAX_THREADS {
             let resolver = Arc::clone(self);
-            match thread::Builder::new().name("dns".to_owned()).spawn(move || resolver.work()) {
+            match thread::Builder::new().name("dns".to_owned()).spawn(move || resolver.run_worker()) {
                 Ok(_detached) => state.threads += 1,
                 Err(error) => {
                     state.queue.retain(|queued| queued != host);
@@ -177,7 +176,7 @@ impl Resolver {
     }
 
     /// Runs queued lookups, and ends when there are none.
-    fn work(&self) {
+    fn run_worker(&self) {
         let mut state = self.state.lock();
         while let Some(host) = state.queue.pop_front() {
             drop(state);
@@ -199,7 +198,7 @@ impl State {
             self.names.insert(host.to_owned(), Entry::new(now));
         }
         let entry = self.names.get_mut(host)?;
-        entry.used = now;
+        entry.used_at = now;
         entry.drop_addresses_after(MAX_STALE, now);
         Some(entry)
     }
@@ -207,10 +206,10 @@ impl State {
     /// Evicts many names at once, so that the scan is rare.
     fn evict_idle_half(&mut self) -> Option<()> {
         let idle = self.names.values().filter(|entry| entry.lookup.is_none());
-        let mut times: Vec<Instant> = idle.map(|entry| entry.used).collect();
+        let mut times: Vec<Instant> = idle.map(|entry| entry.used_at).collect();
         times.sort_unstable();
         let median = *times.get(times.len() / 2)?;
-        self.names.retain(|_, entry| entry.lookup.is_some() || entry.used > median);
+        self.names.retain(|_, entry| entry.lookup.is_some() || entry.used_at > median);
         Some(())
     }
 
@@ -219,7 +218,7 @@ impl State {
         let none = || io::Error::new(io::ErrorKind::NotFound, "the name has no address");
         match result.and_then(|found| if found.is_empty() { Err(none()) } else { Ok(found) }) {
             Ok(addresses) => {
-                (entry.addresses, entry.resolved, entry.error) = (addresses, now, None);
+                (entry.addresses, entry.resolved_at, entry.error) = (addresses, now, None);
             }
             Err(error) => {
                 if error.kind() == io::ErrorKind::NotFound {
@@ -231,7 +230,7 @@ impl State {
                 entry.error = Some(error.to_string());
             }
         }
-        entry.checked = Some(now);
+        entry.checked_at = Some(now);
         if let Some(lookup) = entry.lookup.take() {
             lookup.done.cancel();
         }
@@ -242,21 +241,21 @@ impl Entry {
     fn new(now: Instant) -> Self {
         Self {
             addresses: Vec::new(),
-            resolved: now,
-            checked: None,
-            used: now,
+            resolved_at: now,
+            checked_at: None,
+            used_at: now,
             error: None,
             lookup: None,
-            turn: 0,
+            rotation: 0,
         }
     }
 
     fn is_older(&self, age: Duration, now: Instant) -> bool {
-        self.checked.is_none_or(|checked| now.saturating_duration_since(checked) >= age)
+        self.checked_at.is_none_or(|checked_at| now.saturating_duration_since(checked_at) >= age)
     }
 
     fn drop_addresses_after(&mut self, age: Duration, now: Instant) {
-        if now.saturating_duration_since(self.resolved) >= age {
+        if now.saturating_duration_since(self.resolved_at) >= age {
             self.addresses.clear();
         }
     }

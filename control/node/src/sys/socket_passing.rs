@@ -36,8 +36,8 @@ pub fn receive_sockets(channel: impl AsFd, buffer: &mut [u8]) -> io::Result<(usi
         recvmsg(channel, &mut [IoSliceMut::new(buffer)], &mut rights, RecvFlags::empty())?;
     let mut sockets = Vec::new();
     for message in rights.drain() {
-        if let RecvAncillaryMessage::ScmRights(some) = message {
-            sockets.extend(some);
+        if let RecvAncillaryMessage::ScmRights(fds) = message {
+            sockets.extend(fds);
         }
     }
     sockets.iter().try_for_each(|socket| fcntl_setfd(socket, FdFlags::CLOEXEC))?;

@@ -25,38 +25,37 @@ use crate::sys;
 /// Time limit of a request, including the connection: what OpenTelemetry recommends.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Size limit of a response, which says next to nothing.
-const LARGEST: usize = 1 << 16;
+/// Max size of a response, which is normally almost empty.
+const MAX_RESPONSE_SIZE: usize = 1 << 16;
 
 /// The port for OTLP over gRPC.
-const GRPC: u16 = 4317;
+const GRPC_PORT: u16 = 4317;
 
-/// Why the last batch was not taken.
+/// Why the last batch was not accepted.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Failure {
     pub(super) cause: String,
-    /// Whether the same batch may be taken later.
-    pub(super) may_repeat: bool,
-    /// How long the collector wants no requests.
+    /// Whether the same batch may be accepted later.
+    pub(super) is_retryable: bool,
+    /// The delay that the collector requested.
     pub(super) retry_after: Option<Duration>,
 }
 
 /// Shared with the exporter, to which the library does not pass the cause on.
 pub(super) type LastFailure = Arc<Mutex<Option<Failure>>>;
 
-/// See the module.
 #[derive(Debug)]
 pub(super) struct Collector {
     client: ApiClient,
     pool: Pool,
     is_grpc: bool,
     path: Uri,
-    fields: HeaderMap,
+    headers: HeaderMap,
     failure: LastFailure,
 }
 
 impl Collector {
-    pub(super) fn new(endpoint: &Endpoint, fields: HeaderMap) -> Result<Self, TlsError> {
+    pub(super) fn new(endpoint: &Endpoint, headers: HeaderMap) -> Result<Self, TlsError> {
         let Endpoint { host, port, path, is_https } = endpoint;
         let address = format!("{host}:{port}");
         let client = if *is_https {
@@ -68,9 +67,9 @@ impl Collector {
         Ok(Self {
             client,
             pool: Pool::new(Retry::Always),
-            is_grpc: *port == GRPC,
+            is_grpc: *port == GRPC_PORT,
             path: path.parse().unwrap_or_default(),
-            fields,
+            headers,
             failure: LastFailure::default(),
         })
     }
@@ -79,37 +78,37 @@ impl Collector {
         Arc::clone(&self.failure)
     }
 
-    /// The request of the library with the fields of this client.
-    fn request(&self, made: Request<Bytes>) -> Request<Bytes> {
-        let (mut head, body) = made.into_parts();
-        let made = std::mem::replace(&mut head.headers, self.fields.clone());
+    /// The library's request, with the headers of this client.
+    fn build_request(&self, original: Request<Bytes>) -> Request<Bytes> {
+        let (mut head, body) = original.into_parts();
+        let original = std::mem::replace(&mut head.headers, self.headers.clone());
         for name in [CONTENT_TYPE, CONTENT_ENCODING] {
-            head.headers.extend(made.get(&name).map(|value| (name, value.clone())));
+            head.headers.extend(original.get(&name).map(|value| (name, value.clone())));
         }
         head.uri = self.path.clone();
         Request::from_parts(head, body)
     }
 
-    fn failure_of(&self, outcome: &Result<Response<Bytes>, CallError>) -> Option<Failure> {
-        let (mut cause, may_repeat) = match outcome {
+    fn classify_failure(&self, outcome: &Result<Response<Bytes>, CallError>) -> Option<Failure> {
+        let (mut cause, is_retryable) = match outcome {
             Ok(response) if response.status().is_success() => return None,
             Ok(response) => {
                 let status = response.status();
-                (format!("it answered {status}"), may_repeat(status))
+                (format!("it answered {status}"), is_retryable(status))
             }
-            Err(error) => (chain(error), true),
+            Err(error) => (format_error_chain(error), true),
         };
         if self.is_grpc {
             cause.push_str("; port 4317 is usually for gRPC, and 4318 for HTTP");
         }
-        let response = outcome.as_ref().ok().filter(|_| may_repeat);
+        let response = outcome.as_ref().ok().filter(|_| is_retryable);
         let retry_after = response.and_then(|one| parse_retry_after(one.headers(), sys::wall()));
-        Some(Failure { cause, may_repeat, retry_after })
+        Some(Failure { cause, is_retryable, retry_after })
     }
 }
 
 /// The statuses after which OTLP allows another attempt.
-fn may_repeat(status: StatusCode) -> bool {
+fn is_retryable(status: StatusCode) -> bool {
     matches!(
         status,
         StatusCode::TOO_MANY_REQUESTS
@@ -120,7 +119,7 @@ fn may_repeat(status: StatusCode) -> bool {
 }
 
 /// An error with its causes.
-fn chain(error: &dyn Error) -> String {
+fn format_error_chain(error: &dyn Error) -> String {
     let (mut text, mut cause) = (error.to_string(), error.source());
     while let Some(error) = cause {
         let message = error.to_string();
@@ -132,20 +131,20 @@ fn chain(error: &dyn Error) -> String {
     text
 }
 
-type Sending<'f> = Pin<Box<dyn Future<Output = Result<Response<Bytes>, HttpError>> + Send + 'f>>;
+type ResponseFuture<'f> = Pin<Box<dyn Future<Output = Result<Response<Bytes>, HttpError>> + Send + 'f>>;
 
 impl HttpClient for Collector {
-    fn send_bytes<'c, 'f>(&'c self, request: Request<Bytes>) -> Sending<'f>
+    fn send_bytes<'c, 'f>(&'c self, request: Request<Bytes>) -> ResponseFuture<'f>
     where
         'c: 'f,
         Self: 'f,
     {
         Box::pin(async move {
-            let request = self.request(request);
+            let request = self.build_request(request);
             let deadline = sys::now() + TIMEOUT;
             let outcome =
-                self.pool.call("collector", &self.client, request, LARGEST, deadline).await;
-            let failure = self.failure_of(&outcome);
+                self.pool.call("collector", &self.client, request, MAX_RESPONSE_SIZE, deadline).await;
+            let failure = self.classify_failure(&outcome);
             *self.failure.lock() = failure;
             Ok(outcome?)
         })

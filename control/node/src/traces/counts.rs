@@ -8,33 +8,32 @@ use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::registry::Registry;
 
-/// The spans of a tracer.
 #[derive(Debug, Default)]
-pub(super) struct Counts {
-    /// The collector has them.
+pub(super) struct SpanCounters {
+    /// Spans that the collector accepted.
     pub(super) sent: AtomicU64,
-    /// There was no room for them, or the collector did not take them.
+    /// Spans dropped because the queue was full, or not accepted by the collector.
     pub(super) lost: AtomicU64,
 }
 
-/// Adds both to the metrics of a node.
+/// Adds both counters to the metrics of a node.
 pub(super) fn register(registry: &mut Registry, read: fn() -> (u64, u64)) {
-    registry.register_collector(Box::new(Spans { read }));
+    registry.register_collector(Box::new(SpanMetrics { read }));
 }
 
 #[derive(Debug)]
-struct Spans {
+struct SpanMetrics {
     read: fn() -> (u64, u64),
 }
 
-impl Collector for Spans {
+impl Collector for SpanMetrics {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
         let (sent, lost) = (self.read)();
-        let of_lost = "Spans that were not delivered to the trace collector. A rise: it is down or \
+        let lost_help = "Spans that were not delivered to the trace collector. A rise: it is down or \
                        too slow, or telemetry.sample is too high.";
         let rows = [
             ("trace_spans_sent", "Spans accepted by the trace collector.", sent),
-            ("trace_spans_lost", of_lost, lost),
+            ("trace_spans_lost", lost_help, lost),
         ];
         for (name, help, count) in rows {
             let counter = ConstCounter::new(count);
@@ -45,7 +44,7 @@ impl Collector for Spans {
     }
 }
 
-impl Counts {
+impl SpanCounters {
     /// Sent and lost.
     pub(super) fn read(&self) -> (u64, u64) {
         (self.sent.load(Ordering::Relaxed), self.lost.load(Ordering::Relaxed))

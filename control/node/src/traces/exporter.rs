@@ -1,8 +1,8 @@
 //! The thread that sends spans to the collector, in batches.
 //!
 //! # Invariants
-//! - It has its own runtime: a collector that hangs holds up nothing but this thread.
-//! - At most [`QUEUE`] spans wait, and one batch is on its way.
+//! - It has its own runtime: a collector that hangs blocks only this thread.
+//! - At most [`QUEUE_SIZE`] spans are queued, and one batch is in flight.
 //! - A collector that fails is reported once, and once more when it works again.
 
 use std::convert::Infallible;
@@ -27,18 +27,18 @@ use tokio_util::sync::CancellationToken;
 use crate::backoff::Backoff;
 use crate::sys;
 use crate::traces::collector::{Collector, Failure, LastFailure, TIMEOUT};
-use crate::traces::counts::Counts;
+use crate::traces::counts::SpanCounters;
 use crate::traces::settings::{Settings, TracesError};
-use crate::traces::span::Queue;
+use crate::traces::span::SpanQueue;
 
-/// Spans that may wait: what OpenTelemetry recommends.
-const QUEUE: usize = 2_048;
+/// Max queued spans, as OpenTelemetry recommends.
+const QUEUE_SIZE: usize = 2_048;
 
 /// Spans in a batch.
-const BATCH: usize = 512;
+const BATCH_SIZE: usize = 512;
 
 /// How long the first span of a batch waits for others.
-const GATHER: Duration = Duration::from_secs(1);
+const BATCH_DELAY: Duration = Duration::from_secs(1);
 
 /// Attempts to send a batch, and the pause after the first; it doubles.
 const ATTEMPTS: u32 = 4;
@@ -47,21 +47,21 @@ const PAUSE: Duration = Duration::from_secs(1);
 /// Max pause that a collector can request with `Retry-After`.
 const MAX_RETRY_AFTER: Duration = Duration::from_secs(300);
 
-/// The way to the thread.
+/// Handle of the exporter thread.
 #[derive(Debug)]
 pub(super) struct Exporter {
-    queue: Queue,
-    ending: CancellationToken,
+    queue: SpanQueue,
+    shutdown: CancellationToken,
     /// Closed when the thread has ended.
     ended: Mutex<Receiver<Infallible>>,
 }
 
 impl Exporter {
     pub(super) fn start(settings: Settings) -> Result<Self, TracesError> {
-        let Settings { endpoint, fields, resource, .. } = settings;
+        let Settings { endpoint, headers, resource, .. } = settings;
         let scheme = if endpoint.is_https { "https" } else { "http" };
         let url = format!("{scheme}://{}:{}{}", endpoint.host, endpoint.port, endpoint.path);
-        let collector = Collector::new(&endpoint, fields)?;
+        let collector = Collector::new(&endpoint, headers)?;
         let last_failure = collector.last_failure();
         let exporter = SpanExporter::builder()
             .with_http()
@@ -73,30 +73,30 @@ impl Exporter {
             .build();
         let mut exporter = exporter.map_err(|error| TracesError::Exporter(error.to_string()))?;
         exporter.set_resource(&resource);
-        let runtime = Builder::new_current_thread().enable_all().build().map_err(broken)?;
-        let (spans, waiting) = mpsc::channel(QUEUE);
+        let runtime = Builder::new_current_thread().enable_all().build().map_err(exporter_error)?;
+        let (spans, waiting) = mpsc::channel(QUEUE_SIZE);
         let (alive, ended) = sync_channel(0);
-        let (counts, ending) = (Arc::new(Counts::default()), CancellationToken::new());
+        let (counts, shutdown) = (Arc::new(SpanCounters::default()), CancellationToken::new());
         let worker = Worker {
             url: url.clone(),
             exporter,
             last_failure,
             spans: waiting,
             counts: Arc::clone(&counts),
-            ending: ending.clone(),
+            shutdown: shutdown.clone(),
             is_failing: false,
         };
         let work = move || {
             let _alive = alive;
             runtime.block_on(worker.run());
         };
-        thread::Builder::new().name("traces".to_owned()).spawn(work).map_err(broken)?;
+        thread::Builder::new().name("traces".to_owned()).spawn(work).map_err(exporter_error)?;
         tracing::info!(collector = url, sample = settings.sample, "recording traces");
-        let queue = Queue { spans, counts };
-        Ok(Self { queue, ending, ended: Mutex::new(ended) })
+        let queue = SpanQueue { spans, counts };
+        Ok(Self { queue, shutdown, ended: Mutex::new(ended) })
     }
 
-    pub(super) fn queue(&self) -> Queue {
+    pub(super) fn queue(&self) -> SpanQueue {
         self.queue.clone()
     }
 
@@ -105,9 +105,10 @@ impl Exporter {
         self.queue.counts.read()
     }
 
-    /// Sends what waits, for at most `limit`; later spans are lost. Returns whether none was. Blocks.
+    /// Flushes the queue, for at most `limit`; later spans are lost. Returns whether no span was
+    /// lost. Blocks.
     pub(super) fn finish(&self, limit: Duration) -> bool {
-        self.ending.cancel();
+        self.shutdown.cancel();
         let ended = self.ended.lock();
         if ended.recv_timeout(limit) == Err(RecvTimeoutError::Timeout) {
             tracing::warn!("the last traces are lost: the collector timed out");
@@ -117,7 +118,7 @@ impl Exporter {
     }
 }
 
-fn broken(error: io::Error) -> TracesError {
+fn exporter_error(error: io::Error) -> TracesError {
     TracesError::Exporter(error.to_string())
 }
 
@@ -126,21 +127,21 @@ struct Worker {
     exporter: SpanExporter,
     last_failure: LastFailure,
     spans: mpsc::Receiver<SpanData>,
-    counts: Arc<Counts>,
-    ending: CancellationToken,
+    counts: Arc<SpanCounters>,
+    shutdown: CancellationToken,
     is_failing: bool,
 }
 
 impl Worker {
     async fn run(mut self) {
-        while !self.ending.is_cancelled() && !self.is_closed() {
-            let batch = self.gathered().await;
+        while !self.shutdown.is_cancelled() && !self.is_closed() {
+            let batch = self.next_batch().await;
             self.send(batch).await;
         }
         self.spans.close();
         loop {
             let mut last = Vec::new();
-            if self.spans.recv_many(&mut last, BATCH).await == 0 {
+            if self.spans.recv_many(&mut last, BATCH_SIZE).await == 0 {
                 return;
             }
             self.send(last).await;
@@ -151,20 +152,20 @@ impl Worker {
         self.spans.is_closed() && self.spans.is_empty()
     }
 
-    /// The next batch. It may be empty at the end.
-    async fn gathered(&mut self) -> Vec<SpanData> {
-        let mut batch = Vec::with_capacity(BATCH);
+    /// The next batch. It may be empty at shutdown.
+    async fn next_batch(&mut self) -> Vec<SpanData> {
+        let mut batch = Vec::with_capacity(BATCH_SIZE);
         tokio::select! {
-            _count = self.spans.recv_many(&mut batch, BATCH) => {}
-            () = self.ending.cancelled() => return batch,
+            _count = self.spans.recv_many(&mut batch, BATCH_SIZE) => {}
+            () = self.shutdown.cancelled() => return batch,
         }
-        let mut enough = pin!(sleep(GATHER));
-        while batch.len() < BATCH && !self.spans.is_closed() {
-            let room = BATCH - batch.len();
+        let mut delay = pin!(sleep(BATCH_DELAY));
+        while batch.len() < BATCH_SIZE && !self.spans.is_closed() {
+            let capacity = BATCH_SIZE - batch.len();
             tokio::select! {
-                _count = self.spans.recv_many(&mut batch, room) => {}
-                () = &mut enough => break,
-                () = self.ending.cancelled() => break,
+                _count = self.spans.recv_many(&mut batch, capacity) => {}
+                () = &mut delay => break,
+                () = self.shutdown.cancelled() => break,
             }
         }
         batch
@@ -177,23 +178,23 @@ impl Worker {
         }
         let count = u64::try_from(batch.len()).unwrap_or(u64::MAX);
         let mut backoff = Backoff::new(PAUSE, Duration::MAX);
-        let ending = self.ending.clone();
+        let shutdown = self.shutdown.clone();
         for left in (0..ATTEMPTS).rev() {
-            let is_last = left == 0 || self.ending.is_cancelled();
+            let is_last = left == 0 || self.shutdown.is_cancelled();
             let Err(failure) = self.export(batch.clone()).await else {
                 self.counts.sent.fetch_add(count, Ordering::Relaxed);
                 return;
             };
             let requested = failure.retry_after.unwrap_or_default().min(MAX_RETRY_AFTER);
-            if is_last || !failure.may_repeat {
+            if is_last || !failure.is_retryable {
                 self.counts.lost.fetch_add(count, Ordering::Relaxed);
                 // It applies to the next batch too.
-                ending.run_until_cancelled(sleep(requested)).await;
+                shutdown.run_until_cancelled(sleep(requested)).await;
                 return;
             }
             let pause = sys::jittered(backoff.next_delay()).max(requested);
-            // At the end there is one more attempt, without a pause.
-            ending.run_until_cancelled(sleep(pause)).await;
+            // At shutdown there is one more attempt, without a pause.
+            shutdown.run_until_cancelled(sleep(pause)).await;
         }
     }
 
@@ -206,8 +207,8 @@ impl Worker {
             }
             return Ok(());
         };
-        // Without a failure of its client, the library itself has refused the batch.
-        let other = || Failure { cause: error.to_string(), may_repeat: false, retry_after: None };
+        // If the HTTP client recorded no failure, the library itself rejected the batch.
+        let other = || Failure { cause: error.to_string(), is_retryable: false, retry_after: None };
         let failure = failure.unwrap_or_else(other);
         if !std::mem::replace(&mut self.is_failing, true) {
             let (collector, error) = (&self.url, &failure.cause);

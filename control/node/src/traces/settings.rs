@@ -1,7 +1,7 @@
-//! Where traces go: from the configuration, and from the environment where that says nothing.
+//! Exporter settings: from the configuration, with environment variables as the fallback.
 //!
 //! # Invariants
-//! - No error shows the value of a header field, which may be a secret.
+//! - No error shows the value of a header, which may be a secret.
 
 use std::path::{Path, PathBuf};
 
@@ -13,9 +13,9 @@ use opentelemetry::KeyValue;
 use opentelemetry_sdk::Resource;
 
 /// The share of new traces that is recorded by default: enough to see what is slow, and cheap.
-const SAMPLE: f64 = 0.01;
+const DEFAULT_SAMPLE_RATE: f64 = 0.01;
 
-/// Size limit of a file with a header field, in bytes.
+/// Max size of a file with a header value, in bytes.
 const MAX_FILE: u64 = 16_384;
 
 const EXPORTER: &str = "OTEL_TRACES_EXPORTER";
@@ -25,9 +25,9 @@ const ENDPOINT: [&str; 2] = ["OTEL_EXPORTER_OTLP_TRACES_ENDPOINT", "OTEL_EXPORTE
 const PROTOCOL: [&str; 2] = ["OTEL_EXPORTER_OTLP_TRACES_PROTOCOL", "OTEL_EXPORTER_OTLP_PROTOCOL"];
 const HEADERS: [&str; 2] = ["OTEL_EXPORTER_OTLP_TRACES_HEADERS", "OTEL_EXPORTER_OTLP_HEADERS"];
 
-/// What a process is called in its traces.
+/// Identifies a process in its traces.
 #[derive(Debug, Clone, Copy)]
-pub struct Process<'a> {
+pub struct ProcessInfo<'a> {
     /// `service.name`, unless something else is configured.
     pub service: &'a str,
     /// The name of the node, if it is one.
@@ -41,22 +41,22 @@ pub struct Process<'a> {
 /// Why traces cannot be recorded.
 #[derive(Debug, thiserror::Error)]
 pub enum TracesError {
-    /// The file of a header field cannot be used.
+    /// The file with a header value cannot be used.
     #[error("telemetry.header_files.{name}: {}: {why}", file.display())]
     HeaderFile {
-        /// The name of the field.
+        /// The name of the header.
         name: String,
         /// Its file.
         file: PathBuf,
         /// The error, without the value.
         why: String,
     },
-    /// A variable of the environment is wrong.
+    /// An environment variable is invalid.
     #[error("{name}: {why}")]
     Variable {
         /// Its name.
         name: &'static str,
-        /// What it has to be.
+        /// The rule that it violates.
         why: String,
     },
     /// The certificate of the collector could not be checked.
@@ -68,27 +68,28 @@ pub enum TracesError {
 }
 
 impl TracesError {
-    /// Whether the configuration is not to blame. Variables may be meant for other programs.
-    pub fn is_of_environment(&self) -> bool {
+    /// Whether the cause is the environment rather than the configuration. Variables may be meant
+    /// for other programs.
+    pub fn is_env_error(&self) -> bool {
         matches!(self, Self::Variable { .. })
     }
 }
 
-/// What an exporter needs.
+/// The resolved settings of the exporter.
 #[derive(Debug)]
 pub(super) struct Settings {
     pub(super) endpoint: Endpoint,
-    /// Fields of each request to the collector.
-    pub(super) fields: HeaderMap,
+    /// Headers of each request to the collector.
+    pub(super) headers: HeaderMap,
     pub(super) sample: f64,
     pub(super) resource: Resource,
 }
 
 impl Settings {
     /// `None`: traces are off.
-    pub(super) fn of(
+    pub(super) fn resolve(
         config: &Traces,
-        process: &Process<'_>,
+        process: &ProcessInfo<'_>,
         variable: impl Fn(&str) -> Option<String>,
     ) -> Result<Option<Self>, TracesError> {
         let is = |name, want| variable(name).is_some_and(|value| value.eq_ignore_ascii_case(want));
@@ -98,52 +99,52 @@ impl Settings {
             }
             return Ok(None);
         }
-        let Some(endpoint) = endpoint(config, &variable)? else { return Ok(None) };
-        let mut fields = own_fields(&endpoint, process);
+        let Some(endpoint) = resolve_endpoint(config, &variable)? else { return Ok(None) };
+        let mut headers = default_headers(&endpoint, process);
         if config.headers.is_empty() && config.header_files.is_empty() {
-            add_variable(&mut fields, &variable)?;
+            add_env_headers(&mut headers, &variable)?;
         }
         for (name, value) in &config.headers {
-            add(&mut fields, name, value); // checked with the configuration
+            insert_header(&mut headers, name, value); // checked with the configuration
         }
         for (name, file) in &config.header_files {
-            let value = value_in(file).map_err(|why| TracesError::HeaderFile {
+            let value = read_header_value(file).map_err(|why| TracesError::HeaderFile {
                 name: name.clone(),
                 file: file.clone(),
                 why,
             })?;
-            add(&mut fields, name, &value);
+            insert_header(&mut headers, name, &value);
         }
         let service = config.service.clone().or_else(|| variable("OTEL_SERVICE_NAME"));
         let service = service.unwrap_or_else(|| process.service.to_owned());
         let sample = match config.sample {
             Some(sample) => sample.get(),
-            None => sample_of(&variable)?,
+            None => env_sample_rate(&variable)?,
         };
-        Ok(Some(Self { endpoint, fields, sample, resource: resource(service, process) }))
+        Ok(Some(Self { endpoint, headers, sample, resource: build_resource(service, process) }))
     }
 }
 
-/// Where traces go, if anywhere.
-fn endpoint(
+/// The collector's endpoint, if one is configured.
+fn resolve_endpoint(
     config: &Traces,
     variable: impl Fn(&str) -> Option<String>,
 ) -> Result<Option<Endpoint>, TracesError> {
-    let wrong = |name, why: &str| TracesError::Variable { name, why: why.to_owned() };
+    let invalid = |name, why: &str| TracesError::Variable { name, why: why.to_owned() };
     if let Some(endpoint) = &config.endpoint {
         return Ok(endpoint.parse().ok()); // checked with the configuration
     }
     let Some((name, text)) = find_variable(ENDPOINT, &variable) else { return Ok(None) };
     let has_otlp = |list: &str| list.split(',').any(|one| one.trim().eq_ignore_ascii_case("otlp"));
     if variable(EXPORTER).is_some_and(|list| !has_otlp(&list)) {
-        return Err(wrong(EXPORTER, "must be otlp or none"));
+        return Err(invalid(EXPORTER, "must be otlp or none"));
     }
     if let Some((name, protocol)) = find_variable(PROTOCOL, &variable)
         && protocol != "http/protobuf"
     {
-        return Err(wrong(name, "must be http/protobuf, the only protocol that is supported"));
+        return Err(invalid(name, "must be http/protobuf, the only protocol that is supported"));
     }
-    let mut endpoint: Endpoint = text.parse().map_err(|rule| wrong(name, rule))?;
+    let mut endpoint: Endpoint = text.parse().map_err(|rule| invalid(name, rule))?;
     if name == ENDPOINT[0] {
         // This one is the full URL, not a base for `/v1/traces`.
         endpoint.path = format!("/{}", text.splitn(4, '/').nth(3).unwrap_or_default());
@@ -160,7 +161,7 @@ fn find_variable(
 }
 
 /// Every sampler follows the decision of a parent span, whatever its name.
-fn sample_of(variable: impl Fn(&str) -> Option<String>) -> Result<f64, TracesError> {
+fn env_sample_rate(variable: impl Fn(&str) -> Option<String>) -> Result<f64, TracesError> {
     const NAME: &str = "OTEL_TRACES_SAMPLER_ARG";
     let sampler = variable("OTEL_TRACES_SAMPLER").map(|name| name.to_ascii_lowercase());
     let default = match sampler.as_deref().map(|name| name.trim_start_matches("parentbased_")) {
@@ -169,9 +170,9 @@ fn sample_of(variable: impl Fn(&str) -> Option<String>) -> Result<f64, TracesErr
         Some("traceidratio") => 1.0,
         Some(sampler) => {
             tracing::warn!(sampler, "ignored OTEL_TRACES_SAMPLER: this sampler is not supported");
-            SAMPLE
+            DEFAULT_SAMPLE_RATE
         }
-        None => SAMPLE,
+        None => DEFAULT_SAMPLE_RATE,
     };
     let Some(text) = variable(NAME) else { return Ok(default) };
     let share = text.trim().parse::<f64>().ok().filter(|share| (0.0..=1.0).contains(share));
@@ -179,8 +180,8 @@ fn sample_of(variable: impl Fn(&str) -> Option<String>) -> Result<f64, TracesErr
     share.ok_or_else(|| TracesError::Variable { name: NAME, why: why() })
 }
 
-/// What the collector learns of this process, next to `OTEL_RESOURCE_ATTRIBUTES`.
-fn resource(service: String, process: &Process<'_>) -> Resource {
+/// The resource attributes of this process, in addition to `OTEL_RESOURCE_ATTRIBUTES`.
+fn build_resource(service: String, process: &ProcessInfo<'_>) -> Resource {
     let node = process.node.map(|node| KeyValue::new("service.instance.id", node.to_owned()));
     let region = process.region.map(|region| KeyValue::new("meridian.region", region.to_owned()));
     let version = KeyValue::new("service.version", process.version.to_owned());
@@ -188,37 +189,37 @@ fn resource(service: String, process: &Process<'_>) -> Resource {
     Resource::builder().with_service_name(service).with_attributes(attributes).build()
 }
 
-fn own_fields(endpoint: &Endpoint, process: &Process<'_>) -> HeaderMap {
+fn default_headers(endpoint: &Endpoint, process: &ProcessInfo<'_>) -> HeaderMap {
     let Endpoint { host, port, is_https, .. } = endpoint;
-    let usual = if *is_https { 443 } else { 80 };
-    let host = if *port == usual { host.clone() } else { format!("{host}:{port}") };
-    let own = [(HOST, host), (USER_AGENT, format!("meridian/{}", process.version))];
-    own.into_iter()
+    let default_port = if *is_https { 443 } else { 80 };
+    let host = if *port == default_port { host.clone() } else { format!("{host}:{port}") };
+    let defaults = [(HOST, host), (USER_AGENT, format!("meridian/{}", process.version))];
+    defaults.into_iter()
         .filter_map(|(name, value)| Some((name, HeaderValue::try_from(value).ok()?)))
         .collect()
 }
 
-/// Adds a field as a secret: no log shows it. `false`: it cannot be a field.
-fn add(fields: &mut HeaderMap, name: &str, value: &str) -> bool {
+/// Inserts a header as sensitive, so that no log shows it. `false`: it is not a valid header.
+fn insert_header(headers: &mut HeaderMap, name: &str, value: &str) -> bool {
     let name = HeaderName::from_bytes(name.as_bytes()).ok();
     let Some((name, mut value)) = name.zip(HeaderValue::from_str(value).ok()) else { return false };
     value.set_sensitive(true);
-    fields.insert(name, value);
+    headers.insert(name, value);
     true
 }
 
 /// `name=value,name=value`, with percent-encoded values.
-fn add_variable(
-    fields: &mut HeaderMap,
+fn add_env_headers(
+    headers: &mut HeaderMap,
     variable: impl Fn(&str) -> Option<String>,
 ) -> Result<(), TracesError> {
     let Some((source, text)) = find_variable(HEADERS, variable) else { return Ok(()) };
     for member in text.split(',').map(str::trim).filter(|member| !member.is_empty()) {
-        let field = member.split_once('=').and_then(|(name, value)| {
+        let header = member.split_once('=').and_then(|(name, value)| {
             let value = percent_encoding::percent_decode_str(value.trim()).decode_utf8().ok()?;
             Some((name.trim(), value))
         });
-        if !field.is_some_and(|(name, value)| add(fields, name, &value)) {
+        if !header.is_some_and(|(name, value)| insert_header(headers, name, &value)) {
             let why = "must be name=value, with commas between several".to_owned();
             return Err(TracesError::Variable { name: source, why });
         }
@@ -226,8 +227,8 @@ fn add_variable(
     Ok(())
 }
 
-/// The value of a field: the only line of `file`.
-fn value_in(file: &Path) -> Result<String, String> {
+/// Reads a header value: the only line of `file`.
+fn read_header_value(file: &Path) -> Result<String, String> {
     let rule = || "must contain one line, the header value".to_owned();
     let text = read_text_file(file, MAX_FILE).map_err(|error| match error {
         TextError::Read(error) => format!("cannot be read: {error}"),
@@ -243,13 +244,13 @@ mod tests {
     use http::header::{AUTHORIZATION, HOST};
     use meridian_config::shared::traces::Traces;
 
-    use super::{Process, Settings, TracesError};
+    use super::{ProcessInfo, Settings, TracesError};
 
-    const PROCESS: Process<'_> =
-        Process { service: "meridian-edge", node: Some("e"), region: None, version: "1" };
+    const PROCESS: ProcessInfo<'_> =
+        ProcessInfo { service: "meridian-edge", node: Some("e"), region: None, version: "1" };
 
     fn read(config: &Traces, variables: &[(&str, &str)]) -> Result<Option<Settings>, TracesError> {
-        Settings::of(config, &PROCESS, |name| {
+        Settings::resolve(config, &PROCESS, |name| {
             let mut known = variables.iter().filter(|(known, _)| *known == name);
             known.next().map(|(_, value)| (*value).to_owned())
         })
@@ -284,8 +285,8 @@ mod tests {
             ];
             for variables in [&variables[..4], &variables] {
                 let settings = read(&Traces::default(), variables).unwrap().unwrap();
-                assert_eq!(settings.fields[HOST], "traces:1");
-                assert_eq!(settings.fields["x-a"], "traces");
+                assert_eq!(settings.headers[HOST], "traces:1");
+                assert_eq!(settings.headers["x-a"], "traces");
                 assert_eq!(settings.endpoint.path, path);
             }
         }
@@ -316,10 +317,10 @@ mod tests {
             ("OTEL_TRACES_SAMPLER_ARG", "0.5"),
         ];
         let settings = read(&Traces::default(), &variables).unwrap().unwrap();
-        assert_eq!(settings.fields[HOST], "collector:4318");
-        assert_eq!(settings.fields[AUTHORIZATION], "Bearer a");
-        assert_eq!(settings.fields["x-b"], "c");
-        assert!(!format!("{:?}", settings.fields).contains("Bearer a"));
+        assert_eq!(settings.headers[HOST], "collector:4318");
+        assert_eq!(settings.headers[AUTHORIZATION], "Bearer a");
+        assert_eq!(settings.headers["x-b"], "c");
+        assert!(!format!("{:?}", settings.headers).contains("Bearer a"));
         assert_eq!((settings.sample, service(&settings).as_str()), (0.5, "shop"));
 
         let folder = tempfile::tempdir().unwrap();
@@ -333,14 +334,14 @@ mod tests {
             ..Traces::default()
         };
         let settings = read(&config, &variables).unwrap().unwrap();
-        assert_eq!(settings.fields[HOST], "other");
-        assert_eq!(settings.fields[AUTHORIZATION], "Bearer d");
-        assert!(!settings.fields.contains_key("x-b"));
+        assert_eq!(settings.headers[HOST], "other");
+        assert_eq!(settings.headers[AUTHORIZATION], "Bearer d");
+        assert!(!settings.headers.contains_key("x-b"));
         assert_eq!((settings.sample, service(&settings).as_str()), (1.0, "cdn"));
 
         std::fs::write(&file, "secret\nsecret").unwrap();
         let error = read(&config, &[]).unwrap_err();
-        assert!(!error.is_of_environment() && !error.to_string().contains("secret"), "{error}");
+        assert!(!error.is_env_error() && !error.to_string().contains("secret"), "{error}");
     }
 
     #[test]
@@ -356,11 +357,11 @@ mod tests {
         ];
         for (name, value) in rows {
             let error = read(&Traces::default(), &[ENDPOINT, (name, value)]).unwrap_err();
-            assert!(error.is_of_environment(), "{error}");
+            assert!(error.is_env_error(), "{error}");
             assert!(error.to_string().starts_with(name), "{error}");
             assert!(!error.to_string().contains("secret"), "{error}");
         }
         let wrong = [("OTEL_EXPORTER_OTLP_ENDPOINT", "collector:4317")];
-        assert!(read(&Traces::default(), &wrong).unwrap_err().is_of_environment());
+        assert!(read(&Traces::default(), &wrong).unwrap_err().is_env_error());
     }
 }

@@ -1,4 +1,4 @@
-//! One step of a trace: a request that a process answers or sends, or other work.
+//! One step of a trace: a request that a process serves or sends, or other work.
 //!
 //! # Invariants
 //! - A span ends when it is dropped, and is sent then.
@@ -21,19 +21,19 @@ use tokio::sync::mpsc;
 
 use crate::sys;
 use crate::trace_context::TraceContext;
-use crate::traces::counts::Counts;
+use crate::traces::counts::SpanCounters;
 
-/// The way to the exporter.
+/// The queue to the exporter.
 #[derive(Debug, Clone)]
-pub(super) struct Queue {
+pub(super) struct SpanQueue {
     pub(super) spans: mpsc::Sender<SpanData>,
-    pub(super) counts: Arc<Counts>,
+    pub(super) counts: Arc<SpanCounters>,
 }
 
 /// What a span is about.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
-    /// A request that this process answers.
+    /// A request that this process serves.
     Server,
     /// A request to another process.
     Client,
@@ -41,14 +41,13 @@ pub(super) enum Kind {
     Internal,
 }
 
-/// See the module.
-pub struct Span(Option<Box<Open>>);
+pub struct Span(Option<Box<OpenSpan>>);
 
-struct Open {
+struct OpenSpan {
     context: TraceContext,
-    began: Instant,
+    started_at: Instant,
     data: SpanData,
-    queue: Queue,
+    queue: SpanQueue,
 }
 
 impl Span {
@@ -56,11 +55,11 @@ impl Span {
         context: TraceContext,
         parent: Option<TraceContext>,
         kind: Kind,
-        queue: Queue,
+        queue: SpanQueue,
     ) -> Self {
         let start_time = now();
         let data = SpanData {
-            span_context: exported(context),
+            span_context: to_span_context(context),
             parent_span_id: SpanId::from(parent.map_or(0, TraceContext::span_id)),
             parent_span_is_remote: parent.is_some() && kind == Kind::Server,
             span_kind: match kind {
@@ -78,10 +77,10 @@ impl Span {
             status: Status::Unset,
             instrumentation_scope: InstrumentationScope::builder("meridian").build(),
         };
-        Self(Some(Box::new(Open { context, began: sys::now(), data, queue })))
+        Self(Some(Box::new(OpenSpan { context, started_at: sys::now(), data, queue })))
     }
 
-    /// What requests have to name as their parent.
+    /// The context that outgoing requests name as their parent.
     pub fn context(&self) -> TraceContext {
         let open = self.0.as_ref().expect("a span is open until it is dropped");
         open.context
@@ -91,30 +90,30 @@ impl Span {
         &mut self.0.as_mut().expect("a span is open until it is dropped").data
     }
 
-    /// Names the step. The name must not contain what differs between requests.
-    pub fn name(&mut self, name: impl Into<Cow<'static, str>>) {
+    /// Sets the name, which must not contain per-request values.
+    pub fn set_name(&mut self, name: impl Into<Cow<'static, str>>) {
         self.data().name = name.into();
     }
 
     /// Adds an attribute.
-    pub fn set(&mut self, key: &'static str, value: impl Into<Value>) {
+    pub fn set_attribute(&mut self, key: &'static str, value: impl Into<Value>) {
         self.data().attributes.push(KeyValue::new(key, value));
     }
 
-    /// Refers to the span of another trace.
-    pub(super) fn refer(&mut self, other: Option<TraceContext>) {
-        let links = other.map(|other| Link::with_context(exported(other)));
+    /// Links to a span of another trace.
+    pub(super) fn add_link(&mut self, other: Option<TraceContext>) {
+        let links = other.map(|other| Link::with_context(to_span_context(other)));
         self.data().links.links.extend(links);
     }
 
-    pub(super) fn began_before(&mut self, ago: Duration) {
+    pub(super) fn backdate_start(&mut self, ago: Duration) {
         let data = self.data();
         data.start_time = data.start_time.checked_sub(ago).unwrap_or(data.start_time);
     }
 
-    /// Adds the method and names the step after it.
-    pub fn method(&mut self, method: &Method) {
-        let known = [
+    /// Records the method, and names the span after it.
+    pub fn record_method(&mut self, method: &Method) {
+        let standard = [
             Method::GET,
             Method::HEAD,
             Method::POST,
@@ -125,19 +124,19 @@ impl Span {
             Method::TRACE,
             Method::PATCH,
         ];
-        if known.contains(method) {
-            self.name(method.as_str().to_owned());
-            self.set("http.request.method", method.as_str().to_owned());
+        if standard.contains(method) {
+            self.set_name(method.as_str().to_owned());
+            self.set_attribute("http.request.method", method.as_str().to_owned());
         } else {
-            self.set("http.request.method", "_OTHER"); // the name stays "HTTP"
+            self.set_attribute("http.request.method", "_OTHER"); // the name stays "HTTP"
         }
     }
 
-    /// Adds what a server knows of a request, but for its query.
-    pub fn request(&mut self, method: &Method, uri: &Uri, version: Version, scheme: &'static str) {
-        self.method(method);
-        self.set("url.path", strip_token(uri.path()).to_owned());
-        self.set("url.scheme", scheme);
+    /// Records the attributes of an incoming request, except its query.
+    pub fn record_request(&mut self, method: &Method, uri: &Uri, version: Version, scheme: &'static str) {
+        self.record_method(method);
+        self.set_attribute("url.path", strip_token(uri.path()).to_owned());
+        self.set_attribute("url.scheme", scheme);
         let version = match version {
             Version::HTTP_09 => "0.9",
             Version::HTTP_10 => "1.0",
@@ -145,22 +144,22 @@ impl Span {
             Version::HTTP_3 => "3",
             _ => "1.1",
         };
-        self.set("network.protocol.version", version);
+        self.set_attribute("network.protocol.version", version);
     }
 
-    /// Adds the status of the response. An error of the client is none of the server.
-    pub fn answered(&mut self, status: StatusCode) {
-        self.set("http.response.status_code", i64::from(status.as_u16()));
+    /// Records the response status. A 4xx is an error only for a client span.
+    pub fn record_status(&mut self, status: StatusCode) {
+        self.set_attribute("http.response.status_code", i64::from(status.as_u16()));
         let is_client = self.data().span_kind == SpanKind::Client;
         if status.is_server_error() || is_client && status.is_client_error() {
-            self.failed(status.as_str().to_owned());
+            self.record_error(status.as_str().to_owned());
         }
     }
 
-    /// Tells that the step failed, by the kind of the error.
-    pub fn failed(&mut self, error: impl Into<Cow<'static, str>>) {
+    /// Marks the span as failed, with the type of the error.
+    pub fn record_error(&mut self, error: impl Into<Cow<'static, str>>) {
         let error: Cow<'static, str> = error.into();
-        self.set("error.type", error);
+        self.set_attribute("error.type", error);
         self.data().status = Status::Error { description: Cow::Borrowed("") };
     }
 }
@@ -169,26 +168,26 @@ fn now() -> SystemTime {
     UNIX_EPOCH + sys::wall()
 }
 
-fn exported(context: TraceContext) -> SpanContext {
+fn to_span_context(context: TraceContext) -> SpanContext {
     let trace = TraceId::from(context.trace_id().get());
     let flags = TraceFlags::new(context.flags());
     SpanContext::new(trace, SpanId::from(context.span_id()), flags, false, TraceState::default())
 }
 
 impl fmt::Debug for Span {
-    fn fmt(&self, to: &mut fmt::Formatter<'_>) -> fmt::Result {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let context = self.0.as_ref().map(|open| open.context);
-        to.debug_tuple("Span").field(&context).finish()
+        f.debug_tuple("Span").field(&context).finish()
     }
 }
 
 impl Drop for Span {
     fn drop(&mut self) {
         let Some(open) = self.0.take() else { return };
-        let Open { began, mut data, queue, .. } = *open;
-        // Not by the clock, which may be set meanwhile.
-        let took = sys::now().saturating_duration_since(began);
-        data.end_time = data.end_time.checked_add(took).unwrap_or(data.end_time);
+        let OpenSpan { started_at, mut data, queue, .. } = *open;
+        // Uses the monotonic clock, since the wall clock may have been set meanwhile.
+        let elapsed = sys::now().saturating_duration_since(started_at);
+        data.end_time = data.end_time.checked_add(elapsed).unwrap_or(data.end_time);
         if queue.spans.try_send(data).is_err() {
             queue.counts.lost.fetch_add(1, Ordering::Relaxed);
         }

@@ -10,7 +10,7 @@ use http::HeaderMap;
 use meridian_config::shared::traces::{ClientTraces, Traces};
 use meridian_config::units::Ratio;
 
-use super::{ClientLimit, Process, Settings, TRACEPARENT, TRACESTATE, TraceContext, Tracer};
+use super::{ClientLimit, ProcessInfo, Settings, TRACEPARENT, TRACESTATE, TraceContext, Tracer};
 
 /// Long enough for any machine.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -25,8 +25,8 @@ fn tracer(collector: SocketAddr, sample: f64, clients: ClientTraces, most: u32) 
         max_client_traces: most.try_into().unwrap(),
         ..Traces::default()
     };
-    let process = Process { service: "test", node: None, region: None, version: "1" };
-    let settings = Settings::of(&config, &process, |_| None).unwrap().unwrap();
+    let process = ProcessInfo { service: "test", node: None, region: None, version: "1" };
+    let settings = Settings::resolve(&config, &process, |_| None).unwrap().unwrap();
     Tracer::new(&config, settings).unwrap()
 }
 
@@ -51,19 +51,19 @@ fn continues_traces_by_the_decision_of_their_beginning() {
     let parent = TraceContext::parse(PARENT.as_bytes()).unwrap();
 
     let mut request = fields(PARENT);
-    let span = tracer.serve(&mut request, |_| true).unwrap();
-    let named = TraceContext::of(&request).unwrap();
+    let span = tracer.start_server_span(&mut request, |_| true).unwrap();
+    let named = TraceContext::from_headers(&request).unwrap();
     assert_eq!((named, named.trace_id()), (span.context(), parent.trace_id()));
     assert_ne!(named.span_id(), parent.span_id());
     assert_eq!(request[TRACESTATE], "a=1");
-    assert!(tracer.call(named).is_some() && tracer.call(named.unsampled()).is_none());
+    assert!(tracer.start_client_span(named).is_some() && tracer.start_client_span(named.unsampled()).is_none());
 
     let mut request = fields(&parent.unsampled().to_string());
-    assert!(tracer.serve(&mut request, |_| true).is_none());
-    assert_eq!(TraceContext::of(&request), Some(parent.unsampled()));
-    assert!(tracer.serve(&mut HeaderMap::new(), |_| true).is_none(), "the sample is 0");
+    assert!(tracer.start_server_span(&mut request, |_| true).is_none());
+    assert_eq!(TraceContext::from_headers(&request), Some(parent.unsampled()));
+    assert!(tracer.start_server_span(&mut HeaderMap::new(), |_| true).is_none(), "the sample is 0");
     let mut request = fields("00-bad");
-    assert!(tracer.serve(&mut request, |_| true).is_none());
+    assert!(tracer.start_server_span(&mut request, |_| true).is_none());
     assert!(request.is_empty(), "an invalid parent must not be passed on");
 }
 
@@ -73,10 +73,10 @@ fn limits_what_clients_may_have_recorded() {
     let limited = tracer(address, 0.0, ClientTraces::Continue, 1);
     let traces = |count: usize| {
         let mut requests: Vec<_> = (0..count).map(|_| fields(PARENT)).collect();
-        let spans = requests.iter_mut().filter_map(|fields| limited.serve(fields, |_| false));
+        let spans = requests.iter_mut().filter_map(|fields| limited.start_server_span(fields, |_| false));
         let recorded = spans.count();
         let sampled =
-            requests.iter().filter(|fields| TraceContext::of(fields).unwrap().is_sampled());
+            requests.iter().filter(|fields| TraceContext::from_headers(fields).unwrap().is_sampled());
         assert_eq!(sampled.count(), recorded, "others must not record them either");
         recorded
     };
@@ -84,7 +84,7 @@ fn limits_what_clients_may_have_recorded() {
     assert!((1..10_000).contains(&traces(10_000)));
 
     let limit = ClientLimit::new(2);
-    let second = |second: u64| limit.admits(Duration::from_secs(second));
+    let second = |second: u64| limit.try_acquire(Duration::from_secs(second));
     assert_eq!([1, 1, 1, 2, 2, 2, 9].map(second), [true, true, false, true, true, false, true]);
 }
 
@@ -94,11 +94,11 @@ fn begins_traces_that_refer_to_those_of_clients() {
     let tracer = tracer(address, 1.0, ClientTraces::Link, 1);
     let parent = TraceContext::parse(PARENT.as_bytes()).unwrap();
     let mut request = fields(PARENT);
-    let span = tracer.serve(&mut request, |_| false).unwrap();
+    let span = tracer.start_server_span(&mut request, |_| false).unwrap();
     assert_ne!(span.context().trace_id(), parent.trace_id());
-    assert_eq!(TraceContext::of(&request), Some(span.context()));
+    assert_eq!(TraceContext::from_headers(&request), Some(span.context()));
     assert!(!request.contains_key(TRACESTATE), "it is that of another trace");
-    let span = tracer.serve(&mut fields(PARENT), |_| true).unwrap();
+    let span = tracer.start_server_span(&mut fields(PARENT), |_| true).unwrap();
     assert_eq!(span.context().trace_id(), parent.trace_id(), "nodes are believed");
 }
 
@@ -148,7 +148,7 @@ fn body(reader: &mut BufReader<TcpStream>) -> Option<usize> {
 fn repeats_what_a_busy_collector_refuses() {
     let (address, sizes) = collector(&["503 Busy", "200 OK"]);
     let tracer = tracer(address, 1.0, ClientTraces::Continue, 1);
-    drop(tracer.work("a", None));
+    drop(tracer.start_internal_span("a", None));
     let (refused, taken) = (sizes.recv_timeout(PATIENCE), sizes.recv_timeout(PATIENCE));
     assert_eq!(refused, taken);
     assert!(taken.unwrap() > 0);
@@ -161,7 +161,7 @@ fn waits_as_long_as_the_collector_requests() {
     let (address, sizes) = collector(&["429 Slow Down\r\nretry-after: 3", "200 OK"]);
     let tracer = tracer(address, 1.0, ClientTraces::Continue, 1);
     let start = crate::sys::now();
-    drop(tracer.work("a", None));
+    drop(tracer.start_internal_span("a", None));
     assert_eq!(sizes.recv_timeout(PATIENCE).unwrap(), sizes.recv_timeout(PATIENCE).unwrap());
     // Without the header, gathering and the first pause take 2.2 s at most.
     assert!(crate::sys::now() - start >= Duration::from_secs(3));
@@ -171,7 +171,7 @@ fn waits_as_long_as_the_collector_requests() {
 fn counts_what_a_collector_does_not_want() {
     let (address, sizes) = collector(&["400 Bad Request"]);
     let tracer = tracer(address, 1.0, ClientTraces::Continue, 1);
-    drop(tracer.work("a", None));
+    drop(tracer.start_internal_span("a", None));
     assert!(sizes.recv_timeout(PATIENCE).unwrap() > 0);
     tracer.exporter.finish(PATIENCE);
     assert_eq!(tracer.exporter.counts(), (0, 1));
@@ -181,11 +181,11 @@ fn counts_what_a_collector_does_not_want() {
 fn sends_the_last_spans_at_the_end() {
     let (address, sizes) = collector(&["200 OK"]);
     let tracer = tracer(address, 1.0, ClientTraces::Continue, 1);
-    drop(tracer.work("a", None));
+    drop(tracer.start_internal_span("a", None));
     tracer.exporter.finish(PATIENCE);
     assert!(sizes.recv_timeout(PATIENCE).unwrap() > 0);
     assert_eq!(tracer.exporter.counts(), (1, 0));
-    drop(tracer.work("too late", None));
+    drop(tracer.start_internal_span("too late", None));
     assert_eq!(tracer.exporter.counts(), (1, 1));
 }
 
@@ -193,10 +193,10 @@ fn sends_the_last_spans_at_the_end() {
 fn hanging_collectors_hold_up_nothing() {
     let (listener, address) = silent();
     let tracer = tracer(address, 1.0, ClientTraces::Continue, 1);
-    drop(tracer.work("a", None));
+    drop(tracer.start_internal_span("a", None));
     let _hanging = listener.accept().unwrap(); // the first batch is on its way
     for _ in 0..3_000 {
-        drop(tracer.work("b", None));
+        drop(tracer.start_internal_span("b", None));
     }
     let (sent, lost) = tracer.exporter.counts();
     assert_eq!(sent, 0);

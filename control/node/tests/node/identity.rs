@@ -14,8 +14,8 @@ use http::{Request, Response};
 use http_body_util::Empty;
 use meridian_config::identity::Identity as Config;
 use meridian_control_node::client_body::ClientBody;
-use meridian_control_node::identity::{Identity, Stranger};
-use meridian_control_node::listener::answers::Answers;
+use meridian_control_node::identity::{Identity, NodeAuthError};
+use meridian_control_node::listener::service::HttpService;
 use meridian_control_node::listener::connection::Connection;
 use meridian_control_node::listener::limits::Limits;
 use meridian_control_node::listener::serve;
@@ -37,14 +37,14 @@ const HOUR: Duration = Duration::from_secs(3_600);
 #[derive(Debug, Clone, Default)]
 struct Service(Arc<AtomicUsize>);
 
-impl Answers for Service {
+impl HttpService for Service {
     type Body = Empty<Bytes>;
 
-    async fn answer(self, _: Request<ClientBody>, _: Arc<Connection>) -> Response<Empty<Bytes>> {
+    async fn call(self, _: Request<ClientBody>, _: Arc<Connection>) -> Response<Empty<Bytes>> {
         Response::new(Empty::new())
     }
 
-    fn connected(&self) -> impl Send + 'static {
+    fn track_connection(&self) -> impl Send + 'static {
         self.0.fetch_add(1, Ordering::Relaxed);
     }
 }
@@ -62,7 +62,7 @@ impl Running {
         let limits = Limits {
             connections: 64,
             head_size: 8 << 10,
-            head_fields: 100,
+            max_headers: 100,
             streams: 100,
             head_timeout: HOUR,
             idle_timeout: HOUR,
@@ -117,7 +117,7 @@ async fn an_edge_does_not_pass_for_a_control_replica() {
     let (files, ours) = (Files::new(), authority());
     let client = files.identity(&ours, "iad-1", NodeRole::Edge, false);
     let edge = Running::start(&files.identity(&ours, "fra-1", NodeRole::Edge, false)).await;
-    assert!(matches!(connect(&client, &edge, NodeRole::Edge).await, Ok(Stream::Opened(_))));
+    assert!(matches!(connect(&client, &edge, NodeRole::Edge).await, Ok(Stream::TlsClient(_))));
     let refused = connect(&client, &edge, NodeRole::Control).await;
     assert!(refused.is_err(), "{refused:?}");
 }
@@ -129,7 +129,7 @@ async fn only_strict_nodes_refuse_nodes_without_a_certificate() {
     let lenient = files.identity(&ours, "iad-1", NodeRole::Edge, false);
     for connections in [2, 3, 4] {
         let connected = connect(&lenient, &old, NodeRole::Control).await;
-        assert!(matches!(connected, Ok(Stream::Clear(_))), "{connected:?}");
+        assert!(matches!(connected, Ok(Stream::Plain(_))), "{connected:?}");
         // Only the first time, TLS is tried before.
         let counted = || old.connections.load(Ordering::Relaxed);
         let all = async {
@@ -150,7 +150,7 @@ async fn nodes_without_a_certificate_reach_those_with_one() {
     let (files, ours) = (Files::new(), authority());
     let new = Running::start(&files.identity(&ours, "control-1", NodeRole::Control, false)).await;
     let connected = connect(&Identity::default(), &new, NodeRole::Control).await;
-    assert!(matches!(connected, Ok(Stream::Clear(_))), "{connected:?}");
+    assert!(matches!(connected, Ok(Stream::Plain(_))), "{connected:?}");
 }
 
 #[tokio::test]
@@ -197,16 +197,16 @@ fn admits_clients_without_a_certificate_unless_strict() {
     let (edge, nameless) = (names(&["fra-1", "edge.meridian.internal"]), names(&[]));
     for strict in [false, true] {
         let own = files.identity(&ours, "control-1", NodeRole::Control, strict);
-        assert_eq!(own.admit(Some(&edge), &[NodeRole::Edge]), Ok(()));
-        let other = own.admit(Some(&edge), &[NodeRole::Control]);
-        assert!(matches!(other, Err(Stranger::OtherRole(_))), "{other:?}");
+        assert_eq!(own.authorize(Some(&edge), &[NodeRole::Edge]), Ok(()));
+        let other = own.authorize(Some(&edge), &[NodeRole::Control]);
+        assert!(matches!(other, Err(NodeAuthError::WrongRole(_))), "{other:?}");
         for without in [None, Some(&nameless)] {
-            let admitted = own.admit(without, &[NodeRole::Edge]);
+            let admitted = own.authorize(without, &[NodeRole::Edge]);
             assert_eq!(admitted.is_err(), strict, "{admitted:?}");
         }
         let far = "192.0.2.7".parse().unwrap();
-        assert_eq!(own.takes_tokens(None, far), !strict);
-        assert!(own.takes_tokens(None, "::1".parse().unwrap()));
-        assert!(own.takes_tokens(Some(&nameless), far));
+        assert_eq!(own.accepts_tokens(None, far), !strict);
+        assert!(own.accepts_tokens(None, "::1".parse().unwrap()));
+        assert!(own.accepts_tokens(Some(&nameless), far));
     }
 }

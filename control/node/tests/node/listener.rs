@@ -11,7 +11,7 @@ use bytes::Bytes;
 use http::{Request, Response};
 use http_body_util::Empty;
 use meridian_control_node::client_body::ClientBody;
-use meridian_control_node::listener::answers::Answers;
+use meridian_control_node::listener::service::HttpService;
 use meridian_control_node::listener::connection::Connection;
 use meridian_control_node::listener::limits::Limits;
 use meridian_control_node::listener::serve;
@@ -38,10 +38,10 @@ struct Service {
     begun: Arc<AtomicUsize>,
 }
 
-impl Answers for Service {
+impl HttpService for Service {
     type Body = Empty<Bytes>;
 
-    async fn answer(
+    async fn call(
         self,
         request: Request<ClientBody>,
         _connection: Arc<Connection>,
@@ -68,7 +68,7 @@ impl Running {
         let limits = Limits {
             connections,
             head_size: 8 << 10,
-            head_fields: 100,
+            max_headers: 100,
             streams: 100,
             head_timeout: HOUR,
             idle_timeout: HOUR,

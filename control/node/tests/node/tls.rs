@@ -11,7 +11,7 @@ use http::{Request, Response};
 use http_body_util::{BodyExt, Full};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use meridian_control_node::client_body::ClientBody;
-use meridian_control_node::listener::answers::Answers;
+use meridian_control_node::listener::service::HttpService;
 use meridian_control_node::listener::connection::Connection;
 use meridian_control_node::listener::limits::Limits;
 use meridian_control_node::listener::serve;
@@ -39,20 +39,20 @@ const MINUTE: Duration = Duration::from_secs(60);
 #[derive(Debug, Clone)]
 struct Service;
 
-impl Answers for Service {
+impl HttpService for Service {
     type Body = Full<Bytes>;
 
-    async fn answer(
+    async fn call(
         self,
         request: Request<ClientBody>,
         connection: Arc<Connection>,
     ) -> Response<Full<Bytes>> {
         let version = request.version();
         let text = match connection.handshake() {
-            None => format!("{version:?} from {} in clear text", connection.from()),
+            None => format!("{version:?} from {} in clear text", connection.client_ip()),
             Some(handshake) => {
                 let (name, peer) = (handshake.server_name.as_deref(), &handshake.peer_names);
-                format!("{version:?} from {} to {name:?} by {peer:?}", connection.from())
+                format!("{version:?} from {} to {name:?} by {peer:?}", connection.client_ip())
             }
         };
         Response::new(Full::from(text))
@@ -87,7 +87,7 @@ impl Running {
         let limits = Limits {
             connections: 64,
             head_size: 8 << 10,
-            head_fields: 100,
+            max_headers: 100,
             streams: 100,
             head_timeout: HOUR,
             idle_timeout: HOUR,
@@ -113,7 +113,7 @@ impl Running {
 
     async fn secure(&self, config: ClientConfig, name: &'static str) -> std::io::Result<Stream> {
         let (stream, name) = (Stream::from(self.connect().await), name.try_into().unwrap());
-        timeout(DEADLINE, stream.secure(Arc::new(config), name)).await.unwrap()
+        timeout(DEADLINE, stream.connect_tls(Arc::new(config), name)).await.unwrap()
     }
 }
 
@@ -178,7 +178,7 @@ async fn the_header_of_a_proxy_comes_before_the_handshake() {
     let mut stream = running.connect().await;
     stream.write_all(b"PROXY TCP4 192.0.2.7 127.0.0.1 12345 80\r\n").await.unwrap();
     let config = Arc::new(running.client(&running.authority, HOUR));
-    let stream = Stream::from(stream).secure(config, "control-1".try_into().unwrap()).await;
+    let stream = Stream::from(stream).connect_tls(config, "control-1".try_into().unwrap()).await;
     let answer = ask(stream.unwrap()).await.unwrap();
     assert!(answer.contains("from 192.0.2.7 to"), "{answer}");
 }

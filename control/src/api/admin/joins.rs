@@ -9,9 +9,9 @@ use meridian_config::control::consistency::DataClass;
 use meridian_config::shared::{Peers, Scope};
 use meridian_config::timestamp;
 use meridian_control_front::api_error::ApiError;
-use meridian_control_node::response::{Answer, bytes_of, json};
+use meridian_control_node::response::{ApiResponse, from_bytes, json};
 use meridian_control_node::sys;
-use meridian_control_node::tokens::bearer;
+use meridian_control_node::tokens::parse_bearer;
 use meridian_control_wire::endpoint::{Access, Endpoint};
 use meridian_control_wire::join::{
     InviteOrder, Invited, JoinRequest, JoinRole, Joined, NodeCredentials, Renewed,
@@ -135,12 +135,12 @@ pub(super) fn format_time(seconds: u64) -> String {
     timestamp::format_seconds(Duration::from_secs(seconds))
 }
 
-fn send_ca(context: &Context) -> Result<Answer, ApiError> {
+fn send_ca(context: &Context) -> Result<ApiResponse, ApiError> {
     let certificate = require_joins(context)?.authority.certificate.clone();
-    Ok(bytes_of(StatusCode::OK, HeaderValue::from_static(PEM), certificate.into()))
+    Ok(from_bytes(StatusCode::OK, HeaderValue::from_static(PEM), certificate.into()))
 }
 
-async fn invite(call: Call<'_>) -> Result<Answer, ApiError> {
+async fn invite(call: Call<'_>) -> Result<ApiResponse, ApiError> {
     let Call { context, request, .. } = call;
     let by = context.tokens.authorize(request.headers(), Scope::Operate)?;
     // A node receives secrets that are equivalent to these scopes.
@@ -165,9 +165,9 @@ async fn invite(call: Call<'_>) -> Result<Answer, ApiError> {
     Ok(json(StatusCode::OK, &Invited { id, url: format!("https://{address}"), token, expires }))
 }
 
-async fn join(call: Call<'_>) -> Result<Answer, ApiError> {
+async fn join(call: Call<'_>) -> Result<ApiResponse, ApiError> {
     let Call { context, request, .. } = call;
-    let token = bearer(request.headers())?.to_owned();
+    let token = parse_bearer(request.headers())?.to_owned();
     let joins = context.joins.as_ref().ok_or(JoinError::NoInvitation)?;
     let request: JoinRequest = read_json(context, request).await?;
     let (existing, now) = (list_existing(context)?, sys::wall().as_secs());
@@ -195,7 +195,7 @@ async fn join(call: Call<'_>) -> Result<Answer, ApiError> {
     ))
 }
 
-async fn renew(call: Call<'_>) -> Result<Answer, ApiError> {
+async fn renew(call: Call<'_>) -> Result<ApiResponse, ApiError> {
     let Call { context, request, .. } = call;
     let by = context.tokens.authorize(request.headers(), Scope::Read)?;
     let joins = require_joins(context)?;

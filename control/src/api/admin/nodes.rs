@@ -8,7 +8,7 @@ use meridian_config::control::consistency::DataClass;
 use meridian_config::shared::Scope;
 use meridian_config::units::NodeName;
 use meridian_control_front::api_error::ApiError;
-use meridian_control_node::response::{Answer, empty, json};
+use meridian_control_node::response::{ApiResponse, empty, json};
 use meridian_control_node::sys;
 use meridian_control_wire::endpoint::Endpoint;
 use meridian_control_wire::join::{JoinRole, NodeView, Nodes, Replicas};
@@ -81,11 +81,11 @@ fn unknown_node_error(name: &str) -> ApiError {
     ApiError::new(ErrorCode::NotFound, format!("{name} is unknown: see `meridian node list`"))
 }
 
-fn send_replicas(context: &Context) -> Result<Answer, ApiError> {
+fn send_replicas(context: &Context) -> Result<ApiResponse, ApiError> {
     Ok(json(StatusCode::OK, &Replicas { replicas: list_replicas(context)? }))
 }
 
-async fn list_nodes(call: Call<'_>) -> Result<Answer, ApiError> {
+async fn list_nodes(call: Call<'_>) -> Result<ApiResponse, ApiError> {
     let Call { context, request, .. } = call;
     context.tokens.authorize(request.headers(), Scope::Operate)?;
     let mut nodes: BTreeMap<NodeName, NodeView> = BTreeMap::new();
@@ -116,7 +116,7 @@ async fn list_nodes(call: Call<'_>) -> Result<Answer, ApiError> {
     Ok(json(StatusCode::OK, &Nodes { nodes: nodes.into_values().collect() }))
 }
 
-async fn set_intent(call: Call<'_>) -> Result<Answer, ApiError> {
+async fn set_intent(call: Call<'_>) -> Result<ApiResponse, ApiError> {
     let Call { context, name, request, .. } = call;
     let by = context.tokens.authorize(request.headers(), Scope::Operate)?;
     if context.ap_store(DataClass::Config).is_some() {
@@ -152,7 +152,7 @@ async fn write_intent(
     Ok(is_known)
 }
 
-async fn remove_node(call: Call<'_>) -> Result<Answer, ApiError> {
+async fn remove_node(call: Call<'_>) -> Result<ApiResponse, ApiError> {
     let Call { context, name, request, .. } = call;
     let by = context.tokens.authorize(request.headers(), Scope::Operate)?;
     let joins = require_joins(context)?;

@@ -13,7 +13,7 @@ use meridian_config::timestamp;
 use meridian_config::tls::CertificateSource;
 use meridian_config::units::{HumanDuration, Region};
 use meridian_control_front::api_error::ApiError;
-use meridian_control_node::response::{Answer, json};
+use meridian_control_node::response::{ApiResponse, json};
 use meridian_control_node::sys;
 use meridian_control_wire::endpoint::Endpoint;
 use meridian_control_wire::node_problem::NodeProblem;
@@ -100,7 +100,7 @@ pub(super) fn reject_rollout_key(key: &str) -> Result<(), ApiError> {
     ))
 }
 
-async fn start_rollout(call: Call<'_>) -> Result<Answer, ApiError> {
+async fn start_rollout(call: Call<'_>) -> Result<ApiResponse, ApiError> {
     let grant = authorize(&call)?;
     let Call { context, name, request, .. } = call;
     check_engine(context)?;
@@ -249,13 +249,13 @@ async fn open_rollout<'c>(
     Ok((driver, recorder))
 }
 
-async fn show_rollout(call: Call<'_>) -> Result<Answer, ApiError> {
+async fn show_rollout(call: Call<'_>) -> Result<ApiResponse, ApiError> {
     authorize(&call)?;
     let (driver, _recorder) = open_rollout(call.context, call.name, None).await?;
     format_status(driver).await
 }
 
-async fn promote_rollout(call: Call<'_>) -> Result<Answer, ApiError> {
+async fn promote_rollout(call: Call<'_>) -> Result<ApiResponse, ApiError> {
     let grant = authorize(&call)?;
     let Call { context, name, request, .. } = call;
     let params: PromoteOrder = read_json(context, request).await?;
@@ -276,7 +276,7 @@ async fn promote_rollout(call: Call<'_>) -> Result<Answer, ApiError> {
     format_status(driver).await
 }
 
-async fn abort_rollout(call: Call<'_>) -> Result<Answer, ApiError> {
+async fn abort_rollout(call: Call<'_>) -> Result<ApiResponse, ApiError> {
     let grant = authorize(&call)?;
     let Call { context, name, request, .. } = call;
     let params: AbortOrder = read_json(context, request).await?;
@@ -290,7 +290,7 @@ async fn abort_rollout(call: Call<'_>) -> Result<Answer, ApiError> {
     format_status(driver).await
 }
 
-async fn format_status(driver: RolloutDriver<'_>) -> Result<Answer, ApiError> {
+async fn format_status(driver: RolloutDriver<'_>) -> Result<ApiResponse, ApiError> {
     let RolloutDriver { context, site, .. } = driver;
     let (mut rollout, mut diff, mut regions) =
         (driver.stored.rollout.clone(), String::new(), BTreeMap::new());

@@ -17,7 +17,7 @@ use meridian_config::shared::Scope;
 use meridian_config::site_secrets::replace_secrets;
 use meridian_config::units::SiteName;
 use meridian_control_front::api_error::ApiError;
-use meridian_control_node::response::{Answer, json};
+use meridian_control_node::response::{ApiResponse, json};
 use meridian_control_node::tokens::Grant;
 use meridian_control_tls::sealed_sites::opened;
 use meridian_control_wire::cursor::Position;
@@ -117,7 +117,7 @@ fn find_record(revisions: &Revisions, number: u64) -> Result<&Record, ApiError> 
     })
 }
 
-async fn list_revisions(call: Call<'_>) -> Result<Answer, ApiError> {
+async fn list_revisions(call: Call<'_>) -> Result<ApiResponse, ApiError> {
     authorize(&call)?;
     let Call { context, name, .. } = call;
     let (all, key) = (read_revisions(context, name).await?, format!("{SITE}{name}"));
@@ -140,7 +140,7 @@ fn parse_revision(query: Option<&str>, name: &str) -> Result<Option<u64>, ApiErr
     })
 }
 
-async fn compare_revisions(call: Call<'_>) -> Result<Answer, ApiError> {
+async fn compare_revisions(call: Call<'_>) -> Result<ApiResponse, ApiError> {
     authorize(&call)?;
     let Call { context, name, request, .. } = call;
     let all = read_revisions(context, name).await?;
@@ -185,7 +185,7 @@ fn format_revision(
         .map_err(|error| ApiError::new(ErrorCode::InvalidValue, error.to_string()))
 }
 
-async fn roll_back(call: Call<'_>) -> Result<Answer, ApiError> {
+async fn roll_back(call: Call<'_>) -> Result<ApiResponse, ApiError> {
     let (grant, options) = (authorize(&call)?, PurgeOptions::parse(&call)?);
     let Call { context, name, request, .. } = call;
     let params: RollbackOrder = read_json(context, request).await?;
@@ -264,7 +264,7 @@ async fn restore_revision(
 }
 
 /// `PUT /v1/config/site_history/{site}`: the history from a backup. It never replaces an existing one.
-pub(in crate::api) async fn import_history(call: Call<'_>, site: &str) -> Result<Answer, ApiError> {
+pub(in crate::api) async fn import_history(call: Call<'_>, site: &str) -> Result<ApiResponse, ApiError> {
     let Call { context, name: key, request, .. } = call;
     let by = context.tokens.authorize(request.headers(), Scope::Config)?;
     let NewValue { value } = read_json(context, request).await?;

@@ -33,7 +33,7 @@ pub(crate) fn list_local(context: &Context) -> Problems {
     {
         problems.add(code, "", message);
     }
-    problems.check_node_certificate(context.identity.expires(), sys::wall());
+    problems.check_node_certificate(context.identity.expires_at(), sys::wall());
     for edge in context.registry.table().list_unreachable(sys::now()) {
         let message = "its heartbeats do not reach this replica, but it is not marked unhealthy";
         problems.add("edge_unreachable", edge.as_str(), message);

@@ -31,7 +31,7 @@ fn registration(name: &str, region: &str) -> Registration {
 }
 
 fn restored(name: &str, recorded: EdgeState, unheard: Duration, now: Instant) -> Member {
-    let secret = Fingerprint::of(SECRET);
+    let secret = Fingerprint::from_secret(SECRET);
     Member::from_stored(registration(name, "fra"), secret, recorded, unheard, now)
 }
 
@@ -84,7 +84,7 @@ fn state_changes_are_reported_until_stored() {
     let t = sys::now();
     let mut register = register(10);
     let name = "a".parse().unwrap();
-    let secret = Fingerprint::of(SECRET);
+    let secret = Fingerprint::from_secret(SECRET);
     register.insert(Member::new(registration("a", "fra"), secret, t));
     let turns = |register: &mut EdgeTable, at: u64| {
         let turns = register.unpersisted_changes(t + ms(at));
@@ -112,7 +112,7 @@ fn says(observer: &str, state: EdgeState, heard_ms_ago: u64) -> Observations {
 fn edges_that_others_observe_stay_healthy() {
     let t = sys::now();
     let mut register = EdgeTable { observers: 3, ..register(10) };
-    register.insert(Member::new(registration("a", "fra"), Fingerprint::of(SECRET), t));
+    register.insert(Member::new(registration("a", "fra"), Fingerprint::from_secret(SECRET), t));
     let reported = |register: &mut EdgeTable, at: u64, second: EdgeState, third: EdgeState| {
         register.record_report(says("control-2", second, 30), t + ms(at));
         register.record_report(says("control-3", third, 40), t + ms(at));
@@ -174,7 +174,7 @@ fn a_restarted_replica_relies_on_the_others() {
 fn forwarded_pings_are_not_local_observations() {
     let t = sys::now();
     let mut register = register(10);
-    register.insert(Member::new(registration("a", "fra"), Fingerprint::of(SECRET), t));
+    register.insert(Member::new(registration("a", "fra"), Fingerprint::from_secret(SECRET), t));
     let mut hear = |sign, sequence, at| {
         let ping = Ping { sequence, ..Ping::default() };
         assert_eq!(register.record_signal("a", SECRET, sign, ping, t + ms(at)), Ok(true));
@@ -192,7 +192,7 @@ fn regions_need_an_edge_or_an_intent() {
     let (fra, lab) = ("fra".parse().unwrap(), "lab".parse().unwrap());
     assert!(register.regions(t).is_empty());
     for (name, region) in [("a", "fra"), ("b", "fra"), ("c", "lab")] {
-        let secret = Fingerprint::of(SECRET);
+        let secret = Fingerprint::from_secret(SECRET);
         register.insert(Member::new(registration(name, region), secret, t));
     }
     register.set_intent("lab".parse().unwrap(), Intent::Drained);
@@ -227,7 +227,7 @@ fn registers_edges_up_to_its_limit() {
     let mut register = register(2);
     for name in ["a", "b"] {
         assert!(register.has_capacity_for(&name.parse().unwrap()));
-        let secret = Fingerprint::of(SECRET);
+        let secret = Fingerprint::from_secret(SECRET);
         register.insert(Member::new(registration(name, "fra"), secret, t));
     }
     assert!(register.has_capacity_for(&"a".parse().unwrap()));
@@ -238,7 +238,7 @@ fn registers_edges_up_to_its_limit() {
 fn an_edge_gets_no_clients_until_it_has_caught_up() {
     let (mut register, now) = (register(9), sys::now());
     let registration = Registration { catching_up: true, ..registration("a", "fra") };
-    let (member, _) = register.build_member(registration, Fingerprint::of(SECRET), now);
+    let (member, _) = register.build_member(registration, Fingerprint::from_secret(SECRET), now);
     register.insert(member);
     assert_eq!(state(&mut register, now).0, Unhealthy);
     assert_eq!(register.regions(now)[0].edges.healthy, 0);

@@ -36,7 +36,7 @@ fn edge(name: &str) -> NodeName {
 
 fn worker(name: &str, life: &str) -> Worker {
     let region = name.split('-').next().unwrap().parse().unwrap();
-    Worker { name: edge(name), region, secret: Fingerprint::of(life), is_lost: false }
+    Worker { name: edge(name), region, secret: Fingerprint::from_secret(life), is_lost: false }
 }
 
 fn stored(task: &SeedTask, sum: u8) -> SeedResult {

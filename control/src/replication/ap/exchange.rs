@@ -22,7 +22,7 @@ use http::{HeaderValue, Method, Request, Response, StatusCode};
 use meridian_config::control::ap::Ap;
 use meridian_config::units::NodeName;
 use meridian_control_node::sys;
-use meridian_control_node::tokens::{Fingerprint, bearer_of};
+use meridian_control_node::tokens::{Fingerprint, format_bearer};
 use meridian_control_wire::secret::Secret;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
@@ -134,8 +134,8 @@ impl Exchange {
             inbox,
             peers,
             limits,
-            secret: secret.map(|secret| Fingerprint::of(secret.expose())),
-            bearer: secret.and_then(|secret| bearer_of(secret.expose())),
+            secret: secret.map(|secret| Fingerprint::from_secret(secret.expose())),
+            bearer: secret.and_then(|secret| format_bearer(secret.expose())),
             peer_table: Mutex::new(peer_table),
             peers_changed: watch::Sender::new(0),
             urgent: watch::Sender::new(0),

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use meridian_config::control::Control;
 use meridian_control_node::sys;
-use meridian_control_node::tokens::secret_in;
+use meridian_control_node::tokens::read_secret;
 use meridian_control_wire::secret::Secret;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -47,7 +47,7 @@ pub(crate) async fn open(
     let opened = sys::blocking(move || {
         let password = password.map(|file| {
             let password_error = |reason| RunError::Password { file: file.clone(), reason };
-            secret_in(&file).and_then(Secret::new).map_err(password_error)
+            read_secret(&file).and_then(Secret::new).map_err(password_error)
         });
         let password: Option<Secret> = password.transpose()?;
         let machine = Machine::open(&disk, Engine::Etcd, watcher)?;

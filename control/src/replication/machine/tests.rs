@@ -77,7 +77,7 @@ fn enrol(name: &str, secret: &str) -> Command {
             "url":"http://127.0.0.1:1","admin":"http://127.0.0.1:2"}}"#
     );
     let registration = serde_json::from_str(&text).unwrap();
-    Command::Edge(EdgeChange::Enrol { registration, secret: Fingerprint::of(secret) })
+    Command::Edge(EdgeChange::Enrol { registration, secret: Fingerprint::from_secret(secret) })
 }
 
 fn intend(region: &str, intent: Intent) -> Command {
@@ -122,7 +122,7 @@ fn old_commands_do_not_affect_reregistered_edges() {
     let disk = FsDisk::new(folder.path().to_owned(), &Journal::default());
     let machine = Machine::open(&disk, Engine::Single, Arc::clone(&reported) as _).unwrap();
     let expire = |secret: &str| {
-        let expired = vec![("a".parse().unwrap(), Fingerprint::of(secret))];
+        let expired = vec![("a".parse().unwrap(), Fingerprint::from_secret(secret))];
         Command::Edge(EdgeChange::Keep { states: Vec::new(), expired })
     };
     let outcomes = apply(&machine, 1, vec![enrol("a", "x"), enrol("a", "y"), expire("x")]);

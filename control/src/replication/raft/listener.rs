@@ -19,7 +19,7 @@ use meridian_config::units::NodeName;
 use meridian_control_front::api_error::ApiError;
 use meridian_control_node::client_body::ClientBody;
 use meridian_control_node::query::find_params;
-use meridian_control_node::response::{Answer, json};
+use meridian_control_node::response::{ApiResponse, json};
 use meridian_control_node::sys;
 use meridian_control_node::tokens::Fingerprint;
 use meridian_control_wire::problem::ErrorCode;
@@ -97,7 +97,7 @@ impl RaftListener {
         rpc: Rpc,
         request: Request<ClientBody>,
         from: IpAddr,
-    ) -> Result<Answer, ApiError> {
+    ) -> Result<ApiResponse, ApiError> {
         self.check_envelope(rpc, request.headers(), from)?;
         self.check_participation(rpc)?;
         let sender = parse_node_header(request.headers(), &rpc::FROM).unwrap_or_default();
@@ -209,7 +209,7 @@ impl RaftListener {
         Ok(request)
     }
 
-    async fn handle_append(&self, sender: u64, body: &Bytes) -> Result<Answer, ApiError> {
+    async fn handle_append(&self, sender: u64, body: &Bytes) -> Result<ApiResponse, ApiError> {
         let request: AppendEntriesRequest<TypeConfig> = parse_body(body)?;
         let appended = self.raft.append_entries(request).await;
         if let Ok(appended) = &appended
@@ -234,7 +234,7 @@ impl RaftListener {
         self.recovered.load(Ordering::Relaxed)
     }
 
-    async fn handle_read_index(&self, query: &ReadIndexRequest) -> Result<Answer, ApiError> {
+    async fn handle_read_index(&self, query: &ReadIndexRequest) -> Result<ApiResponse, ApiError> {
         if !self.has_recovered() {
             return Ok(json(StatusCode::OK, &ReadIndexResponse::No));
         }
@@ -255,7 +255,7 @@ impl RaftListener {
         self.raft.metrics().borrow_watched().current_term
     }
 
-    async fn handle_identity(&self) -> Result<Answer, ApiError> {
+    async fn handle_identity(&self) -> Result<ApiResponse, ApiError> {
         let pristine = !is_initialized(&self.raft).await.map_err(fatal_error)?;
         let leader = self.raft.current_leader().await;
         let forgetful = self.client.vote_guard.may_have_lost_entries();
@@ -271,7 +271,7 @@ impl RaftListener {
         Ok(json(StatusCode::OK, &Identity { name, node, pristine, leader, reads, held }))
     }
 
-    async fn receive_chunk(&self, query: &str, bytes: Bytes) -> Result<Answer, ApiError> {
+    async fn receive_chunk(&self, query: &str, bytes: Bytes) -> Result<ApiResponse, ApiError> {
         let number = |name: &str| find_params(query, name).next()?.value?.parse::<u64>().ok();
         let bad = |detail: &str| ApiError::new(ErrorCode::BadRequest, detail);
         let (transfer, offset) = number("transfer")
@@ -296,7 +296,7 @@ impl RaftListener {
         Ok(json(StatusCode::OK, &()))
     }
 
-    async fn handle_install(&self, request: InstallRequest) -> Result<Answer, ApiError> {
+    async fn handle_install(&self, request: InstallRequest) -> Result<ApiResponse, ApiError> {
         let received = {
             let mut receiving = self.receiving.lock().await;
             receiving.take_if(|received| {
@@ -348,7 +348,7 @@ fn parse_body<T: DeserializeOwned>(body: &Bytes) -> Result<T, ApiError> {
         .map_err(|error| ApiError::new(ErrorCode::BadRequest, format!("the body: {error}")))
 }
 
-fn json_response<T: Serialize>(result: Result<T, RaftError<TypeConfig>>) -> Result<Answer, ApiError> {
+fn json_response<T: Serialize>(result: Result<T, RaftError<TypeConfig>>) -> Result<ApiResponse, ApiError> {
     match result {
         Ok(result) => Ok(json(StatusCode::OK, &result)),
         Err(RaftError::Fatal(error)) => Err(fatal_error(error)),

@@ -6,7 +6,7 @@ use std::sync::atomic::AtomicBool;
 
 use meridian_config::control::Control;
 use meridian_control_node::sys;
-use meridian_control_node::tokens::{Fingerprint, bearer_of};
+use meridian_control_node::tokens::{Fingerprint, format_bearer};
 use meridian_control_wire::secret::Secret;
 use openraft::Config;
 use openraft::alias::LogIdOf;
@@ -77,7 +77,7 @@ pub(crate) async fn open(
         peers,
         machine: Arc::clone(&machine),
         limits: limits.clone(),
-        bearer: secret.as_ref().and_then(|secret| bearer_of(secret.expose())),
+        bearer: secret.as_ref().and_then(|secret| format_bearer(secret.expose())),
         metrics,
         lease_until,
         peer_versions: PeerVersions::default(),
@@ -94,7 +94,7 @@ pub(crate) async fn open(
         raft: raft.clone(),
         name: config.name.clone(),
         client: Arc::clone(&client),
-        secret: secret.as_ref().map(|secret| Fingerprint::of(secret.expose())),
+        secret: secret.as_ref().map(|secret| Fingerprint::from_secret(secret.expose())),
         dir: snapshots,
         body_size: max_body_size(config),
         last_leader_contact: Mutex::default(),

@@ -89,7 +89,7 @@ fn cuts_clients_that_take_nothing() {
     let _busy = connection.begin_request();
     connection.record_write(Poll::Pending);
     assert_eq!(clock.after(30, &connection), None);
-    connection.record_write(Poll::Ready(Motion::of(100_000)));
+    connection.record_write(Poll::Ready(IoProgress::from_len(100_000)));
     connection.record_write(Poll::Pending);
     assert_eq!(clock.after(30, &connection), None);
     assert_eq!(clock.after(1, &connection), Some(TimeoutKind::Send));
@@ -127,10 +127,10 @@ fn connection_frames_are_not_message_bytes() {
     for _ in 0..9 {
         assert_eq!(clock.after(10, &connection), None);
         connection.record_read(false); // pings and their acknowledgements
-        connection.record_write(Poll::Ready(Motion { moves: false, content: 0 }));
+        connection.record_write(Poll::Ready(IoProgress { has_message: false, body_bytes: 0 }));
     }
     assert_eq!(clock.after(1, &connection), Some(TimeoutKind::Stall));
-    connection.record_write(Poll::Ready(Motion { moves: true, content: 1 }));
+    connection.record_write(Poll::Ready(IoProgress { has_message: true, body_bytes: 1 }));
     assert_eq!(clock.after(90, &connection), None);
 }
 
@@ -142,7 +142,7 @@ fn unsent_responses_are_not_idle() {
     for _ in 0..10 {
         connection.record_write(Poll::Pending);
         assert_eq!(clock.after(20, &connection), None, "the rest of it drains");
-        connection.record_write(Poll::Ready(Motion::of(100_000)));
+        connection.record_write(Poll::Ready(IoProgress::from_len(100_000)));
     }
     assert_eq!(clock.after(60, &connection), None);
     assert_eq!(clock.after(1, &connection), Some(TimeoutKind::Idle));

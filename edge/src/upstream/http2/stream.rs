@@ -20,7 +20,7 @@ use hyper::body::Incoming;
 use meridian_control_node::http1::head::parse_content_length;
 use meridian_control_node::http1::limits::{HeadLimits, ParseError};
 use meridian_control_node::http1::writer::list_trailers;
-use meridian_control_node::http1::writer::{length, set_content_length};
+use meridian_control_node::http1::writer::{encoded_len, set_content_length};
 use meridian_control_node::trailers::is_grpc;
 use tokio::select;
 
@@ -149,7 +149,7 @@ fn normalize_framing(
     headers: &mut HeaderMap,
     limits: HeadLimits,
 ) -> Result<(bool, bool), ParseError> {
-    if headers.len() > limits.fields || length(headers) > limits.bytes {
+    if headers.len() > limits.headers || encoded_len(headers) > limits.bytes {
         return Err(ParseError::TooLarge);
     }
     if headers.get(header::CONTENT_TYPE).is_some_and(is_grpc) {

@@ -16,7 +16,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 use meridian_config::edge::Upstream as Config;
-use meridian_control_node::open_files::fit;
+use meridian_control_node::open_files::clamp_to_limit;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, TryAcquireError};
 
@@ -88,7 +88,7 @@ impl BulkheadLimits {
     /// The limits of `config`, lowered to fit the open file limit.
     pub(crate) fn from_config(config: &Config) -> Self {
         let fit = |key, wanted: u32, files: usize| {
-            u32::try_from(fit(key, wanted as usize, files)).unwrap_or(wanted)
+            u32::try_from(clamp_to_limit(key, wanted as usize, files)).unwrap_or(wanted)
         };
         let files = open_files::for_origins();
         let max_requests = fit("origin.max_requests", config.max_requests.get(), files / 2);

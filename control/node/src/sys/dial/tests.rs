@@ -12,7 +12,7 @@ use socket2::{Domain, Socket, Type};
 use super::dial;
 use crate::sys::dns_error::DnsError;
 use crate::sys::resolver::{
-    MAX_AGE, MAX_NAMES, MAX_STALE, MAX_STALE_IF_REMOVED, MIN_INTERVAL, REFRESH, Resolver,
+    MAX_AGE, MAX_NAMES, MAX_STALE, MAX_STALE_IF_REMOVED, MIN_INTERVAL, REFRESH_AGE, Resolver,
 };
 
 /// Only ends a hung test.
@@ -143,7 +143,7 @@ async fn a_silent_name_server_fails_no_connection() {
     let rig = Rig::new(&[1]);
     rig.connect().await.unwrap();
     rig.script(None);
-    for age in [REFRESH, MAX_AGE, MAX_AGE] {
+    for age in [REFRESH_AGE, MAX_AGE, MAX_AGE] {
         rig.advance(age);
         assert_eq!(rig.connect().await.unwrap(), v4(1));
     }

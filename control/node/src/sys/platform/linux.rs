@@ -33,7 +33,7 @@ pub const BALANCES_LISTENERS: bool = true;
 pub const HAS_ZERO_COPY: bool = true;
 /// The kernel multiplies a requested socket buffer size by this.
 pub const BUFFER_FACTOR: usize = 2;
-/// The folder that lists the file descriptors of this process.
+/// The directory that lists the file descriptors of this process.
 pub const OPEN_FILES: &str = "/proc/self/fd";
 /// The program that opens a URL in the browser.
 pub const URL_OPENER: &str = "xdg-open";
@@ -88,9 +88,9 @@ pub fn read_process_state(pid: Pid) -> Option<ProcessState> {
 /// The files that processes of this user have open.
 pub fn list_open_files() -> Vec<PathBuf> {
     let owner = |process: &Path| fs::metadata(process).ok().map(|process| process.uid());
-    let own = owner(Path::new("/proc/self"));
+    let own_uid = owner(Path::new("/proc/self"));
     let processes = fs::read_dir("/proc").into_iter().flatten().flatten().map(|entry| entry.path());
-    let processes = processes.filter(|process| own.is_some() && owner(process) == own);
+    let processes = processes.filter(|process| own_uid.is_some() && owner(process) == own_uid);
     let files = processes.filter_map(|process| fs::read_dir(process.join("fd")).ok()).flatten();
     files.flatten().filter_map(|file| fs::read_link(file.path()).ok()).collect()
 }
@@ -143,7 +143,7 @@ pub fn send_file(
         }
     }
     match sendfile(stream, file, Some(&mut offset), max) {
-        Ok(of_file) => Ok(sent + of_file),
+        Ok(from_file) => Ok(sent + from_file),
         Err(_) if sent > 0 => Ok(sent), // the next call returns the error again
         Err(error) => Err(error.into()),
     }

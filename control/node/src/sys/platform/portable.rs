@@ -32,7 +32,7 @@ pub const BALANCES_LISTENERS: bool = false;
 pub const HAS_ZERO_COPY: bool = false;
 /// A socket buffer gets the requested size.
 pub const BUFFER_FACTOR: usize = 1;
-/// The folder that lists the file descriptors of this process.
+/// The directory that lists the file descriptors of this process.
 pub const OPEN_FILES: &str = "/dev/fd";
 /// The program that opens a URL in the browser.
 pub const URL_OPENER: &str = if cfg!(target_os = "macos") { "open" } else { "xdg-open" };
@@ -183,14 +183,14 @@ pub fn keep_reservation(socket: Socket, address: SocketAddr) -> Option<Socket> {
 pub struct Alarm;
 
 impl Alarm {
-    /// Creates one.
+    /// Creates a timer.
     pub fn new() -> io::Result<Self> {
         Ok(Self)
     }
 
-    /// Returns at `due`, or at once if that has passed. Cancel safe.
+    /// Returns at `due`, or immediately if that has passed. Cancel safe.
     #[expect(clippy::disallowed_methods, reason = "a sleep would wait for the next millisecond")]
-    pub async fn until(&mut self, due: Instant) -> io::Result<()> {
+    pub async fn wait_until(&mut self, due: Instant) -> io::Result<()> {
         if due > Instant::now() {
             sleep_until(due).await;
         }
@@ -204,7 +204,7 @@ pub struct Cgroups;
 
 impl Cgroups {
     /// An empty set.
-    pub fn of_process() -> Self {
+    pub fn for_process() -> Self {
         Self
     }
 
@@ -214,7 +214,7 @@ impl Cgroups {
     }
 
     /// Socket buffers are not charged to the process.
-    pub fn sockets(&self) -> Option<u64> {
+    pub fn socket_memory(&self) -> Option<u64> {
         None
     }
 }

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 pub struct Alarm(tokio::io::unix::AsyncFd<std::os::fd::OwnedFd>);
 
 impl Alarm {
-    /// Creates one on the current runtime.
+    /// Creates a timer on the current runtime.
     pub fn new() -> io::Result<Self> {
         use rustix::time::{TimerfdClockId, TimerfdFlags, timerfd_create};
 
@@ -28,8 +28,8 @@ impl Alarm {
         Ok(Self(timer))
     }
 
-    /// Returns at `due`, or at once if that has passed. Cancel safe.
-    pub async fn until(&mut self, due: Instant) -> io::Result<()> {
+    /// Returns at `due`, or immediately if that has passed. Cancel safe.
+    pub async fn wait_until(&mut self, due: Instant) -> io::Result<()> {
         use rustix::time::{Itimerspec, TimerfdTimerFlags, Timespec, timerfd_settime};
 
         let left = due.saturating_duration_since(Instant::now());
@@ -66,14 +66,14 @@ mod tests {
         let mut alarm = Alarm::new().unwrap();
         for micros in [0, 50, 3_000, 700] {
             let due = Instant::now() + Duration::from_micros(micros);
-            alarm.until(due).await.unwrap();
+            alarm.wait_until(due).await.unwrap();
             assert!(Instant::now() >= due, "{micros}");
         }
         // Cancelled before it expired: it must not end the next wait.
         let far = Instant::now() + Duration::from_millis(1);
-        drop(tokio::time::timeout(Duration::ZERO, alarm.until(far)).await);
+        drop(tokio::time::timeout(Duration::ZERO, alarm.wait_until(far)).await);
         let due = Instant::now() + Duration::from_millis(20);
-        alarm.until(due).await.unwrap();
+        alarm.wait_until(due).await.unwrap();
         assert!(Instant::now() >= due);
     }
 }

@@ -9,16 +9,16 @@ use std::path::{Path, PathBuf};
 pub struct Cgroups(Vec<PathBuf>);
 
 impl Cgroups {
-    /// Finds them.
-    pub fn of_process() -> Self {
+    /// Finds the cgroups of this process.
+    pub fn for_process() -> Self {
         let membership = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-        Self::below(Path::new("/sys/fs/cgroup"), &membership)
+        Self::from_membership(Path::new("/sys/fs/cgroup"), &membership)
     }
 
     /// `membership` has the format of `/proc/self/cgroup`. In a container its paths may not exist, and the
     /// root is the container's cgroup.
-    fn below(root: &Path, membership: &str) -> Self {
-        let mut folders = Vec::new();
+    fn from_membership(root: &Path, membership: &str) -> Self {
+        let mut dirs = Vec::new();
         for line in membership.lines() {
             let mut parts = line.splitn(3, ':').skip(1);
             let (Some(controllers), Some(path)) = (parts.next(), parts.next()) else { continue };
@@ -28,22 +28,22 @@ impl Cgroups {
                 _ => continue,
             };
             let path = Path::new(path.trim_start_matches('/'));
-            folders.extend(path.ancestors().map(|path| mount.join(path)));
+            dirs.extend(path.ancestors().map(|path| mount.join(path)));
         }
-        folders.retain(|folder| folder.is_dir());
-        Self(folders)
+        dirs.retain(|dir| dir.is_dir());
+        Self(dirs)
     }
 
     /// The lowest of their limits. Beyond `memory.high` the kernel throttles the process.
     pub fn limit(&self) -> Option<u64> {
         const NAMES: [&str; 3] = ["memory.max", "memory.high", "memory.limit_in_bytes"];
-        let files = self.0.iter().flat_map(|folder| NAMES.map(|name| folder.join(name)));
+        let files = self.0.iter().flat_map(|dir| NAMES.map(|name| dir.join(name)));
         let limits = files.filter_map(|file| fs::read_to_string(file).ok()?.trim().parse().ok());
         limits.filter(|limit| *limit < 1 << 60).min() // version 1 writes "unlimited" as a huge number
     }
 
     /// Socket buffers, which version 2 charges to the cgroup.
-    pub fn sockets(&self) -> Option<u64> {
+    pub fn socket_memory(&self) -> Option<u64> {
         let stat = fs::read_to_string(self.0.first()?.join("memory.stat")).ok()?;
         stat.lines().find_map(|line| line.strip_prefix("sock ")?.parse().ok())
     }
@@ -96,8 +96,8 @@ mod tests {
             fs::create_dir_all(file.parent().unwrap()).unwrap();
             fs::write(file, text).unwrap();
         }
-        let cgroups = Cgroups::below(root.path(), membership);
-        (cgroups.limit(), cgroups.sockets())
+        let cgroups = Cgroups::from_membership(root.path(), membership);
+        (cgroups.limit(), cgroups.socket_memory())
     }
 
     #[test]

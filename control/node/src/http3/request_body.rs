@@ -1,4 +1,5 @@
-//! A request over HTTP/3 as the handler gets it: what h3 does not check of its fields, and its content.
+//! Builds the handler's request from an HTTP/3 stream: the header checks that h3 omits, and the
+//! body.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -13,23 +14,23 @@ use meridian_edge_http2::request::{HeaderLimits, RequestError, check_request};
 
 use crate::client_body::{ClientBody, ClientGone};
 use crate::http3::connection::Connection;
-use crate::http3::streams::Receiving;
+use crate::http3::streams::RecvHalf;
 use crate::interim::Interims;
 
-/// The request with this head.
-pub(super) async fn request<C: Connection>(
+/// Validates the head, and attaches the body.
+pub(super) async fn build_request<C: Connection>(
     mut head: Request<()>,
-    stream: RequestStream<Receiving<C>, Bytes>,
+    stream: RequestStream<RecvHalf<C>, Bytes>,
     limits: HeaderLimits,
     interims: &Arc<Interims>,
 ) -> Result<Request<ClientBody>, RequestError> {
     let left = check_request(&mut head, limits)?;
-    let mut content = Content { stream, left, ahead: None, part: Part::Content };
+    let mut reader = RequestBody { stream, left, peeked: None, part: Part::Data };
     // The end of the stream usually arrives with the headers. If not, `client_body::detect_body` waits for it.
     let has_ended =
-        poll_fn(|context| Poll::Ready(content.poll_ahead(context) == Poll::Ready(true)));
+        poll_fn(|context| Poll::Ready(reader.poll_peek(context) == Poll::Ready(true)));
     let body = if !has_ended.await {
-        ClientBody::of_stream(content, head.headers(), interims)
+        ClientBody::from_stream(reader, head.headers(), interims)
     } else if left.is_some_and(|left| left > 0) {
         return Err(RequestError::Malformed);
     } else {
@@ -38,38 +39,38 @@ pub(super) async fn request<C: Connection>(
     Ok(head.map(|()| body))
 }
 
-/// The content of a request, and the fields after it.
-struct Content<C: Connection> {
-    stream: RequestStream<Receiving<C>, Bytes>,
-    /// Announced bytes that have not come yet.
+/// The body of a request, and its trailers.
+struct RequestBody<C: Connection> {
+    stream: RequestStream<RecvHalf<C>, Bytes>,
+    /// Declared bytes that have not been received yet.
     left: Option<u64>,
-    /// What was read to find out whether there is any.
-    ahead: Option<Next>,
+    /// The frame that was read to find out whether there is a body.
+    peeked: Option<FrameResult>,
     part: Part,
 }
 
-type Next = Result<Frame<Bytes>, ClientGone>;
+type FrameResult = Result<Frame<Bytes>, ClientGone>;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Part {
-    Content,
+    Data,
     Trailers,
     End,
 }
 
-impl<C: Connection> Content<C> {
-    /// Reads until something comes or the stream ends, and tells whether it has ended.
-    fn poll_ahead(&mut self, context: &mut Context<'_>) -> Poll<bool> {
-        self.ahead = ready!(self.poll_next(context));
-        Poll::Ready(self.ahead.is_none())
+impl<C: Connection> RequestBody<C> {
+    /// Reads until a frame arrives or the stream ends, and returns whether it has ended.
+    fn poll_peek(&mut self, context: &mut Context<'_>) -> Poll<bool> {
+        self.peeked = ready!(self.poll_next(context));
+        Poll::Ready(self.peeked.is_none())
     }
 
-    fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<Next>> {
-        if self.part == Part::Content {
+    fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<FrameResult>> {
+        if self.part == Part::Data {
             match ready!(self.stream.poll_recv_data(context)) {
                 Ok(Some(mut data)) => {
                     let data = data.copy_to_bytes(data.remaining());
-                    return Poll::Ready(Some(self.counted(data)));
+                    return Poll::Ready(Some(self.check_length(data)));
                 }
                 Ok(None) if self.left.is_some_and(|left| left > 0) => return self.fail(),
                 Ok(None) => self.part = Part::Trailers,
@@ -80,17 +81,17 @@ impl<C: Connection> Content<C> {
             let trailers = ready!(self.stream.poll_recv_trailers(context));
             self.part = Part::End;
             return Poll::Ready(match trailers {
-                Ok(trailers) => trailers.map(|fields| Ok(Frame::trailers(fields))),
+                Ok(trailers) => trailers.map(|headers| Ok(Frame::trailers(headers))),
                 Err(_) => Some(Err(ClientGone)),
             });
         }
         Poll::Ready(None)
     }
 
-    fn counted(&mut self, data: Bytes) -> Next {
+    fn check_length(&mut self, data: Bytes) -> FrameResult {
         if let Some(left) = &mut self.left {
             match left.checked_sub(data.len() as u64) {
-                Some(less) => *left = less,
+                Some(rest) => *left = rest,
                 None => {
                     self.part = Part::End;
                     return Err(ClientGone);
@@ -100,13 +101,13 @@ impl<C: Connection> Content<C> {
         Ok(Frame::data(data))
     }
 
-    fn fail(&mut self) -> Poll<Option<Next>> {
+    fn fail(&mut self) -> Poll<Option<FrameResult>> {
         self.part = Part::End;
         Poll::Ready(Some(Err(ClientGone)))
     }
 }
 
-impl<C: Connection> Body for Content<C> {
+impl<C: Connection> Body for RequestBody<C> {
     type Data = Bytes;
     type Error = ClientGone;
 
@@ -114,19 +115,19 @@ impl<C: Connection> Body for Content<C> {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, ClientGone>>> {
-        match self.ahead.take() {
+        match self.peeked.take() {
             Some(next) => Poll::Ready(Some(next)),
             None => self.poll_next(context),
         }
     }
 
     fn is_end_stream(&self) -> bool {
-        self.ahead.is_none() && self.part == Part::End
+        self.peeked.is_none() && self.part == Part::End
     }
 
     fn size_hint(&self) -> SizeHint {
         let Some(left) = self.left else { return SizeHint::new() };
-        let ahead = self.ahead.as_ref().and_then(|next| next.as_ref().ok()?.data_ref());
-        SizeHint::with_exact(left + ahead.map_or(0, |data| data.len() as u64))
+        let peeked = self.peeked.as_ref().and_then(|next| next.as_ref().ok()?.data_ref());
+        SizeHint::with_exact(left + peeked.map_or(0, |data| data.len() as u64))
     }
 }

@@ -1,5 +1,5 @@
-//! What HTTP/3 needs of the listener over TCP next to it: its limits, whether it takes up a connection, and what
-//! answers requests.
+//! What HTTP/3 needs from the matching TCP listener: its limits, connection admission, and the
+//! request handler.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -13,60 +13,60 @@ use meridian_edge_http2::HeaderLimits;
 use crate::client_body::ClientBody;
 use crate::http3::connection::Connection;
 use crate::interim::Interims;
-use crate::listener::limits::Overdue;
+use crate::listener::limits::TimeoutKind;
 
 /// The limits of a listener.
 #[derive(Debug, Clone)]
 pub struct Limits {
-    /// Those of a request's headers.
+    /// Limits of a request's headers.
     pub headers: HeaderLimits,
     /// From the beginning of a request to the end of its head.
     pub head_timeout: Duration,
-    /// A client that is silent for so long has left.
+    /// A client that is silent for this long is considered gone.
     pub send_timeout: Duration,
     /// Concurrent requests of a connection.
     pub streams: u32,
-    /// Time between the stop and the cutting of requests in flight.
+    /// Time from the stop until requests in flight are aborted.
     pub drain_timeout: Duration,
 }
 
-/// What a listener knows of its open connections, and admits.
+/// Admits new connections, and tracks the open ones.
 pub trait Listener: Send + Sync + 'static {
-    /// Answers requests.
+    /// Handles requests.
     type Handler: Handler;
     /// Dropped at the end of a connection.
     type Entry: Send + 'static;
 
-    /// Takes up a new connection from `peer`. `None`: there are too many.
-    fn enter(&self, peer: SocketAddr) -> Option<Entered<Self::Handler, Self::Entry>>;
+    /// Admits a new connection from `peer`. `None`: there are too many.
+    fn accept(&self, peer: SocketAddr) -> Option<Accepted<Self::Handler, Self::Entry>>;
 
     /// Closes connections that exceed a limit. Called twice a second.
     fn sweep(&self) {}
 
-    /// Asks all connections to end after their requests.
-    fn retire(&self);
+    /// Asks all connections to close after their current requests.
+    fn start_drain(&self);
 }
 
 /// A new connection.
 #[derive(Debug)]
-pub struct Entered<H: Handler, E> {
+pub struct Accepted<H: Handler, E> {
     /// Its state.
     pub connection: Arc<H::Connection>,
-    /// Answers its requests.
+    /// Handles its requests.
     pub handler: H,
     /// See [`Listener::Entry`].
     pub entry: E,
 }
 
-/// Answers requests.
+/// Handles requests.
 pub trait Handler: Clone + Send + Sync + 'static {
-    /// What it learns of a connection.
+    /// The per-connection state.
     type Connection: Connection;
     /// The body of a response.
     type Body: Body<Data = Bytes> + Send + Unpin + 'static;
 
-    /// Answers `request`, whose client had the address `peer` when the connection was opened.
-    fn answer(
+    /// Handles `request`, whose client had the address `peer` when the connection was opened.
+    fn call(
         &self,
         request: Request<ClientBody>,
         connection: &Arc<Self::Connection>,
@@ -74,6 +74,6 @@ pub trait Handler: Clone + Send + Sync + 'static {
         interims: &Arc<Interims>,
     ) -> impl Future<Output = Response<Self::Body>> + Send;
 
-    /// Counts a connection that exceeded a limit.
-    fn overdue(&self, _limit: Overdue) {}
+    /// Counts a connection that timed out.
+    fn record_timeout(&self, _limit: TimeoutKind) {}
 }

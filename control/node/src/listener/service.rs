@@ -10,15 +10,16 @@ use meridian_config::network::ProxyProtocol;
 
 use crate::client_body::ClientBody;
 use crate::listener::connection::Connection;
-use crate::listener::limits::Overdue;
+use crate::listener::limits::TimeoutKind;
 
-/// Answers the requests of a listener.
-pub trait Answers: Clone + Send + Sync + 'static {
-    /// Whether it serves the clients of sites, as an edge does. The listener then escapes the targets that hyper
-    /// refuses, and closes connections patiently. Requests have these extensions:
+/// Handles the requests of a listener.
+pub trait HttpService: Clone + Send + Sync + 'static {
+    /// Whether it serves the clients of sites, as an edge does. The listener then escapes the
+    /// targets that hyper rejects, and lingers longer when it closes connections. Requests have
+    /// these extensions:
     /// - `Arc<`[`Interims`](crate::interim::Interims)`>`, if the client can receive any
     /// - [`Ambiguity`](crate::ambiguous_request::Ambiguity) or
-    ///   [`TooManyHeaders`](meridian_edge_http2::request::TooManyHeaders), if they must be refused
+    ///   [`TooManyHeaders`](meridian_edge_http2::request::TooManyHeaders), if they must be rejected
     const IS_PUBLIC: bool = false;
 
     /// The body of a response.
@@ -27,16 +28,16 @@ pub trait Answers: Clone + Send + Sync + 'static {
         + Unpin
         + 'static;
 
-    /// Answers `request` from `connection`. It must limit its own time, and is dropped if the
-    /// client leaves.
-    fn answer(
+    /// Handles `request` from `connection`. The future must enforce its own timeout, and is dropped
+    /// if the client disconnects.
+    fn call(
         self,
         request: Request<ClientBody>,
         connection: Arc<Connection>,
     ) -> impl Future<Output = Response<Self::Body>> + Send + 'static;
 
-    /// Whether connections from `address` may begin with a header of the PROXY protocol, which then
-    /// names their client.
+    /// Whether connections from `address` may begin with a PROXY protocol header, which gives the
+    /// client's address.
     fn trusts_proxy(&self, _address: IpAddr) -> bool {
         false
     }
@@ -47,8 +48,8 @@ pub trait Answers: Clone + Send + Sync + 'static {
     }
 
     /// Counts a connection: the result is dropped when the connection ends.
-    fn connected(&self) -> impl Send + 'static {}
+    fn track_connection(&self) -> impl Send + 'static {}
 
-    /// Counts a connection that exceeded a limit.
-    fn overdue(&self, _limit: Overdue) {}
+    /// Counts a connection that timed out.
+    fn record_timeout(&self, _limit: TimeoutKind) {}
 }
