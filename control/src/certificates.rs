@@ -34,7 +34,7 @@ pub(crate) mod status;
 use std::sync::Arc;
 
 use meridian_config::control::acme::Acme;
-use meridian_control_tls::seal::Seals;
+use meridian_control_tls::encryption::Keyring;
 use tokio_util::sync::CancellationToken;
 
 use crate::certificates::ca::Ca;
@@ -49,7 +49,7 @@ use crate::error::RunError;
 pub(crate) fn start_renewer(
     context: &Arc<Context>,
     acme: &Acme,
-    keyring: &Arc<Seals>,
+    keyring: &Arc<Keyring>,
     stop: CancellationToken,
 ) -> Result<impl Future<Output = ()> + Send + use<>, RunError> {
     let name = context.config.name.to_string();

@@ -15,7 +15,7 @@ use meridian_control_front::steering::settings::SteeringSettings;
 use meridian_control_node::identity::Identity;
 use meridian_control_node::reload::Reloader;
 use meridian_control_node::tokens::{CurrentTokens, format_bearer};
-use meridian_control_tls::seal::Seals;
+use meridian_control_tls::encryption::Keyring;
 use meridian_control_wire::secret::Secret;
 use parking_lot::{Mutex, MutexGuard};
 
@@ -60,7 +60,7 @@ pub(crate) struct Context {
     pub(crate) raft: Option<Arc<Replication>>,
     /// Encrypts the secrets of sites, and the registers below `tls/`. `None`: there is no
     /// encryption key.
-    pub(crate) keyring: Option<Arc<Seals>>,
+    pub(crate) keyring: Option<Arc<Keyring>>,
     /// The seed tasks of the edges, while this replica is the leader.
     pub(crate) seeds: Mutex<SeedScheduler>,
     /// The rate limit counters that edges share with each other.

@@ -21,9 +21,9 @@ use meridian_config::shared::Peers;
 use meridian_config::units::NodeName;
 use meridian_control_node::sys;
 use meridian_control_tls::authority::Authority;
-use meridian_control_tls::certificate::{read, read_secret};
+use meridian_control_tls::certificate::{read_file, read_secret};
 use meridian_control_tls::node_role::NodeRole;
-use meridian_control_tls::seal::Seals;
+use meridian_control_tls::encryption::Keyring;
 use meridian_control_wire::join::JoinRole;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
@@ -42,7 +42,7 @@ pub(crate) const ROSTER: &str = "tls/joins";
 pub(crate) struct Joins {
     pub(crate) directory: NodeDirectory,
     pub(crate) authority: Authority,
-    keyring: Seals,
+    keyring: Keyring,
     /// Queues the updates of this replica, which would otherwise conflict with each other again and again.
     update_lock: tokio::sync::Mutex<()>,
     /// The members and the replicas that are joining. Empty until this replica has caught up.
@@ -75,8 +75,8 @@ impl Joins {
         config: &mut Control,
     ) -> Result<Self, Box<dyn std::error::Error>> {
         let (certificate, key) = (directory.secret("ca.pem"), directory.secret("ca.key"));
-        let authority = Authority::from_pem(&read(&certificate)?, &read_secret(&key)?)?;
-        let keyring = Seals::read(&directory.secret("join-key"))?;
+        let authority = Authority::from_pem(&read_file(&certificate)?, &read_secret(&key)?)?;
+        let keyring = Keyring::read(&directory.secret("join-key"))?;
         let mut others = directory.read_replicas()?;
         others.remove(&config.name);
         if !others.is_empty() {
@@ -97,7 +97,7 @@ impl Joins {
         let unreadable =
             |_| internal_error(format!("{ROSTER} cannot be decrypted with secrets/join-key"));
         let plaintext =
-            self.keyring.open(ROSTER, value.as_str().unwrap_or_default()).map_err(unreadable)?;
+            self.keyring.decrypt(ROSTER, value.as_str().unwrap_or_default()).map_err(unreadable)?;
         let mut roster: Roster = serde_json::from_slice(&plaintext).map_err(internal_error)?;
         roster.remove_expired(sys::wall().as_secs());
         Ok(roster)
@@ -120,7 +120,7 @@ impl Joins {
             if roster == before {
                 return Ok(outcome);
             }
-            let encrypted = self.keyring.seal(ROSTER, json!(roster).to_string().as_bytes());
+            let encrypted = self.keyring.encrypt(ROSTER, json!(roster).to_string().as_bytes());
             let value = Some(Value::String(encrypted.map_err(internal_error)?));
             let condition =
                 stored.map_or(Condition::Absent, |stored| Condition::Revisions(vec![stored.seq]));

@@ -14,9 +14,9 @@ use std::time::Duration;
 
 use meridian_config::control::consistency::DataClass;
 use meridian_control_node::sys;
-use meridian_control_tls::error::SealError;
-use meridian_control_tls::seal::Seals;
-use meridian_control_tls::sealed_sites::reseal;
+use meridian_control_tls::error::EncryptionError;
+use meridian_control_tls::encryption::Keyring;
+use meridian_control_tls::encrypted_sites::reencrypt_secrets;
 use meridian_control_wire::frame::Mode;
 use tokio_util::sync::CancellationToken;
 
@@ -34,7 +34,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 const RELOAD_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Keeps all secrets of sites encrypted with the first key of the file, until `stop`.
-pub(crate) async fn run(context: Arc<Context>, keyring: Arc<Seals>, stop: CancellationToken) {
+pub(crate) async fn run(context: Arc<Context>, keyring: Arc<Keyring>, stop: CancellationToken) {
     // Cancel safe: each change is atomic.
     tokio::select! {
         () = reload_keys(Arc::clone(&keyring)) => {}
@@ -44,7 +44,7 @@ pub(crate) async fn run(context: Arc<Context>, keyring: Arc<Seals>, stop: Cancel
 }
 
 /// Reloads the encryption key file periodically.
-async fn reload_keys(keyring: Arc<Seals>) {
+async fn reload_keys(keyring: Arc<Keyring>) {
     let mut has_failed = false;
     loop {
         tokio::time::sleep(RELOAD_INTERVAL).await;
@@ -63,13 +63,13 @@ async fn reload_keys(keyring: Arc<Seals>) {
     }
 }
 
-fn warn_once(has_failed: &mut bool, error: &SealError) {
+fn warn_once(has_failed: &mut bool, error: &EncryptionError) {
     if !std::mem::replace(has_failed, true) {
         tracing::warn!(%error, "cannot reload encryption_key_file: the previous keys stay in use");
     }
 }
 
-async fn encrypt_all(context: &Context, keyring: &Seals) {
+async fn encrypt_all(context: &Context, keyring: &Keyring) {
     let (mut done, mut unreadable) = (None, BTreeSet::new());
     let mut histories = HistoryReencryptor::default();
     loop {
@@ -79,7 +79,7 @@ async fn encrypt_all(context: &Context, keyring: &Seals) {
             done = None;
             continue;
         }
-        let version = (sites_version(store), keyring.present());
+        let version = (sites_version(store), keyring.primary_fingerprint());
         if done == Some(version) {
             continue;
         }
@@ -87,7 +87,7 @@ async fn encrypt_all(context: &Context, keyring: &Seals) {
             (histories.reencrypt_all(context, keyring).await, BTreeSet::new());
         for (key, value) in store.sites(u64::MAX) {
             let (Some(site), Some(value)) = (key.strip_prefix(SITE), value) else { continue };
-            match reseal(keyring, site, &value) {
+            match reencrypt_secrets(keyring, site, &value) {
                 Ok(None) => {}
                 Ok(Some(_)) => is_complete &= encrypt_site(context, keyring, &key).await,
                 Err(error) => {
@@ -113,7 +113,7 @@ fn sites_version(store: &dyn ControlStore) -> (u64, usize) {
 }
 
 /// Encrypts the secrets in a register, and returns whether that is done.
-async fn encrypt_site(context: &Context, keyring: &Seals, key: &str) -> bool {
+async fn encrypt_site(context: &Context, keyring: &Keyring, key: &str) -> bool {
     let is_in_conflict = context.ap_store(DataClass::Config).is_some_and(|store| {
         store.log.register(key).is_some_and(|register| register.is_in_conflict())
     });
@@ -124,7 +124,7 @@ async fn encrypt_site(context: &Context, keyring: &Seals, key: &str) -> bool {
         let store = context.store(DataClass::Config);
         let Some(stored) = store.register(key).await? else { return Ok(()) };
         let site = key.strip_prefix(SITE).unwrap_or(key);
-        let encrypted = stored.value.as_ref().map(|value| reseal(keyring, site, value));
+        let encrypted = stored.value.as_ref().map(|value| reencrypt_secrets(keyring, site, value));
         let Some(Ok(Some(value))) = encrypted else { return Ok(()) };
         let condition = Condition::Revisions(vec![stored.seq]);
         let by = context.config.name.to_string();

@@ -28,7 +28,7 @@ use meridian_control_node::sys::TcpListener;
 use meridian_control_node::tasks::Tasks;
 use meridian_control_node::tokens::{CurrentTokens, Tokens, read_secret};
 use meridian_control_tls::node_role::NodeRole;
-use meridian_control_tls::seal::Seals;
+use meridian_control_tls::encryption::Keyring;
 use meridian_control_wire::EdgeState;
 use meridian_control_wire::frame::ByeReason;
 use meridian_control_wire::secret::Secret;
@@ -119,7 +119,7 @@ struct LoadedConfig {
     steering: SteeringSettings,
     registry: Arc<EdgeRegistry>,
     secret: Option<Secret>,
-    keyring: Option<Arc<Seals>>,
+    keyring: Option<Arc<Keyring>>,
 }
 
 impl LoadedConfig {
@@ -135,7 +135,7 @@ impl LoadedConfig {
             let to_error = |why| NodeError::Secret { key: "raft.secret", file: file.clone(), why };
             read_secret(file).and_then(Secret::new).map_err(to_error)
         });
-        let keyring = config.encryption_key_file().map(|file| Seals::read(file).map(Arc::new));
+        let keyring = config.encryption_key_file().map(|file| Keyring::read(file).map(Arc::new));
         let (secret, keyring) = (secret.transpose()?, keyring.transpose()?);
         Ok(Self { config, identity, joins, tokens, steering, registry, secret, keyring })
     }

@@ -14,7 +14,7 @@ pub(crate) mod revisions;
 use std::collections::BTreeMap;
 
 use meridian_config::control::consistency::DataClass;
-use meridian_control_tls::seal::Seals;
+use meridian_control_tls::encryption::Keyring;
 use meridian_control_wire::rollout::ROLLOUT_PREFIX;
 use meridian_control_wire::site_history::HISTORY_PREFIX;
 use serde_json::json;
@@ -127,10 +127,10 @@ pub(crate) struct HistoryReencryptor {
 
 impl HistoryReencryptor {
     /// Returns whether all histories are done.
-    pub(crate) async fn reencrypt_all(&mut self, context: &Context, keyring: &Seals) -> bool {
+    pub(crate) async fn reencrypt_all(&mut self, context: &Context, keyring: &Keyring) -> bool {
         let before = std::mem::take(&mut self.checked);
         for (key, stored) in context.list_config(HISTORY_PREFIX) {
-            let state = (stored.seq, keyring.present());
+            let state = (stored.seq, keyring.primary_fingerprint());
             let site = key.strip_prefix(HISTORY_PREFIX).unwrap_or_default();
             if before.get(&key) != Some(&state)
                 && let Err(denied) = reencrypt_history(context, keyring, site).await
@@ -144,7 +144,7 @@ impl HistoryReencryptor {
     }
 }
 
-async fn reencrypt_history(context: &Context, keyring: &Seals, site: &str) -> Result<(), OperationError> {
+async fn reencrypt_history(context: &Context, keyring: &Keyring, site: &str) -> Result<(), OperationError> {
     let mut history = History::open(context, site).await?;
     if history.revisions.reencrypt(keyring, site) { history.save().await } else { Ok(()) }
 }

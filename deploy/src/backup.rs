@@ -18,7 +18,7 @@ use meridian_config::site_secrets::redact_site;
 use meridian_config::text::read_text_file;
 use meridian_config::units::Region;
 use meridian_control_tls::redacted_sites::is_redacted;
-use meridian_control_tls::seal::is_sealed_empty;
+use meridian_control_tls::encryption::is_encrypted_empty;
 use meridian_control_wire::register::{Register, Registers};
 use meridian_control_wire::replica_status::ReplicaStatus;
 use meridian_control_wire::site_history::HISTORY_PREFIX;
@@ -133,7 +133,7 @@ impl Backup {
         for site in sites.flat_map(|(_, values)| values) {
             for rule in site.get_mut("rule").and_then(Value::as_array_mut).into_iter().flatten() {
                 if let Some(Value::String(text)) = rule.pointer_mut("/passwords/htpasswd")
-                    && is_sealed_empty(text)
+                    && is_encrypted_empty(text)
                 {
                     text.clear();
                 }

@@ -154,7 +154,7 @@ fn collect_warnings(file: &str, role: &AnyRole, sources: &Sources) -> Vec<Violat
 /// Checks the CA certificates within a site.
 fn check_roots(site: &Site, at: &KeyPath<'_>) -> Vec<Violation> {
     let broken = site.upstream.iter().enumerate().filter_map(|(index, upstream)| {
-        let error = roots::only(upstream.tls.as_ref()?.roots_pem.as_ref()?.as_bytes()).err()?;
+        let error = roots::from_pem(upstream.tls.as_ref()?.roots_pem.as_ref()?.as_bytes()).err()?;
         Some(at.key("upstream").index(index).key("tls").error(format!("roots: {error}")))
     });
     let of_clients = site.client_certificates.as_ref().and_then(|table| {
@@ -177,7 +177,7 @@ fn certificates(path: &Path, role: &AnyRole, sources: &Sources) -> Result<(), Vi
         let usable = Certificate::from_files(chain, key);
         let usable = usable.and_then(|certificate| {
             let in_chain = |error| TlsError::File { path: chain.clone(), source: Box::new(error) };
-            certificate.valid_at(now).map_err(in_chain)
+            certificate.check_validity(now).map_err(in_chain)
         });
         Some(sources.relocate(here.index(index).error(usable.err()?.to_string())))
     });

@@ -134,7 +134,7 @@ impl Client {
             return Ok(client);
         }
         let host = client.base.dial.rsplit_once(':').map_or("", |(host, _port)| host);
-        let roots = ca.map_or_else(roots::system, roots::file);
+        let roots = ca.map_or_else(roots::system_roots, roots::from_file);
         let made = roots.and_then(|roots| for_origins(roots, None, false));
         let made = made.and_then(|config| Connector::new(config, host));
         let site = made.map_err(|error| client.refused(error.to_string()))?;

@@ -20,10 +20,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use meridian_config::atomic_file::{OWNER_ONLY, write_atomically};
-use meridian_control_tls::authority::{Authority, Scope, Stated};
+use meridian_control_tls::authority::{Authority, Scope, CaInfo};
 use meridian_control_tls::certificate::read_secret;
 use meridian_control_tls::error::TlsError;
-use meridian_control_tls::local::{CERTIFICATE, KEY};
+use meridian_control_tls::local_ca::{CA_CERT_FILE, CA_KEY_FILE};
 
 /// Earlier certificates.
 const REPLACED: &str = "replaced";
@@ -87,9 +87,9 @@ impl Folder {
         // Two programs must not make it at the same time. Some file systems have no locks.
         let lock = File::open(folder).map_err(LocalAuthorityError::file("open", folder))?;
         drop(lock.lock());
-        let file = folder.join(CERTIFICATE);
+        let file = folder.join(CA_CERT_FILE);
         if let Some(known) = stated(&file).map_err(|error| self.unusable(error))? {
-            read_secret(&folder.join(KEY)).map_err(|error| self.unusable(error))?;
+            read_secret(&folder.join(CA_KEY_FILE)).map_err(|error| self.unusable(error))?;
             if known.expires > now + RENEWED {
                 return Ok(LocalAuthority { name: known.name, file });
             }
@@ -102,7 +102,7 @@ impl Folder {
         let name = format!("Meridian localhost {:08x}", rand::random::<u32>());
         let authority = Authority::new(&name, Scope::Loopback, now)?;
         for (name, mode, text) in
-            [(KEY, OWNER_ONLY, &authority.key), (CERTIFICATE, 0o644, &authority.certificate)]
+            [(CA_KEY_FILE, OWNER_ONLY, &authority.key), (CA_CERT_FILE, 0o644, &authority.certificate)]
         {
             let path = folder.join(name);
             write_atomically(&path, text.as_bytes(), mode)
@@ -122,7 +122,7 @@ impl Folder {
         let entries = entries.map_err(LocalAuthorityError::file("list", &replaced))?;
         let files = entries.into_iter().map(|entry| entry.path());
         let mut all = Vec::new();
-        for file in [self.0.join(CERTIFICATE)].into_iter().chain(files) {
+        for file in [self.0.join(CA_CERT_FILE)].into_iter().chain(files) {
             let known = stated(&file).map_err(|error| self.unusable(error))?;
             all.extend(known.map(|known| LocalAuthority { name: known.name, file }));
         }
@@ -146,9 +146,9 @@ impl Folder {
 }
 
 /// What the certificate in `file` says; `None` if there is no such file.
-fn stated(file: &Path) -> Result<Option<Stated>, TlsError> {
+fn stated(file: &Path) -> Result<Option<CaInfo>, TlsError> {
     match fs::read(file) {
-        Ok(pem) => Stated::by(&pem).map(Some),
+        Ok(pem) => CaInfo::from_pem(&pem).map(Some),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
         Err(source) => Err(TlsError::Read { path: file.to_owned(), source }),
     }
@@ -160,7 +160,7 @@ mod tests {
     use std::os::unix::fs::PermissionsExt;
     use std::time::Duration;
 
-    use meridian_control_tls::local::{KEY, Local};
+    use meridian_control_tls::local_ca::{CA_KEY_FILE, LocalCa};
 
     use super::{Folder, REPLACED};
 
@@ -174,8 +174,8 @@ mod tests {
         assert!(folder.all().unwrap().is_empty());
         let first = folder.ensure(NOW).unwrap();
         let mode = |name| fs::metadata(folder.path().join(name)).unwrap().permissions().mode();
-        assert_eq!((mode("") & 0o777, mode(KEY) & 0o777), (0o700, 0o600));
-        assert!(Local::read(folder.path(), || NOW).unwrap().certificate(None).is_some());
+        assert_eq!((mode("") & 0o777, mode(CA_KEY_FILE) & 0o777), (0o700, 0o600));
+        assert!(LocalCa::read(folder.path(), || NOW).unwrap().certificate(None).is_some());
         assert_eq!(folder.ensure(NOW + YEAR * 8).unwrap(), first);
 
         let second = folder.ensure(NOW + YEAR * 9).unwrap();
@@ -193,7 +193,7 @@ mod tests {
         let folder = Folder(home.path().join("ca"));
         folder.ensure(NOW).unwrap();
         let said = || folder.ensure(NOW).unwrap_err().to_string();
-        let key = folder.path().join(KEY);
+        let key = folder.path().join(CA_KEY_FILE);
         fs::set_permissions(&key, fs::Permissions::from_mode(0o644)).unwrap();
         assert!(said().contains("chmod 600"), "{}", said());
         fs::remove_file(key).unwrap();

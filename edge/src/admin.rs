@@ -118,7 +118,7 @@ impl Admin {
         headers: &HeaderMap,
         connection: &Connection,
     ) -> Result<(), Denied> {
-        let role = connection.node().and_then(|handshake| NodeRole::of(&handshake.peer_names));
+        let role = connection.node().and_then(|handshake| NodeRole::from_names(&handshake.peer_names));
         let is_replica = role == Some(NodeRole::Control) && endpoint.path == "/v1/explain";
         if !self.require_read_token || !endpoint.is_plain_read() || is_replica {
             return Ok(());

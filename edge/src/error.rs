@@ -12,7 +12,7 @@ use std::time::Duration;
 use http::StatusCode;
 use meridian_control_node::identity::IdentityError;
 use meridian_control_node::tokens::TokenError;
-use meridian_control_tls::error::{SealError, TlsError};
+use meridian_control_tls::error::{EncryptionError, TlsError};
 use meridian_control_tls::handshake::HandshakeError;
 
 /// Why the next hop gave no usable response.
@@ -372,7 +372,7 @@ pub enum RunError {
     Tls(#[from] TlsError),
     /// The encryption key for the control plane's secrets cannot be used.
     #[error("control.encryption_key_file: {0}")]
-    Encryption(#[from] SealError),
+    Encryption(#[from] EncryptionError),
     /// A token file could not be used.
     #[error("cannot use the token file {}: {reason}", path.display())]
     Token {

@@ -19,7 +19,7 @@ use http::{Response, StatusCode, Uri};
 use meridian_config::tls::{CertificateSource, ClearText};
 use meridian_control_node::identity::Identity;
 use meridian_control_node::sys;
-use meridian_control_tls::shared_secrets::{News, SharedSecrets};
+use meridian_control_tls::shared_secrets::{TlsUpdate, SharedSecrets};
 use meridian_control_wire::edge_admin::EdgePurgeReceipt;
 use meridian_control_wire::purge::PurgeOrder;
 use meridian_edge_rules::time::Now;
@@ -187,36 +187,36 @@ impl Edge {
 
     /// Whether [`Self::install_certificates`] has something to do.
     pub(crate) fn has_new_certificates(&self) -> bool {
-        self.tls.is_some() && self.secrets.has_news()
+        self.tls.is_some() && self.secrets.has_update()
     }
 
     /// Starts to serve the certificates that the control plane has ordered for its sites. Blocks if
     /// there are new ones.
     pub(crate) fn install_certificates(&self) {
         let Some(tls) = &self.tls else { return };
-        self.secrets.take_news(|News { certificates, tickets }| {
+        self.secrets.take_update(|TlsUpdate { certificates, tickets }| {
             let sites = self.sites.load();
             let is_wanted = |name: &str| {
                 let site = sites.by_name(name);
                 site.is_some_and(|site| site.config.certificate == CertificateSource::Acme)
             };
             let wanted = certificates.into_iter().filter(|(site, _)| is_wanted(site));
-            tls.client_tls.take_over(wanted.map(|(_, certificate)| certificate).collect(), tickets);
+            tls.client_tls.install_shared(wanted.map(|(_, certificate)| certificate).collect(), tickets);
         });
     }
 
     /// Call it when the sites have changed: they configure the source of their certificates.
     pub(crate) fn refresh_certificates(&self) {
-        self.secrets.look_again();
+        self.secrets.mark_changed();
         let Some(tls) = &self.tls else { return };
-        tls.names.answer_cas(self.secrets.challenges());
+        tls.names.set_challenges(self.secrets.challenges());
         let (sites, mut hosts) = (self.sites.load(), BTreeSet::new());
         for site in sites.all() {
             if site.config.certificate == CertificateSource::Local {
                 hosts.extend(site.config.hosts.iter().map(ToString::to_string));
             }
         }
-        tls.client_tls.make_for(hosts);
+        tls.client_tls.set_local_hosts(hosts);
     }
 
     /// The key of rehearsal marks: the same for all edges with one secret, or else that of this process.

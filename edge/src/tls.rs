@@ -13,7 +13,7 @@ use meridian_control_node::http3::shared::Http3Shared;
 use meridian_control_node::sys;
 use meridian_control_tls::client_roots::ClientRoots;
 use meridian_control_tls::client_tls::ClientTls;
-use meridian_control_tls::names::Names;
+use meridian_control_tls::cert_resolver::CertResolver;
 use rustls::ServerConfig;
 
 use crate::error::RunError;
@@ -23,7 +23,7 @@ pub(crate) struct Tls {
     /// Limits from the configuration.
     pub(crate) limits: TlsConfig,
     /// Certificates by name.
-    pub(crate) names: Arc<Names>,
+    pub(crate) names: Arc<CertResolver>,
     /// Certificates and session tickets for clients.
     pub(crate) client_tls: ClientTls,
     /// Handshake counters, in the order of [`TlsHandshakeOutcome::ALL`].
@@ -200,7 +200,7 @@ mod tests {
         let file = folder.path().join("both.pem");
         fs::write(&file, identity.chain + &identity.key).unwrap();
         fs::set_permissions(&file, fs::Permissions::from_mode(0o600)).unwrap();
-        let roots = roots::only(authority.certificate.as_bytes()).unwrap();
+        let roots = roots::from_pem(authority.certificate.as_bytes()).unwrap();
         let state = format!("state = {:?}", folder.path());
         for (state, after_restart) in
             [(state.as_str(), HandshakeKind::Resumed), ("", HandshakeKind::Full)]

@@ -146,7 +146,7 @@ fn reload_changed_files(edge: &Edge) {
     let settings = edge.settings.load_full();
     edge.certificate.refresh();
     settings.geoip.reload();
-    edge.secrets.refresh();
+    edge.secrets.reload_keys();
     if let Some(tls) = &edge.tls {
         tls.client_tls.renew(now);
         edge.install_certificates();

@@ -30,7 +30,7 @@ pub(crate) async fn run(arguments: &[String]) -> io::Result<()> {
     let [address, path, certificate, seconds, kind] = arguments else {
         return Err(io::ErrorKind::InvalidInput.into());
     };
-    let roots = roots::only(&std::fs::read(certificate)?).map_err(io::Error::other)?;
+    let roots = roots::from_pem(&std::fs::read(certificate)?).map_err(io::Error::other)?;
     let request = format!("GET {path} HTTP/1.1\r\nHost: {address}\r\n\r\n");
     let time = Duration::from_secs(seconds.parse().map_err(io::Error::other)?);
     let began = Instant::now();

@@ -88,7 +88,7 @@ impl Http3 {
 
     /// The same with a server whose certificate comes from another authority, which is PEM.
     pub async fn trusting(authority: &[u8], url: &str, name: &str) -> Result<Self, Failure> {
-        let mut settings = for_origins(roots::only(authority)?, None, false)?;
+        let mut settings = for_origins(roots::from_pem(authority)?, None, false)?;
         settings.alpn_protocols = vec![H3.to_vec()];
         let (endpoint, quic) = connect_by(endpoint_with(settings), url, name).await?;
         Self::over(endpoint, quic, name).await

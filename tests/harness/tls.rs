@@ -64,7 +64,7 @@ pub fn root() -> &'static str {
 
 /// The settings of a client that trusts the authority and offers these protocols.
 pub fn settings(protocols: &[&[u8]]) -> ClientConfig {
-    let roots = roots::only(root().as_bytes()).unwrap();
+    let roots = roots::from_pem(root().as_bytes()).unwrap();
     let mut settings = for_origins(roots, None, false).unwrap();
     settings.alpn_protocols = protocols.iter().map(|protocol| protocol.to_vec()).collect();
     settings

@@ -18,7 +18,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use meridian_config::edge::origin_tls::OriginTls;
 use meridian_control_tls::authority::{Authority, Identity, Scope};
 use meridian_control_tls::certificate::Certificate;
-use meridian_control_tls::config::for_nodes;
+use meridian_control_tls::config::node_server_config;
 use meridian_control_tls::roots;
 use tempfile::TempDir;
 use tokio::io::{AsyncWriteExt, copy, copy_bidirectional, split};
@@ -82,7 +82,7 @@ impl TestAuthority {
     /// A server that asks for a certificate of this authority.
     pub fn asking_server(&self, name: &str) -> ServerConfig {
         let own = self.authority.issue(&[name], DAY, now()).unwrap();
-        for_nodes(&read(&own), roots::only(self.authority.certificate.as_bytes()).unwrap()).unwrap()
+        node_server_config(&read(&own), roots::from_pem(self.authority.certificate.as_bytes()).unwrap()).unwrap()
     }
 }
 

@@ -4,7 +4,7 @@ use std::fs;
 use std::sync::Arc;
 
 use meridian_config::tls::CertificateFiles;
-use meridian_control_tls::certificate::chain_of;
+use meridian_control_tls::certificate::parse_chain;
 use meridian_control_tls::config::{H3, HTTP10};
 use meridian_control_tls::roots;
 use meridian_tests::client::{Client, get};
@@ -33,7 +33,7 @@ fn offer_schemes(prefix: &str, version: &'static SupportedProtocolVersion) -> Cl
     provider.signature_verification_algorithms.mapping = schemes.leak();
     let builder = ClientConfig::builder_with_provider(Arc::new(provider));
     let builder = builder.with_protocol_versions(&[version]).unwrap();
-    builder.with_root_certificates(roots::only(root().as_bytes()).unwrap()).with_no_client_auth()
+    builder.with_root_certificates(roots::from_pem(root().as_bytes()).unwrap()).with_no_client_auth()
 }
 
 /// The server at `url` has an ECDSA certificate and the chain `rsa` for `localhost`.
@@ -61,7 +61,7 @@ async fn assert_selects_by_scheme(url: &str, rsa: &[CertificateDer<'static>]) {
 async fn edges_select_the_certificate_by_signature_scheme() {
     let (origin, home) = (ScriptedOrigin::start().await, tempfile::tempdir().unwrap());
     let (chain, key) = save_rsa(home.path(), "rsa", LOCAL);
-    let rsa = chain_of(&fs::read(&chain).unwrap()).unwrap();
+    let rsa = parse_chain(&fs::read(&chain).unwrap()).unwrap();
     let edge = EdgeProcess::over_http3(&origin.address(), &[LOCAL], |edge| {
         edge.certificate.insert(0, CertificateFiles { chain, key });
     })
@@ -90,7 +90,7 @@ async fn front_doors_select_the_certificate_by_signature_scheme() {
         Client::try_get(&format!("http://{admin}/healthz")).await.ok()
     })
     .await;
-    let rsa = chain_of(&fs::read(&chain).unwrap()).unwrap();
+    let rsa = parse_chain(&fs::read(&chain).unwrap()).unwrap();
     assert_selects_by_scheme(&format!("https://{tls}"), &rsa).await;
 }
 

@@ -9,7 +9,7 @@ use meridian_config::edge::client_certificates::ClientCertificates;
 use meridian_config::edge::{Edge, Site};
 use meridian_config::tls::ClearText;
 use meridian_control_tls::authority::{Authority, Identity, Scope};
-use meridian_control_tls::certificate::chain_of;
+use meridian_control_tls::certificate::parse_chain;
 use meridian_control_tls::config::{H2, HTTP11};
 use meridian_control_tls::roots;
 use meridian_tests::client::{Client, Reply, get};
@@ -95,12 +95,12 @@ fn configure_client(
 ) -> Arc<ClientConfig> {
     let builder = ClientConfig::builder_with_provider(Arc::clone(settings(&[]).crypto_provider()));
     let builder = builder.with_protocol_versions(&[version]).unwrap();
-    let builder = builder.with_root_certificates(roots::only(root().as_bytes()).unwrap());
+    let builder = builder.with_root_certificates(roots::from_pem(root().as_bytes()).unwrap());
     let mut config = builder.with_no_client_auth();
     config.alpn_protocols = vec![protocol.to_vec()];
     if let Some(Identity { chain, key }) = identity {
         let key = any_supported_type(&PrivateKeyDer::from_pem_slice(key.as_bytes()).unwrap());
-        let shown = CertifiedKey::new(chain_of(chain.as_bytes()).unwrap(), key.unwrap());
+        let shown = CertifiedKey::new(parse_chain(chain.as_bytes()).unwrap(), key.unwrap());
         config.client_auth_cert_resolver = Arc::new(Shown(Some(Arc::new(shown))));
     }
     Arc::new(config)

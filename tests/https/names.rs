@@ -24,7 +24,7 @@ fn only(version: &'static SupportedProtocolVersion, protocols: &[&[u8]]) -> Clie
     let provider = Arc::clone(common.crypto_provider());
     let builder = ClientConfig::builder_with_provider(provider);
     let builder = builder.with_protocol_versions(&[version]).unwrap();
-    let roots = meridian_control_tls::roots::only(meridian_tests::tls::root().as_bytes()).unwrap();
+    let roots = meridian_control_tls::roots::from_pem(meridian_tests::tls::root().as_bytes()).unwrap();
     let mut config = builder.with_root_certificates(roots).with_no_client_auth();
     config.alpn_protocols = common.alpn_protocols;
     config

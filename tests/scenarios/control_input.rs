@@ -2,7 +2,7 @@
 
 use http::{Method, Request};
 use meridian_control_tls::certificate::Certificate;
-use meridian_control_tls::config::to_nodes;
+use meridian_control_tls::config::node_client_config;
 use meridian_control_tls::node_role::NodeRole;
 use meridian_control_tls::roots;
 use meridian_tests::client::{Client, Reply};
@@ -134,7 +134,7 @@ async fn as_edge(
 ) -> Reply {
     let file = |name: &str| cluster.dir().join("identity").join(name);
     let own = Certificate::from_files(&file("iad-1.pem"), &file("iad-1.key")).unwrap();
-    let settings = to_nodes(&own, roots::file(&file("ca.pem")).unwrap()).unwrap();
+    let settings = node_client_config(&own, roots::from_file(&file("ca.pem")).unwrap()).unwrap();
     let url = cluster.file().controls[0].url.clone();
     let stream = TcpStream::connect(address(&url)).await.unwrap();
     let stream = tls::secured(stream, NodeRole::Control.name(), settings).await.unwrap();

@@ -112,7 +112,7 @@ async fn trust_changes_stores_only_when_told_and_untrust_takes_it_back() {
 /// The answer of `host` at `url`, to a client that accepts only certificates of the cluster's account.
 async fn over_tls(cluster: &Cluster, url: &str, host: &str) -> Reply {
     let authority = cluster.home().join(".local/share/meridian/ca/ca.pem");
-    let roots = roots::only(&fs::read(authority).unwrap()).unwrap();
+    let roots = roots::from_pem(&fs::read(authority).unwrap()).unwrap();
     let stream = TcpStream::connect(address(url)).await.unwrap();
     let stream = secured(stream, host, for_origins(roots, None, false).unwrap()).await.unwrap();
     let mut client = Client::http1_over("https", host, stream).await.unwrap();

@@ -13,8 +13,8 @@ use http::{HeaderValue, Method, Request, StatusCode};
 use meridian_config::control::Front;
 use meridian_control_node::response::{ApiResponse, from_bytes};
 use meridian_control_tls::client_tls::ClientTls;
-use meridian_control_tls::error::SealError;
-use meridian_control_tls::shared_secrets::{CHALLENGE, News, SharedSecrets};
+use meridian_control_tls::error::EncryptionError;
+use meridian_control_tls::shared_secrets::{CHALLENGE_PATH, TlsUpdate, SharedSecrets};
 use serde_json::Value;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::timeout;
@@ -39,7 +39,7 @@ impl AcmeCertificates {
     ///
     /// # Errors
     /// If the key file cannot be used.
-    pub(crate) fn load(config: &Front) -> Result<Option<Self>, SealError> {
+    pub(crate) fn load(config: &Front) -> Result<Option<Self>, EncryptionError> {
         let Some(encryption_key_file) = &config.encryption_key_file else { return Ok(None) };
         let secrets = SharedSecrets::open(Some(encryption_key_file), config.state.as_deref())?;
         let (updated, waiting) = (watch::Sender::new(()), Semaphore::new(MAX_WAITING));
@@ -49,7 +49,7 @@ impl AcmeCertificates {
     /// The `Authorization` header that proves to the control plane that this node has the
     /// encryption key.
     pub(crate) fn authorization(&self) -> HeaderValue {
-        let proof = format!("Bearer {}", self.secrets.proof_of_seal().unwrap_or_default());
+        let proof = format!("Bearer {}", self.secrets.key_proof().unwrap_or_default());
         let mut proof = HeaderValue::try_from(proof).expect("digits are valid in a field");
         proof.set_sensitive(true);
         proof
@@ -61,13 +61,13 @@ impl AcmeCertificates {
         for (key, value) in values {
             self.secrets.apply(&key, Some(&Value::String(value)));
         }
-        self.secrets.keep_only(&keys);
+        self.secrets.retain_keys(&keys);
         self.updated.send_replace(());
     }
 
     /// Enables TLS-ALPN-01 challenges in the handshake.
     pub(crate) fn enable_tls_alpn(&self, tls: &ClientTls) {
-        tls.names.answer_cas(self.secrets.challenges());
+        tls.names.set_challenges(self.secrets.challenges());
     }
 
     /// The TXT records of open DNS-01 challenges at `name`.
@@ -77,20 +77,20 @@ impl AcmeCertificates {
 
     /// Reloads the encryption key file. Blocks.
     pub(crate) fn reload_keys(&self) {
-        self.secrets.refresh();
+        self.secrets.reload_keys();
     }
 
     /// Installs changed certificates and session ticket keys. Blocks.
     pub(crate) fn install(&self, tls: &ClientTls) {
-        self.secrets.take_news(|News { certificates, tickets }| {
-            tls.take_over(certificates.into_values().collect(), tickets);
+        self.secrets.take_update(|TlsUpdate { certificates, tickets }| {
+            tls.install_shared(certificates.into_values().collect(), tickets);
         });
     }
 
     /// The path of `request`, if it may be an HTTP-01 challenge.
     pub(crate) fn challenge_path<B>(request: &Request<B>) -> Option<String> {
         let path = request.uri().path();
-        let is_challenge = *request.method() == Method::GET && path.starts_with(CHALLENGE);
+        let is_challenge = *request.method() == Method::GET && path.starts_with(CHALLENGE_PATH);
         is_challenge.then(|| path.to_owned())
     }
 
@@ -98,13 +98,13 @@ impl AcmeCertificates {
     /// outdated.
     pub(crate) async fn serve_challenge(&self, path: &str) -> Option<ApiResponse> {
         let mut updated = self.updated.subscribe();
-        let proof = match self.secrets.proof(path) {
+        let proof = match self.secrets.challenge_response(path) {
             Some(proof) => proof,
             None => {
                 let _permit = self.waiting.try_acquire().ok()?;
                 let arrival = async {
                     while updated.changed().await.is_ok() {
-                        if let Some(proof) = self.secrets.proof(path) {
+                        if let Some(proof) = self.secrets.challenge_response(path) {
                             return Some(proof);
                         }
                     }
@@ -122,8 +122,8 @@ mod tests {
     use std::fs::{self, Permissions};
     use std::os::unix::fs::PermissionsExt;
 
-    use meridian_control_tls::seal::Seals;
-    use meridian_control_tls::site_tls::Proof;
+    use meridian_control_tls::encryption::Keyring;
+    use meridian_control_tls::site_tls::AcmeChallenge;
 
     use super::*;
 
@@ -138,9 +138,9 @@ mod tests {
         let ordered = AcmeCertificates { secrets, updated, waiting };
         let (key, site, answer) = ("tls/proof/abc", "shop".to_owned(), "abc.xyz".to_owned());
         let proof =
-            serde_json::to_vec(&Proof { site, answer, host: None, txt_name: None }).unwrap();
-        let sealed = Seals::read(&file).unwrap().seal(key, &proof).unwrap();
-        let path = format!("{CHALLENGE}abc");
+            serde_json::to_vec(&AcmeChallenge { site, answer, host: None, txt_name: None }).unwrap();
+        let sealed = Keyring::read(&file).unwrap().encrypt(key, &proof).unwrap();
+        let path = format!("{CHALLENGE_PATH}abc");
         let question = ordered.serve_challenge(&path);
         let telling = async {
             tokio::task::yield_now().await;

@@ -7,7 +7,7 @@ use std::pin::Pin;
 
 use meridian_control_node::identity::IdentityError;
 use meridian_control_node::tokens::TokenError;
-use meridian_control_tls::error::{SealError, TlsError};
+use meridian_control_tls::error::{EncryptionError, TlsError};
 
 /// The future of a running node. Boxed, so that it is compiled once, here, and not again in each
 /// program that runs it.
@@ -101,7 +101,7 @@ pub enum NodeError {
     },
     /// The encryption key file cannot be used.
     #[error("encryption_key_file: {0}")]
-    Encryption(#[from] SealError),
+    Encryption(#[from] EncryptionError),
     /// The certificate of this node cannot be used.
     #[error(transparent)]
     Identity(#[from] IdentityError),

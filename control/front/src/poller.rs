@@ -253,7 +253,7 @@ impl Poller {
         let response = self.send_request(front, address, request, max_size, limits.call_timeout.get()).await;
         let response = response.ok().filter(|response| response.status() == StatusCode::OK);
         match response.map(|response| serde_json::from_slice::<LocalHosts>(response.body())) {
-            Some(Ok(local)) => tls.certs.make_for(local.hosts.into_iter().collect()),
+            Some(Ok(local)) => tls.certs.set_local_hosts(local.hosts.into_iter().collect()),
             _ => tracing::debug!(%address, "cannot request the hosts with local certificates"),
         }
     }

@@ -48,7 +48,7 @@ fn apply_config(
     let read_token = read_token(config)?;
     let steering = SteeringSettings::for_front(config)?;
     if let Some((tls, _)) = front.tls.as_ref().filter(|_| *certificates != config.certificate) {
-        tls.certs.show(ClientTls::open(&config.certificate)?);
+        tls.certs.replace_files(ClientTls::load_files(&config.certificate)?);
         certificates.clone_from(&config.certificate);
     }
     front.tokens.replace(tokens);

@@ -81,7 +81,7 @@ impl ClusterCa {
     /// # Errors
     /// If there is no usable CA.
     pub fn read_or_system(file: Option<&Path>) -> Result<Self, TlsError> {
-        let roots = file.map_or_else(roots::system, roots::file)?;
+        let roots = file.map_or_else(roots::system_roots, roots::from_file)?;
         Ok(Self(Arc::new(for_origins(roots, None, false)?)))
     }
 }

@@ -21,7 +21,7 @@ use std::time::{Duration, Instant};
 
 use meridian_config::identity::Identity as Config;
 use meridian_control_tls::certificate::Certificate;
-use meridian_control_tls::config::{for_nodes_and_programs, to_nodes};
+use meridian_control_tls::config::{api_server_config, node_client_config};
 use meridian_control_tls::error::TlsError;
 use meridian_control_tls::node_role::NodeRole;
 use meridian_control_tls::roots;
@@ -152,7 +152,7 @@ impl Identity {
     pub fn is_authorized(&self, handshake: Option<&Handshake>, roles: &[NodeRole]) -> bool {
         match handshake.map(|handshake| handshake.peer_names.as_slice()) {
             None | Some([]) => !self.is_strict(),
-            Some(names) => NodeRole::of(names).is_some_and(|role| roles.contains(&role)),
+            Some(names) => NodeRole::from_names(names).is_some_and(|role| roles.contains(&role)),
         }
     }
 
@@ -284,8 +284,8 @@ impl Inner {
         }
         let Some(new) = files.pending.take() else { return };
         let now = sys::wall();
-        match new.certificate.valid_at(now) {
-            Err(error) if files.loaded.certificate.valid_at(now).is_ok() => {
+        match new.certificate.check_validity(now) {
+            Err(error) if files.loaded.certificate.check_validity(now).is_ok() => {
                 if is_new {
                     let file = self.config.certificate_file();
                     let error = file_error(&file, error);
@@ -339,15 +339,15 @@ fn load_tls(config: &Config, role: NodeRole) -> Result<LoadedTls, IdentityError>
         );
         file_error(if is_key { &key } else { &file }, error)
     })?;
-    let authority = roots::file(&config.authority).map_err(|e| file_error(&config.authority, e))?;
-    if NodeRole::of(&certificate.names) != Some(role) {
+    let authority = roots::from_file(&config.authority).map_err(|e| file_error(&config.authority, e))?;
+    if NodeRole::from_names(&certificate.names) != Some(role) {
         let (names, role) = (certificate.names.join(", "), role.as_str());
         let why = format!("is for {names}, not for a node with the role {role}");
         return Err(IdentityError { file, why });
     }
     let configurations = || {
-        let server = for_nodes_and_programs(&certificate, Arc::clone(&authority))?;
-        Ok((server, to_nodes(&certificate, Arc::clone(&authority))?))
+        let server = api_server_config(&certificate, Arc::clone(&authority))?;
+        Ok((server, node_client_config(&certificate, Arc::clone(&authority))?))
     };
     let (server, client) = configurations().map_err(|error| file_error(&file, error))?;
     Ok(LoadedTls { server: Arc::new(server), client: Arc::new(client), certificate: Arc::new(certificate) })

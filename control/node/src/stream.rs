@@ -13,9 +13,9 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 use bytes::{Buf, Bytes};
-use meridian_control_tls::certificate::names_of;
+use meridian_control_tls::certificate::subject_names;
 use meridian_control_tls::config::H2;
-use meridian_control_tls::connect::Secured;
+use meridian_control_tls::connect::ClientTlsStream;
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, CommonState, ServerConfig, ServerConnection};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -36,7 +36,7 @@ pub enum Stream {
     /// Over TLS, from a client.
     TlsServer(Box<server::TlsStream<PrefixedStream>>),
     /// Over TLS, to a server.
-    TlsClient(Box<Secured<TcpStream>>),
+    TlsClient(Box<ClientTlsStream<TcpStream>>),
     /// Plaintext, to a server at a Unix socket.
     Unix(UnixStream),
     /// Closed, since its handshake did not succeed.
@@ -134,7 +134,7 @@ impl Handshake {
 
     fn from_state(state: &CommonState) -> Self {
         // A certificate that was accepted is readable; without names it proves nothing.
-        let names = state.peer_certificates().and_then(|chain| names_of(chain).ok());
+        let names = state.peer_certificates().and_then(|chain| subject_names(chain).ok());
         let is_http2 = state.alpn_protocol() == Some(H2);
         Self { server_name: None, peer_names: names.unwrap_or_default(), is_http2 }
     }
@@ -146,8 +146,8 @@ impl From<TcpStream> for Stream {
     }
 }
 
-impl From<Secured<TcpStream>> for Stream {
-    fn from(stream: Secured<TcpStream>) -> Self {
+impl From<ClientTlsStream<TcpStream>> for Stream {
+    fn from(stream: ClientTlsStream<TcpStream>) -> Self {
         Self::TlsClient(Box::new(stream))
     }
 }

@@ -86,7 +86,7 @@ fn is_node_read(
     headers: &HeaderMap,
     connection: &Connection,
 ) -> bool {
-    let role = connection.handshake().and_then(|handshake| NodeRole::of(&handshake.peer_names));
+    let role = connection.handshake().and_then(|handshake| NodeRole::from_names(&handshake.peer_names));
     let has_secret = || {
         let secrets = context.replica_secret.as_ref().zip(parse_bearer(headers).ok());
         secrets.is_some_and(|(secret, presented)| Fingerprint::from_secret(secret.expose()).matches_secret(presented))

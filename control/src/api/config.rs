@@ -17,7 +17,7 @@ use meridian_config::site_secrets::is_encrypted;
 use meridian_control_front::api_error::ApiError;
 use meridian_control_node::response::{ApiResponse, empty, json};
 use meridian_control_node::trace_context::TraceContext;
-use meridian_control_tls::site_tls::PREFIX as SECRETS;
+use meridian_control_tls::site_tls::TLS_PREFIX as SECRETS;
 use meridian_control_wire::cursor::Position;
 use meridian_control_wire::problem::ErrorCode;
 use meridian_control_wire::register::{NewValue, SingleValue};

@@ -14,7 +14,7 @@ use meridian_config::site_rule::empty_lists::{has_long_form, shorten_unchanged_r
 use meridian_config::site_secrets::has_encrypted;
 use meridian_control_front::api_error::ApiError;
 use meridian_control_tls::redacted_sites::{is_redacted, redact, restore};
-use meridian_control_tls::sealed_sites::{conceal, opened};
+use meridian_control_tls::encrypted_sites::{encrypt_secrets, decrypt_secrets};
 use meridian_control_wire::problem::ErrorCode;
 use meridian_control_wire::site_history::HISTORY_PREFIX;
 use serde_json::{Value, json};
@@ -50,12 +50,12 @@ impl ValidatedValue {
                 .map_err(|error| ApiError::new(ErrorCode::InvalidValue, error.to_string()))?;
         }
         let keyring = context.keyring.as_deref();
-        let mut plaintext = opened(keyring, site, &value)
+        let mut plaintext = decrypt_secrets(keyring, site, &value)
             .map_err(|error| ApiError::new(ErrorCode::InvalidValue, error.to_string()))?
             .into_owned();
         if has_long_form(&plaintext) {
             for stored in read_stored(context, key).await? {
-                if let Ok(stored) = opened(keyring, site, &stored) {
+                if let Ok(stored) = decrypt_secrets(keyring, site, &stored) {
                     shorten_unchanged_rules(&mut plaintext, stored.into_owned());
                 }
             }
@@ -63,7 +63,7 @@ impl ValidatedValue {
         let plaintext = check_site(context, key, &plaintext)?;
         let mut value = plaintext.clone();
         if let Some(keyring) = keyring {
-            conceal(keyring, site, &mut value);
+            encrypt_secrets(keyring, site, &mut value);
         }
         let plaintext = has_encrypted(&value).then_some(plaintext);
         Ok(Self { value, plaintext })
@@ -72,7 +72,7 @@ impl ValidatedValue {
 
 /// Decrypts and parses a stored site, as edges do.
 pub(super) fn parse_site(context: &Context, name: &str, value: &Value) -> Result<Site, ApiError> {
-    let plaintext = opened(context.keyring.as_deref(), name, value)
+    let plaintext = decrypt_secrets(context.keyring.as_deref(), name, value)
         .map_err(|error| ApiError::new(ErrorCode::InvalidValue, error.to_string()))?;
     stored_site_from_json(name, &plaintext)
         .map_err(|errors| invalid_site_error(&format!("{SITE}{name}"), errors))
@@ -105,7 +105,7 @@ pub(super) fn client_value(context: &Context, key: &str, mut value: Value, secre
         return json!(revisions);
     }
     match (key.strip_prefix(SITE), &context.keyring, secrets) {
-        (Some(site), Some(keyring), _) => conceal(keyring, site, &mut value),
+        (Some(site), Some(keyring), _) => encrypt_secrets(keyring, site, &mut value),
         (Some(_), None, SecretsMode::Redacted) => redact(&mut value),
         (Some(_), None, SecretsMode::Stored) | (None, ..) => {}
     }

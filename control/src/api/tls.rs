@@ -13,7 +13,7 @@ use meridian_config::hex;
 use meridian_control_front::api_error::ApiError;
 use meridian_control_node::response::{ApiResponse, from_bytes, empty, json};
 use meridian_control_node::tokens::parse_bearer;
-use meridian_control_tls::site_tls::{CERTIFICATE, PREFIX, is_for_edges};
+use meridian_control_tls::site_tls::{CERT_PREFIX, TLS_PREFIX, is_for_edges};
 use meridian_control_wire::front_tls::{FrontTls, LocalHosts};
 use meridian_control_wire::problem::ErrorCode;
 use serde_json::Value;
@@ -34,13 +34,13 @@ pub(super) fn get_certificates(call: Call<'_>) -> Result<ApiResponse, ApiError> 
         let detail = "this replica orders no certificates: it has no [acme]";
         ApiError::new(ErrorCode::NotOffered, detail)
     })?;
-    if !keyring.is_proof(parse_bearer(request.headers())?) {
+    if !keyring.verify_proof(parse_bearer(request.headers())?) {
         let detail = "the encryption_key_file of this front door differs from \
             acme.encryption_key_file of the replicas";
         return Err(ApiError::new(ErrorCode::Forbidden, detail));
     }
     let store = context.store(DataClass::Config);
-    let (sites, tls) = (store.registers("site/"), store.registers(PREFIX));
+    let (sites, tls) = (store.registers("site/"), store.registers(TLS_PREFIX));
     let etag = compute_etag(&sites, &tls);
     let mut response = if request.headers().get(IF_NONE_MATCH) == Some(&etag) {
         empty(StatusCode::NOT_MODIFIED)
@@ -94,7 +94,7 @@ fn build_front_tls(sites: &Registers, tls: &Registers) -> FrontTls {
     let acme_sites: BTreeSet<&str> =
         acme_sites.filter_map(|(key, _)| key.strip_prefix("site/")).collect();
     let encrypted = tls.iter().filter(|(key, revision)| {
-        let is_wanted = key.strip_prefix(CERTIFICATE).is_none_or(|site| acme_sites.contains(site));
+        let is_wanted = key.strip_prefix(CERT_PREFIX).is_none_or(|site| acme_sites.contains(site));
         is_for_edges(key) && is_wanted && is_secret(key, revision)
     });
     let encrypted = encrypted.filter_map(|(key, revision)| {

@@ -15,7 +15,7 @@ use instant_acme::{
 use meridian_config::control::acme::{self, Acme, AcmeDns};
 use meridian_control_front::error::NodeError;
 use meridian_control_node::backoff::Backoff;
-use meridian_control_tls::authority::signing_request;
+use meridian_control_tls::authority::create_csr;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer};
 
@@ -385,7 +385,7 @@ where
                 is_submitted = true;
             }
             OrderStatus::Ready => {
-                let request = signing_request(names, key);
+                let request = create_csr(names, key);
                 let request = request.map_err(|error| AcmeError::fatal(error.to_string()))?;
                 order.finalize_csr(&request).await.map_err(to_error)?;
                 continue;

@@ -14,8 +14,8 @@ use std::time::Duration;
 
 use meridian_config::control::acme::Challenge;
 use meridian_control_node::sys;
-use meridian_control_tls::kept_secrets::write_secret;
-use meridian_control_tls::site_tls::{SingleEdge, is_for_edges};
+use meridian_control_tls::ticket_key_store::write_secret;
+use meridian_control_tls::site_tls::{StandaloneEdge, is_for_edges};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
@@ -59,7 +59,7 @@ impl StateFile {
     }
 
     /// Gives `edge` the certificates, challenge responses and ticket secrets. Blocks.
-    pub(super) fn publish(&self, edge: &dyn SingleEdge) {
+    pub(super) fn publish(&self, edge: &dyn StandaloneEdge) {
         let registers = self.registers.iter().filter(|(key, _)| is_for_edges(key));
         let values = registers.filter_map(|(key, entry)| Some((key.as_str(), entry.value.as_ref()?)));
         edge.replace_secrets(&values.collect());
@@ -68,7 +68,7 @@ impl StateFile {
 
 pub(super) struct FileStore {
     file: PathBuf,
-    edge: Arc<dyn SingleEdge>,
+    edge: Arc<dyn StandaloneEdge>,
     /// Replaced after each write, so that readers do not wait for the disk.
     stored: Mutex<StateFile>,
     sites: Mutex<Registers>,
@@ -83,7 +83,7 @@ pub(super) struct FileStore {
 
 impl FileStore {
     /// `stored` must have been read after `lock` was taken.
-    pub(super) fn new(state: &Path, lock: File, stored: StateFile, edge: Arc<dyn SingleEdge>) -> Self {
+    pub(super) fn new(state: &Path, lock: File, stored: StateFile, edge: Arc<dyn StandaloneEdge>) -> Self {
         let last_seq = stored.registers.values().map(|entry| entry.seq).max().unwrap_or_default();
         Self {
             file: state.join(FILE_NAME),

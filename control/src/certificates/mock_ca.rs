@@ -11,7 +11,7 @@ use http::{Request, Response};
 use http_body_util::{BodyExt, Full};
 use instant_acme::{BodyWrapper, BytesResponse, Error, HttpClient};
 use meridian_control_tls::authority::{Authority, Scope};
-use meridian_control_tls::site_tls::Proof;
+use meridian_control_tls::site_tls::AcmeChallenge;
 use parking_lot::{Mutex, MutexGuard};
 use rcgen::{CertificateSigningRequestParams, Issuer, KeyPair};
 use serde_json::{Value, json};
@@ -61,7 +61,7 @@ pub(crate) struct CaOrder {
 }
 
 /// What edges know for a token.
-type Fetch = Box<dyn Fn(&str) -> Option<Proof> + Send + Sync>;
+type Fetch = Box<dyn Fn(&str) -> Option<AcmeChallenge> + Send + Sync>;
 
 /// Replaces the response to a path and payload.
 type Intercept = Box<dyn Fn(&str, &Value) -> Option<Response<Full<Bytes>>> + Send + Sync>;
@@ -88,7 +88,7 @@ impl MockCa {
     pub(crate) fn new(
         fuse: Arc<Fuse>,
         now: impl Fn() -> Seconds + Send + Sync + 'static,
-        fetch: impl Fn(&str) -> Option<Proof> + Send + Sync + 'static,
+        fetch: impl Fn(&str) -> Option<AcmeChallenge> + Send + Sync + 'static,
     ) -> Self {
         let since = std::time::Duration::from_secs(now());
         Self {

@@ -170,7 +170,7 @@ pub(crate) fn next_window_poll(polled_at: Seconds, retry_after: Option<Seconds>)
 
 #[cfg(test)]
 mod tests {
-    use meridian_control_tls::site_tls::{Private, SiteCertificate};
+    use meridian_control_tls::site_tls::{PrivateKeyPem, SiteCertificate};
 
     use super::*;
     use crate::certificates::records::{OrderFailure, Issuance, OpenOrder, RenewalWindow};
@@ -184,14 +184,14 @@ mod tests {
 
     fn open(url: Option<&str>) -> Option<OpenOrder> {
         let url = url.map(str::to_owned);
-        Some(OpenOrder { key: Private("k".to_owned()), url, directory: None })
+        Some(OpenOrder { key: PrivateKeyPem("k".to_owned()), url, directory: None })
     }
 
     fn certificate(days: u64) -> Option<SiteCertificate> {
         Some(SiteCertificate {
             names: names(&["a.example", "b.example"]),
             chain: String::new(),
-            key: Private(String::new()),
+            key: PrivateKeyPem(String::new()),
             valid_from: NOW,
             expires: NOW + days * DAY,
             renewal_id: Some("id".to_owned()),

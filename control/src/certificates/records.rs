@@ -19,9 +19,9 @@ use meridian_config::control::acme::{Challenge, SHORT_LIVED};
 use meridian_config::hex;
 use meridian_config::host_pattern::HostPattern;
 use meridian_config::site_secrets::is_encrypted;
-use meridian_control_tls::error::SealError;
-use meridian_control_tls::seal::Seals;
-use meridian_control_tls::site_tls::{CERTIFICATE, Private, SiteCertificate, is_for_edges};
+use meridian_control_tls::error::EncryptionError;
+use meridian_control_tls::encryption::Keyring;
+use meridian_control_tls::site_tls::{CERT_PREFIX, PrivateKeyPem, SiteCertificate, is_for_edges};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -44,7 +44,7 @@ pub(crate) fn is_reserved_key(key: &str) -> bool {
 }
 
 /// The directory of the CA that replicas use, if they have an account there.
-pub(crate) fn directory_in_use(keyring: &Seals, tls: &Registers) -> Option<String> {
+pub(crate) fn directory_in_use(keyring: &Keyring, tls: &Registers) -> Option<String> {
     let (key, revision) = tls.iter().find(|(key, _)| key == ACCOUNT)?;
     Some(decrypt_record::<Account>(keyring, key, revision).ok()?.directory)
 }
@@ -60,7 +60,7 @@ const MAX_NAMES_IF_SMALL: usize = 25;
 pub(crate) struct Account {
     /// The CA that it belongs to.
     pub(crate) directory: String,
-    pub(crate) key: Private,
+    pub(crate) key: PrivateKeyPem,
 }
 
 /// The ACME state of a site.
@@ -105,7 +105,7 @@ pub(crate) struct RejectedHosts {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct OpenOrder {
     /// The private key of the certificate. A majority stores it before the order is sent to the CA.
-    pub(crate) key: Private,
+    pub(crate) key: PrivateKeyPem,
     /// The URL of the order, once the CA has created it.
     pub(crate) url: Option<String>,
     /// The directory of that CA, if it is known.
@@ -224,7 +224,7 @@ pub(crate) fn hash_names(names: &[String]) -> String {
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RecordError {
     #[error(transparent)]
-    Decrypt(#[from] SealError),
+    Decrypt(#[from] EncryptionError),
     #[error("{key} has an unknown format: a newer Meridian wrote it")]
     UnknownFormat { key: String },
     /// The value was written before `[acme]` was configured; the API now rejects such writes.
@@ -237,7 +237,7 @@ pub(crate) enum RecordError {
 
 /// Decrypts and parses the value of a register.
 pub(crate) fn decrypt_record<T: DeserializeOwned>(
-    keyring: &Seals,
+    keyring: &Keyring,
     key: &str,
     revision: &Revision,
 ) -> Result<T, RecordError> {
@@ -245,15 +245,15 @@ pub(crate) fn decrypt_record<T: DeserializeOwned>(
     let Some(ciphertext) = text.filter(|text| is_encrypted(text)) else {
         return Err(RecordError::OperatorValue { key: key.to_owned() });
     };
-    let plaintext = keyring.open(key, ciphertext)?;
+    let plaintext = keyring.decrypt(key, ciphertext)?;
     let unknown = |_may_leak_secret| RecordError::UnknownFormat { key: key.to_owned() };
     serde_json::from_slice(&plaintext).map_err(unknown)
 }
 
 /// Serializes and encrypts a value for the register `key`.
-pub(crate) fn encrypt_record(keyring: &Seals, key: &str, value: &impl Serialize) -> Result<Value, SealError> {
+pub(crate) fn encrypt_record(keyring: &Keyring, key: &str, value: &impl Serialize) -> Result<Value, EncryptionError> {
     let plaintext = serde_json::to_vec(value).expect("cannot fail: keys are strings");
-    Ok(Value::String(keyring.seal(key, &plaintext)?))
+    Ok(Value::String(keyring.encrypt(key, &plaintext)?))
 }
 
 fn parse_hosts(site: &Value) -> Vec<HostPattern> {
@@ -321,7 +321,7 @@ fn can_validate(host: &str, profile: &str) -> bool {
 /// All sites that want a certificate, have one, or had one: the value of their registers, or why they
 /// cannot be used. `sites` are the registers below `site/`, `tls` those below `tls/`.
 pub(crate) fn read_sites(
-    keyring: &Seals,
+    keyring: &Keyring,
     directory: &str,
     profile: &str,
     sites: &Registers,
@@ -350,7 +350,7 @@ pub(crate) fn read_sites(
                 Ok(SiteState { order, order_revision, ..site })
             });
             (name, site)
-        } else if let Some(name) = key.strip_prefix(CERTIFICATE) {
+        } else if let Some(name) = key.strip_prefix(CERT_PREFIX) {
             let site = take_site(name, &mut all).and_then(|site| {
                 let (certificate, seq) = (Some(decrypt_record(keyring, key, revision)?), Some(revision.seq));
                 Ok(SiteState { certificate, cert_revision: seq, ..site })

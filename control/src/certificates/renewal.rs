@@ -25,10 +25,10 @@ use meridian_config::timestamp;
 use meridian_control_node::sys;
 use meridian_control_tls::authority::new_key;
 use meridian_control_tls::certificate::Certificate;
-use meridian_control_tls::error::{SealError, TlsError};
-use meridian_control_tls::seal::Seals;
+use meridian_control_tls::error::{EncryptionError, TlsError};
+use meridian_control_tls::encryption::Keyring;
 use meridian_control_tls::site_tls::{
-    CERTIFICATE, PREFIX, PROOF, Private, Proof, SiteCertificate, TICKETS, TicketSecrets,
+    CERT_PREFIX, TLS_PREFIX, CHALLENGE_PREFIX, PrivateKeyPem, AcmeChallenge, SiteCertificate, TICKETS_KEY, TicketSecrets,
 };
 use parking_lot::{Mutex, MutexGuard};
 use serde::Serialize;
@@ -74,7 +74,7 @@ const DEBOUNCE: Duration = Duration::from_millis(200);
 /// Orders and renews all certificates.
 pub(crate) struct Renewer<B> {
     pub(crate) store: B,
-    pub(crate) keyring: Arc<Seals>,
+    pub(crate) keyring: Arc<Keyring>,
     pub(crate) ca: Ca,
     /// The directory of the current CA.
     pub(crate) directory: ArcSwap<String>,
@@ -90,7 +90,7 @@ pub(crate) enum StepError {
     #[error(transparent)]
     Record(#[from] RecordError),
     #[error(transparent)]
-    Encrypt(#[from] SealError),
+    Encrypt(#[from] EncryptionError),
     #[error("cannot store a value below tls/: {0}")]
     Store(#[from] OperationError),
     #[error(transparent)]
@@ -113,7 +113,7 @@ impl StepError {
 }
 
 impl<B: AcmeStore> Renewer<B> {
-    pub(crate) fn new(store: B, keyring: Arc<Seals>, ca: Ca, name: String) -> Arc<Self> {
+    pub(crate) fn new(store: B, keyring: Arc<Keyring>, ca: Ca, name: String) -> Arc<Self> {
         let directory = ArcSwap::from_pointee(ca.directory.clone());
         Arc::new(Self { store, keyring, ca, directory, name, client: Mutex::default() })
     }
@@ -152,14 +152,14 @@ impl<B: AcmeStore> Renewer<B> {
     /// A value that changes with the site and TLS registers and with the encryption key, but not
     /// with purges.
     fn state_version(&self) -> (u64, usize, Option<[u8; 8]>) {
-        let all = [self.store.registers("site/"), self.store.registers(PREFIX)].concat();
+        let all = [self.store.registers("site/"), self.store.registers(TLS_PREFIX)].concat();
         let last = all.iter().map(|(_, revision)| revision.seq).max().unwrap_or_default();
-        (last, all.len(), self.keyring.present())
+        (last, all.len(), self.keyring.primary_fingerprint())
     }
 
     /// All sites that need or have a certificate from a CA.
     fn load_sites(&self) -> BTreeMap<String, Result<SiteState, RecordError>> {
-        let (sites, tls) = (self.store.registers("site/"), self.store.registers(PREFIX));
+        let (sites, tls) = (self.store.registers("site/"), self.store.registers(TLS_PREFIX));
         read_sites(&self.keyring, &self.directory.load(), &self.ca.profile, &sites, &tls)
     }
 
@@ -276,7 +276,7 @@ impl<B: AcmeStore> Renewer<B> {
                 self.put_order(name, &order, site.order_revision).await.map(drop)
             }
             Step::Delete => {
-                for (key, revision) in [(CERTIFICATE, site.cert_revision), (ORDER, site.order_revision)] {
+                for (key, revision) in [(CERT_PREFIX, site.cert_revision), (ORDER, site.order_revision)] {
                     if revision.is_some() {
                         self.put_encrypted::<()>(&format!("{key}{name}"), None, revision).await?;
                     }
@@ -288,7 +288,7 @@ impl<B: AcmeStore> Renewer<B> {
 
     /// Stores the key of a new order.
     async fn start_order(&self, name: &str, site: SiteState) -> Result<(), StepError> {
-        let (key, directory) = (Private(new_key()?.serialize_pem()), self.directory.load());
+        let (key, directory) = (PrivateKeyPem(new_key()?.serialize_pem()), self.directory.load());
         let open = Some(OpenOrder { key, url: None, directory: Some(directory.to_string()) });
         let failures = if site.matches_last_order() { site.order.failures } else { 0 };
         let (is_dns, names) = (site.selects_dns(), site.names);
@@ -327,8 +327,8 @@ impl<B: AcmeStore> Renewer<B> {
         let is_alpn = challenges.iter().any(|challenge| challenge.host.is_some());
         let is_dns = challenges.iter().any(|challenge| challenge.txt_name.is_some());
         for PendingChallenge { token, key_authorization, host, txt_name } in challenges {
-            let key = format!("{PROOF}{token}");
-            let proof = Proof { site: site.to_owned(), answer: key_authorization, host, txt_name };
+            let key = format!("{CHALLENGE_PREFIX}{token}");
+            let proof = AcmeChallenge { site: site.to_owned(), answer: key_authorization, host, txt_name };
             let stored = async {
                 let value = Some(encrypt_record(&self.keyring, &key, &proof)?);
                 self.write_register(&key, value, Condition::Any).await
@@ -362,7 +362,7 @@ impl<B: AcmeStore> Renewer<B> {
             }
         };
         if site.certificate.as_ref() != Some(&certificate) {
-            let key = format!("{CERTIFICATE}{name}");
+            let key = format!("{CERT_PREFIX}{name}");
             self.put_encrypted(&key, Some(&certificate), site.cert_revision).await?;
         }
         let SiteState { order, order_revision, .. } = self.load_site(name)?;
@@ -437,7 +437,7 @@ impl<B: AcmeStore> Renewer<B> {
         let account = match stored.transpose()?.filter(|record| record.directory == *directory) {
             Some(account) => account,
             None => {
-                let key = Private(new_key()?.serialize_pem());
+                let key = PrivateKeyPem(new_key()?.serialize_pem());
                 let account = Account { directory: directory.to_string(), key };
                 self.put_encrypted(ACCOUNT, Some(&account), seq).await?;
                 account
@@ -461,18 +461,18 @@ impl<B: AcmeStore> Renewer<B> {
             Some(Err(_)) => true,
             None => false,
         };
-        for (key, revision) in self.store.registers(PREFIX) {
+        for (key, revision) in self.store.registers(TLS_PREFIX) {
             let seq = Some(revision.seq);
             let text = revision.value.as_ref().and_then(Value::as_str).unwrap_or_default();
             if !is_encrypted(text) {
                 continue; // written by an operator
             }
-            if key.starts_with(PROOF) {
-                let is_needed = |proof: Proof| is_open(&proof.site);
+            if key.starts_with(CHALLENGE_PREFIX) {
+                let is_needed = |proof: AcmeChallenge| is_open(&proof.site);
                 if !decrypt_record(&self.keyring, &key, &revision).is_ok_and(is_needed) {
                     self.put_encrypted::<()>(&key, None, seq).await?;
                 }
-            } else if !self.keyring.is_present(text) {
+            } else if !self.keyring.uses_primary_key(text) {
                 let Ok(value) = decrypt_record::<Value>(&self.keyring, &key, &revision) else { continue };
                 self.put_encrypted(&key, Some(&value), seq).await?;
                 tracing::info!(
@@ -486,7 +486,7 @@ impl<B: AcmeStore> Renewer<B> {
 
     /// The secrets of session tickets, which exist after the first pass, and the revision of their register.
     fn load_tickets(&self) -> Result<Option<(TicketSecrets, u64)>, RecordError> {
-        let stored = self.store.registers(TICKETS).into_iter().find(|(key, _)| key == TICKETS);
+        let stored = self.store.registers(TICKETS_KEY).into_iter().find(|(key, _)| key == TICKETS_KEY);
         let decrypted = stored.map(|(key, revision)| {
             decrypt_record(&self.keyring, &key, &revision).map(|secrets| (secrets, revision.seq))
         });
@@ -503,14 +503,14 @@ impl<B: AcmeStore> Renewer<B> {
             return Ok(due);
         }
         let secrets = ticket_secrets::rotate(current, now)?;
-        self.put_encrypted(TICKETS, Some(&secrets), revision).await?;
+        self.put_encrypted(TICKETS_KEY, Some(&secrets), revision).await?;
         Ok(ticket_secrets::next_rotation(Some(&secrets), now))
     }
 
     /// The current state of one site.
     fn load_site(&self, name: &str) -> Result<SiteState, RecordError> {
         let with_prefix = |prefix: &str| self.store.registers(&format!("{prefix}{name}"));
-        let tls = [with_prefix(ORDER), with_prefix(CERTIFICATE)].concat();
+        let tls = [with_prefix(ORDER), with_prefix(CERT_PREFIX)].concat();
         let (directory, profile) = (self.directory.load(), &self.ca.profile);
         let site = read_sites(&self.keyring, &directory, profile, &with_prefix("site/"), &tls).remove(name);
         site.unwrap_or_else(|| Ok(SiteState::default()))
@@ -587,7 +587,7 @@ fn replaced_certificate_id(site: &SiteState) -> Option<&str> {
     (site.order.failures == 0).then_some(window)?.map(|_| id)
 }
 
-fn parse_certificate(chain: String, key: Private, directory: &str) -> Result<SiteCertificate, String> {
+fn parse_certificate(chain: String, key: PrivateKeyPem, directory: &str) -> Result<SiteCertificate, String> {
     if chain.len() > MAX_CHAIN_SIZE {
         return Err(format!("its chain is longer than {MAX_CHAIN_SIZE} bytes"));
     }

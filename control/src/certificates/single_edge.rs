@@ -22,9 +22,9 @@ use meridian_config::edge::acme::EdgeAcme;
 use meridian_config::hex;
 use meridian_control_node::sys;
 use meridian_control_node::sys::handover::{self, Step};
-use meridian_control_tls::kept_secrets::write_secret;
-use meridian_control_tls::seal::Seals;
-use meridian_control_tls::site_tls::{PREFIX, SingleEdge};
+use meridian_control_tls::ticket_key_store::write_secret;
+use meridian_control_tls::encryption::Keyring;
+use meridian_control_tls::site_tls::{TLS_PREFIX, StandaloneEdge};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
@@ -45,7 +45,7 @@ const STATE: &str = "acme.state";
 /// The certificate orders of a single edge.
 pub struct EdgeAcmeClient {
     state: PathBuf,
-    keyring: Arc<Seals>,
+    keyring: Arc<Keyring>,
     ca: Ca,
     /// The state at startup.
     stored: StateFile,
@@ -82,7 +82,7 @@ impl EdgeAcmeClient {
     /// until `stop` or an upgrade.
     pub fn start(
         self,
-        edge: Arc<dyn SingleEdge>,
+        edge: Arc<dyn StandaloneEdge>,
         stop: CancellationToken,
     ) -> impl Future<Output = ()> + Send {
         self.stored.publish(&*edge);
@@ -97,7 +97,7 @@ impl EdgeAcmeClient {
         }
     }
 
-    async fn order_certificates(self, edge: Arc<dyn SingleEdge>) {
+    async fn order_certificates(self, edge: Arc<dyn StandaloneEdge>) {
         handover::wait_for(Step::Accepting).await; // until then the CA would reach the old process
         let store = loop {
             let (state, reader) = (self.state.clone(), Arc::clone(&edge));
@@ -137,7 +137,7 @@ impl EdgeAcmeClient {
 
 /// Gives `edge` the stored state, and returns the store unless another process has locked it.
 /// Blocks.
-fn acquire_store(state: &Path, edge: Arc<dyn SingleEdge>) -> io::Result<FileStore> {
+fn acquire_store(state: &Path, edge: Arc<dyn StandaloneEdge>) -> io::Result<FileStore> {
     let lock = lock_state(state); // first, so that no write comes after the read
     let stored = StateFile::read(state)?;
     stored.publish(&*edge);
@@ -177,8 +177,8 @@ fn create_state(acme: &EdgeAcme) -> io::Result<()> {
     write_secret(&acme.encryption_key_file(), &format!("{key}\n"))
 }
 
-fn read_state(acme: &EdgeAcme) -> Result<(Seals, StateFile), RunError> {
-    let keyring = Seals::read(&acme.encryption_key_file());
+fn read_state(acme: &EdgeAcme) -> Result<(Keyring, StateFile), RunError> {
+    let keyring = Keyring::read(&acme.encryption_key_file());
     let keyring = keyring.map_err(|error| describe_error(acme, error))?;
     let stored = StateFile::read(&acme.state).map_err(|error| describe_error(acme, error))?;
     Ok((keyring, stored))
@@ -188,9 +188,9 @@ fn describe_error(acme: &EdgeAcme, why: impl ToString) -> RunError {
     RunError::AcmeState { dir: acme.state.clone(), reason: why.to_string() }
 }
 
-fn report_problems(renewer: &Renewer<Arc<FileStore>>, edge: &dyn SingleEdge) {
+fn report_problems(renewer: &Renewer<Arc<FileStore>>, edge: &dyn StandaloneEdge) {
     let Renewer { store, keyring, ca, .. } = renewer;
-    let (sites, tls) = (store.registers("site/"), store.registers(PREFIX));
+    let (sites, tls) = (store.registers("site/"), store.registers(TLS_PREFIX));
     let (mut failed, mut incomplete) = (BTreeMap::new(), BTreeMap::new());
     failed.extend(store.write_error.lock().clone().map(|error| (STATE.to_owned(), error)));
     for (name, site) in read_sites(keyring, &ca.directory, &ca.profile, &sites, &tls) {

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use meridian_config::control::consistency::DataClass;
-use meridian_control_tls::site_tls::PREFIX;
+use meridian_control_tls::site_tls::TLS_PREFIX;
 use meridian_control_wire::replica_status::CertificateStatus;
 use meridian_control_wire::seed::Moment;
 
@@ -19,7 +19,7 @@ pub(crate) fn list_certificates(context: &Context) -> Vec<CertificateStatus> {
         return Vec::new();
     };
     let store = context.store(DataClass::Config);
-    let (sites, tls) = (store.registers("site/"), store.registers(PREFIX));
+    let (sites, tls) = (store.registers("site/"), store.registers(TLS_PREFIX));
     let directory = directory_in_use(keyring, &tls).unwrap_or_else(|| acme.directory.clone());
     let sites = read_sites(keyring, &directory, &acme.profile, &sites, &tls);
     let validation = Validation { challenge: acme.challenge, dns: acme.dns.as_ref() };

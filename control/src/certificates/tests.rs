@@ -14,8 +14,8 @@ use arc_swap::ArcSwap;
 use instant_acme::HttpClient;
 use meridian_config::control::acme::Challenge;
 use meridian_control_tls::authority::new_key;
-use meridian_control_tls::seal::Seals;
-use meridian_control_tls::site_tls::{Private, Proof, SiteCertificate, TicketSecrets};
+use meridian_control_tls::encryption::Keyring;
+use meridian_control_tls::site_tls::{PrivateKeyPem, AcmeChallenge, SiteCertificate, TicketSecrets};
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -154,15 +154,15 @@ struct World {
     board: Arc<Memory>,
     ca: Arc<MockCa>,
     fuse: Arc<Fuse>,
-    seals: Arc<Seals>,
+    seals: Arc<Keyring>,
     folder: TempDir,
 }
 
-fn seal(folder: &TempDir, text: &str) -> Arc<Seals> {
+fn seal(folder: &TempDir, text: &str) -> Arc<Keyring> {
     let file = folder.path().join("seal");
     fs::write(&file, text).unwrap();
     fs::set_permissions(&file, Permissions::from_mode(0o600)).unwrap();
-    Arc::new(Seals::read(&file).unwrap())
+    Arc::new(Keyring::read(&file).unwrap())
 }
 
 impl World {
@@ -187,7 +187,7 @@ impl World {
             let key = format!("tls/proof/{token}");
             let (_, revision) = edge.registers(&key).pop()?;
             let is_known = revision.seq <= edge.applied.load(Ordering::Relaxed);
-            is_known.then(|| decrypt_record::<Proof>(&known, &key, &revision).unwrap())
+            is_known.then(|| decrypt_record::<AcmeChallenge>(&known, &key, &revision).unwrap())
         };
         let mut ca = MockCa::new(Arc::clone(&fuse), move || clock.now(), fetch);
         change(&mut ca);
@@ -201,12 +201,12 @@ impl World {
     }
 
     /// A new leader.
-    fn leader(&self, seals: &Arc<Seals>) -> Arc<Renewer<Arc<Memory>>> {
+    fn leader(&self, seals: &Arc<Keyring>) -> Arc<Renewer<Arc<Memory>>> {
         self.leader_with(seals, DIRECTORY)
     }
 
     /// One with this CA in its file.
-    fn leader_with(&self, seals: &Arc<Seals>, directory: &str) -> Arc<Renewer<Arc<Memory>>> {
+    fn leader_with(&self, seals: &Arc<Keyring>, directory: &str) -> Arc<Renewer<Arc<Memory>>> {
         let ca = Arc::clone(&self.ca);
         let ca = Ca {
             directory: directory.to_owned(),
@@ -403,7 +403,7 @@ async fn failures_wait_longer_each_time() {
 #[tokio::test]
 async fn an_order_that_the_ca_has_forgotten_is_given_up() {
     let world = World::new(true, |_| ());
-    let key = Private(new_key().unwrap().serialize_pem());
+    let key = PrivateKeyPem(new_key().unwrap().serialize_pem());
     let url = Some("https://ca.example/order/9".to_owned());
     let open = Some(OpenOrder { key, url, directory: None });
     let names = vec!["a.example".to_owned(), "b.example".to_owned()];

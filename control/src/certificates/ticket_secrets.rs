@@ -2,7 +2,7 @@
 
 use meridian_control_tls::error::TlsError;
 use meridian_control_tls::site_tls::TicketSecrets;
-use meridian_control_tls::tickets::{Secrets, TURN};
+use meridian_control_tls::tickets::{TicketKeys, ROTATION_PERIOD};
 
 use crate::certificates::records::Seconds;
 
@@ -13,7 +13,7 @@ const MAX_CLOCK_SKEW: Seconds = 60 * 60;
 /// clock was ahead.
 pub(crate) fn next_rotation(stored: Option<&TicketSecrets>, now: Seconds) -> Seconds {
     let plausible = stored.filter(|stored| stored.since <= now + MAX_CLOCK_SKEW);
-    plausible.map_or(0, |stored| stored.since + TURN.as_secs())
+    plausible.map_or(0, |stored| stored.since + ROTATION_PERIOD.as_secs())
 }
 
 /// The secrets after a rotation at `now`, or the initial ones.
@@ -24,13 +24,13 @@ pub(crate) fn rotate(
     stored: Option<TicketSecrets>,
     now: Seconds,
 ) -> Result<TicketSecrets, TlsError> {
-    let Secrets { next, present, last } = match stored {
-        Some(TicketSecrets { next, present, last, .. }) => {
-            Secrets { next, present, last }.turned()?
+    let TicketKeys { next, current, previous } = match stored {
+        Some(TicketSecrets { next, present: current, last: previous, .. }) => {
+            TicketKeys { next, current, previous }.rotated()?
         }
-        None => Secrets::random()?,
+        None => TicketKeys::random()?,
     };
-    Ok(TicketSecrets { next, present, last, since: now })
+    Ok(TicketSecrets { next, present: current, last: previous, since: now })
 }
 
 #[cfg(test)]
@@ -39,7 +39,7 @@ mod tests {
 
     #[test]
     fn turns_after_a_leader_whose_clock_was_ahead() {
-        let (now, turn) = (1_800_000_000, TURN.as_secs());
+        let (now, turn) = (1_800_000_000, ROTATION_PERIOD.as_secs());
         let due_after = |since| {
             let known = TicketSecrets { next: [3; 32], present: [2; 32], last: [1; 32], since };
             next_rotation(Some(&known), now)

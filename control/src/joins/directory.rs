@@ -18,9 +18,9 @@ use meridian_config::shared::Peers;
 use meridian_config::text::read_text_file;
 use meridian_control_node::sys;
 use meridian_control_node::tokens::read_secret;
-use meridian_control_tls::authority::public_key_of;
-use meridian_control_tls::certificate::{chain_of, describe, read};
-use meridian_control_tls::kept_secrets::write_secret;
+use meridian_control_tls::authority::derive_public_key;
+use meridian_control_tls::certificate::{parse_chain, parse_info, read_file};
+use meridian_control_tls::ticket_key_store::write_secret;
 use meridian_control_wire::join::{JoinRole, NodeCredentials};
 use meridian_control_wire::secret::Secret;
 use serde_json::json;
@@ -96,7 +96,7 @@ impl NodeDirectory {
     /// # Errors
     /// If the private key cannot be read.
     pub fn read_public_key(&self) -> io::Result<String> {
-        public_key_of(&read_text(&self.key())?).map_err(|error| file_error(&self.key(), error))
+        derive_public_key(&read_text(&self.key())?).map_err(|error| file_error(&self.key(), error))
     }
 
     /// The credentials with which the node joins and renews its certificate.
@@ -111,8 +111,8 @@ impl NodeDirectory {
 
     /// Whether the certificate is past half of its lifetime, or unreadable.
     pub fn needs_renewal(&self) -> bool {
-        let info = read(&self.certificate()).and_then(|pem| describe(&chain_of(&pem)?));
-        !info.is_ok_and(|info| info.to > sys::wall() + CERTIFICATE_LIFETIME / 2)
+        let info = read_file(&self.certificate()).and_then(|pem| parse_info(&parse_chain(&pem)?));
+        !info.is_ok_and(|info| info.not_after > sys::wall() + CERTIFICATE_LIFETIME / 2)
     }
 }
 

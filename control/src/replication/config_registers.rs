@@ -11,7 +11,7 @@
 
 use std::sync::Arc;
 
-use meridian_control_tls::site_tls::PROOF;
+use meridian_control_tls::site_tls::CHALLENGE_PREFIX;
 
 use crate::replication::command::{Condition, CommandRejection, Revision};
 use crate::replication::shared_map::SharedMap;
@@ -52,8 +52,8 @@ impl Registers {
         if self.all.get(key).is_some() {
             return Ok(None);
         }
-        let proofs = self.all.iter_from(PROOF);
-        let proof = oldest_removed(proofs.take_while(|(key, _)| key.starts_with(PROOF)));
+        let proofs = self.all.iter_from(CHALLENGE_PREFIX);
+        let proof = oldest_removed(proofs.take_while(|(key, _)| key.starts_with(CHALLENGE_PREFIX)));
         if proof.is_some() || self.all.len() < max {
             return Ok(proof);
         }

@@ -3,8 +3,8 @@
 //! # Invariants
 //! - Numbers grow. Only a merge of concurrent histories changes the number of a revision.
 
-use meridian_control_tls::seal::Seals;
-use meridian_control_tls::sealed_sites::reseal;
+use meridian_control_tls::encryption::Keyring;
+use meridian_control_tls::encrypted_sites::reencrypt_secrets;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -95,11 +95,11 @@ impl Revisions {
 
     /// Encrypts all secrets with the newest key, and returns whether any has changed. A revision whose key is gone
     /// stays as it is, and a rollback to it fails.
-    pub(crate) fn reencrypt(&mut self, keyring: &Seals, site: &str) -> bool {
+    pub(crate) fn reencrypt(&mut self, keyring: &Keyring, site: &str) -> bool {
         let mut has_changed = false;
         for record in &mut self.records {
             if let Some(Ok(Some(value))) =
-                record.parse_value().map(|value| reseal(keyring, site, &value))
+                record.parse_value().map(|value| reencrypt_secrets(keyring, site, &value))
             {
                 record.site = Some(value.to_string());
                 has_changed = true;

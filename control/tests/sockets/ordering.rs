@@ -11,7 +11,7 @@ use meridian_control_tls::authority::{Authority, Scope};
 use meridian_control_tls::config::for_origins;
 use meridian_control_tls::connect::Connector;
 use meridian_control_tls::roots;
-use meridian_control_tls::seal::Seals;
+use meridian_control_tls::encryption::Keyring;
 use serde_json::{Value, json};
 use tokio::net::TcpStream;
 
@@ -29,9 +29,9 @@ fn seal(folder: &Path, name: &str, text: &str) -> PathBuf {
 
 /// A replica with a certificate for `shop.example`, and an order that waits for its CA.
 async fn ordering(authority: &Authority, encryption_key_file: PathBuf) -> Replica {
-    let (now, seals) = (sys::wall().as_secs(), Seals::read(&encryption_key_file).unwrap());
+    let (now, seals) = (sys::wall().as_secs(), Keyring::read(&encryption_key_file).unwrap());
     let sealed = |key: &str, value: &Value| -> Value {
-        seals.seal(key, value.to_string().as_bytes()).unwrap().into()
+        seals.encrypt(key, value.to_string().as_bytes()).unwrap().into()
     };
     let made = authority.issue(&["shop.example"], sys::wall(), sys::wall()).unwrap();
     let certificate = json!({"names": ["shop.example"], "chain": made.chain, "key": made.key,
@@ -74,7 +74,7 @@ fn tls() -> Tls {
 }
 
 async fn shows(door: &Door, authority: &Authority, name: &str) -> bool {
-    let roots = roots::only(authority.certificate.as_bytes()).unwrap();
+    let roots = roots::from_pem(authority.certificate.as_bytes()).unwrap();
     let connector = Connector::new(for_origins(roots, None, false).unwrap(), name).unwrap();
     let stream = TcpStream::connect(door.https.unwrap()).await.unwrap();
     connector.connect(stream).await.is_ok()

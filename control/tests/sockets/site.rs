@@ -11,7 +11,7 @@ use meridian_control_node::stream::Stream;
 use meridian_control_node::sys;
 use meridian_control_tls::authority::{Authority, Scope};
 use meridian_control_tls::config::for_origins;
-use meridian_control_tls::local::{CERTIFICATE, KEY};
+use meridian_control_tls::local_ca::{CA_CERT_FILE, CA_KEY_FILE};
 use meridian_control_tls::roots;
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy};
@@ -121,8 +121,8 @@ impl Stage {
         let secret = folder.path().join("secret");
         std::fs::write(&secret, SECRET).unwrap();
         let authority = Authority::new("test", Scope::Loopback, sys::wall()).unwrap();
-        std::fs::write(folder.path().join(CERTIFICATE), &authority.certificate).unwrap();
-        let key = folder.path().join(KEY);
+        std::fs::write(folder.path().join(CA_CERT_FILE), &authority.certificate).unwrap();
+        let key = folder.path().join(CA_KEY_FILE);
         std::fs::write(&key, &authority.key).unwrap();
         std::fs::set_permissions(&key, std::fs::Permissions::from_mode(0o600)).unwrap();
         let tls = Tls {
@@ -157,7 +157,7 @@ impl Stage {
         host: &'static str,
         fields: &str,
     ) -> std::io::Result<String> {
-        let roots = roots::only(self.authority.certificate.as_bytes()).unwrap();
+        let roots = roots::from_pem(self.authority.certificate.as_bytes()).unwrap();
         let settings = Arc::new(for_origins(roots, None, false).unwrap());
         let stream = Stream::from(TcpStream::connect(address).await?);
         let mut stream = stream.connect_tls(settings, host.try_into().unwrap()).await?;

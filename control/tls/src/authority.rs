@@ -1,4 +1,4 @@
-//! A certificate authority of our own: for the nodes of a cluster, and for `localhost`.
+//! A private CA, for the nodes of a cluster and for `localhost`.
 
 use std::net::Ipv6Addr;
 use std::time::Duration;
@@ -12,26 +12,27 @@ use time::OffsetDateTime;
 use x509_parser::extensions::GeneralSubtree as Subtree;
 use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
-use crate::certificate::chain_of;
+use crate::certificate::parse_chain;
 use crate::error::TlsError;
 use crate::pem::{Block, find_certificates, find_key};
 
-/// Clocks differ, by up to 14 hours if one takes local time for UTC: a certificate is valid since a day before it was
-/// made.
-pub const EARLIER: Duration = Duration::from_secs(86_400);
-/// How long an authority counts: ten years.
-const AUTHORITY_LIFETIME: Duration = Duration::from_secs(3650 * 86_400);
+/// Certificates are backdated by a day: clocks differ, by up to 14 hours if one takes local time
+/// for UTC.
+pub const BACKDATE: Duration = Duration::from_secs(86_400);
+/// The validity of a CA: ten years.
+const CA_LIFETIME: Duration = Duration::from_secs(3650 * 86_400);
 
-/// The names for which an authority counts.
+/// The names for which a CA may issue certificates.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Scope {
     /// All names.
     Everything,
-    /// `localhost`, names below it, and loopback addresses: its key deceives no client elsewhere.
+    /// `localhost`, its subdomains and loopback addresses, so that the key cannot impersonate other
+    /// hosts.
     Loopback,
 }
 
-/// An authority with its key.
+/// A CA with its private key.
 pub struct Authority {
     issuer: Issuer<'static, KeyPair>,
     /// Its certificate in PEM, which others trust.
@@ -50,28 +51,28 @@ pub struct Identity {
 }
 
 impl Authority {
-    /// A new one with this name, valid from `now` on.
+    /// Creates a CA with this name, valid from `now` on.
     ///
     /// # Errors
-    /// If no key can be made.
+    /// If key generation fails.
     pub fn new(name: &str, scope: Scope, now: Duration) -> Result<Self, TlsError> {
-        let mut params = valid(now, AUTHORITY_LIFETIME, Vec::new())?;
+        let mut params = build_params(now, CA_LIFETIME, Vec::new())?;
         params.name_constraints = match scope {
             Scope::Everything => None,
-            Scope::Loopback => Some(loopback()),
+            Scope::Loopback => Some(loopback_constraints()),
         };
         params.distinguished_name.push(DnType::CommonName, name);
-        params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0)); // it makes no further authorities
+        params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0)); // it cannot issue intermediate CAs
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         let pair = new_key()?;
         let (certificate, key) = (params.self_signed(&pair)?.pem(), pair.serialize_pem());
         Ok(Self { issuer: Issuer::new(params, pair), certificate, key })
     }
 
-    /// One that was saved.
+    /// Loads a saved CA.
     ///
     /// # Errors
-    /// If one of the texts is damaged.
+    /// If the certificate or the key is malformed.
     pub fn from_pem(certificate: &[u8], key: &[u8]) -> Result<Self, TlsError> {
         let certificate: String =
             find_certificates(certificate)?.iter().map(Block::to_pem).collect();
@@ -80,10 +81,11 @@ impl Authority {
         Ok(Self { issuer, certificate, key })
     }
 
-    /// Whether its word counts for the host name `host`, in lower case (RFC 5280 §4.2.1.10).
+    /// Whether the CA's name constraints permit `host`, which is in lower case (RFC 5280
+    /// §4.2.1.10).
     pub fn covers(&self, host: &str) -> bool {
-        let Ok(chain) = chain_of(self.certificate.as_bytes()) else { return false };
-        let Some(Ok((_, parsed))) = chain.first().map(|one| X509Certificate::from_der(one)) else {
+        let Ok(chain) = parse_chain(self.certificate.as_bytes()) else { return false };
+        let Some(Ok((_, parsed))) = chain.first().map(|der| X509Certificate::from_der(der)) else {
             return false;
         };
         let constraints = match parsed.name_constraints() {
@@ -92,8 +94,8 @@ impl Authority {
             Err(_) => return false,
         };
         let covers = |tree: &Subtree<'_>| match tree.base {
-            GeneralName::DNSName(base) => Some(is_below(host, base)),
-            _ => None, // about other kinds of names
+            GeneralName::DNSName(base) => Some(is_within_domain(host, base)),
+            _ => None, // a constraint on another kind of name
         };
         let trees = |trees: &Option<Vec<Subtree<'_>>>| -> Vec<bool> {
             trees.iter().flatten().filter_map(covers).collect()
@@ -103,16 +105,18 @@ impl Authority {
         (permitted.is_empty() || permitted.contains(&true)) && !excluded.contains(&true)
     }
 
-    /// Whether another authority has signed its certificate: clients that trust only that one need both.
+    /// Whether another CA has signed this one. Clients that trust only that root need both
+    /// certificates.
     pub(crate) fn is_intermediate(&self) -> bool {
-        let Ok(chain) = chain_of(self.certificate.as_bytes()) else { return false };
-        let Some(Ok((_, parsed))) = chain.first().map(|one| X509Certificate::from_der(one)) else {
+        let Ok(chain) = parse_chain(self.certificate.as_bytes()) else { return false };
+        let Some(Ok((_, parsed))) = chain.first().map(|der| X509Certificate::from_der(der)) else {
             return false;
         };
         parsed.subject().as_raw() != parsed.issuer().as_raw()
     }
 
-    /// A certificate for `names`, which are host names and IP addresses. It counts for servers and clients.
+    /// Issues a certificate for `names`, which are host names and IP addresses. It is valid for
+    /// server and client authentication.
     ///
     /// # Errors
     /// If a name cannot be in a certificate.
@@ -161,7 +165,7 @@ impl Authority {
         now: Duration,
     ) -> Result<String, TlsError> {
         let names = names.iter().map(|&name| name.to_owned()).collect();
-        let mut params = valid(now, lifetime, names)?;
+        let mut params = build_params(now, lifetime, names)?;
         params.use_authority_key_identifier_extension = true;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages =
@@ -182,37 +186,37 @@ impl std::fmt::Debug for Identity {
     }
 }
 
-/// Whether `host` is `base` or a name below it.
-fn is_below(host: &str, base: &str) -> bool {
+/// Whether `host` is `base` or a subdomain of it.
+fn is_within_domain(host: &str, base: &str) -> bool {
     let base = base.trim_start_matches('.').to_ascii_lowercase();
-    let above = host.strip_suffix(&base);
-    above.is_some_and(|above| base.is_empty() || above.is_empty() || above.ends_with('.'))
+    let prefix = host.strip_suffix(&base);
+    prefix.is_some_and(|prefix| base.is_empty() || prefix.is_empty() || prefix.ends_with('.'))
 }
 
-/// What the certificate of an authority says.
+/// The name and expiry of a CA certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Stated {
+pub struct CaInfo {
     /// Its name.
     pub name: String,
-    /// Until when it counts, since 1970.
+    /// When it expires, as Unix time.
     pub expires: Duration,
 }
 
-impl Stated {
-    /// Reads it from the certificate in a PEM text.
+impl CaInfo {
+    /// Parses the first certificate in a PEM text.
     ///
     /// # Errors
-    /// If there is none, or a damaged one.
-    pub fn by(pem: &[u8]) -> Result<Self, TlsError> {
-        let chain = chain_of(pem)?;
-        let damaged = |reason: String| TlsError::Certificate { number: 1, reason };
+    /// If there is none, or it is malformed.
+    pub fn from_pem(pem: &[u8]) -> Result<Self, TlsError> {
+        let chain = parse_chain(pem)?;
+        let invalid = |reason: String| TlsError::Certificate { number: 1, reason };
         let first = chain.first().ok_or(TlsError::NoCertificate)?;
         let (_, parsed) =
-            X509Certificate::from_der(first).map_err(|error| damaged(error.to_string()))?;
+            X509Certificate::from_der(first).map_err(|error| invalid(error.to_string()))?;
         let name = parsed.subject().iter_common_name().next().and_then(|name| name.as_str().ok());
         let expires = u64::try_from(parsed.validity().not_after.timestamp()).unwrap_or(0);
         Ok(Self {
-            name: name.ok_or_else(|| damaged("it has no name".to_owned()))?.to_owned(),
+            name: name.ok_or_else(|| invalid("it has no name".to_owned()))?.to_owned(),
             expires: Duration::from_secs(expires),
         })
     }
@@ -230,33 +234,34 @@ pub fn new_key() -> Result<KeyPair, TlsError> {
 ///
 /// # Errors
 /// If the key is damaged.
-pub fn public_key_of(key: &str) -> Result<String, TlsError> {
+pub fn derive_public_key(key: &str) -> Result<String, TlsError> {
     Ok(KeyPair::from_pem(key)?.public_key_pem())
 }
 
-/// A request for a certificate with `names` and the private key `key`, which is PEM (RFC 2986). In DER.
+/// Creates a certificate signing request (RFC 2986) in DER, for `names` and the PEM private key
+/// `key`.
 ///
 /// # Errors
-/// If the key is damaged, or if a name cannot be in a certificate.
-pub fn signing_request(names: &[String], key: &str) -> Result<Vec<u8>, TlsError> {
+/// If the key is malformed, or if a name cannot be in a certificate.
+pub fn create_csr(names: &[String], key: &str) -> Result<Vec<u8>, TlsError> {
     let mut params = CertificateParams::new(names)?;
     params.distinguished_name = DistinguishedName::new();
     Ok(params.serialize_request(&KeyPair::from_pem(key)?)?.der().to_vec())
 }
 
-fn valid(
+fn build_params(
     now: Duration,
     lifetime: Duration,
     names: Vec<String>,
 ) -> Result<CertificateParams, TlsError> {
     let mut params = CertificateParams::new(names)?;
     params.distinguished_name = DistinguishedName::new();
-    params.not_before = OffsetDateTime::UNIX_EPOCH + now.saturating_sub(EARLIER);
+    params.not_before = OffsetDateTime::UNIX_EPOCH + now.saturating_sub(BACKDATE);
     params.not_after = OffsetDateTime::UNIX_EPOCH + now + lifetime;
     Ok(params)
 }
 
-fn loopback() -> NameConstraints {
+fn loopback_constraints() -> NameConstraints {
     NameConstraints {
         permitted_subtrees: vec![
             GeneralSubtree::DnsName("localhost".to_owned()),
@@ -277,7 +282,7 @@ pub(crate) mod tests {
 
     /// An authority that `root` has signed.
     pub(crate) fn below(root: &Authority, now: Duration) -> Authority {
-        let mut params = valid(now, AUTHORITY_LIFETIME, Vec::new()).unwrap();
+        let mut params = build_params(now, CA_LIFETIME, Vec::new()).unwrap();
         params.distinguished_name.push(DnType::CommonName, "below");
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         let key = new_key().unwrap();
@@ -299,9 +304,9 @@ pub(crate) mod tests {
     fn tells_its_name_and_its_end() {
         let now = Duration::from_secs(1_800_000_000);
         let authority = Authority::new("ours 7", Scope::Loopback, now).unwrap();
-        let stated = Stated::by(authority.certificate.as_bytes()).unwrap();
-        assert_eq!(stated, Stated { name: "ours 7".to_owned(), expires: now + AUTHORITY_LIFETIME });
-        assert!(Stated::by(b"").is_err());
+        let stated = CaInfo::from_pem(authority.certificate.as_bytes()).unwrap();
+        assert_eq!(stated, CaInfo { name: "ours 7".to_owned(), expires: now + CA_LIFETIME });
+        assert!(CaInfo::from_pem(b"").is_err());
     }
 
     #[test]

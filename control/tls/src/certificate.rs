@@ -1,8 +1,8 @@
-//! A certificate chain with its private key, as people save them.
+//! Loads a certificate chain with its private key.
 //!
 //! # Invariants
-//! - The key belongs to the certificate.
-//! - A key that other accounts can read is refused, if it comes from a file.
+//! - The key matches the certificate.
+//! - A key file that other users can read is rejected.
 
 use std::fs::{self, File};
 use std::io::{self, Read};
@@ -22,15 +22,16 @@ use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 use crate::error::TlsError;
 use crate::pem::{Block, find_certificates, find_key};
 
-/// Largest file with certificates or a key.
-const MAX_FILE: u64 = 1 << 20;
-/// What groups and others must not be able to do with a key.
-const OTHERS: u32 = 0o077;
-/// The same where `root` owns it: then the group may read, as with services and containers without root.
-const OTHERS_THAN_GROUP: u32 = 0o037;
-/// Where engines like Docker put the secrets of a container. Only its own processes see them there, with the permissions
-/// that they have outside, where another account owns them.
-const OF_CONTAINER: &str = "/run/secrets";
+/// Max size of a certificate or key file.
+const MAX_FILE_SIZE: u64 = 1 << 20;
+/// Permission bits that a key file must not have.
+const FORBIDDEN_MODE: u32 = 0o077;
+/// The forbidden bits if `root` owns the file. Its group may then read it, as services and
+/// containers without root need.
+const FORBIDDEN_MODE_ROOT: u32 = 0o037;
+/// Where Docker and similar engines mount a container's secrets. Only its own processes see them
+/// there, but they keep the permissions and the owner that they have on the host.
+const CONTAINER_SECRETS_DIR: &str = "/run/secrets";
 /// One signature scheme for each type of key.
 const KEY_TYPES: [SignatureScheme; 5] = [
     SignatureScheme::ECDSA_NISTP256_SHA256,
@@ -48,9 +49,9 @@ pub struct Certificate {
     pub(crate) key_type: Option<SignatureScheme>,
     /// Host names in lower case, `*.` and a name, and IP addresses.
     pub names: Vec<String>,
-    /// Since when it is valid, since 1970.
+    /// The start of its validity, as Unix time.
     pub valid_from: Duration,
-    /// Until when it is valid, since 1970.
+    /// The end of its validity, as Unix time.
     pub expires: Duration,
 }
 
@@ -60,39 +61,39 @@ impl Certificate {
     /// # Errors
     /// If one of them is missing or damaged, if they do not belong together, or if no host is named.
     pub fn from_pem(chain: &[u8], key: &[u8]) -> Result<Self, TlsError> {
-        Self::of(chain_of(chain)?, &key_of(key)?)
+        Self::from_der(parse_chain(chain)?, &parse_key(key)?)
     }
 
-    fn of(chain: Vec<CertificateDer<'static>>, key: &PrivateKeyDer<'_>) -> Result<Self, TlsError> {
-        let read = Self::pair(chain, key)?;
-        if read.names.is_empty() { Err(TlsError::NoNames) } else { Ok(read) }
+    fn from_der(chain: Vec<CertificateDer<'static>>, key: &PrivateKeyDer<'_>) -> Result<Self, TlsError> {
+        let certificate = Self::from_chain_and_key(chain, key)?;
+        if certificate.names.is_empty() { Err(TlsError::NoNames) } else { Ok(certificate) }
     }
 
-    /// Reads what this process shows to servers: `base` with the endings `.pem` and `.key`. It need not name
-    /// a host.
+    /// Loads a client certificate from `base` with the extensions `.pem` and `.key`. It need not
+    /// name a host.
     ///
     /// # Errors
-    /// Also if other accounts can read the key.
-    pub fn of_client(base: &Path) -> Result<Self, TlsError> {
+    /// Also if other users can read the key.
+    pub fn load_client(base: &Path) -> Result<Self, TlsError> {
         let [chain, key] = client_files(base);
-        let (chain, key) = (read(&chain)?, read_secret(&key)?);
-        Self::pair(chain_of(&chain)?, &key_of(&key)?)
+        let (chain, key) = (read_file(&chain)?, read_secret(&key)?);
+        Self::from_chain_and_key(parse_chain(&chain)?, &parse_key(&key)?)
     }
 
-    fn pair(
+    fn from_chain_and_key(
         chain: Vec<CertificateDer<'static>>,
         key: &PrivateKeyDer<'_>,
     ) -> Result<Self, TlsError> {
         let key = any_supported_type(key)?;
         let key_type = key.choose_scheme(&KEY_TYPES).map(|signer| signer.scheme());
-        let About { names, from, to } = describe(&chain)?;
+        let CertificateInfo { names, not_before, not_after } = parse_info(&chain)?;
         let certified = CertifiedKey::new(chain, key);
         match certified.keys_match() {
             Ok(()) | Err(rustls::Error::InconsistentKeys(InconsistentKeys::Unknown)) => {}
-            Err(rustls::Error::InconsistentKeys(_)) => return Err(TlsError::OtherKey),
+            Err(rustls::Error::InconsistentKeys(_)) => return Err(TlsError::KeyMismatch),
             Err(other) => return Err(other.into()),
         }
-        Ok(Self { certified: Arc::new(certified), key_type, names, valid_from: from, expires: to })
+        Ok(Self { certified: Arc::new(certified), key_type, names, valid_from: not_before, expires: not_after })
     }
 
     /// Reads both from files. They may be the same file.
@@ -100,33 +101,33 @@ impl Certificate {
     /// # Errors
     /// Also if other accounts can read the key. The error names the file.
     pub fn from_files(chain: &Path, key: &Path) -> Result<Self, TlsError> {
-        Self::from_read(chain, &read(chain)?, key, &read_secret(key)?)
+        Self::from_file_contents(chain, &read_file(chain)?, key, &read_secret(key)?)
     }
 
-    /// The same for what was read from these files.
-    pub(crate) fn from_read(
+    /// Parses the contents of a chain file and a key file. The paths are for error messages.
+    pub(crate) fn from_file_contents(
         chain: &Path,
         pem: &[u8],
         key: &Path,
         secret: &[u8],
     ) -> Result<Self, TlsError> {
-        let blame = |path: &Path, source| {
+        let file_error = |path: &Path, source| {
             let (path, source) = (path.to_owned(), Box::new(source));
             TlsError::File { path, source }
         };
-        let certificates = chain_of(pem).map_err(|error| blame(chain, error))?;
-        let private = key_of(secret).map_err(|error| blame(key, error))?;
-        Self::of(certificates, &private).map_err(|error| match error {
-            TlsError::OtherKey | TlsError::Tls(_) => blame(key, error),
-            error => blame(chain, error),
+        let certificates = parse_chain(pem).map_err(|error| file_error(chain, error))?;
+        let private = parse_key(secret).map_err(|error| file_error(key, error))?;
+        Self::from_der(certificates, &private).map_err(|error| match error {
+            TlsError::KeyMismatch | TlsError::Tls(_) => file_error(key, error),
+            error => file_error(chain, error),
         })
     }
 
-    /// Whether clients accept it at the time `now`, since 1970.
+    /// Checks the validity period at the Unix time `now`.
     ///
     /// # Errors
-    /// If its time is over, or has not come.
-    pub fn valid_at(&self, now: Duration) -> Result<(), TlsError> {
+    /// If the certificate has expired, or is not valid yet.
+    pub fn check_validity(&self, now: Duration) -> Result<(), TlsError> {
         if now >= self.expires {
             Err(TlsError::Expired(timestamp::format_date(self.expires)))
         } else if now < self.valid_from {
@@ -153,11 +154,11 @@ impl Certificate {
     }
 }
 
-/// The files of [`Certificate::of_client`]: the chain and the key.
+/// The files of [`Certificate::load_client`]: the chain and the key.
 pub fn client_files(base: &Path) -> [PathBuf; 2] {
-    [".pem", ".key"].map(|ending| {
+    [".pem", ".key"].map(|extension| {
         let mut path = base.as_os_str().to_owned();
-        path.push(ending);
+        path.push(extension);
         PathBuf::from(path)
     })
 }
@@ -166,7 +167,7 @@ pub fn client_files(base: &Path) -> [PathBuf; 2] {
 ///
 /// # Errors
 /// If there is none, or a damaged one.
-pub fn chain_of(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+pub fn parse_chain(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     find_certificates(pem)?.iter().map(Block::decode).collect()
 }
 
@@ -174,91 +175,91 @@ pub fn chain_of(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, TlsError> {
 ///
 /// # Errors
 /// If there is none, or a damaged one.
-pub fn names_of(chain: &[CertificateDer<'_>]) -> Result<Vec<String>, TlsError> {
-    Ok(describe(chain)?.names)
+pub fn subject_names(chain: &[CertificateDer<'_>]) -> Result<Vec<String>, TlsError> {
+    Ok(parse_info(chain)?.names)
 }
 
 /// The private key in a PEM text.
-pub(crate) fn key_of(pem: &[u8]) -> Result<PrivateKeyDer<'static>, TlsError> {
+pub(crate) fn parse_key(pem: &[u8]) -> Result<PrivateKeyDer<'static>, TlsError> {
     find_key(pem)?.decode()
 }
 
-/// A file that anyone may read.
+/// Reads a file that need not be private.
 ///
 /// # Errors
 /// If it cannot be read, or is too large.
-pub fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
-    let failed = |source| TlsError::Read { path: path.to_owned(), source };
+pub fn read_file(path: &Path) -> Result<Vec<u8>, TlsError> {
+    let to_error = |source| TlsError::Read { path: path.to_owned(), source };
     let mut text = Vec::new();
-    let mut file = File::open(path).map_err(failed)?.take(MAX_FILE + 1);
-    file.read_to_end(&mut text).map_err(failed)?;
+    let mut file = File::open(path).map_err(to_error)?.take(MAX_FILE_SIZE + 1);
+    file.read_to_end(&mut text).map_err(to_error)?;
     if file.limit() == 0 {
-        return Err(failed(io::Error::other("the file is larger than 1 MiB")));
+        return Err(to_error(io::Error::other("the file is larger than 1 MiB")));
     }
     Ok(text)
 }
 
-/// A file with a secret.
+/// Reads a file with a secret.
 ///
 /// # Errors
-/// If it cannot be read, or if other accounts can read it.
+/// If it cannot be read, or if other users can read it.
 pub fn read_secret(path: &Path) -> Result<Vec<u8>, TlsError> {
-    let failed = |source| TlsError::Read { path: path.to_owned(), source };
-    let about = fs::metadata(path).map_err(failed)?;
-    if is_exposed(path, about.uid(), about.mode()) {
+    let to_error = |source| TlsError::Read { path: path.to_owned(), source };
+    let metadata = fs::metadata(path).map_err(to_error)?;
+    if is_exposed(path, metadata.uid(), metadata.mode()) {
         return Err(TlsError::Exposed { path: path.to_owned() });
     }
-    read(path)
+    read_file(path)
 }
 
 /// Whether other accounts can read a file with this owner and mode.
 fn is_exposed(path: &Path, owner: u32, mode: u32) -> bool {
-    let others = if owner == 0 { OTHERS_THAN_GROUP } else { OTHERS };
-    mode & others != 0 && !path.starts_with(OF_CONTAINER)
+    let forbidden = if owner == 0 { FORBIDDEN_MODE_ROOT } else { FORBIDDEN_MODE };
+    mode & forbidden != 0 && !path.starts_with(CONTAINER_SECRETS_DIR)
 }
 
-/// What a certificate says.
+/// The names and the validity period of a certificate.
 #[derive(Debug)]
-pub struct About {
+pub struct CertificateInfo {
     /// As in [`Certificate::names`].
     pub names: Vec<String>,
-    /// Since when it is valid, since 1970.
-    pub from: Duration,
-    /// Until when it is valid, since 1970.
-    pub to: Duration,
+    /// The start of its validity, as Unix time.
+    pub not_before: Duration,
+    /// The end of its validity, as Unix time.
+    pub not_after: Duration,
 }
 
 /// Reads the first certificate of a chain, without its key.
 ///
 /// # Errors
 /// If there is none, or a damaged one.
-pub fn describe(chain: &[CertificateDer<'_>]) -> Result<About, TlsError> {
-    let damaged = |reason: String| TlsError::Certificate { number: 1, reason };
+pub fn parse_info(chain: &[CertificateDer<'_>]) -> Result<CertificateInfo, TlsError> {
+    let invalid = |reason: String| TlsError::Certificate { number: 1, reason };
     let first = chain.first().ok_or(TlsError::NoCertificate)?;
     let (_, parsed) =
-        X509Certificate::from_der(first).map_err(|error| damaged(error.to_string()))?;
+        X509Certificate::from_der(first).map_err(|error| invalid(error.to_string()))?;
     let alternative =
-        parsed.subject_alternative_name().map_err(|error| damaged(error.to_string()))?;
+        parsed.subject_alternative_name().map_err(|error| invalid(error.to_string()))?;
     let names = alternative
         .iter()
         .flat_map(|extension| &extension.value.general_names)
-        .filter_map(name_of)
+        .filter_map(format_name)
         .collect();
-    let since = |time: i64| Duration::from_secs(u64::try_from(time).unwrap_or(0));
+    let to_duration = |time: i64| Duration::from_secs(u64::try_from(time).unwrap_or(0));
     let validity = parsed.validity();
     let (from, to) = (validity.not_before.timestamp(), validity.not_after.timestamp());
-    Ok(About { names, from: since(from), to: since(to) })
+    Ok(CertificateInfo { names, not_before: to_duration(from), not_after: to_duration(to) })
 }
 
-fn name_of(name: &GeneralName<'_>) -> Option<String> {
+fn format_name(name: &GeneralName<'_>) -> Option<String> {
     match name {
         GeneralName::DNSName(name) => Some(name.to_ascii_lowercase()),
-        GeneralName::IPAddress(address) => address_of(address),
+        GeneralName::IPAddress(address) => format_address(address),
         _ => None,
     }
 }
 
-fn address_of(address: &[u8]) -> Option<String> {
+fn format_address(address: &[u8]) -> Option<String> {
     let v4 = <[u8; 4]>::try_from(address).map(|octets| Ipv4Addr::from(octets).to_string());
     v4.or_else(|_| <[u8; 16]>::try_from(address).map(|octets| Ipv6Addr::from(octets).to_string()))
         .ok()
@@ -301,10 +302,10 @@ mod tests {
     #[test]
     fn does_not_truncate_large_files() {
         let file = tempfile::NamedTempFile::new().unwrap();
-        file.as_file().set_len(MAX_FILE).unwrap();
-        read(file.path()).unwrap();
-        file.as_file().set_len(MAX_FILE + 1).unwrap();
-        assert!(read(file.path()).unwrap_err().to_string().contains("larger than 1 MiB"));
+        file.as_file().set_len(MAX_FILE_SIZE).unwrap();
+        read_file(file.path()).unwrap();
+        file.as_file().set_len(MAX_FILE_SIZE + 1).unwrap();
+        assert!(read_file(file.path()).unwrap_err().to_string().contains("larger than 1 MiB"));
     }
 
     #[test]
@@ -324,7 +325,7 @@ mod tests {
     fn is_valid_for_its_time() {
         let made = identity(&["a.example"]);
         let read = Certificate::from_pem(made.chain.as_bytes(), made.key.as_bytes()).unwrap();
-        let said = |now| read.valid_at(now).map_err(|error| error.to_string());
+        let said = |now| read.check_validity(now).map_err(|error| error.to_string());
         assert_eq!(said(NOW), Ok(()));
         assert_eq!(said(NOW + DAY), Err("the certificate expired on 2027-01-16".to_owned()));
         assert!(said(NOW - DAY * 2).unwrap_err().contains("not valid before 2027-01-14"));

@@ -1,5 +1,5 @@
-//! Proofs that a CA sees within the handshake (TLS-ALPN-01, RFC 8737): a certificate that says only what the CA has
-//! asked for. No other client gets one.
+//! TLS-ALPN-01 challenges (RFC 8737): the CA gets a certificate that contains only the challenge
+//! response. No other client gets one.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -13,18 +13,18 @@ use rustls::sign::CertifiedKey;
 
 use crate::authority::new_key;
 use crate::error::TlsError;
-use crate::site_tls::Proof;
+use crate::site_tls::AcmeChallenge;
 
-/// ALPN of CAs that ask.
+/// The ALPN protocol of TLS-ALPN-01.
 pub const ACME_TLS: &[u8] = b"acme-tls/1";
 
-/// What CAs expect, by host.
+/// The digests of the key authorizations, by host.
 #[derive(Debug, Default)]
-pub struct Challenges(ArcSwap<HashMap<String, Vec<u8>>>);
+pub struct AlpnChallenges(ArcSwap<HashMap<String, Vec<u8>>>);
 
-impl Challenges {
-    /// Answers by these proofs from now on, as far as they are for a handshake.
-    pub(crate) fn replace<'p>(&self, proofs: impl Iterator<Item = &'p Proof>) {
+impl AlpnChallenges {
+    /// Replaces the challenges. Those of other types than TLS-ALPN-01 are ignored.
+    pub(crate) fn replace<'p>(&self, proofs: impl Iterator<Item = &'p AcmeChallenge>) {
         let digests = proofs.filter_map(|proof| {
             let expected = digest(&SHA256, proof.answer.as_bytes());
             Some((proof.host.clone()?, expected.as_ref().to_vec()))
@@ -32,21 +32,21 @@ impl Challenges {
         self.0.store(Arc::new(digests.collect()));
     }
 
-    /// The certificate for a CA that asks for `host`.
+    /// The challenge certificate for `host`.
     pub(crate) fn certificate(&self, host: &str) -> Option<Arc<CertifiedKey>> {
         let host = host.to_ascii_lowercase();
-        made(&host, self.0.load().get(&host)?).ok()
+        build_certificate(&host, self.0.load().get(&host)?).ok()
     }
 }
 
-fn made(host: &str, expected: &[u8]) -> Result<Arc<CertifiedKey>, TlsError> {
+fn build_certificate(host: &str, expected: &[u8]) -> Result<Arc<CertifiedKey>, TlsError> {
     let mut params = CertificateParams::new(vec![host.to_owned()])?;
     params.distinguished_name = DistinguishedName::new();
     params.custom_extensions = vec![CustomExtension::new_acme_identifier(expected)];
     let key = new_key()?;
     let certificate = params.self_signed(&key)?.der().clone();
     let key = any_supported_type(&PrivateKeyDer::Pkcs8(key.serialize_der().into()))?;
-    // They belong together. The library could not check that: it refuses the extension.
+    // The key matches the certificate. rustls could not check that: it rejects the ACME extension.
     Ok(Arc::new(CertifiedKey::new(vec![certificate], key)))
 }
 
@@ -55,18 +55,18 @@ mod tests {
     use x509_parser::prelude::{FromDer, X509Certificate};
 
     use super::*;
-    use crate::certificate::names_of;
+    use crate::certificate::subject_names;
 
     #[test]
     fn a_ca_sees_what_it_expects_and_only_for_its_host() {
         let proof = |host: Option<&str>| {
             let (site, answer) = ("shop".to_owned(), "token.thumbprint".to_owned());
-            Proof { site, answer, host: host.map(str::to_owned), txt_name: None }
+            AcmeChallenge { site, answer, host: host.map(str::to_owned), txt_name: None }
         };
-        let challenges = Challenges::default();
+        let challenges = AlpnChallenges::default();
         challenges.replace([proof(None), proof(Some("shop.example"))].iter());
         let shown = challenges.certificate("Shop.example").unwrap();
-        assert_eq!(names_of(&shown.cert).unwrap(), ["shop.example"]);
+        assert_eq!(subject_names(&shown.cert).unwrap(), ["shop.example"]);
         let (_, parsed) = X509Certificate::from_der(&shown.cert[0]).unwrap();
         let mut critical = parsed.extensions().iter().filter(|one| one.critical);
         let said = critical.find(|one| one.oid.to_id_string() == "1.3.6.1.5.5.7.1.31").unwrap();

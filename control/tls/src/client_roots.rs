@@ -17,12 +17,12 @@ use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 
-use crate::certificate::describe;
+use crate::certificate::parse_info;
 use crate::crypto::provider;
 use crate::error::TlsError;
 use crate::roots;
 
-/// Bytes of CA names in a handshake. The protocol allows 64 KiB, and some clients less.
+/// Max bytes of CA names in a handshake. The protocol allows 64 KiB, and some clients less.
 const MAX_HINTS: usize = 16 << 10;
 
 /// The CAs whose certificates a site accepts.
@@ -35,7 +35,7 @@ impl ClientRoots {
     /// # Errors
     /// If it has none, or a damaged one.
     pub fn from_pem(pem: &str) -> Result<Self, TlsError> {
-        let roots = roots::only(pem.as_bytes())?;
+        let roots = roots::from_pem(pem.as_bytes())?;
         let size: usize = roots.subjects().iter().map(|name| name.as_ref().len()).sum();
         let builder = WebPkiClientVerifier::builder_with_provider(roots, provider());
         let builder = if size > MAX_HINTS { builder.clear_root_hint_subjects() } else { builder };
@@ -43,45 +43,45 @@ impl ClientRoots {
     }
 
     /// The verifier for handshakes, which accepts any certificate or none.
-    pub(crate) fn request_certificate(&self) -> Arc<dyn ClientCertVerifier> {
-        Arc::new(KeyProof(Arc::clone(&self.0)))
+    pub(crate) fn handshake_verifier(&self) -> Arc<dyn ClientCertVerifier> {
+        Arc::new(SignatureOnlyVerifier(Arc::clone(&self.0)))
     }
 
-    fn verify_chain(&self, chain: &[CertificateDer<'_>], now: Duration) -> Result<(), Refusal> {
-        let (own, intermediates) = chain.split_first().ok_or(Refusal::Missing)?;
+    fn verify_chain(&self, chain: &[CertificateDer<'_>], now: Duration) -> Result<(), ClientCertError> {
+        let (leaf, intermediates) = chain.split_first().ok_or(ClientCertError::Missing)?;
         let verified =
-            self.0.verify_client_cert(own, intermediates, UnixTime::since_unix_epoch(now));
+            self.0.verify_client_cert(leaf, intermediates, UnixTime::since_unix_epoch(now));
         verified.map(drop).map_err(|error| match error {
             Error::InvalidCertificate(why) => match why {
                 CertificateError::Expired | CertificateError::ExpiredContext { .. } => {
-                    Refusal::Expired
+                    ClientCertError::Expired
                 }
                 CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
-                    Refusal::NotValidYet
+                    ClientCertError::NotValidYet
                 }
                 CertificateError::UnknownIssuer | CertificateError::BadSignature => {
-                    Refusal::OtherCa
+                    ClientCertError::UntrustedCa
                 }
-                _ => Refusal::Unusable,
+                _ => ClientCertError::Unusable,
             },
-            _ => Refusal::Unusable,
+            _ => ClientCertError::Unusable,
         })
     }
 }
 
-/// Why a client is not let in.
+/// Why a client certificate is rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum Refusal {
+pub enum ClientCertError {
     /// It sent no certificate.
     #[error("this site requires a client certificate")]
     Missing,
     /// No root has signed its chain.
     #[error("the client certificate is not from a CA that this site trusts")]
-    OtherCa,
+    UntrustedCa,
     /// Its certificate, or an intermediate one, has expired.
     #[error("the client certificate has expired")]
     Expired,
-    /// The same before the start of the validity.
+    /// Its certificate, or an intermediate one, is not valid yet.
     #[error("the client certificate is not valid yet")]
     NotValidYet,
     /// Any other defect.
@@ -92,7 +92,7 @@ pub enum Refusal {
     Unusable,
 }
 
-/// What the client of a connection has sent when a site requested a certificate.
+/// The certificate chain that a client sent when a site requested one.
 #[derive(Debug)]
 pub struct ClientChain {
     /// The name of that site.
@@ -106,7 +106,7 @@ struct Verdict {
     roots: Arc<ClientRoots>,
     /// When a certificate of the chain next becomes valid or expires, since 1970.
     until: Duration,
-    result: Result<(), Refusal>,
+    result: Result<(), ClientCertError>,
 }
 
 impl ClientChain {
@@ -115,11 +115,12 @@ impl ClientChain {
         Self { site, chain, last: Mutex::default() }
     }
 
-    /// Checks it at `now`, since 1970. Signatures are verified again only if the result may have changed.
+    /// Verifies the chain at the Unix time `now`. Signatures are verified again only if the result
+    /// may have changed.
     ///
     /// # Errors
-    /// Why the client is not let in.
-    pub fn check(&self, roots: &Arc<ClientRoots>, now: Duration) -> Result<(), Refusal> {
+    /// If the client certificate is rejected.
+    pub fn check(&self, roots: &Arc<ClientRoots>, now: Duration) -> Result<(), ClientCertError> {
         let mut last = self.last.lock();
         let is_current = |last: &&Verdict| Arc::ptr_eq(&last.roots, roots) && now < last.until;
         if let Some(last) = last.as_ref().filter(is_current) {
@@ -127,8 +128,8 @@ impl ClientChain {
         }
         let result = roots.verify_chain(&self.chain, now);
         let second = Duration::from_secs(1); // a certificate is valid throughout its last second
-        let changes = self.chain.chunks(1).flat_map(|one| match describe(one) {
-            Ok(about) => [about.from, about.to.saturating_add(second)],
+        let changes = self.chain.chunks(1).flat_map(|certificate| match parse_info(certificate) {
+            Ok(info) => [info.not_before, info.not_after.saturating_add(second)],
             Err(_unreadable) => [now.saturating_add(second); 2],
         });
         let until = changes.filter(|at| *at > now).min().unwrap_or(Duration::MAX);
@@ -139,9 +140,9 @@ impl ClientChain {
 
 /// Verifies the signature of the handshake, and leaves the chain to [`ClientChain::check`].
 #[derive(Debug)]
-struct KeyProof(Arc<dyn ClientCertVerifier>);
+struct SignatureOnlyVerifier(Arc<dyn ClientCertVerifier>);
 
-impl ClientCertVerifier for KeyProof {
+impl ClientCertVerifier for SignatureOnlyVerifier {
     fn client_auth_mandatory(&self) -> bool {
         false
     }
@@ -152,7 +153,7 @@ impl ClientCertVerifier for KeyProof {
 
     fn verify_client_cert(
         &self,
-        _own: &CertificateDer<'_>,
+        _leaf: &CertificateDer<'_>,
         _intermediates: &[CertificateDer<'_>],
         _now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
@@ -185,8 +186,8 @@ impl ClientCertVerifier for KeyProof {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::authority::{Authority, EARLIER, Scope};
-    use crate::certificate::chain_of;
+    use crate::authority::{Authority, BACKDATE, Scope};
+    use crate::certificate::parse_chain;
 
     #[test]
     fn a_verdict_ends_with_the_validity_and_with_the_roots() {
@@ -195,11 +196,11 @@ mod tests {
         let read = |ca: &Authority| Arc::new(ClientRoots::from_pem(&ca.certificate).unwrap());
         let (roots, second) = (read(&own), Duration::from_secs(1));
         let issued = own.issue(&["client"], day, now).unwrap();
-        let chain = ClientChain::new("s".to_owned(), chain_of(issued.chain.as_bytes()).unwrap());
-        assert_eq!(chain.check(&roots, now - EARLIER - second), Err(Refusal::NotValidYet));
+        let chain = ClientChain::new("s".to_owned(), parse_chain(issued.chain.as_bytes()).unwrap());
+        assert_eq!(chain.check(&roots, now - BACKDATE - second), Err(ClientCertError::NotValidYet));
         assert_eq!(chain.check(&roots, now), Ok(()));
-        assert_eq!(chain.check(&read(&other), now), Err(Refusal::OtherCa));
+        assert_eq!(chain.check(&read(&other), now), Err(ClientCertError::UntrustedCa));
         assert_eq!(chain.check(&roots, now + day), Ok(()));
-        assert_eq!(chain.check(&roots, now + day + second), Err(Refusal::Expired));
+        assert_eq!(chain.check(&roots, now + day + second), Err(ClientCertError::Expired));
     }
 }

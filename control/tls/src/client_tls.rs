@@ -1,8 +1,9 @@
-//! What clients of edges and front doors get over HTTPS: certificates from files, from the control plane and from a
-//! local authority, and session tickets.
+//! TLS termination at edges and front doors: certificates from files, from the control plane and
+//! from a local CA, and session tickets.
 //!
-//! The secrets of tickets are those of this node, kept in its folder for state, until the control plane sends some that
-//! all nodes share. [`ClientTls::renew`] looks after what is of this node, [`ClientTls::take_over`] takes the rest.
+//! A node uses its own ticket keys, persisted in its state directory, until the control plane sends
+//! keys that all nodes share. [`ClientTls::renew`] refreshes this node's own certificates and keys;
+//! [`ClientTls::install_shared`] installs those of the control plane.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -16,50 +17,51 @@ use tracing::{error, info, warn};
 
 use crate::certificate::Certificate;
 use crate::client_roots::ClientRoots;
-use crate::config::{Least, for_clients, for_clients_of};
+use crate::config::{MinTlsVersion, for_clients, for_mtls_clients};
 use crate::error::TlsError;
-use crate::files::{Files, News};
-use crate::kept_secrets::KeptSecrets;
-use crate::local::Local;
-use crate::names::Names;
-use crate::tickets::{Secrets, Tickets};
+use crate::certificate_files::{WatchedCertificates, ReloadResult};
+use crate::ticket_key_store::TicketKeyStore;
+use crate::local_ca::LocalCa;
+use crate::cert_resolver::CertResolver;
+use crate::tickets::{TicketKeys, Ticketer};
 
-/// The source of certificates from files, among those of [`Names`].
-const FILES: &str = "files";
-/// Those of the control plane. After `files`: clients that name no host get a certificate from there first, and for
-/// a name in both the ordered one counts.
-const ORDERED: &str = "ordered";
-/// The file for the secrets of tickets, in the folder for state.
-const SECRETS: &str = "tickets";
+/// The source name of certificates from files, in [`CertResolver`].
+const FILES_SOURCE: &str = "files";
+/// The source name of the control plane's certificates. It sorts after the files: clients without
+/// SNI get a certificate from a file first, and for a name in both sources the ACME certificate
+/// wins.
+const ACME_SOURCE: &str = "ordered";
+/// The file with the ticket keys, in the state directory.
+const TICKETS_FILE: &str = "tickets";
 
-/// See the module.
+/// The certificates, session ticket keys and rustls configuration for client connections.
 #[derive(Debug)]
 pub struct ClientTls {
     /// Certificates by name.
-    pub names: Arc<Names>,
-    /// Seals session tickets.
-    pub tickets: Arc<Tickets>,
-    /// For each handshake.
+    pub names: Arc<CertResolver>,
+    /// Encrypts session tickets.
+    pub tickets: Arc<Ticketer>,
+    /// The rustls configuration for handshakes.
     pub config: Arc<ServerConfig>,
-    least: Least,
+    min_version: MinTlsVersion,
     /// Locked while files are read, which may take long: the stream of purges must not wait for that.
-    files: Mutex<Files>,
+    files: Mutex<WatchedCertificates>,
     /// A copy of their errors, so that the status does not wait for that lock either.
     file_errors: Mutex<Vec<(PathBuf, String)>>,
-    kept: Mutex<Kept>,
+    ticket_state: Mutex<TicketState>,
 }
 
-/// The secrets of this node, which have to be looked after.
+/// This node's own ticket keys, which it has to rotate.
 #[derive(Debug)]
-struct Kept {
-    secrets: KeptSecrets,
-    /// Whether the secrets of the control plane count instead.
+struct TicketState {
+    secrets: TicketKeyStore,
+    /// Whether the control plane's keys are used instead.
     shares_tickets: bool,
 }
 
 impl ClientTls {
-    /// Reads certificates and secrets at `now`, since 1970. `clock` tells the same later. Without `state`, sessions do
-    /// not resume after a restart.
+    /// Loads certificates and ticket keys. `now` and `clock` give the Unix time. Without `state`,
+    /// sessions do not resume after a restart.
     ///
     /// # Errors
     /// If a certificate cannot be used.
@@ -70,56 +72,56 @@ impl ClientTls {
         now: Duration,
         clock: fn() -> Duration,
     ) -> Result<Self, TlsError> {
-        let files = Self::open(certificates)?;
-        let local = tls.local_authority.as_deref().map(|folder| Local::read(folder, clock));
-        let names = Arc::new(Names::new(local.transpose()?));
-        names.look(now);
-        names.replace_from(FILES, files.certificates());
-        let path = state.map(|folder| folder.join(SECRETS));
-        let (secrets, problem) = KeptSecrets::open(path, now)?;
+        let files = Self::load_files(certificates)?;
+        let local = tls.local_authority.as_deref().map(|dir| LocalCa::read(dir, clock));
+        let names = Arc::new(CertResolver::new(local.transpose()?));
+        names.update_time(now);
+        names.replace_from(FILES_SOURCE, files.certificates());
+        let path = state.map(|dir| dir.join(TICKETS_FILE));
+        let (secrets, problem) = TicketKeyStore::open(path, now)?;
         if let Some(problem) = problem {
             warn!(%problem, "TLS sessions do not resume after a restart");
         }
-        let tickets = Arc::new(Tickets::new(secrets.secrets())?);
-        let least = match tls.min_version {
-            TlsVersion::Tls12 => Least::Tls12,
-            TlsVersion::Tls13 => Least::Tls13,
+        let tickets = Arc::new(Ticketer::new(secrets.secrets())?);
+        let min_version = match tls.min_version {
+            TlsVersion::Tls12 => MinTlsVersion::Tls12,
+            TlsVersion::Tls13 => MinTlsVersion::Tls13,
         };
-        let config = for_clients(Arc::clone(&names), Arc::clone(&tickets), least)?;
-        let (files, kept) = (Mutex::new(files), Kept { secrets, shares_tickets: false });
-        let (config, kept) = (Arc::new(config), Mutex::new(kept));
-        Ok(Self { names, tickets, config, least, files, file_errors: Mutex::default(), kept })
+        let config = for_clients(Arc::clone(&names), Arc::clone(&tickets), min_version)?;
+        let (files, ticket_state) = (Mutex::new(files), TicketState { secrets, shares_tickets: false });
+        let (config, ticket_state) = (Arc::new(config), Mutex::new(ticket_state));
+        Ok(Self { names, tickets, config, min_version, files, file_errors: Mutex::default(), ticket_state })
     }
 
     /// Replaces [`Self::config`] in a handshake that requests a certificate from `roots`.
     ///
     /// # Errors
     /// If rustls does not support the TLS versions.
-    pub fn request_certificate(&self, roots: &ClientRoots) -> Result<Arc<ServerConfig>, TlsError> {
-        for_clients_of(roots, &self.config, self.least).map(Arc::new)
+    pub fn mtls_config(&self, roots: &ClientRoots) -> Result<Arc<ServerConfig>, TlsError> {
+        for_mtls_clients(roots, &self.config, self.min_version).map(Arc::new)
     }
 
     /// Reads the certificates in these files.
     ///
     /// # Errors
     /// If one of them cannot be used.
-    pub fn open(certificates: &[CertificateFiles]) -> Result<Files, TlsError> {
-        Files::open(certificates.iter().map(|pair| (pair.chain.clone(), pair.key.clone())))
+    pub fn load_files(certificates: &[CertificateFiles]) -> Result<WatchedCertificates, TlsError> {
+        WatchedCertificates::open(certificates.iter().map(|pair| (pair.chain.clone(), pair.key.clone())))
     }
 
-    /// Shows the certificates of `files` from now on, in the place of those from other files.
-    pub fn show(&self, files: Files) {
-        let mut shown = self.files.lock();
-        *shown = files;
+    /// Replaces the certificates that come from files.
+    pub fn replace_files(&self, files: WatchedCertificates) {
+        let mut current = self.files.lock();
+        *current = files;
         self.file_errors.lock().clear();
-        self.names.replace_from(FILES, shown.certificates());
+        self.names.replace_from(FILES_SOURCE, current.certificates());
     }
 
-    /// Codes, subjects and messages for the status of the node. `now` counts since 1970.
+    /// Codes, subjects and messages for the status of the node. `now` is the Unix time.
     pub fn list_problems(&self, now: Duration) -> Vec<(&'static str, String, String)> {
         let expiring = self.names.list_expiring(now).into_iter().map(|(name, expires)| {
             let message = match expires.checked_sub(now) {
-                Some(left) => format!("its certificate expires in {} h", left.as_secs() / 3_600),
+                Some(remaining) => format!("its certificate expires in {} h", remaining.as_secs() / 3_600),
                 None => "its certificate has expired".to_owned(),
             };
             ("certificate_expiring", name, message)
@@ -129,48 +131,49 @@ impl ClientTls {
         expiring.chain(errors).collect()
     }
 
-    /// Takes over renewed certificates, and turns the secrets of tickets when that is due. Reads files.
+    /// Reloads renewed certificates, and rotates the ticket keys when that is due. Blocks on file
+    /// I/O.
     pub fn renew(&self, now: Duration) {
         let mut files = self.files.lock();
-        for (chain, news) in files.look(now) {
+        for (chain, change) in files.reload(now) {
             let chain = chain.display();
-            match news {
-                News::Renewed(certificate) => {
-                    self.names.replace_from(FILES, files.certificates());
+            match change {
+                ReloadResult::Renewed(certificate) => {
+                    self.names.replace_from(FILES_SOURCE, files.certificates());
                     let names = certificate.names.join(" ");
                     info!(target: "event", %chain, names, "certificate renewed");
                 }
-                News::Stays(problem) => {
+                ReloadResult::Failed(problem) => {
                     error!(target: "event", %chain, %problem, "certificate not reloaded; keeping the previous one");
                 }
             }
         }
         *self.file_errors.lock() = files.list_errors();
         drop(files);
-        self.names.look(now);
-        let mut kept = self.kept();
-        match kept.secrets.turn(now) {
+        self.names.update_time(now);
+        let mut ticket_state = self.lock_ticket_state();
+        match ticket_state.secrets.rotate(now) {
             Ok(false) => return,
             Ok(true) => {}
             Err(problem) => warn!(%problem, "TLS sessions do not resume after a restart"),
         }
-        if !kept.shares_tickets {
-            self.turn_in(kept.secrets.secrets());
+        if !ticket_state.shares_tickets {
+            self.set_ticket_keys(ticket_state.secrets.secrets());
         }
     }
 
-    /// Shows the certificates of the control plane from now on, and uses its secrets for tickets, with which
-    /// sessions resume at every node.
-    pub fn take_over(&self, certificates: Vec<Certificate>, tickets: Option<Secrets>) {
-        self.names.replace_from(ORDERED, certificates);
-        let mut kept = self.kept();
-        kept.shares_tickets = tickets.is_some();
-        self.turn_in(tickets.unwrap_or_else(|| kept.secrets.secrets()));
+    /// Installs the control plane's certificates and its ticket keys, with which sessions resume at
+    /// every node.
+    pub fn install_shared(&self, certificates: Vec<Certificate>, tickets: Option<TicketKeys>) {
+        self.names.replace_from(ACME_SOURCE, certificates);
+        let mut ticket_state = self.lock_ticket_state();
+        ticket_state.shares_tickets = tickets.is_some();
+        self.set_ticket_keys(tickets.unwrap_or_else(|| ticket_state.secrets.secrets()));
     }
 
-    /// Has the local authority make the certificates of `hosts`, whose sites want them from there.
-    pub fn make_for(&self, hosts: BTreeSet<String>) {
-        for host in self.names.make_for(hosts) {
+    /// Sets the hosts whose certificates the local CA issues.
+    pub fn set_local_hosts(&self, hosts: BTreeSet<String>) {
+        for host in self.names.set_local_hosts(hosts) {
             warn!(
                 host,
                 "tls.local_authority does not apply to this host of a site: other certificates are used, if any"
@@ -178,13 +181,13 @@ impl ClientTls {
         }
     }
 
-    fn kept(&self) -> MutexGuard<'_, Kept> {
-        self.kept.lock()
+    fn lock_ticket_state(&self) -> MutexGuard<'_, TicketState> {
+        self.ticket_state.lock()
     }
 
-    /// Seals session tickets with `secrets` from now on. All new ones go through here, from any source.
-    fn turn_in(&self, secrets: Secrets) {
-        if let Err(error) = self.tickets.turn(secrets) {
+    /// Replaces the ticket keys. Keys from every source go through this function.
+    fn set_ticket_keys(&self, secrets: TicketKeys) {
+        if let Err(error) = self.tickets.set_keys(secrets) {
             warn!(%error, "the previous session ticket keys stay in use");
         }
     }

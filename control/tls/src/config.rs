@@ -12,9 +12,9 @@ use crate::challenges::ACME_TLS;
 use crate::client_roots::ClientRoots;
 use crate::crypto::provider;
 use crate::error::TlsError;
-use crate::names::Names;
-use crate::tickets::Tickets;
-use crate::verify::Verifier;
+use crate::cert_resolver::CertResolver;
+use crate::tickets::Ticketer;
+use crate::verify::OriginVerifier;
 
 /// ALPN of HTTP/2.
 pub const H2: &[u8] = b"h2";
@@ -25,57 +25,57 @@ pub const HTTP11: &[u8] = b"http/1.1";
 /// ALPN of HTTP/1.0. A server that lacks it fails the handshake of a client that offers nothing else.
 pub const HTTP10: &[u8] = b"http/1.0";
 
-static BOTH: &[&SupportedProtocolVersion] = &[&TLS13, &TLS12];
-static NEWEST: &[&SupportedProtocolVersion] = &[&TLS13];
+static TLS12_AND_13: &[&SupportedProtocolVersion] = &[&TLS13, &TLS12];
+static TLS13_ONLY: &[&SupportedProtocolVersion] = &[&TLS13];
 
 /// The oldest version of TLS that is accepted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Least {
+pub enum MinTlsVersion {
     /// TLS 1.2 and 1.3.
     Tls12,
     /// Only TLS 1.3.
     Tls13,
 }
 
-impl Least {
+impl MinTlsVersion {
     fn versions(self) -> &'static [&'static SupportedProtocolVersion] {
         match self {
-            Self::Tls12 => BOTH,
-            Self::Tls13 => NEWEST,
+            Self::Tls12 => TLS12_AND_13,
+            Self::Tls13 => TLS13_ONLY,
         }
     }
 }
 
-/// For clients of any kind, who get the certificate of the name that they ask for.
+/// The server configuration for clients. The certificate is selected by SNI.
 ///
 /// # Errors
 /// If rustls does not support the versions.
 pub fn for_clients(
-    names: Arc<Names>,
-    tickets: Arc<Tickets>,
-    least: Least,
+    names: Arc<CertResolver>,
+    tickets: Arc<Ticketer>,
+    min_version: MinTlsVersion,
 ) -> Result<ServerConfig, TlsError> {
     let builder = ServerConfig::builder_with_provider(provider());
-    let builder = builder.with_protocol_versions(least.versions())?;
+    let builder = builder.with_protocol_versions(min_version.versions())?;
     let mut config = builder.with_no_client_auth().with_cert_resolver(names);
     config.alpn_protocols = vec![H2.to_vec(), HTTP11.to_vec(), HTTP10.to_vec(), ACME_TLS.to_vec()];
     config.ticketer = tickets;
-    // Tickets resume sessions everywhere. A table of them would be a lock that all cores share.
+    // Tickets resume sessions everywhere. A session cache would be a lock that all cores share.
     config.session_storage = Arc::new(NoServerSessionStorage {});
     Ok(config)
 }
 
 /// For the clients of a site that requires a certificate from `roots`. Sessions do not resume.
-pub(crate) fn for_clients_of(
+pub(crate) fn for_mtls_clients(
     roots: &ClientRoots,
-    usual: &ServerConfig,
-    least: Least,
+    base: &ServerConfig,
+    min_version: MinTlsVersion,
 ) -> Result<ServerConfig, TlsError> {
-    let builder = ServerConfig::builder_with_provider(Arc::clone(usual.crypto_provider()));
-    let builder = builder.with_protocol_versions(least.versions())?;
-    let builder = builder.with_client_cert_verifier(roots.request_certificate());
-    let mut config = builder.with_cert_resolver(Arc::clone(&usual.cert_resolver));
-    config.alpn_protocols.clone_from(&usual.alpn_protocols);
+    let builder = ServerConfig::builder_with_provider(Arc::clone(base.crypto_provider()));
+    let builder = builder.with_protocol_versions(min_version.versions())?;
+    let builder = builder.with_client_cert_verifier(roots.handshake_verifier());
+    let mut config = builder.with_cert_resolver(Arc::clone(&base.cert_resolver));
+    config.alpn_protocols.clone_from(&base.alpn_protocols);
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;
     Ok(config)
@@ -87,53 +87,53 @@ pub(crate) fn for_clients_of(
 /// If no certificate can be checked with `roots`.
 pub fn for_origins(
     roots: Arc<RootCertStore>,
-    own: Option<&Certificate>,
+    identity: Option<&Certificate>,
     http2: bool,
 ) -> Result<ClientConfig, TlsError> {
     let builder = ClientConfig::builder_with_provider(provider());
-    let builder = builder.with_protocol_versions(Least::Tls12.versions())?;
-    let verifier = Arc::new(Verifier::new(roots)?);
+    let builder = builder.with_protocol_versions(MinTlsVersion::Tls12.versions())?;
+    let verifier = Arc::new(OriginVerifier::new(roots)?);
     let builder = builder.dangerous().with_custom_certificate_verifier(verifier);
-    let mut config = match own {
+    let mut config = match identity {
         None => builder.with_no_client_auth(),
-        Some(own) => builder.with_client_cert_resolver(Arc::new(Own::of(own))),
+        Some(identity) => builder.with_client_cert_resolver(Arc::new(SingleCertResolver::new(identity))),
     };
     config.alpn_protocols =
         if http2 { vec![H2.to_vec(), HTTP11.to_vec()] } else { vec![HTTP11.to_vec()] };
     Ok(config)
 }
 
-/// For connections that other nodes open: they must show a certificate of `authority`.
+/// The server configuration for other nodes, which must present a certificate issued by `ca`.
 ///
 /// # Errors
-/// If the authority cannot be used.
-pub fn for_nodes(
-    own: &Certificate,
-    authority: Arc<RootCertStore>,
+/// If the CA cannot be used.
+pub fn node_server_config(
+    identity: &Certificate,
+    ca: Arc<RootCertStore>,
 ) -> Result<ServerConfig, TlsError> {
-    let verifier = WebPkiClientVerifier::builder_with_provider(authority, provider()).build()?;
+    let verifier = WebPkiClientVerifier::builder_with_provider(ca, provider()).build()?;
     let builder = ServerConfig::builder_with_provider(provider());
-    let builder = builder.with_protocol_versions(Least::Tls13.versions())?;
-    Ok(builder.with_client_cert_verifier(verifier).with_cert_resolver(Arc::new(Own::of(own))))
+    let builder = builder.with_protocol_versions(MinTlsVersion::Tls13.versions())?;
+    Ok(builder.with_client_cert_verifier(verifier).with_cert_resolver(Arc::new(SingleCertResolver::new(identity))))
 }
 
-/// For connections that nodes and programs open. A certificate of another authority than `authority` ends the
-/// handshake. Programs with a token have none and get in as well: the service decides what they may do.
+/// The server configuration for nodes and API clients. A certificate that `ca` did not issue fails
+/// the handshake. Clients with a token need no certificate: the service authorizes them.
 ///
 /// Sessions do not resume: each handshake checks the certificates again, and nodes stay connected.
 ///
 /// # Errors
-/// If the authority cannot be used.
-pub fn for_nodes_and_programs(
-    own: &Certificate,
-    authority: Arc<RootCertStore>,
+/// If the CA cannot be used.
+pub fn api_server_config(
+    identity: &Certificate,
+    ca: Arc<RootCertStore>,
 ) -> Result<ServerConfig, TlsError> {
-    let verifier = WebPkiClientVerifier::builder_with_provider(authority, provider());
+    let verifier = WebPkiClientVerifier::builder_with_provider(ca, provider());
     let verifier = verifier.allow_unauthenticated().build()?;
     let builder = ServerConfig::builder_with_provider(provider());
-    let builder = builder.with_protocol_versions(Least::Tls13.versions())?;
+    let builder = builder.with_protocol_versions(MinTlsVersion::Tls13.versions())?;
     let builder = builder.with_client_cert_verifier(verifier);
-    let mut config = builder.with_cert_resolver(Arc::new(Own::of(own)));
+    let mut config = builder.with_cert_resolver(Arc::new(SingleCertResolver::new(identity)));
     config.alpn_protocols = vec![H2.to_vec(), HTTP11.to_vec(), HTTP10.to_vec()];
     config.send_tls13_tickets = 0;
     Ok(config)
@@ -143,29 +143,29 @@ pub fn for_nodes_and_programs(
 ///
 /// # Errors
 /// If rustls does not support the version.
-pub fn to_nodes(
-    own: &Certificate,
-    authority: Arc<RootCertStore>,
+pub fn node_client_config(
+    identity: &Certificate,
+    ca: Arc<RootCertStore>,
 ) -> Result<ClientConfig, TlsError> {
     let builder = ClientConfig::builder_with_provider(provider());
-    let builder = builder.with_protocol_versions(Least::Tls13.versions())?;
-    let builder = builder.with_root_certificates(authority);
-    let mut config = builder.with_client_cert_resolver(Arc::new(Own::of(own)));
+    let builder = builder.with_protocol_versions(MinTlsVersion::Tls13.versions())?;
+    let builder = builder.with_root_certificates(ca);
+    let mut config = builder.with_client_cert_resolver(Arc::new(SingleCertResolver::new(identity)));
     config.resumption = Resumption::disabled();
     Ok(config)
 }
 
 /// One certificate for every connection.
 #[derive(Debug)]
-struct Own(Arc<rustls::sign::CertifiedKey>);
+struct SingleCertResolver(Arc<rustls::sign::CertifiedKey>);
 
-impl Own {
-    fn of(certificate: &Certificate) -> Self {
+impl SingleCertResolver {
+    fn new(certificate: &Certificate) -> Self {
         Self(Arc::clone(&certificate.certified))
     }
 }
 
-impl rustls::server::ResolvesServerCert for Own {
+impl rustls::server::ResolvesServerCert for SingleCertResolver {
     fn resolve(
         &self,
         _: rustls::server::ClientHello<'_>,
@@ -174,7 +174,7 @@ impl rustls::server::ResolvesServerCert for Own {
     }
 }
 
-impl rustls::client::ResolvesClientCert for Own {
+impl rustls::client::ResolvesClientCert for SingleCertResolver {
     fn resolve(
         &self,
         _hints: &[&[u8]],

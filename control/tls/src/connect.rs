@@ -1,8 +1,8 @@
-//! Makes an open connection one of TLS, as its client: to origins and to nodes.
+//! The client side of TLS, for connections to origins and to nodes.
 //!
 //! # Invariants
-//! - The certificate of the peer is always checked: there is no way around it.
-//! - All connections of a [`Connector`] share their sessions, so that most handshakes are short.
+//! - The peer's certificate is always verified; this cannot be disabled.
+//! - All connections of a [`Connector`] share a session cache, so most handshakes are resumed.
 
 use std::fmt;
 use std::sync::Arc;
@@ -17,9 +17,9 @@ use crate::error::TlsError;
 use crate::handshake::HandshakeError;
 
 /// A TLS connection over `S`.
-pub type Secured<S> = tokio_rustls::client::TlsStream<S>;
+pub type ClientTlsStream<S> = tokio_rustls::client::TlsStream<S>;
 
-/// How connections to one peer become TLS. Clones share their sessions.
+/// Opens TLS connections to one peer. Clones share the session cache.
 #[derive(Clone)]
 pub struct Connector {
     config: Arc<ClientConfig>,
@@ -39,31 +39,31 @@ impl Connector {
         Ok(Self { config: Arc::new(config), name })
     }
 
-    /// Makes `stream` a TLS connection. The caller limits the time.
+    /// Performs the TLS handshake on `stream`. The caller applies the timeout.
     ///
     /// # Errors
-    /// If the peer does not speak TLS, or one side refuses the other.
-    pub async fn connect<S>(&self, stream: S) -> Result<Secured<S>, HandshakeError>
+    /// If the peer does not speak TLS, or one side rejects the other.
+    pub async fn connect<S>(&self, stream: S) -> Result<ClientTlsStream<S>, HandshakeError>
     where
         S: AsyncRead + AsyncWrite + Unpin,
     {
         let connecting = TlsConnector::from(Arc::clone(&self.config));
         let connected = connecting.connect(self.name.clone(), stream).await;
-        connected.map_err(|error| HandshakeError::of(&error))
+        connected.map_err(|error| HandshakeError::from_io(&error))
     }
 
-    /// The same without HTTP/2, whatever the configuration offers.
+    /// Like [`Self::connect`], but offers only HTTP/1.1 in ALPN.
     ///
     /// # Errors
     /// Like [`Self::connect`].
-    pub async fn connect_http1<S>(&self, stream: S) -> Result<Secured<S>, HandshakeError>
+    pub async fn connect_http1<S>(&self, stream: S) -> Result<ClientTlsStream<S>, HandshakeError>
     where
         S: AsyncRead + AsyncWrite + Unpin,
     {
         let connecting = TlsConnector::from(Arc::clone(&self.config));
         let connecting = connecting.with_alpn(vec![HTTP11.to_vec()]);
         let connected = connecting.connect(self.name.clone(), stream).await;
-        connected.map_err(|error| HandshakeError::of(&error))
+        connected.map_err(|error| HandshakeError::from_io(&error))
     }
 }
 
@@ -83,8 +83,8 @@ mod tests {
 
     use super::*;
     use crate::authority::{Authority, Identity, Scope};
-    use crate::certificate::{Certificate, chain_of, key_of};
-    use crate::config::{for_nodes, for_origins};
+    use crate::certificate::{Certificate, parse_chain, parse_key};
+    use crate::config::{node_server_config, for_origins};
     use crate::crypto::provider;
     use crate::roots;
 
@@ -104,7 +104,7 @@ mod tests {
     fn server(shown: &Identity) -> ServerConfig {
         let builder = ServerConfig::builder_with_provider(provider());
         let builder = builder.with_safe_default_protocol_versions().unwrap().with_no_client_auth();
-        let (chain, key) = (chain_of(shown.chain.as_bytes()), key_of(shown.key.as_bytes()));
+        let (chain, key) = (parse_chain(shown.chain.as_bytes()), parse_key(shown.key.as_bytes()));
         builder.with_single_cert(chain.unwrap(), key.unwrap()).unwrap()
     }
 
@@ -114,7 +114,7 @@ mod tests {
         roots: &str,
         own: Option<&Identity>,
     ) -> Result<String, String> {
-        let roots = roots::only(roots.as_bytes()).unwrap();
+        let roots = roots::from_pem(roots.as_bytes()).unwrap();
         let own = own.map(read);
         let config = for_origins(roots, own.as_ref(), false).unwrap();
         let connector = Connector::new(config, HOST).unwrap();
@@ -128,7 +128,7 @@ mod tests {
             let mut stream = connector.connect(near).await.map_err(|error| error.to_string())?;
             let mut said = String::new();
             let read = stream.read_to_string(&mut said).await;
-            let refused = read.map_err(|error| HandshakeError::after(&error).unwrap().to_string());
+            let refused = read.map_err(|error| HandshakeError::from_late_alert(&error).unwrap().to_string());
             refused.map(|_length| said)
         };
         tokio::join!(serving, asking).1
@@ -156,8 +156,8 @@ mod tests {
             }
         }
         let asking = || {
-            let authority = roots::only(ours.certificate.as_bytes()).unwrap();
-            for_nodes(&read(&good), authority).unwrap()
+            let authority = roots::from_pem(ours.certificate.as_bytes()).unwrap();
+            node_server_config(&read(&good), authority).unwrap()
         };
         let got = greeted(asking(), &ours.certificate, None).await;
         assert!(got.as_ref().is_err_and(|said| said.contains("`identity`")), "{got:?}");
@@ -168,7 +168,7 @@ mod tests {
     #[tokio::test]
     async fn a_server_without_tls_is_recognized() {
         let ours = Authority::new("ours", Scope::Everything, now()).unwrap();
-        let config = for_origins(roots::only(ours.certificate.as_bytes()).unwrap(), None, false);
+        let config = for_origins(roots::from_pem(ours.certificate.as_bytes()).unwrap(), None, false);
         let connector = Connector::new(config.unwrap(), HOST).unwrap();
         let (near, mut far) = duplex(1 << 16);
         far.write_all(b"HTTP/1.1 400 Bad Request\r\n\r\n").await.unwrap();
@@ -179,7 +179,7 @@ mod tests {
     #[test]
     fn names_are_hosts_or_addresses() {
         let ours = Authority::new("ours", Scope::Everything, now()).unwrap();
-        let roots = roots::only(ours.certificate.as_bytes()).unwrap();
+        let roots = roots::from_pem(ours.certificate.as_bytes()).unwrap();
         for (name, fits) in [
             (HOST, true),
             ("a.example.", true),

@@ -1,14 +1,16 @@
-//! The only crypto library.
+//! The crypto provider for rustls.
 
 use std::sync::Arc;
 
 use rustls::crypto::aws_lc_rs::kx_group::{SECP256R1, SECP384R1, X25519, X25519MLKEM768};
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
 
-/// Passed explicitly: a default of the process would panic as soon as a dependency brings a second library.
+/// The provider is passed explicitly: a process-wide default would panic as soon as a dependency
+/// adds a second crypto library.
 ///
-/// The library would choose P-384 before X25519: clients that guess X25519, as OpenSSL does, would need another
-/// round trip, and a handshake several times the processor time.
+/// By default the library prefers P-384 to X25519. Clients that send an X25519 key share, as
+/// OpenSSL does, would then need another round trip, and a handshake would take several times the
+/// CPU time.
 pub(crate) fn provider() -> Arc<CryptoProvider> {
     let kx_groups = vec![X25519MLKEM768, X25519, SECP256R1, SECP384R1];
     Arc::new(CryptoProvider { kx_groups, ..aws_lc_rs::default_provider() })

@@ -1,4 +1,4 @@
-//! What can be wrong with certificates, keys and authorities.
+//! Errors of certificates, keys and CAs.
 
 use std::io;
 use std::path::PathBuf;
@@ -11,38 +11,38 @@ pub enum TlsError {
     Read {
         /// The file.
         path: PathBuf,
-        /// Why not.
+        /// The cause.
         source: io::Error,
     },
-    /// Other accounts can read a key.
+    /// Other users can read a key file.
     #[error("other accounts can read the key {path}: chmod 600 {path}")]
     Exposed {
         /// The file.
         path: PathBuf,
     },
-    /// What is wrong with the content of a file.
+    /// The content of a file is invalid.
     #[error("{path}: {source}")]
     File {
         /// The file.
         path: PathBuf,
-        /// What.
+        /// The cause.
         source: Box<TlsError>,
     },
-    /// Clients refuse the certificate, since its time is over.
+    /// The certificate has expired.
     #[error("the certificate expired on {0}")]
     Expired(String),
-    /// Clients refuse the certificate, since its time has not come.
+    /// The certificate is not valid yet.
     #[error("the certificate is not valid before {0}: is the clock of this machine right?")]
     NotYetValid(String),
-    /// The secrets of session tickets cannot be read.
+    /// The file with the session ticket keys is invalid.
     #[error("not a valid file of session ticket keys")]
-    Secrets,
+    TicketKeys,
     /// A file cannot be written.
     #[error("cannot write {path}: {source}")]
     Write {
         /// The file.
         path: PathBuf,
-        /// Why not.
+        /// The cause.
         source: io::Error,
     },
     /// There is no certificate in the text.
@@ -66,7 +66,7 @@ pub enum TlsError {
     },
     /// A PEM file has only blocks of another type.
     #[error("no {wanted}: the file has `BEGIN {found}` instead")]
-    OtherBlock {
+    WrongBlock {
         /// What the file should have.
         wanted: &'static str,
         /// The label of its first block.
@@ -83,68 +83,68 @@ pub enum TlsError {
     Certificate {
         /// Its number, from 1.
         number: usize,
-        /// What the parser says.
+        /// The parser's message.
         reason: String,
     },
     /// The certificate belongs to another key.
     #[error("the private key belongs to another certificate")]
-    OtherKey,
+    KeyMismatch,
     /// The certificate has no names.
     #[error("the certificate names no host (it has no subject alternative names)")]
     NoNames,
     /// A name that no certificate can have.
     #[error("not a host name: {0}")]
     Name(String),
-    /// No authority is known.
+    /// There are no root certificates.
     #[error("no root certificates: neither in the system nor in a file")]
     NoRoots,
-    /// rustls refuses it.
+    /// An error from rustls.
     #[error("{0}")]
     Tls(#[from] rustls::Error),
-    /// The authority cannot make a certificate.
+    /// The CA cannot issue a certificate.
     #[error("cannot create a certificate: {0}")]
-    Make(#[from] rcgen::Error),
-    /// No certificate can be checked with these authorities.
+    Issue(#[from] rcgen::Error),
+    /// No verifier can be built from these CAs.
     #[error("cannot verify certificates with these CAs: {0}")]
     Verifier(#[from] rustls::server::VerifierBuilderError),
 }
 
-/// Why a value cannot be sealed or opened. Contains no secret.
+/// Why a value cannot be encrypted or decrypted. Contains no secret.
 #[derive(Debug, thiserror::Error)]
-pub enum SealError {
+pub enum EncryptionError {
     /// The file cannot be read, or other accounts can read it.
     #[error(transparent)]
     File(#[from] TlsError),
-    /// The file has no usable secret.
+    /// The file has no usable key.
     #[error("{path}: {rule}")]
-    Secret {
+    InvalidKeyFile {
         /// The file.
         path: PathBuf,
         /// The rule that it breaks.
         rule: String,
     },
-    /// Another secret sealed the value.
+    /// The value was encrypted with another key.
     #[error(
         "{name} was encrypted by a node with a different encryption_key_file: its key has the \
          fingerprint {found}, and {path} has {own}; give all nodes the same file"
     )]
-    Other {
+    UnknownKey {
         /// The name of the value.
         name: String,
-        /// The fingerprint of the secret that sealed it.
+        /// The fingerprint of the key that encrypted it.
         found: String,
         /// The file of this node.
         path: PathBuf,
-        /// The fingerprints of its secrets.
+        /// The fingerprints of this node's keys.
         own: String,
     },
     /// The value was changed, or belongs to another name.
     #[error("{name} is damaged: it cannot be decrypted with its key")]
-    Damaged {
+    Corrupt {
         /// The name of the value.
         name: String,
     },
-    /// A sealed text of a site cannot be opened.
+    /// An encrypted secret of a site cannot be decrypted at this setting.
     #[error(
         "{place} of site {site} was encrypted for another setting or site, or was modified: write \
          the secret in plain text"
@@ -152,15 +152,15 @@ pub enum SealError {
     Misplaced {
         /// The site.
         site: String,
-        /// The secret in it.
+        /// The setting that contains the secret.
         place: String,
     },
-    /// This node cannot open the secrets of sites.
+    /// This node has no key file to decrypt the secrets of sites.
     #[error(
         "site {site} has encrypted secrets, and this node has no encryption_key_file: use the file \
          of the control replicas"
     )]
-    NoFile {
+    NoKeyFile {
         /// The site.
         site: String,
     },

@@ -1,4 +1,4 @@
-//! Why a connection did not become one of TLS, in words that an operator can act on.
+//! TLS handshake errors, with messages that an operator can act on.
 
 use std::io;
 use std::time::Duration;
@@ -6,27 +6,27 @@ use std::time::Duration;
 use meridian_config::timestamp;
 use rustls::{AlertDescription, CertificateError, Error, InvalidMessage};
 
-/// Why there is no TLS with the peer.
+/// Why a TLS handshake failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum HandshakeError {
-    /// Its certificate is refused.
+    /// The peer's certificate is rejected.
     #[error("its certificate {0}")]
     Certificate(String),
-    /// It refuses this side.
+    /// The peer sent an alert.
     #[error("it refused the connection: {0}")]
     Alert(String),
-    /// It does not speak TLS, or no common kind of it.
+    /// The peer does not speak TLS, or has no parameters in common with this node.
     #[error("{0}")]
     Protocol(String),
 }
 
 impl HandshakeError {
-    /// Why a handshake ended with `error`.
-    pub(crate) fn of(error: &io::Error) -> Self {
+    /// Classifies the `error` of a failed handshake.
+    pub(crate) fn from_io(error: &io::Error) -> Self {
         let protocol = |text: &str| Self::Protocol(text.to_owned());
-        match inner(error) {
-            Some(Error::InvalidCertificate(why)) => Self::Certificate(refusal(why)),
-            Some(Error::AlertReceived(alert)) => Self::Alert(reason(*alert)),
+        match rustls_error(error) {
+            Some(Error::InvalidCertificate(why)) => Self::Certificate(describe_certificate_error(why)),
+            Some(Error::AlertReceived(alert)) => Self::Alert(describe_alert(*alert)),
             Some(Error::InvalidMessage(InvalidMessage::InvalidContentType)) => {
                 protocol("it does not speak TLS on this port: is this the HTTP port?")
             }
@@ -41,24 +41,24 @@ impl HandshakeError {
         }
     }
 
-    /// Why a connection ended with `error`, if the peer refuses the certificate of this side. With TLS 1.3
-    /// it says so only after the handshake. It has not looked at any request then.
-    pub fn after(error: &io::Error) -> Option<Self> {
-        match inner(error)? {
-            Error::AlertReceived(alert) if is_of_identity(*alert) => {
-                Some(Self::Alert(reason(*alert)))
+    /// Detects in `error` that the peer has rejected the client certificate. With TLS 1.3 that
+    /// alert arrives only after the handshake, but before the peer has read any request.
+    pub fn from_late_alert(error: &io::Error) -> Option<Self> {
+        match rustls_error(error)? {
+            Error::AlertReceived(alert) if is_client_cert_alert(*alert) => {
+                Some(Self::Alert(describe_alert(*alert)))
             }
             _ => None,
         }
     }
 }
 
-fn inner(error: &io::Error) -> Option<&Error> {
+fn rustls_error(error: &io::Error) -> Option<&Error> {
     error.get_ref()?.downcast_ref()
 }
 
 /// What is wrong with a certificate, after the words "its certificate".
-fn refusal(why: &CertificateError) -> String {
+fn describe_certificate_error(why: &CertificateError) -> String {
     match why {
         CertificateError::ExpiredContext { not_after, .. } => {
             format!(
@@ -74,7 +74,7 @@ fn refusal(why: &CertificateError) -> String {
             "names no host (it has no subject alternative names)".to_owned()
         }
         CertificateError::NotValidForNameContext { expected, presented } => {
-            let names: Vec<&str> = presented.iter().map(|name| plain(name)).collect();
+            let names: Vec<&str> = presented.iter().map(|name| unwrap_name(name)).collect();
             let (names, expected) = (names.join(", "), expected.to_str());
             format!("is for {names}, not for {expected}: set `name` to a name in the certificate")
         }
@@ -87,7 +87,7 @@ fn refusal(why: &CertificateError) -> String {
             "was not signed by the key of the CA with that name in `roots`: was the CA recreated?"
                 .to_owned()
         }
-        // webpki's name for a certificate that says that it is an authority.
+        // webpki's error for a CA certificate that is used as a leaf.
         CertificateError::Other(other) if other.to_string().contains("CaUsedAsEndEntity") => {
             "is self-signed: add its file as `roots`".to_owned()
         }
@@ -96,12 +96,12 @@ fn refusal(why: &CertificateError) -> String {
 }
 
 /// The name in `DnsName("shop.example")`.
-fn plain(name: &str) -> &str {
+fn unwrap_name(name: &str) -> &str {
     let inner = name.split_once('(').and_then(|(_kind, rest)| rest.strip_suffix(')'));
     inner.unwrap_or(name).trim_matches('"')
 }
 
-fn is_of_identity(alert: AlertDescription) -> bool {
+fn is_client_cert_alert(alert: AlertDescription) -> bool {
     matches!(
         alert,
         AlertDescription::NoCertificate
@@ -116,7 +116,7 @@ fn is_of_identity(alert: AlertDescription) -> bool {
     )
 }
 
-fn reason(alert: AlertDescription) -> String {
+fn describe_alert(alert: AlertDescription) -> String {
     match alert {
         AlertDescription::CertificateRequired | AlertDescription::NoCertificate => {
             "it requires a client certificate: set `identity`".to_owned()
@@ -126,7 +126,7 @@ fn reason(alert: AlertDescription) -> String {
                                            `identity`"
                 .to_owned()
         }
-        alert if is_of_identity(alert) => {
+        alert if is_client_cert_alert(alert) => {
             format!("it rejects the client certificate in `identity` ({alert:?})")
         }
         AlertDescription::UnrecognisedName => {

@@ -1,22 +1,27 @@
-//! TLS for clients, origins and nodes: certificates, session tickets, and configurations of rustls.
+//! TLS for clients, origins and nodes: certificates, session tickets, and rustls configurations.
 //!
-//! - [`certificate`] a chain with its key · [`pem`] their files · [`names`] which one a client gets
-//! - [`files`] certificates from files, taken over when they are renewed
-//! - [`tickets`] sessions that resume at any core, edge and process · [`kept_secrets`] also after a restart
-//! - [`authority`] a certificate authority of our own · [`roots`] which authorities count
-//! - [`local`] certificates for `localhost`, and for sites that want them from there
-//! - [`client_tls`] what clients of edges and front doors get, from all of these · [`shared_secrets`] what the control
-//!   plane tells these nodes under seal, in the form of [`site_tls`]
-//! - [`client_roots`] the certificates that a site requires of its clients
-//! - [`challenges`] proofs that a CA sees within the handshake
-//! - [`node_role`] what a node may be to the others
-//! - [`config`] what rustls needs for each kind of connection · `verify` which certificates origins may show
-//! - [`connect`] makes an open connection one of TLS · [`handshake`] why it cannot
-//! - [`seal`] secrets that are stored and sent to other nodes · [`sealed_sites`] those within sites
-//! - [`redacted_sites`] placeholders for secrets that are not encrypted
-//! - [`error`] all errors · `crypto` the library below
+//! - [`certificate`]: a chain with its key. [`pem`]: the file format. [`cert_resolver`]: selection
+//!   by SNI
+//! - [`certificate_files`]: certificate files, reloaded when they are renewed
+//! - [`tickets`]: session resumption on any core, edge and process. [`ticket_key_store`]: also
+//!   after a restart
+//! - [`authority`]: a private CA. [`roots`]: the trusted CAs
+//! - [`local_ca`]: certificates for `localhost`, and for sites that use the local CA
+//! - [`client_tls`]: TLS termination at edges and front doors, built from all of these
+//! - [`shared_secrets`]: the encrypted values that the control plane sends to these nodes.
+//!   [`site_tls`]: their format
+//! - [`client_roots`]: client certificates (mTLS) of a site
+//! - [`challenges`]: TLS-ALPN-01 challenges
+//! - [`node_role`]: the role in a node's certificate
+//! - [`config`]: rustls configurations for each kind of connection. `verify`: verification of
+//!   origin certificates
+//! - [`connect`]: the client side of the handshake. [`handshake`]: its errors
+//! - [`encryption`]: encryption of secrets that are stored and sent to other nodes.
+//!   [`encrypted_sites`]: of secrets within sites
+//! - [`redacted_sites`]: placeholders for secrets that are not encrypted
+//! - [`error`]: all errors. `crypto`: the crypto provider
 //!
-//! Absent on purpose: sockets, clocks and tasks. Time comes in as a value, since 1970.
+//! By design, this crate has no sockets, clocks or tasks. Callers pass the Unix time.
 
 pub mod authority;
 pub mod certificate;
@@ -27,17 +32,17 @@ pub mod config;
 pub mod connect;
 mod crypto;
 pub mod error;
-pub mod files;
+pub mod certificate_files;
 pub mod handshake;
-pub mod kept_secrets;
-pub mod local;
-pub mod names;
+pub mod ticket_key_store;
+pub mod local_ca;
+pub mod cert_resolver;
 pub mod node_role;
 pub mod pem;
 pub mod redacted_sites;
 pub mod roots;
-pub mod seal;
-pub mod sealed_sites;
+pub mod encryption;
+pub mod encrypted_sites;
 pub mod shared_secrets;
 pub mod site_tls;
 pub mod tickets;

@@ -1,7 +1,7 @@
-//! What a node is to the others: a second name in its certificate.
+//! The role of a node, stored as a second name in its certificate.
 //!
-//! Configuration has the addresses of nodes, and who listens there may change. So a client expects a role:
-//! the certificate of an edge does not pass for that of a control replica.
+//! The configuration has the addresses of nodes, but another node may come to listen there. So a
+//! client verifies the role: an edge's certificate is not accepted for a control replica.
 
 use std::str::FromStr;
 
@@ -24,7 +24,7 @@ impl NodeRole {
     /// All roles.
     pub const ALL: [Self; 4] = [Self::Control, Self::Edge, Self::Front, Self::Origin];
 
-    /// Its word, as in commands.
+    /// Its name on the command line.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Control => "control",
@@ -50,7 +50,7 @@ impl NodeRole {
     }
 
     /// The role of a node with these names in its certificate.
-    pub fn of(names: &[String]) -> Option<Self> {
+    pub fn from_names(names: &[String]) -> Option<Self> {
         Self::ALL.into_iter().find(|role| names.iter().any(|name| name == role.name()))
     }
 }

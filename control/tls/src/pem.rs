@@ -85,7 +85,7 @@ pub(crate) fn find_key(file: &[u8]) -> Result<Block, TlsError> {
 
 /// Names what the file has instead, such as a certificate request or a PKCS #7 bundle.
 fn explain_missing(wanted: &'static str, blocks: Vec<Block>) -> Option<TlsError> {
-    blocks.into_iter().next().map(|block| TlsError::OtherBlock { wanted, found: block.label })
+    blocks.into_iter().next().map(|block| TlsError::WrongBlock { wanted, found: block.label })
 }
 
 /// ASCII with line feeds and without comments. Line numbers stay the same.

@@ -1,12 +1,13 @@
 //! Placeholders for the secrets of a site, where no encryption key protects them.
 //!
-//! A program reads a site with placeholders, edits it, and writes it back; [`restore`] puts the stored secrets in again.
+//! A program reads a site with placeholders, edits it, and writes it back; [`restore`] puts the
+//! stored secrets in again.
 //!
 //! # Invariants
-//! - A placeholder does not depend on its secret, so it gives nothing to guess from.
-//! - It is valid only in its own place, and only while the stored site has its secrets in the same order. So it never
-//!   resolves to the secret of another rule.
-//! - It looks like an encrypted value, which older nodes refuse instead of using it as a secret.
+//! - A placeholder does not depend on its secret, so it reveals nothing.
+//! - It is valid only at its own path, and only while the stored site has its secrets in the same
+//!   order. So it never resolves to the secret of another rule.
+//! - It looks like an encrypted value, which older nodes reject instead of using it as a secret.
 
 use std::convert::Infallible;
 
@@ -23,33 +24,34 @@ const PREFIX: &str = "sealed:1:redacted:";
     "{place} is a placeholder, but the stored site has no such secret there: read the site again, or write the \
      secret itself"
 )]
-pub struct Unresolved {
+pub struct UnresolvedPlaceholder {
     place: String,
 }
 
-/// The secrets of `site` in order, each with its place.
+/// The secrets of `site` in order, each with its path.
 fn list_secrets(site: &Value) -> Vec<(String, String)> {
     let mut all = Vec::new();
-    let Ok(()) = replace_secrets(&mut site.clone(), &mut |place, text| {
-        all.push((place.to_owned(), text.to_owned()));
+    let Ok(()) = replace_secrets(&mut site.clone(), &mut |path, text| {
+        all.push((path.to_owned(), text.to_owned()));
         Ok::<_, Infallible>(None)
     });
     all
 }
 
-/// The start of all placeholders of `site`. It changes with the places of the secrets, and with their rules.
+/// The prefix of all placeholders of `site`. It changes with the paths of the secrets, and with
+/// their rules.
 fn layout_prefix(site: &Value) -> String {
-    let places = |site: &Value| -> Vec<String> {
-        list_secrets(site).into_iter().map(|(place, _)| place).collect()
+    let paths = |site: &Value| -> Vec<String> {
+        list_secrets(site).into_iter().map(|(path, _)| path).collect()
     };
     let rules = site.get("rule").and_then(Value::as_array).into_iter().flatten();
     let rules = rules.filter_map(|rule| {
-        let alone = json!({ "rule": [rule] });
-        let own = places(&alone);
-        let name = rule.get("name").cloned().unwrap_or_else(|| redact_site(&alone));
-        (!own.is_empty()).then_some((name, own))
+        let single_rule = json!({ "rule": [rule] });
+        let rule_paths = paths(&single_rule);
+        let name = rule.get("name").cloned().unwrap_or_else(|| redact_site(&single_rule));
+        (!rule_paths.is_empty()).then_some((name, rule_paths))
     });
-    let layout = json!([rules.collect::<Vec<_>>(), places(site)]).to_string();
+    let layout = json!([rules.collect::<Vec<_>>(), paths(site)]).to_string();
     let hash = digest(&SHA256, layout.as_bytes());
     let hash = hex::encode(hash.as_ref().iter().take(6));
     format!("{PREFIX}{hash}:")
@@ -73,19 +75,19 @@ pub fn is_redacted(site: &Value) -> bool {
 ///
 /// # Errors
 /// If a placeholder has no secret, or different ones in conflicting sites.
-pub fn restore(site: &mut Value, stored: &[Value]) -> Result<(), Unresolved> {
+pub fn restore(site: &mut Value, stored: &[Value]) -> Result<(), UnresolvedPlaceholder> {
     let stored: Vec<_> = stored.iter().map(|one| (layout_prefix(one), list_secrets(one))).collect();
-    replace_secrets(site, &mut |place, text| {
+    replace_secrets(site, &mut |path, text| {
         if !text.starts_with(PREFIX) {
             return Ok(None);
         }
         let mut found = stored.iter().filter_map(|(prefix, secrets)| {
             let number: usize = text.strip_prefix(prefix)?.parse().ok()?;
-            let (own_place, secret) = secrets.get(number.checked_sub(1)?)?;
-            (own_place == place).then_some(secret)
+            let (stored_path, secret) = secrets.get(number.checked_sub(1)?)?;
+            (stored_path == path).then_some(secret)
         });
         let secret = found.next().filter(|first| found.all(|other| other == *first));
-        secret.cloned().map(Some).ok_or_else(|| Unresolved { place: place.to_owned() })
+        secret.cloned().map(Some).ok_or_else(|| UnresolvedPlaceholder { place: path.to_owned() })
     })
 }
 

@@ -1,4 +1,4 @@
-//! Which authorities count for a connection that this process opens.
+//! The trusted CAs for outgoing connections.
 
 use std::env;
 use std::path::Path;
@@ -8,15 +8,15 @@ use rustls::RootCertStore;
 use rustls::pki_types::CertificateDer;
 use tracing::warn;
 
-use crate::certificate::{chain_of, read};
+use crate::certificate::{parse_chain, read_file};
 use crate::error::TlsError;
 
-/// The authorities of the system; those that Mozilla trusts where the system has none, as in small images.
-/// They are read once: hundreds of files.
+/// The system's CAs, or Mozilla's if the system has none, as in minimal images. They are read only
+/// once, because they are hundreds of files.
 ///
 /// # Errors
-/// If there is no authority at all.
-pub fn system() -> Result<Arc<RootCertStore>, TlsError> {
+/// If there is no CA at all.
+pub fn system_roots() -> Result<Arc<RootCertStore>, TlsError> {
     static SYSTEM: OnceLock<Arc<RootCertStore>> = OnceLock::new();
     if let Some(roots) = SYSTEM.get() {
         return Ok(Arc::clone(roots));
@@ -38,7 +38,7 @@ fn load_system_certificates() -> Vec<CertificateDer<'static>> {
     let Some(file) = env::var_os("SSL_CERT_FILE").filter(|file| !file.is_empty()) else {
         return all;
     };
-    match read(Path::new(&file)).and_then(|pem| chain_of(&pem)) {
+    match read_file(Path::new(&file)).and_then(|pem| parse_chain(&pem)) {
         Ok(mut more) => {
             more.retain(|certificate| !all.contains(certificate));
             all.append(&mut more);
@@ -48,21 +48,21 @@ fn load_system_certificates() -> Vec<CertificateDer<'static>> {
     all
 }
 
-/// Only the authorities in a PEM file.
+/// Trusts only the CAs in a PEM file.
 ///
 /// # Errors
-/// If the file has none, or a damaged one.
-pub fn file(path: &Path) -> Result<Arc<RootCertStore>, TlsError> {
-    only(&read(path)?)
+/// If the file has none, or a malformed one.
+pub fn from_file(path: &Path) -> Result<Arc<RootCertStore>, TlsError> {
+    from_pem(&read_file(path)?)
 }
 
-/// Only the authorities in a PEM text.
+/// Trusts only the CAs in a PEM text.
 ///
 /// # Errors
-/// If the text has none, or a damaged one.
-pub fn only(pem: &[u8]) -> Result<Arc<RootCertStore>, TlsError> {
+/// If the text has none, or a malformed one.
+pub fn from_pem(pem: &[u8]) -> Result<Arc<RootCertStore>, TlsError> {
     let mut roots = RootCertStore::empty();
-    for certificate in chain_of(pem)? {
+    for certificate in parse_chain(pem)? {
         roots.add(certificate)?;
     }
     Ok(Arc::new(roots))

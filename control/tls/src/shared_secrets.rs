@@ -1,12 +1,14 @@
-//! What the control plane tells under seal: certificates of sites, answers for CAs, secrets of session tickets.
+//! The encrypted values from the control plane: site certificates, ACME challenges and session
+//! ticket keys.
 //!
-//! The same at edges and front doors. Values stay sealed on disk, in the folder for state, so that HTTPS starts without
-//! the control plane.
+//! Edges and front doors both use this. Values are persisted in the state directory, still
+//! encrypted, so that HTTPS starts without the control plane.
 //!
 //! # Invariants
-//! - A proof can be answered before its change is acknowledged: the CA looks right after that.
-//! - A value that cannot be opened changes nothing: clients get the last good certificate, also after a restart.
-//!   It is kept, and tried again when the file with the seal changes.
+//! - A challenge can be served before its change is acknowledged: the CA validates it right after
+//!   that.
+//! - A value that cannot be decrypted changes nothing: clients get the last good certificate, also
+//!   after a restart. The value is kept, and retried when the key file changes.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fs;
@@ -28,121 +30,121 @@ use serde_json::Value;
 use tracing::warn;
 
 use crate::certificate::Certificate;
-use crate::challenges::Challenges;
-use crate::error::SealError;
-use crate::seal::Seals;
-use crate::site_tls::{CERTIFICATE, PREFIX, PROOF, Proof, SiteCertificate, TICKETS, TicketSecrets};
-use crate::tickets::Secrets;
+use crate::challenges::AlpnChallenges;
+use crate::error::EncryptionError;
+use crate::encryption::Keyring;
+use crate::site_tls::{CERT_PREFIX, TLS_PREFIX, CHALLENGE_PREFIX, AcmeChallenge, SiteCertificate, TICKETS_KEY, TicketSecrets};
+use crate::tickets::TicketKeys;
 
-/// The file in the folder for state.
-const FILE: &str = "secrets.json";
+/// The file name in the state directory.
+const STATE_FILE: &str = "secrets.json";
 const VERSION: u64 = 1;
 
-/// Where CAs look for a proof (RFC 8555 §8.3).
-pub const CHALLENGE: &str = "/.well-known/acme-challenge/";
+/// The path prefix of HTTP-01 challenges (RFC 8555 §8.3).
+pub const CHALLENGE_PATH: &str = "/.well-known/acme-challenge/";
 
-/// What the control plane has told.
+/// The TLS values received from the control plane.
 #[derive(Debug)]
 pub struct SharedSecrets {
     /// `None`: this node has no `encryption_key_file`, and ignores all values.
-    seals: Option<Seals>,
+    keyring: Option<Keyring>,
     file: Option<PathBuf>,
-    /// Sealed values by key.
-    sealed: Mutex<BTreeMap<String, String>>,
-    /// By token.
-    proofs: ArcSwap<HashMap<String, Proof>>,
-    /// Of these, what CAs see within the handshake.
-    challenges: Arc<Challenges>,
-    /// The certificates that were passed on last, by site.
-    shown: Mutex<BTreeMap<String, Shown>>,
+    /// Encrypted values by key.
+    encrypted: Mutex<BTreeMap<String, String>>,
+    /// ACME challenges by token.
+    proofs: ArcSwap<HashMap<String, AcmeChallenge>>,
+    /// The TLS-ALPN-01 challenges among them.
+    challenges: Arc<AlpnChallenges>,
+    /// The certificates of the last update, by site.
+    active: Mutex<BTreeMap<String, ActiveCertificate>>,
     /// The sites whose newest certificate cannot be decrypted or parsed.
     unusable: Mutex<Vec<String>>,
-    /// Whether certificates, tickets or sites have changed since they were taken.
-    has_news: AtomicBool,
-    taking: Mutex<()>,
-    /// Whether an operator was told that the seal is missing, or cannot be read again.
+    /// Whether certificates, tickets or sites have changed since the last update.
+    has_update: AtomicBool,
+    update_lock: Mutex<()>,
+    /// Whether a missing or unreadable key file has been logged.
     has_warned: AtomicBool,
 }
 
-/// A certificate, and the sealed value that it comes from.
+/// A certificate, and the encrypted value that it comes from.
 #[derive(Debug, Clone)]
-struct Shown {
-    sealed: String,
+struct ActiveCertificate {
+    encrypted: String,
     certificate: Certificate,
 }
 
 /// The content of the file.
 #[derive(Default, Serialize, Deserialize)]
-struct Kept {
+struct StateFile {
     version: u64,
     sealed: BTreeMap<String, String>,
-    /// The last good values of keys whose value in `sealed` cannot be used.
+    /// The last good values of keys whose newest value cannot be used.
     #[serde(default)]
     last_good: BTreeMap<String, String>,
 }
 
-/// What nodes show to clients.
+/// The certificates and ticket keys to install.
 #[derive(Debug)]
-pub struct News {
+pub struct TlsUpdate {
     /// Certificates by site.
     pub certificates: BTreeMap<String, Certificate>,
-    /// The secrets of session tickets, if the control plane has any.
-    pub tickets: Option<Secrets>,
+    /// The session ticket keys, if the control plane has any.
+    pub tickets: Option<TicketKeys>,
 }
 
 impl SharedSecrets {
-    /// Reads the seal, and what was told before a restart. Blocks.
+    /// Reads the encryption key and the values persisted before a restart. Blocks.
     ///
     /// # Errors
-    /// If the seal cannot be used.
+    /// If the key file cannot be used.
     pub fn open(
         encryption_key_file: Option<&Path>,
         state: Option<&Path>,
-    ) -> Result<Self, SealError> {
-        let seals = encryption_key_file.map(Seals::read).transpose()?;
-        let file = state.map(|folder| folder.join(FILE));
-        let kept = match file.as_deref().map(read) {
+    ) -> Result<Self, EncryptionError> {
+        let keyring = encryption_key_file.map(Keyring::read).transpose()?;
+        let file = state.map(|dir| dir.join(STATE_FILE));
+        let persisted = match file.as_deref().map(read_state) {
             Some(Err(error)) if error.kind() != io::ErrorKind::NotFound => {
-                let path = file.as_deref().unwrap_or(Path::new(FILE)).display();
+                let path = file.as_deref().unwrap_or(Path::new(STATE_FILE)).display();
                 warn!(%path, %error, "stored certificates are not used: the control plane sends them again");
-                Kept::default()
+                StateFile::default()
             }
-            Some(Ok(kept)) => kept,
-            Some(Err(_)) | None => Kept::default(),
+            Some(Ok(persisted)) => persisted,
+            Some(Err(_)) | None => StateFile::default(),
         };
-        let Kept { sealed, last_good, .. } = kept;
-        let has_news = AtomicBool::new(!sealed.is_empty());
+        let StateFile { sealed: encrypted, last_good, .. } = persisted;
+        let has_update = AtomicBool::new(!encrypted.is_empty());
         let (proofs, has_warned) = (ArcSwap::default(), AtomicBool::new(false));
-        let (sealed, taking) = (Mutex::new(sealed), Mutex::default());
-        let (shown, unusable) = (Mutex::default(), Mutex::default());
+        let (encrypted, update_lock) = (Mutex::new(encrypted), Mutex::default());
+        let (active, unusable) = (Mutex::default(), Mutex::default());
         let challenges = Arc::default();
-        let told = Self {
-            seals,
+        let secrets = Self {
+            keyring,
             file,
-            sealed,
+            encrypted,
             proofs,
             challenges,
-            shown,
+            active,
             unusable,
-            has_news,
-            taking,
+            has_update,
+            update_lock,
             has_warned,
         };
-        let shown = last_good.iter().filter_map(|(key, value)| told.certificate(key, value));
-        let shown = Mutex::new(shown.collect());
-        Ok(Self { shown, ..told })
+        let active = last_good.iter().filter_map(|(key, value)| secrets.decrypt_certificate(key, value));
+        let active = Mutex::new(active.collect());
+        Ok(Self { active, ..secrets })
     }
 
-    fn sealed(&self) -> MutexGuard<'_, BTreeMap<String, String>> {
-        self.sealed.lock()
+    fn lock_encrypted(&self) -> MutexGuard<'_, BTreeMap<String, String>> {
+        self.encrypted.lock()
     }
 
     /// Applies a change of the control plane; `None`: the value was removed.
     pub fn apply(&self, key: &str, value: Option<&Value>) {
-        if !key.starts_with(PREFIX) {
+        if !key.starts_with(TLS_PREFIX) {
             return;
         }
-        if self.seals.is_none() {
+        if self.keyring.is_none() {
             if !self.has_warned.swap(true, Ordering::Relaxed) {
                 warn!(
                     "this node has no encryption_key_file: it cannot answer ACME challenges, so \
@@ -151,17 +153,17 @@ impl SharedSecrets {
             }
             return;
         }
-        let mut sealed = self.sealed();
+        let mut encrypted = self.lock_encrypted();
         let before = match value.and_then(Value::as_str) {
-            Some(value) => sealed.insert(key.to_owned(), value.to_owned()),
-            None => sealed.remove(key),
+            Some(value) => encrypted.insert(key.to_owned(), value.to_owned()),
+            None => encrypted.remove(key),
         };
         if before.as_deref() == value.and_then(Value::as_str) {
             return;
         }
-        if let Some(token) = key.strip_prefix(PROOF) {
-            let proof = sealed.get(key).and_then(|value| self.opened::<Proof>(key, value));
-            drop(sealed);
+        if let Some(token) = key.strip_prefix(CHALLENGE_PREFIX) {
+            let proof = encrypted.get(key).and_then(|value| self.decrypt_json::<AcmeChallenge>(key, value));
+            drop(encrypted);
             self.proofs.rcu(|old| {
                 let mut new = HashMap::clone(old);
                 match &proof {
@@ -172,38 +174,38 @@ impl SharedSecrets {
             });
             self.challenges.replace(self.proofs.load().values());
         } else {
-            self.has_news.store(true, Ordering::Relaxed);
+            self.has_update.store(true, Ordering::Relaxed);
         }
     }
 
-    /// The seal, if this node has one.
-    pub const fn seals(&self) -> Option<&Seals> {
-        self.seals.as_ref()
+    /// The encryption keys, if this node has any.
+    pub const fn keyring(&self) -> Option<&Keyring> {
+        self.keyring.as_ref()
     }
 
-    /// The proofs that CAs see within the handshake, for [`Names::answer_cas`].
+    /// The TLS-ALPN-01 challenges, for [`CertResolver::set_challenges`].
     ///
-    /// [`Names::answer_cas`]: crate::names::Names::answer_cas
-    pub const fn challenges(&self) -> &Arc<Challenges> {
+    /// [`CertResolver::set_challenges`]: crate::names::Names::answer_cas
+    pub const fn challenges(&self) -> &Arc<AlpnChallenges> {
         &self.challenges
     }
 
-    /// Removes every value whose key is not in `keys`: the control plane has removed it. One without secrets of
-    /// tickets tells nothing about certificates: it is new, or of an earlier version.
-    pub fn keep_only(&self, keys: &BTreeSet<String>) {
-        if !keys.contains(TICKETS) {
+    /// Removes every value whose key is not in `keys`. Does nothing if the ticket keys are missing:
+    /// such a control plane is new, or of an earlier version, so its list is not reliable.
+    pub fn retain_keys(&self, keys: &BTreeSet<String>) {
+        if !keys.contains(TICKETS_KEY) {
             return;
         }
-        let gone: Vec<String> =
-            self.sealed().keys().filter(|key| !keys.contains(*key)).cloned().collect();
-        for key in gone {
+        let removed: Vec<String> =
+            self.lock_encrypted().keys().filter(|key| !keys.contains(*key)).cloned().collect();
+        for key in removed {
             self.apply(&key, None);
         }
     }
 
-    /// The answer to a CA that asks for `path`.
-    pub fn proof(&self, path: &str) -> Option<Bytes> {
-        let token = path.strip_prefix(CHALLENGE)?; // first, since every request comes here
+    /// The response body for the HTTP-01 challenge at `path`.
+    pub fn challenge_response(&self, path: &str) -> Option<Bytes> {
+        let token = path.strip_prefix(CHALLENGE_PATH)?; // first, since every request comes here
         self.proofs.load().get(token).map(|proof| proof.answer.clone().into())
     }
 
@@ -216,18 +218,19 @@ impl SharedSecrets {
             .collect()
     }
 
-    /// What this node shows the control plane to prove that it has the seal; `None`: it has none.
-    pub fn proof_of_seal(&self) -> Option<String> {
-        self.seals.as_ref()?.proof()
+    /// The token that proves to the control plane that this node has the encryption key; `None`
+    /// without a key.
+    pub fn key_proof(&self) -> Option<String> {
+        self.keyring.as_ref()?.proof()
     }
 
-    /// Reads the seal file again. Blocks.
-    pub fn refresh(&self) {
-        let Some(seals) = &self.seals else { return };
-        let read = seals.refresh();
-        let has_warned = self.has_warned.swap(read.is_err(), Ordering::Relaxed);
-        match read {
-            Ok(true) => self.has_news.store(true, Ordering::Relaxed),
+    /// Reloads the encryption key file. Blocks.
+    pub fn reload_keys(&self) {
+        let Some(keyring) = &self.keyring else { return };
+        let result = keyring.refresh();
+        let has_warned = self.has_warned.swap(result.is_err(), Ordering::Relaxed);
+        match result {
+            Ok(true) => self.has_update.store(true, Ordering::Relaxed),
             Err(error) if !has_warned => {
                 warn!(%error, "cannot reload encryption_key_file: the previous keys stay in use");
             }
@@ -237,7 +240,7 @@ impl SharedSecrets {
 
     /// Whether the last attempt to read the key file again has failed.
     pub fn is_key_file_broken(&self) -> bool {
-        self.seals.is_some() && self.has_warned.load(Ordering::Relaxed)
+        self.keyring.is_some() && self.has_warned.load(Ordering::Relaxed)
     }
 
     /// The sites whose newest certificate from the control plane cannot be used.
@@ -245,68 +248,70 @@ impl SharedSecrets {
         self.unusable.lock().clone()
     }
 
-    /// Something that decides which certificates are shown has changed: the sites.
-    pub fn look_again(&self) {
-        self.has_news.fetch_or(self.seals.is_some(), Ordering::Relaxed);
+    /// Forces an update. Called when the sites have changed, which determine the certificates in
+    /// use.
+    pub fn mark_changed(&self) {
+        self.has_update.fetch_or(self.keyring.is_some(), Ordering::Relaxed);
     }
 
-    /// Whether there is something to take.
-    pub fn has_news(&self) -> bool {
-        self.has_news.load(Ordering::Relaxed)
+    /// Whether an update is pending.
+    pub fn has_update(&self) -> bool {
+        self.has_update.load(Ordering::Relaxed)
     }
 
-    /// Passes certificates and secrets of tickets to `take`, if they have changed since the last call. Blocks.
-    pub fn take_news(&self, take: impl FnOnce(News)) {
+    /// Passes the certificates and ticket keys to `install`, if they have changed since the last
+    /// call. Blocks.
+    pub fn take_update(&self, install: impl FnOnce(TlsUpdate)) {
         // An older state must not come after a newer one.
-        let _one_at_a_time = self.taking.lock();
-        if self.has_news.swap(false, Ordering::Relaxed) {
-            take(self.news());
+        let _guard = self.update_lock.lock();
+        if self.has_update.swap(false, Ordering::Relaxed) {
+            install(self.build_update());
         }
     }
 
-    /// What clients get. Also stores it for the next start.
-    fn news(&self) -> News {
-        let sealed = self.sealed();
-        let mut shown = self.shown.lock();
-        let usable = sealed.iter().filter_map(|(key, value)| {
+    /// Decrypts the certificates and ticket keys, and persists the values for the next start.
+    fn build_update(&self) -> TlsUpdate {
+        let encrypted = self.lock_encrypted();
+        let mut active = self.active.lock();
+        let usable = encrypted.iter().filter_map(|(key, value)| {
             let last_good = || {
-                let (site, last) = shown.get_key_value(key.strip_prefix(CERTIFICATE)?)?;
-                Some((site.clone(), last.clone()))
+                let (site, previous) = active.get_key_value(key.strip_prefix(CERT_PREFIX)?)?;
+                Some((site.clone(), previous.clone()))
             };
-            self.certificate(key, value).or_else(last_good)
+            self.decrypt_certificate(key, value).or_else(last_good)
         });
-        let usable: BTreeMap<String, Shown> = usable.collect();
-        *shown = usable;
-        let unusable = sealed.iter().filter_map(|(key, value)| {
-            let site = key.strip_prefix(CERTIFICATE)?;
-            shown.get(site).is_none_or(|one| one.sealed != *value).then(|| site.to_owned())
+        let usable: BTreeMap<String, ActiveCertificate> = usable.collect();
+        *active = usable;
+        let unusable = encrypted.iter().filter_map(|(key, value)| {
+            let site = key.strip_prefix(CERT_PREFIX)?;
+            active.get(site).is_none_or(|entry| entry.encrypted != *value).then(|| site.to_owned())
         });
         *self.unusable.lock() = unusable.collect();
-        let certificates = shown.iter().map(|(site, one)| (site.clone(), one.certificate.clone()));
+        let certificates = active.iter().map(|(site, entry)| (site.clone(), entry.certificate.clone()));
         let certificates = certificates.collect();
-        let tickets = sealed.get(TICKETS).and_then(|value| self.opened(TICKETS, value));
-        let tickets = tickets.map(|TicketSecrets { next, present, last, .. }| Secrets {
+        let tickets = encrypted.get(TICKETS_KEY).and_then(|value| self.decrypt_json(TICKETS_KEY, value));
+        let tickets = tickets.map(|TicketSecrets { next, present: current, last: previous, .. }| TicketKeys {
             next,
-            present,
-            last,
+            current,
+            previous,
         });
-        let kept = kept(&sealed, &shown);
-        drop((sealed, shown)); // the stream needs them, and the disk may be slow
+        let persisted = build_state_file(&encrypted, &active);
+        drop((encrypted, active)); // the purge stream needs these locks, and the disk may be slow
         if let Some(file) = &self.file
-            && let Err(error) = write(file, &kept)
+            && let Err(error) = write_state(file, &persisted)
         {
             warn!(path = %file.display(), %error, "cannot store certificates for the next start");
         }
-        News { certificates, tickets }
+        TlsUpdate { certificates, tickets }
     }
 
-    /// The site that `key` is about, and the certificate in its value, if there is one that can be used.
-    fn certificate(&self, key: &str, value: &str) -> Option<(String, Shown)> {
-        let site = key.strip_prefix(CERTIFICATE)?;
-        let told: SiteCertificate = self.opened(key, value)?;
-        match Certificate::from_pem(told.chain.as_bytes(), told.key.0.as_bytes()) {
+    /// The site of `key`, and the certificate in its value, if that is usable.
+    fn decrypt_certificate(&self, key: &str, value: &str) -> Option<(String, ActiveCertificate)> {
+        let site = key.strip_prefix(CERT_PREFIX)?;
+        let decrypted: SiteCertificate = self.decrypt_json(key, value)?;
+        match Certificate::from_pem(decrypted.chain.as_bytes(), decrypted.key.0.as_bytes()) {
             Ok(certificate) => {
-                Some((site.to_owned(), Shown { sealed: value.to_owned(), certificate }))
+                Some((site.to_owned(), ActiveCertificate { encrypted: value.to_owned(), certificate }))
             }
             Err(error) => {
                 warn!(site, %error, "ignoring a certificate from the control plane");
@@ -315,8 +320,8 @@ impl SharedSecrets {
         }
     }
 
-    fn opened<T: DeserializeOwned>(&self, key: &str, value: &str) -> Option<T> {
-        match self.seals.as_ref()?.open(key, value) {
+    fn decrypt_json<T: DeserializeOwned>(&self, key: &str, value: &str) -> Option<T> {
+        match self.keyring.as_ref()?.decrypt(key, value) {
             Ok(plain) => serde_json::from_slice(&plain).ok(),
             Err(error) => {
                 warn!(%error, "ignoring a value from the control plane");
@@ -326,32 +331,32 @@ impl SharedSecrets {
     }
 }
 
-/// What the file has to say. Proofs are of use for seconds only.
-fn kept(sealed: &BTreeMap<String, String>, shown: &BTreeMap<String, Shown>) -> Kept {
-    let lasting = sealed.iter().filter(|(key, _)| !key.starts_with(PROOF));
-    let lasting = lasting.map(|(key, value)| (key.clone(), value.clone())).collect();
-    let shown = shown.iter().map(|(site, one)| (format!("{CERTIFICATE}{site}"), &one.sealed));
-    let last_good = shown.filter(|(key, value)| sealed.get(key) != Some(*value));
+/// The content to persist. Challenges are left out: they are useful only for seconds.
+fn build_state_file(encrypted: &BTreeMap<String, String>, active: &BTreeMap<String, ActiveCertificate>) -> StateFile {
+    let durable = encrypted.iter().filter(|(key, _)| !key.starts_with(CHALLENGE_PREFIX));
+    let durable = durable.map(|(key, value)| (key.clone(), value.clone())).collect();
+    let active = active.iter().map(|(site, entry)| (format!("{CERT_PREFIX}{site}"), &entry.encrypted));
+    let last_good = active.filter(|(key, value)| encrypted.get(key) != Some(*value));
     let last_good = last_good.map(|(key, value)| (key, value.clone())).collect();
-    Kept { version: VERSION, sealed: lasting, last_good }
+    StateFile { version: VERSION, sealed: durable, last_good }
 }
 
-fn read(file: &Path) -> io::Result<Kept> {
-    let kept: Kept = serde_json::from_slice(&fs::read(file)?)?;
-    if kept.version == VERSION {
-        return Ok(kept);
+fn read_state(file: &Path) -> io::Result<StateFile> {
+    let persisted: StateFile = serde_json::from_slice(&fs::read(file)?)?;
+    if persisted.version == VERSION {
+        return Ok(persisted);
     }
-    let why = format!("a newer Meridian wrote it: it has version {}", kept.version);
+    let why = format!("a newer Meridian wrote it: it has version {}", persisted.version);
     Err(io::Error::other(why))
 }
 
-/// Replaces the file as a whole, unless it has this content.
-fn write(file: &Path, kept: &Kept) -> io::Result<()> {
-    if let Some(folder) = file.parent() {
-        fs::create_dir_all(folder)?;
+/// Replaces the file atomically, unless it already has this content.
+fn write_state(file: &Path, persisted: &StateFile) -> io::Result<()> {
+    if let Some(dir) = file.parent() {
+        fs::create_dir_all(dir)?;
     }
-    let text = serde_json::to_vec(kept)?;
-    if fs::read(file).is_ok_and(|known| known == text) {
+    let text = serde_json::to_vec(persisted)?;
+    if fs::read(file).is_ok_and(|existing| existing == text) {
         return Ok(());
     }
     write_atomically(file, &text, OWNER_ONLY)
@@ -367,7 +372,7 @@ mod tests {
 
     use super::*;
     use crate::authority::{Authority, Scope};
-    use crate::site_tls::Private;
+    use crate::site_tls::PrivateKeyPem;
 
     const SECRET: &str = "0123456789abcdef0123456789abcdef";
 
@@ -380,7 +385,7 @@ mod tests {
 
     fn sealed(told: &SharedSecrets, key: &str, value: &impl Serialize) -> Value {
         let plain = serde_json::to_vec(value).unwrap();
-        told.seals.as_ref().unwrap().seal(key, &plain).unwrap().into()
+        told.keyring.as_ref().unwrap().encrypt(key, &plain).unwrap().into()
     }
 
     #[test]
@@ -391,19 +396,19 @@ mod tests {
         let proof = sealed(
             &told,
             key,
-            &Proof { site: "shop".to_owned(), answer, host: None, txt_name: None },
+            &AcmeChallenge { site: "shop".to_owned(), answer, host: None, txt_name: None },
         );
         told.apply(key, Some(&proof));
-        assert_eq!(told.proof("/.well-known/acme-challenge/abc").unwrap(), "abc.xyz");
+        assert_eq!(told.challenge_response("/.well-known/acme-challenge/abc").unwrap(), "abc.xyz");
         for path in ["/.well-known/acme-challenge/", "/.well-known/acme-challenge/ab", "/abc"] {
-            assert_eq!(told.proof(path), None, "{path}");
+            assert_eq!(told.challenge_response(path), None, "{path}");
         }
         told.apply("tls/proof/other", Some(&proof)); // sealed for another key
-        assert_eq!(told.proof("/.well-known/acme-challenge/other"), None);
-        told.keep_only(&BTreeSet::new()); // by a replica that knows no secrets
-        assert!(told.proof("/.well-known/acme-challenge/abc").is_some());
-        told.keep_only(&BTreeSet::from([TICKETS.to_owned()]));
-        assert_eq!(told.proof("/.well-known/acme-challenge/abc"), None);
+        assert_eq!(told.challenge_response("/.well-known/acme-challenge/other"), None);
+        told.retain_keys(&BTreeSet::new()); // by a replica that knows no secrets
+        assert!(told.challenge_response("/.well-known/acme-challenge/abc").is_some());
+        told.retain_keys(&BTreeSet::from([TICKETS_KEY.to_owned()]));
+        assert_eq!(told.challenge_response("/.well-known/acme-challenge/abc"), None);
     }
 
     #[test]
@@ -416,7 +421,7 @@ mod tests {
         let certificate = SiteCertificate {
             names: vec!["a.example".to_owned()],
             chain: made.chain,
-            key: Private(made.key),
+            key: PrivateKeyPem(made.key),
             valid_from: 0,
             expires: 0,
             renewal_id: None,
@@ -425,26 +430,26 @@ mod tests {
         let key = "tls/cert/shop";
         told.apply(key, Some(&sealed(&told, key, &certificate)));
         let secrets = TicketSecrets { next: [3; 32], present: [2; 32], last: [1; 32], since: 0 };
-        told.apply(TICKETS, Some(&sealed(&told, TICKETS, &secrets)));
+        told.apply(TICKETS_KEY, Some(&sealed(&told, TICKETS_KEY, &secrets)));
         let mut times = 0;
-        told.take_news(|_| times += 1);
-        told.take_news(|_| times += 1);
+        told.take_update(|_| times += 1);
+        told.take_update(|_| times += 1);
         assert_eq!(times, 1);
-        let file = folder.path().join(FILE);
+        let file = folder.path().join(STATE_FILE);
         assert_eq!(fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
         assert!(!fs::read_to_string(&file).unwrap().contains("PRIVATE KEY"));
-        let News { certificates, tickets } = open(&folder).news();
+        let TlsUpdate { certificates, tickets } = open(&folder).build_update();
         assert_eq!(certificates["shop"].names, ["a.example"]);
-        assert_eq!(tickets.unwrap().present, [2; 32]);
+        assert_eq!(tickets.unwrap().current, [2; 32]);
         // The control plane seals with a secret that this edge does not have yet.
         let file = folder.path().join("other");
         fs::write(&file, SECRET.to_uppercase()).unwrap();
         fs::set_permissions(&file, Permissions::from_mode(0o600)).unwrap();
-        let other = Seals::read(&file).unwrap().seal(key, b"{}").unwrap();
+        let other = Keyring::read(&file).unwrap().encrypt(key, b"{}").unwrap();
         told.apply(key, Some(&Value::String(other)));
-        assert!(told.news().certificates.contains_key("shop"), "the last good one stays");
-        assert!(open(&folder).news().certificates.contains_key("shop"), "also after a restart");
+        assert!(told.build_update().certificates.contains_key("shop"), "the last good one stays");
+        assert!(open(&folder).build_update().certificates.contains_key("shop"), "also after a restart");
         told.apply(key, None);
-        assert!(told.news().certificates.is_empty());
+        assert!(told.build_update().certificates.is_empty());
     }
 }

@@ -1,10 +1,10 @@
-//! Checks the certificates of origins: an authority of `roots` has signed them, or they are one of them.
+//! Verifies origin certificates: each must be signed by a CA in `roots`, or be one of those roots.
 //!
-//! The second case is that of servers with a self-signed certificate. `openssl req -x509` makes them
-//! authorities, and webpki takes no authority as the certificate of a server, even if it is a root.
+//! The second case is for self-signed certificates. `openssl req -x509` marks them as CAs, and
+//! webpki accepts no CA as a server certificate, even if it is a root.
 //!
 //! # Invariants
-//! - A root that is shown by a server must name the host and be valid now, like any other certificate.
+//! - A root that a server presents must name the host and be valid now, like any other certificate.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,51 +15,50 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::{CertificateError, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
 
-use crate::certificate::describe;
+use crate::certificate::parse_info;
 use crate::crypto::provider;
 use crate::error::TlsError;
 
-/// See the module.
 #[derive(Debug)]
-pub(crate) struct Verifier {
-    signed: Arc<WebPkiServerVerifier>,
+pub(crate) struct OriginVerifier {
+    webpki: Arc<WebPkiServerVerifier>,
     roots: Arc<RootCertStore>,
 }
 
-impl Verifier {
+impl OriginVerifier {
     pub(crate) fn new(roots: Arc<RootCertStore>) -> Result<Self, TlsError> {
-        let signed = WebPkiServerVerifier::builder_with_provider(Arc::clone(&roots), provider());
-        Ok(Self { signed: signed.build()?, roots })
+        let webpki = WebPkiServerVerifier::builder_with_provider(Arc::clone(&roots), provider());
+        Ok(Self { webpki: webpki.build()?, roots })
     }
 
     /// Whether the certificate has the name and the key of a root. The handshake proves that the server has
     /// that key.
     fn is_root(&self, certificate: &CertificateDer<'_>) -> bool {
-        let mut alone = RootCertStore::empty();
-        let is_read = alone.add(certificate.clone()).is_ok();
-        is_read && alone.roots.iter().all(|anchor| self.roots.roots.contains(anchor))
+        let mut store = RootCertStore::empty();
+        let is_parsed = store.add(certificate.clone()).is_ok();
+        is_parsed && store.roots.iter().all(|anchor| self.roots.roots.contains(anchor))
     }
 }
 
 /// Whether the certificate is valid at this time.
 fn check_time(certificate: &CertificateDer<'_>, now: UnixTime) -> Result<(), Error> {
-    let about = describe(std::slice::from_ref(certificate))
-        .map_err(|_damaged| CertificateError::BadEncoding)?;
+    let info = parse_info(std::slice::from_ref(certificate))
+        .map_err(|_malformed| CertificateError::BadEncoding)?;
     let unix = |time: Duration| UnixTime::since_unix_epoch(time);
     let time = Duration::from_secs(now.as_secs());
-    if time > about.to {
+    if time > info.not_after {
         return Err(
-            CertificateError::ExpiredContext { time: now, not_after: unix(about.to) }.into()
+            CertificateError::ExpiredContext { time: now, not_after: unix(info.not_after) }.into()
         );
     }
-    if time < about.from {
-        let not_before = unix(about.from);
+    if time < info.not_before {
+        let not_before = unix(info.not_before);
         return Err(CertificateError::NotValidYetContext { time: now, not_before }.into());
     }
     Ok(())
 }
 
-impl ServerCertVerifier for Verifier {
+impl ServerCertVerifier for OriginVerifier {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -68,7 +67,7 @@ impl ServerCertVerifier for Verifier {
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        match self.signed.verify_server_cert(end_entity, intermediates, name, ocsp, now) {
+        match self.webpki.verify_server_cert(end_entity, intermediates, name, ocsp, now) {
             Err(Error::InvalidCertificate(CertificateError::Other(_)))
                 if self.is_root(end_entity) =>
             {
@@ -86,7 +85,7 @@ impl ServerCertVerifier for Verifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.signed.verify_tls12_signature(message, certificate, signature)
+        self.webpki.verify_tls12_signature(message, certificate, signature)
     }
 
     fn verify_tls13_signature(
@@ -95,11 +94,11 @@ impl ServerCertVerifier for Verifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.signed.verify_tls13_signature(message, certificate, signature)
+        self.webpki.verify_tls13_signature(message, certificate, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.signed.supported_verify_schemes()
+        self.webpki.supported_verify_schemes()
     }
 }
 
@@ -129,7 +128,7 @@ mod tests {
     #[test]
     fn a_server_may_show_a_root() {
         let (own, other) = (self_signed("dev.example"), self_signed("dev.example"));
-        let verifier = Verifier::new(roots::only(own.pem().as_bytes()).unwrap()).unwrap();
+        let verifier = OriginVerifier::new(roots::from_pem(own.pem().as_bytes()).unwrap()).unwrap();
         let verify = |shown: &rcgen::Certificate, name: &'static str, days: u64| {
             let now = UnixTime::since_unix_epoch(Duration::from_secs(NOW + days * 86_400));
             let name = ServerName::try_from(name).unwrap();

@@ -89,7 +89,7 @@ impl FromStr for Endpoint {
 
 /// Makes connections to `address` ones of TLS, with HTTP/2 if the server has it.
 fn connector(address: &str, authorities: Option<&Path>) -> Result<Connector, TlsError> {
-    let roots = authorities.map_or_else(roots::system, roots::file)?;
+    let roots = authorities.map_or_else(roots::system_roots, roots::from_file)?;
     let host = address.rsplit_once(':').map_or(address, |(host, _port)| host);
     Connector::new(for_origins(roots, None, true)?, host)
 }

@@ -21,7 +21,7 @@ use meridian_config::violation::{KeyPath, Violation, Violations};
 use meridian_control_node::identity::Identity;
 use meridian_control_node::tokens::{Tokens, read_secret};
 use meridian_control_tls::node_role::NodeRole;
-use meridian_control_tls::seal::Seals;
+use meridian_control_tls::encryption::Keyring;
 
 use crate::run::edge::check_sandbox;
 
@@ -55,7 +55,7 @@ impl StartCheck<'_> {
             self.read(
                 "control.encryption_key_file",
                 control.encryption_key_file.as_ref(),
-                Seals::read,
+                Keyring::read,
             );
         }
         if let Some(acme) = &edge.acme {
@@ -93,7 +93,7 @@ impl StartCheck<'_> {
         } else {
             "acme.encryption_key_file"
         };
-        self.read(key, control.encryption_key_file(), Seals::read);
+        self.read(key, control.encryption_key_file(), Keyring::read);
         let account = control.acme.as_ref().and_then(|acme| acme.external_account.as_ref());
         let file = account.map(|account| &account.hmac_key_file);
         self.read("acme.external_account.hmac_key_file", file, meridian_control::check_hmac_key);

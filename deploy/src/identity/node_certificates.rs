@@ -16,8 +16,8 @@ use meridian_config::identity::Identity;
 use meridian_config::timestamp;
 use meridian_config::units::NodeName;
 use meridian_control_node::sys;
-use meridian_control_tls::authority::{Authority, EARLIER, Scope};
-use meridian_control_tls::certificate::{chain_of, describe, read};
+use meridian_control_tls::authority::{Authority, BACKDATE, Scope};
+use meridian_control_tls::certificate::{parse_chain, parse_info, read_file};
 use meridian_control_tls::error::TlsError;
 use meridian_control_tls::node_role::NodeRole;
 use serde::Serialize;
@@ -166,11 +166,11 @@ impl Folder {
                 continue;
             }
             let key = self.identity(stem, false).key_file();
-            let about = read(&path).and_then(|pem| describe(&chain_of(&pem)?));
+            let about = read_file(&path).and_then(|pem| parse_info(&parse_chain(&pem)?));
             let about = about.map_err(tls(&path))?;
-            let Some(role) = NodeRole::of(&about.names) else { continue };
-            let (certificate, until) = (path, timestamp::format_date(about.to));
-            let lifetime = about.to.saturating_sub(about.from + EARLIER).max(DAY);
+            let Some(role) = NodeRole::from_names(&about.names) else { continue };
+            let (certificate, until) = (path, timestamp::format_date(about.not_after));
+            let lifetime = about.not_after.saturating_sub(about.not_before + BACKDATE).max(DAY);
             let one = Issued { name, role: role.as_str(), certificate, key, until, lifetime };
             issued.push((role, one));
         }

@@ -71,7 +71,7 @@ impl WebServer {
     pub(crate) fn trust(&mut self, file: &Path) -> Result<(), String> {
         let named = |why: &dyn fmt::Display| format!("--origin-ca {}: {why}", file.display());
         let Some(tls) = &mut self.tls else { return Err(named(&"needs an https:// URL as SITE")) };
-        roots::file(file).map_err(|error| named(&error))?;
+        roots::from_file(file).map_err(|error| named(&error))?;
         tls.roots = absolute(file).map_err(|error| named(&error))?; // nodes run in other folders
         Ok(())
     }
@@ -111,7 +111,7 @@ fn connector(
     address: &str,
 ) -> Result<Connector, meridian_control_tls::error::TlsError> {
     let host = address.rsplit_once(':').map_or(address, |(host, _port)| host);
-    let roots = tls.roots_file().map_or_else(roots::system, roots::file)?;
+    let roots = tls.roots_file().map_or_else(roots::system_roots, roots::from_file)?;
     let name = tls.name.as_ref().map_or(host, |name| name.as_str());
     Connector::new(for_origins(roots, None, false)?, name)
 }

@@ -7,7 +7,7 @@ use http::{Response, StatusCode};
 use meridian_config::edge::site_json::without_defaults;
 use meridian_config::shared::Scope;
 use meridian_control_tls::redacted_sites::redact;
-use meridian_control_tls::sealed_sites::conceal;
+use meridian_control_tls::encrypted_sites::encrypt_secrets;
 
 use crate::admin::handlers::{Admin, SyncCall, json_response, auth_error_response};
 use crate::downstream::body::Body;
@@ -22,8 +22,8 @@ impl Admin {
         match sites.by_name(call.name) {
             Some(site) => {
                 let mut config = without_defaults(&site.config);
-                if let Some(keyring) = self.edge.secrets.seals() {
-                    conceal(keyring, call.name, &mut config);
+                if let Some(keyring) = self.edge.secrets.keyring() {
+                    encrypt_secrets(keyring, call.name, &mut config);
                 } else if call.query != "secrets=stored" {
                     redact(&mut config);
                 }

@@ -392,7 +392,7 @@ impl ChangeStream {
     /// Removes all registers that are not in `keys`: the control plane has removed them.
     fn retain_keys(&self, keys: &BTreeSet<String>) {
         self.registry.retain_keys(&self.edge, keys);
-        self.edge.secrets.keep_only(keys);
+        self.edge.secrets.retain_keys(keys);
         self.edge.journal.retain_registers(keys);
     }
 

@@ -26,7 +26,7 @@ pub(crate) fn resume(edge: &Edge, registry: &SiteRegistry) {
         }
         let keys: BTreeSet<String> = resumed.registers.keys().cloned().collect();
         registry.retain_keys(edge, &keys);
-        edge.secrets.keep_only(&keys);
+        edge.secrets.retain_keys(&keys);
         let applied = edge.epochs.current();
         edge.cursors.announce(&resumed.cursor, applied);
         edge.cursors.mark_applied(&resumed.cursor, applied);

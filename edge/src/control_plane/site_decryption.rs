@@ -7,9 +7,9 @@
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
-use meridian_control_tls::error::SealError;
-use meridian_control_tls::seal::Seals;
-use meridian_control_tls::sealed_sites::opened;
+use meridian_control_tls::error::EncryptionError;
+use meridian_control_tls::encryption::Keyring;
+use meridian_control_tls::encrypted_sites::decrypt_secrets;
 use parking_lot::{Mutex, MutexGuard};
 use serde_json::Value;
 
@@ -26,8 +26,8 @@ struct State {
 
 impl SiteDecryptor {
     /// `keyring` is the keyring that decrypted the stored sites.
-    pub(super) fn new(keyring: Option<&Seals>) -> Self {
-        let fingerprints = keyring.map(Seals::fingerprints).unwrap_or_default();
+    pub(super) fn new(keyring: Option<&Keyring>) -> Self {
+        let fingerprints = keyring.map(Keyring::fingerprints).unwrap_or_default();
         Self(Mutex::new(State { fingerprints, ..State::default() }))
     }
 
@@ -38,12 +38,12 @@ impl SiteDecryptor {
     /// Decrypts the secrets of the site `name` in the value of `key`.
     pub(super) fn decrypt<'v>(
         &self,
-        keyring: Option<&Seals>,
+        keyring: Option<&Keyring>,
         key: &str,
         name: &str,
         value: &'v Value,
-    ) -> Result<Cow<'v, Value>, SealError> {
-        let result = opened(keyring, name, value);
+    ) -> Result<Cow<'v, Value>, EncryptionError> {
+        let result = decrypt_secrets(keyring, name, value);
         match &result {
             Ok(_) => drop(self.lock().undecryptable.remove(key)),
             Err(_) => drop(self.lock().undecryptable.insert(key.to_owned(), value.clone())),
@@ -62,7 +62,7 @@ impl SiteDecryptor {
     }
 
     /// The values to retry, if the keyring has changed since the last call.
-    pub(super) fn retry_candidates(&self, keyring: &Seals) -> Option<BTreeMap<String, Value>> {
+    pub(super) fn retry_candidates(&self, keyring: &Keyring) -> Option<BTreeMap<String, Value>> {
         let (mut state, current) = (self.lock(), keyring.fingerprints());
         (std::mem::replace(&mut state.fingerprints, current.clone()) != current).then(|| state.undecryptable.clone())
     }

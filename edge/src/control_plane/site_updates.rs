@@ -37,8 +37,8 @@ use meridian_config::origin_url::OriginRef;
 use meridian_config::site_rule::SiteRule;
 use meridian_config::units::Address;
 use meridian_config::violation::Violations;
-use meridian_control_tls::error::SealError;
-use meridian_control_tls::seal::Seals;
+use meridian_control_tls::error::EncryptionError;
+use meridian_control_tls::encryption::Keyring;
 use meridian_control_wire::FailClosed;
 use parking_lot::Mutex;
 use serde_json::Value;
@@ -116,7 +116,7 @@ enum SiteUpdateError {
     #[error("{0}")]
     Violations(#[from] Violations),
     #[error(transparent)]
-    Decryption(#[from] SealError),
+    Decryption(#[from] EncryptionError),
     #[error(transparent)]
     Build(#[from] RunError),
     #[error(transparent)]
@@ -139,7 +139,7 @@ impl SiteRegistry {
         }
         let encryption_key_file =
             file.control.as_ref().and_then(|control| control.encryption_key_file.as_ref());
-        let keyring = encryption_key_file.and_then(|file| Seals::read(file).ok()); // without it, the edge does not start
+        let keyring = encryption_key_file.and_then(|file| Keyring::read(file).ok()); // without it, the edge does not start
         let registry = Self {
             code_store: Arc::new(code_store),
             code,
@@ -263,7 +263,7 @@ impl SiteRegistry {
     /// Decrypts and parses a site received from the control plane.
     fn decode_site(&self, edge: &Edge, name: &str, value: &Value) -> Result<SiteConfig, SiteUpdateError> {
         let key = format!("{SITE_PREFIX}{name}");
-        let decrypted = self.decryptor.decrypt(edge.secrets.seals(), &key, name, value)?;
+        let decrypted = self.decryptor.decrypt(edge.secrets.keyring(), &key, name, value)?;
         self.parse_site(name, &decrypted)
     }
 
@@ -287,7 +287,7 @@ impl SiteRegistry {
     /// If the encryption key file has changed, retries undecryptable values and re-encrypts the
     /// stored sites.
     pub(crate) fn apply_keyring_change(&self, edge: &Edge) {
-        let Some(keyring) = edge.secrets.seals() else { return };
+        let Some(keyring) = edge.secrets.keyring() else { return };
         let Some(undecryptable) = self.decryptor.retry_candidates(keyring) else { return };
         self.apply_changes(edge, undecryptable.iter().map(|(key, value)| (key.as_str(), Some(value))));
         let managed = self.managed.lock();
@@ -334,7 +334,7 @@ impl SiteRegistry {
                 *managed = next;
                 edge.counters.site_changes.fetch_add(1, Ordering::Relaxed);
                 info!(target: "event", key, "sites changed");
-                self.persist(&managed, None, edge.secrets.seals());
+                self.persist(&managed, None, edge.secrets.keyring());
                 Ok(())
             }
             Err(error) => {
@@ -432,7 +432,7 @@ impl SiteRegistry {
         &self,
         managed: &BTreeMap<String, SiteConfig>,
         changed: Option<&[&str]>,
-        keyring: Option<&Seals>,
+        keyring: Option<&Keyring>,
     ) {
         let Some(mut persisted) = self.persisted.as_ref().map(Mutex::lock) else { return };
         if let Err(error) = persisted.save(&self.undo_stages(managed), changed, keyring) {

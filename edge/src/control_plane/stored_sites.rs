@@ -16,8 +16,8 @@ use std::path::{Path, PathBuf};
 use meridian_config::atomic_file::{DEFAULT_MODE, sync_parent_dir, write_atomically};
 use meridian_config::edge::Site;
 use meridian_config::edge::site_json::{site_to_json, stored_site_from_json};
-use meridian_control_tls::seal::Seals;
-use meridian_control_tls::sealed_sites::{conceal, opened};
+use meridian_control_tls::encryption::Keyring;
+use meridian_control_tls::encrypted_sites::{encrypt_secrets, decrypt_secrets};
 use serde_json::{Map, Value};
 use tracing::warn;
 use xxhash_rust::xxh3::xxh3_64;
@@ -47,7 +47,7 @@ impl StoredSites {
         &mut self,
         sites: &BTreeMap<String, Site>,
         changed: Option<&[&str]>,
-        keyring: Option<&Seals>,
+        keyring: Option<&Keyring>,
     ) -> io::Result<()> {
         // After an error the log may end in a partial line, so it stays unknown.
         self.log = Some(match self.log.take().zip(changed) {
@@ -80,7 +80,7 @@ pub(super) enum StoredSitesError {
 /// Reads the sites, without those that this edge cannot use.
 pub(super) fn read_sites(
     path: &Path,
-    keyring: Option<&Seals>,
+    keyring: Option<&Keyring>,
 ) -> Result<BTreeMap<String, Site>, StoredSitesError> {
     let text = fs::read(path)?;
     let mut values: Map<String, Value> = serde_json::from_slice(&text)?;
@@ -97,7 +97,7 @@ pub(super) fn read_sites(
     values.extend(lines.split(|byte| *byte == b'\n').map_while(parse).flatten());
     let mut sites = BTreeMap::new();
     for (name, value) in values.into_iter().filter(|(_, value)| !value.is_null()) {
-        let value = match opened(keyring, &name, &value) {
+        let value = match decrypt_secrets(keyring, &name, &value) {
             Ok(value) => value,
             Err(error) => {
                 warn!(path = %path.display(), name, %error, "ignoring a stored site");
@@ -120,7 +120,7 @@ pub(super) fn read_sites(
 pub(super) fn write_sites(
     path: &Path,
     sites: &BTreeMap<String, Site>,
-    keyring: Option<&Seals>,
+    keyring: Option<&Keyring>,
 ) -> io::Result<u64> {
     let mut text = Vec::new();
     let all = sites.iter().map(|(name, site)| (name.as_str(), Some(site)));
@@ -141,7 +141,7 @@ fn write_object<'s>(
     out: &mut Vec<u8>,
     sites: impl Iterator<Item = (&'s str, Option<&'s Site>)>,
     separator: &[u8],
-    keyring: Option<&Seals>,
+    keyring: Option<&Keyring>,
 ) -> io::Result<()> {
     out.push(b'{');
     for (index, (name, site)) in sites.enumerate() {
@@ -149,7 +149,7 @@ fn write_object<'s>(
         if let Value::Object(keys) = &mut value {
             keys.retain(|_, key| !key.is_null());
             if let Some(keyring) = keyring {
-                conceal(keyring, name, &mut value);
+                encrypt_secrets(keyring, name, &mut value);
             }
         }
         out.extend((index > 0).then_some(b','));

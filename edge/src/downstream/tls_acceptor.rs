@@ -105,7 +105,7 @@ impl ClientTlsAcceptor {
         }
         let socket = RawSocket::new(stream, peeked.freeze(), connection);
         let hello = LazyConfigAcceptor::new(Acceptor::default(), socket).await.map_err(classify_error)?;
-        let has_certificate = self.tls.names.shows(hello.client_hello().server_name());
+        let has_certificate = self.tls.names.has_certificate(hello.client_hello().server_name());
         let (config, site) = self.select_config(hello.client_hello().server_name())?;
         let stream = complete_handshake(hello, config, &self.permits)
             .await
@@ -129,7 +129,7 @@ impl ClientTlsAcceptor {
             return Ok((self.tls.config(), None));
         };
         let config =
-            self.tls.client_tls.request_certificate(roots).map_err(|_versions| TlsHandshakeOutcome::Failed)?;
+            self.tls.client_tls.mtls_config(roots).map_err(|_versions| TlsHandshakeOutcome::Failed)?;
         Ok((config, Some(site.name.clone())))
     }
 }

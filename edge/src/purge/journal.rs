@@ -19,7 +19,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
-use meridian_control_tls::site_tls::{PREFIX as SECRETS, TICKETS};
+use meridian_control_tls::site_tls::{TLS_PREFIX as SECRETS, TICKETS_KEY};
 use meridian_control_wire::DiskHistory;
 use meridian_control_wire::cursor::Cursor;
 use meridian_edge_disk::{CacheDir, Journal, JournalError, JournalContents, JournalSource, StandbyDir};
@@ -406,7 +406,7 @@ impl PurgeJournal {
             return;
         }
         let is_removed = |key: &&String| {
-            !keys.contains(*key) && (!key.starts_with(SECRETS) || keys.contains(TICKETS))
+            !keys.contains(*key) && (!key.starts_with(SECRETS) || keys.contains(TICKETS_KEY))
         };
         let removed: Vec<String> = self.meta.lock().registers.keys().filter(is_removed).cloned().collect();
         removed.iter().for_each(|key| self.record_register(key, None));

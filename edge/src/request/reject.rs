@@ -52,7 +52,7 @@ pub(super) fn validate_request(
 /// Serves an ACME challenge of the control plane. The CA may request it from any edge over plain
 /// HTTP, whatever the site requires of clients; other paths and tokens go to the origin.
 fn serve_acme_challenge(edge: &Edge, request: &Request<ClientBody>) -> Option<Response<Body>> {
-    let proof = edge.secrets.proof(request.uri().path())?;
+    let proof = edge.secrets.challenge_response(request.uri().path())?;
     if *request.method() != Method::GET {
         return None;
     }

@@ -7,16 +7,16 @@ use std::sync::Weak;
 use meridian_config::edge::acme::EdgeAcme;
 use meridian_config::edge::{Edge as EdgeConfig, Site as SiteConfig};
 use meridian_config::tls::CertificateSource;
-use meridian_control_tls::error::SealError;
+use meridian_control_tls::error::EncryptionError;
 use meridian_control_tls::shared_secrets::SharedSecrets;
-use meridian_control_tls::site_tls::SingleEdge;
+use meridian_control_tls::site_tls::StandaloneEdge;
 use serde_json::Value;
 
 use crate::state::Edge;
 
 /// Loads the secrets that the control plane sent before a restart. With `[acme]` they start empty:
 /// the ACME task has the only copy on disk. Blocks.
-pub(super) fn open_secrets(config: &EdgeConfig) -> Result<SharedSecrets, SealError> {
+pub(super) fn open_secrets(config: &EdgeConfig) -> Result<SharedSecrets, EncryptionError> {
     if let Some(control) = &config.control {
         return SharedSecrets::open(control.encryption_key_file.as_deref(), control.state.as_deref());
     }
@@ -26,7 +26,7 @@ pub(super) fn open_secrets(config: &EdgeConfig) -> Result<SharedSecrets, SealErr
 /// Weak, so that a write that hangs does not keep a stopped edge alive.
 pub(super) struct EdgeHandle(pub(super) Weak<Edge>);
 
-impl SingleEdge for EdgeHandle {
+impl StandaloneEdge for EdgeHandle {
     fn list_hosts(&self) -> Option<BTreeMap<String, Vec<String>>> {
         let sites = self.0.upgrade()?.sites.load_full();
         let acme_sites =
@@ -38,7 +38,7 @@ impl SingleEdge for EdgeHandle {
     fn replace_secrets(&self, encrypted: &BTreeMap<&str, &Value>) {
         let Some(edge) = self.0.upgrade() else { return };
         encrypted.iter().for_each(|(key, value)| edge.secrets.apply(key, Some(value)));
-        edge.secrets.keep_only(&encrypted.keys().map(|&key| key.to_owned()).collect());
+        edge.secrets.retain_keys(&encrypted.keys().map(|&key| key.to_owned()).collect());
         edge.install_certificates();
     }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use meridian_config::edge::Edge as EdgeConfig;
 use meridian_config::units::{Address, NodeName};
 use meridian_control_node::reload::Reloader;
-use meridian_control_tls::site_tls::SingleEdge;
+use meridian_control_tls::site_tls::StandaloneEdge;
 use tokio::sync::watch;
 
 use crate::control_plane::token_file::Token;
@@ -19,7 +19,7 @@ impl BoundEdge {
     }
 
     /// This edge with its current sites, for the task that orders its certificates.
-    pub fn as_single_edge(&self) -> Arc<dyn SingleEdge> {
+    pub fn as_single_edge(&self) -> Arc<dyn StandaloneEdge> {
         Arc::new(EdgeHandle(Arc::downgrade(&self.edge)))
     }
 

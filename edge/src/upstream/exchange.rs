@@ -430,7 +430,7 @@ pub(crate) fn map_exchange_error(upstream: &Upstream, exchange_error: ExchangeEr
     let HeadLimits { headers: max_headers, bytes } = upstream.limits.head;
     let upstream = upstream.name.clone();
     match exchange_error {
-        ExchangeError::Closed(source) => match HandshakeError::after(&source) {
+        ExchangeError::Closed(source) => match HandshakeError::from_late_alert(&source) {
             Some(source) => FetchError::TlsHandshake { upstream, source },
             None => FetchError::ConnectionTerminated { upstream, source },
         },

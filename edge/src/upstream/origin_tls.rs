@@ -15,7 +15,7 @@ use meridian_control_tls::certificate::{Certificate, client_files};
 use meridian_control_tls::config::for_origins;
 use meridian_control_tls::connect::Connector;
 use meridian_control_tls::error::TlsError;
-use meridian_control_tls::files::fingerprint;
+use meridian_control_tls::certificate_files::fingerprint;
 use meridian_control_tls::roots;
 use parking_lot::Mutex;
 use tracing::{error, info};
@@ -97,7 +97,7 @@ impl OriginTls {
     fn try_reload(&self, loaded: &mut LoadedFiles, now: Duration) -> Result<bool, RunError> {
         let digest = fingerprint(&self.files).ok();
         if digest.is_some() && digest == loaded.digest {
-            let valid = loaded.identity.as_ref().map_or(Ok(()), |identity| identity.valid_at(now));
+            let valid = loaded.identity.as_ref().map_or(Ok(()), |identity| identity.check_validity(now));
             return match valid {
                 Ok(()) => Ok(false),
                 Err(source) => Err(config_error(&self.origin, &self.config, "identity", source)),
@@ -119,13 +119,13 @@ fn build_connector(
 ) -> Result<(Connector, Option<Certificate>), RunError> {
     let to_error = |key| move |source| config_error(origin, config, key, source);
     let roots = match &config.roots_pem {
-        Some(pem) => roots::only(pem.as_bytes()),
-        None => config.roots_file().map_or_else(roots::system, roots::file),
+        Some(pem) => roots::from_pem(pem.as_bytes()),
+        None => config.roots_file().map_or_else(roots::system_roots, roots::from_file),
     };
     let roots = roots.map_err(to_error("roots"))?;
     let certificate = config.identity.as_ref().map(|base| {
-        let certificate = Certificate::of_client(base)?;
-        now.map_or(Ok(()), |now| certificate.valid_at(now))?;
+        let certificate = Certificate::load_client(base)?;
+        now.map_or(Ok(()), |now| certificate.check_validity(now))?;
         Ok(certificate)
     });
     let certificate = certificate.transpose().map_err(to_error("identity"))?;

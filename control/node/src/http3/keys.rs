@@ -10,14 +10,14 @@ use std::sync::Arc;
 
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use aws_lc_rs::hmac::{self, HMAC_SHA256};
-use meridian_control_tls::tickets::Tickets;
+use meridian_control_tls::tickets::Ticketer;
 use quinn::crypto::{AeadKey, CryptoError, HandshakeTokenKey, HmacKey};
 
 /// Length of a signature.
 const SIGNATURE_LEN: usize = 32;
 
 pub(super) struct QuicKeys {
-    pub(super) tickets: Arc<Tickets>,
+    pub(super) tickets: Arc<Ticketer>,
     /// The name of this node.
     pub(super) node: String,
 }
@@ -29,7 +29,7 @@ impl QuicKeys {
     }
 
     fn derive_keys(&self, purpose: &[&[u8]]) -> [[u8; 32]; 3] {
-        self.tickets.keys_for(purpose).expect("a secret is enough for 255 such keys")
+        self.tickets.derive_keys(purpose).expect("a secret is enough for 255 such keys")
     }
 }
 
@@ -89,18 +89,18 @@ impl AeadKey for TokenKeys {
 
 #[cfg(test)]
 mod tests {
-    use meridian_control_tls::tickets::Secrets;
+    use meridian_control_tls::tickets::TicketKeys;
 
     use super::*;
 
-    fn keys(secrets: Secrets, node: &str) -> QuicKeys {
-        QuicKeys { tickets: Arc::new(Tickets::new(secrets).unwrap()), node: node.to_owned() }
+    fn keys(secrets: TicketKeys, node: &str) -> QuicKeys {
+        QuicKeys { tickets: Arc::new(Ticketer::new(secrets).unwrap()), node: node.to_owned() }
     }
 
     #[test]
     fn tokens_open_after_a_turn_and_at_other_nodes() {
-        let secrets = Secrets::random().unwrap();
-        let (here, later) = (keys(secrets, "a"), keys(secrets.turned().unwrap(), "b"));
+        let secrets = TicketKeys::random().unwrap();
+        let (here, later) = (keys(secrets, "a"), keys(secrets.rotated().unwrap(), "b"));
         let mut token = b"an address".to_vec();
         here.aead_from_hkdf(b"1").seal(&mut token, b"").unwrap();
         let opened = |with: &QuicKeys, random: &[u8]| {
@@ -110,12 +110,12 @@ mod tests {
         assert_eq!(opened(&here, b"1").unwrap(), b"an address");
         assert_eq!(opened(&later, b"1").unwrap(), b"an address");
         assert_eq!(opened(&here, b"2"), None);
-        assert_eq!(opened(&keys(Secrets::random().unwrap(), "a"), b"1"), None);
+        assert_eq!(opened(&keys(TicketKeys::random().unwrap(), "a"), b"1"), None);
     }
 
     #[test]
     fn resets_are_of_one_node_and_survive_its_restart() {
-        let secrets = Secrets::random().unwrap();
+        let secrets = TicketKeys::random().unwrap();
         let signed = |node| {
             let mut signature = [0; SIGNATURE_LEN];
             keys(secrets, node).sign(b"id", &mut signature);

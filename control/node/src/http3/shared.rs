@@ -10,7 +10,7 @@ use meridian_config::tls::Tls as TlsConfig;
 use meridian_control_tls::client_tls::ClientTls;
 use meridian_control_tls::config::H3;
 use meridian_control_tls::error::TlsError;
-use meridian_control_tls::tickets::Tickets;
+use meridian_control_tls::tickets::Ticketer;
 use quinn::crypto::rustls::{NoInitialCipherSuite, QuicServerConfig};
 use rustls::ServerConfig;
 
@@ -22,7 +22,7 @@ pub struct Http3Shared {
     pub alt_svc: HeaderValue,
     /// The same certificates and tickets as over TCP.
     pub(super) crypto: Arc<QuicServerConfig>,
-    pub(super) tickets: Arc<Tickets>,
+    pub(super) tickets: Arc<Ticketer>,
     pub(super) handshake_timeout: Duration,
     /// Max concurrent handshakes per core from unvalidated addresses.
     pub(super) max_handshakes: usize,

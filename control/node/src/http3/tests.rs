@@ -112,7 +112,7 @@ async fn answered_with(misrouted: &Arc<MisroutedQueues>) -> usize {
             runtime.block_on(one.run(socket, stop)).unwrap();
         }));
     }
-    let roots = roots::only(authority.certificate.as_bytes()).unwrap();
+    let roots = roots::from_pem(authority.certificate.as_bytes()).unwrap();
     let mut client = for_origins(roots, None, false).unwrap();
     client.alpn_protocols = vec![H3.to_vec()];
     let client = QuicClientConfig::try_from(client).unwrap();

@@ -59,7 +59,7 @@ impl Collector {
         let Endpoint { host, port, path, is_https } = endpoint;
         let address = format!("{host}:{port}");
         let client = if *is_https {
-            let config = for_origins(roots::system()?, None, false)?;
+            let config = for_origins(roots::system_roots()?, None, false)?;
             ApiClient::with_connector(&address, Connector::new(config, host.as_str())?)
         } else {
             ApiClient::plain(&address)

@@ -20,8 +20,8 @@ use meridian_control_node::stream::Stream;
 use meridian_control_node::sys;
 use meridian_control_tls::authority::{Authority, Scope};
 use meridian_control_tls::certificate::Certificate;
-use meridian_control_tls::config::{for_nodes_and_programs, to_nodes};
-use meridian_control_tls::roots::only;
+use meridian_control_tls::config::{api_server_config, node_client_config};
+use meridian_control_tls::roots::from_pem;
 use rustls::ClientConfig;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -79,9 +79,9 @@ impl Running {
     /// A listener that has a certificate for `control-1`, unless `tls` takes it away.
     async fn start(tls: impl FnOnce(Tls) -> Option<Tls>) -> Self {
         let authority = Authority::new("ours", Scope::Everything, sys::wall()).unwrap();
-        let roots = only(authority.certificate.as_bytes()).unwrap();
+        let roots = from_pem(authority.certificate.as_bytes()).unwrap();
         let own = certificate(&authority, "control-1", HOUR);
-        let config = Arc::new(for_nodes_and_programs(&own, roots).unwrap());
+        let config = Arc::new(api_server_config(&own, roots).unwrap());
         let listener = sys::listen(([127, 0, 0, 1], 0).into()).await.unwrap();
         let address = listener.local_addr().unwrap();
         let limits = Limits {
@@ -103,8 +103,8 @@ impl Running {
 
     /// A client that has a certificate of `authority`, and trusts that of the listener.
     fn client(&self, authority: &Authority, lifetime: Duration) -> ClientConfig {
-        let roots = only(self.authority.certificate.as_bytes()).unwrap();
-        to_nodes(&certificate(authority, "fra-1", lifetime), roots).unwrap()
+        let roots = from_pem(self.authority.certificate.as_bytes()).unwrap();
+        node_client_config(&certificate(authority, "fra-1", lifetime), roots).unwrap()
     }
 
     async fn connect(&self) -> TcpStream {

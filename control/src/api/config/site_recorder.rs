@@ -8,7 +8,7 @@ use meridian_config::control::consistency::DataClass;
 use meridian_config::timestamp;
 use meridian_control_front::api_error::ApiError;
 use meridian_control_node::sys;
-use meridian_control_tls::sealed_sites::opened;
+use meridian_control_tls::encrypted_sites::decrypt_secrets;
 use serde_json::Value;
 
 use crate::api::consistency::store_error;
@@ -96,7 +96,7 @@ impl<'c> SiteRecorder<'c> {
 
     /// Whether two values of the site are equal, however their secrets are encrypted.
     pub(in crate::api) fn is_same(&self, a: Option<&Value>, b: Option<&Value>) -> bool {
-        let decrypt = |value| opened(self.context.keyring.as_deref(), self.site, value).ok();
+        let decrypt = |value| decrypt_secrets(self.context.keyring.as_deref(), self.site, value).ok();
         a == b || a.and_then(decrypt).is_some_and(|a| Some(a) == b.and_then(decrypt))
     }
 

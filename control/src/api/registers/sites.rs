@@ -19,7 +19,7 @@ use meridian_config::units::SiteName;
 use meridian_control_front::api_error::ApiError;
 use meridian_control_node::response::{ApiResponse, json};
 use meridian_control_node::tokens::Grant;
-use meridian_control_tls::sealed_sites::opened;
+use meridian_control_tls::encrypted_sites::decrypt_secrets;
 use meridian_control_wire::cursor::Position;
 use meridian_control_wire::endpoint::{Access, Endpoint, Parameter};
 use meridian_control_wire::problem::ErrorCode;
@@ -257,7 +257,7 @@ async fn restore_revision(
     let condition = current.map_or(Condition::Absent, |revision| Condition::Revisions(vec![revision.seq]));
     let stored = Some(client_value(context, &key, value.clone(), SecretsMode::Stored));
     let change = RegisterChange { key, value: stored, condition, by: grant.name.clone() };
-    let plaintext = opened(context.keyring.as_deref(), name, &value).ok().map(Cow::into_owned);
+    let plaintext = decrypt_secrets(context.keyring.as_deref(), name, &value).ok().map(Cow::into_owned);
     change_register(context, change, plaintext).await?;
     tracing::info!(token = grant.name, site = name, to, "site rolled back");
     Ok((site, recorder.finish(Some(&value), &grant.name, Some(to)).await))

@@ -9,8 +9,8 @@ use instant_acme::HttpClient;
 use meridian_config::edge::acme::EdgeAcme;
 use meridian_control_node::sys;
 use meridian_control_tls::authority::{Authority, Scope};
-use meridian_control_tls::seal::Seals;
-use meridian_control_tls::site_tls::{SingleEdge, SiteCertificate};
+use meridian_control_tls::encryption::Keyring;
+use meridian_control_tls::site_tls::{StandaloneEdge, SiteCertificate};
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -34,7 +34,7 @@ struct Seen {
 #[derive(Default)]
 struct MockEdge(watch::Sender<Seen>);
 
-impl SingleEdge for MockEdge {
+impl StandaloneEdge for MockEdge {
     fn list_hosts(&self) -> Option<BTreeMap<String, Vec<String>>> {
         Some([("shop".to_owned(), self.0.borrow().hosts.clone())].into())
     }
@@ -67,7 +67,7 @@ impl MockEdge {
 
 fn open_value<T: DeserializeOwned>(acme: &EdgeAcme, seen: &Seen, key: &str) -> Option<T> {
     let sealed = seen.sealed.get(key)?.as_str()?;
-    let plain = Seals::read(&acme.encryption_key_file()).unwrap().open(key, sealed).unwrap();
+    let plain = Keyring::read(&acme.encryption_key_file()).unwrap().decrypt(key, sealed).unwrap();
     serde_json::from_slice(&plain).ok()
 }
 

@@ -341,6 +341,6 @@ impl Draft<'_> {
         edge.counters.site_changes.fetch_add(self.accepted, Ordering::Relaxed);
         let key = format!("{SITE_PREFIX}{}", if let [name] = names.as_slice() { name } else { "*" });
         info!(target: "event", key, sites = names.len(), "sites changed");
-        registry.persist(self.managed, Some(&names), edge.secrets.seals());
+        registry.persist(self.managed, Some(&names), edge.secrets.keyring());
     }
 }

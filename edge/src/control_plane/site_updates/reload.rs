@@ -32,7 +32,7 @@ impl SiteRegistry {
         let next = settings.reload(&previous, file, &edge.certificate, self.cores, &edge.clock)?;
         let certificates = match &edge.tls {
             Some(tls) if previous.certificate != file.certificate => {
-                let files = ClientTls::open(&file.certificate).map_err(RunError::from)?;
+                let files = ClientTls::load_files(&file.certificate).map_err(RunError::from)?;
                 Some((tls, files))
             }
             Some(_) | None => None,
@@ -55,7 +55,7 @@ impl SiteRegistry {
         edge.extend_timeouts(&edge.sites.load());
         drop(managed);
         if let Some((tls, files)) = certificates {
-            tls.client_tls.show(files);
+            tls.client_tls.replace_files(files);
         }
         edge.store.resize(capacity, pinned);
         let disk_capacity = file.disk.as_ref().map_or(0, |disk| disk.capacity.get());

@@ -356,7 +356,7 @@ fn the_next_process_knows_what_the_control_plane_has_told() {
     let journal = start(&folder, 0, &zero);
     assert!(journal.resume_state().is_none() && !journal.has_history());
     let site = json!({"hosts": ["a.example"]});
-    for key in ["site/a", "site/b", "tls/cert/a", TICKETS] {
+    for key in ["site/a", "site/b", "tls/cert/a", TICKETS_KEY] {
         journal.record_register(key, Some(&site));
     }
     journal.record_register("site/b", None);

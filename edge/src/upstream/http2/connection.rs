@@ -239,7 +239,7 @@ impl Read for ObservedStream {
     ) -> Poll<io::Result<()>> {
         let read = Pin::new(&mut self.stream).poll_read(context, buf);
         if let Poll::Ready(Err(error)) = &read
-            && let Some(tls_error) = HandshakeError::after(error)
+            && let Some(tls_error) = HandshakeError::from_late_alert(error)
         {
             drop(self.tls_error.set(tls_error)); // the first error wins
         }

@@ -12,7 +12,7 @@ use std::time::Duration;
 use meridian_config::control::consistency::DataClass;
 use meridian_control_front::api_error::ApiError;
 use meridian_control_node::sys;
-use meridian_control_tls::sealed_sites::reseal;
+use meridian_control_tls::encrypted_sites::reencrypt_secrets;
 use meridian_control_wire::rollout::{ROLLOUT_PREFIX, RolloutState, StoredRollout};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -142,7 +142,7 @@ impl<'c> RolloutDriver<'c> {
     async fn find_interruption(&self) -> Result<Option<&'static str>, ApiError> {
         let secrets = self.context.keyring.as_ref().zip(self.stored.value.as_ref());
         if secrets
-            .is_some_and(|(seals, value)| !matches!(reseal(seals, self.site, value), Ok(None)))
+            .is_some_and(|(seals, value)| !matches!(reencrypt_secrets(seals, self.site, value), Ok(None)))
         {
             return Ok(Some("the encryption key has changed"));
         }

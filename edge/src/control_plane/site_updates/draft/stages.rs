@@ -10,7 +10,7 @@
 use std::sync::atomic::Ordering;
 
 use meridian_config::edge::Site as SiteConfig;
-use meridian_control_tls::sealed_sites::opened;
+use meridian_control_tls::encrypted_sites::decrypt_secrets;
 use meridian_control_wire::rollout::{RolloutState, StoredRollout};
 use serde::Deserialize;
 use serde_json::Value;
@@ -77,7 +77,7 @@ impl Draft<'_> {
         stored: &StoredRollout,
         value: &Value,
     ) -> Result<(), SiteUpdateError> {
-        let site = self.registry.parse_site(name, &*opened(self.edge.secrets.seals(), name, value)?)?;
+        let site = self.registry.parse_site(name, &*decrypt_secrets(self.edge.secrets.keyring(), name, value)?)?;
         let base = self
             .stages
             .get(name)

@@ -1,9 +1,9 @@
-//! Certificates for `localhost` and names below it, made when a client asks for them: clients accept no
-//! `*.localhost`, so that each name needs its own. The same for hosts of sites that want theirs from here.
+//! Issues certificates on demand for `localhost` and its subdomains, and for the hosts of sites
+//! that use the local CA. Clients do not accept `*.localhost`, so each name needs its own.
 //!
 //! # Invariants
-//! - No other name gets one, and none that the authority does not count for.
-//! - At most [`MAX_CERTIFICATES`] certificates are remembered. Past that, all are made anew.
+//! - No other name gets a certificate, nor one that the CA's name constraints exclude.
+//! - At most [`MAX_CERTIFICATES`] certificates are cached. Beyond that, the cache is cleared.
 
 use std::collections::{BTreeSet, HashMap};
 use std::fmt;
@@ -16,112 +16,112 @@ use meridian_config::host_pattern::list_parents;
 use parking_lot::Mutex;
 
 use crate::authority::Authority;
-use crate::certificate::{Certificate, read, read_secret};
+use crate::certificate::{Certificate, read_file, read_secret};
 use crate::error::TlsError;
 
-/// The file with the certificate of the authority, in its folder.
-pub const CERTIFICATE: &str = "ca.pem";
+/// The file with the CA certificate, in the CA's directory.
+pub const CA_CERT_FILE: &str = "ca.pem";
 /// The file with its private key.
-pub const KEY: &str = "ca.key";
+pub const CA_KEY_FILE: &str = "ca.key";
 
-/// Certificates that are remembered, each for one name.
+/// Max cached certificates, each for one name.
 const MAX_CERTIFICATES: usize = 1_000;
 const DAY: Duration = Duration::from_secs(86_400);
-/// How long each counts. Clients refuse more than 397 days.
+/// The validity of an issued certificate. Clients reject more than 397 days.
 const LIFETIME: Duration = Duration::from_secs(30 * DAY.as_secs());
 /// A certificate with less time left is replaced.
-const RENEWED: Duration = Duration::from_secs(7 * DAY.as_secs());
+const RENEW_BEFORE: Duration = Duration::from_secs(7 * DAY.as_secs());
 
 const LOCALHOST: &str = "localhost";
 
-/// An authority that makes certificates on demand.
-pub struct Local {
+/// A CA that issues certificates on demand.
+pub struct LocalCa {
     authority: Authority,
     clock: fn() -> Duration,
-    made: Mutex<HashMap<String, Certificate>>,
-    /// Hosts of sites.
+    issued: Mutex<HashMap<String, Certificate>>,
+    /// The hosts of sites that use this CA.
     hosts: ArcSwap<BTreeSet<String>>,
-    /// Those that the authority does not count for.
-    refused: Mutex<BTreeSet<String>>,
+    /// The hosts that the CA's name constraints exclude.
+    rejected: Mutex<BTreeSet<String>>,
 }
 
-impl Local {
-    /// Reads the authority in `folder`. `clock` tells the time since 1970.
+impl LocalCa {
+    /// Loads the CA from `dir`. `clock` returns the Unix time.
     ///
     /// # Errors
-    /// If a file is missing or damaged, or if other accounts can read the key.
-    pub fn read(folder: &Path, clock: fn() -> Duration) -> Result<Self, TlsError> {
+    /// If a file is missing or malformed, or if other users can read the key.
+    pub fn read(dir: &Path, clock: fn() -> Duration) -> Result<Self, TlsError> {
         let (certificate, key) =
-            (read(&folder.join(CERTIFICATE))?, read_secret(&folder.join(KEY))?);
+            (read_file(&dir.join(CA_CERT_FILE))?, read_secret(&dir.join(CA_KEY_FILE))?);
         let authority = Authority::from_pem(&certificate, &key)
-            .map_err(|error| TlsError::File { path: folder.to_owned(), source: Box::new(error) })?;
-        let (made, hosts, refused) = (Mutex::default(), ArcSwap::default(), Mutex::default());
-        Ok(Self { authority, clock, made, hosts, refused })
+            .map_err(|error| TlsError::File { path: dir.to_owned(), source: Box::new(error) })?;
+        let (issued, hosts, rejected) = (Mutex::default(), ArcSwap::default(), Mutex::default());
+        Ok(Self { authority, clock, issued, hosts, rejected })
     }
 
-    /// Also makes certificates for `wanted`, the hosts of sites. Returns those that the authority does not count for,
-    /// each once.
-    pub(crate) fn make_for(&self, wanted: BTreeSet<String>) -> Vec<String> {
+    /// Sets the hosts of sites that use this CA. Returns those that its name constraints exclude,
+    /// each only the first time.
+    pub(crate) fn set_hosts(&self, requested: BTreeSet<String>) -> Vec<String> {
         let (hosts, others): (BTreeSet<_>, BTreeSet<_>) =
-            wanted.into_iter().partition(|host| self.authority.covers(host));
+            requested.into_iter().partition(|host| self.authority.covers(host));
         self.hosts.store(Arc::new(hosts));
-        let mut refused = self.refused.lock();
-        let new = others.difference(&refused).cloned().collect();
-        *refused = others;
+        let mut rejected = self.rejected.lock();
+        let new = others.difference(&rejected).cloned().collect();
+        *rejected = others;
         new
     }
 
-    /// The certificate for a client that asks for `host`, if its site wants it from here.
-    pub(crate) fn of_site(&self, host: &str) -> Option<Certificate> {
+    /// The certificate for `host`, if its site uses this CA.
+    pub(crate) fn site_certificate(&self, host: &str) -> Option<Certificate> {
         let hosts = self.hosts.load();
-        if hosts.is_empty() || !is_listed(&hosts, &bare(host)) {
+        if hosts.is_empty() || !is_listed(&hosts, &normalize_host(host)) {
             return None;
         }
         self.certificate(Some(host))
     }
 
-    /// The certificate for a client that asks for `host`. `None` as host: it asks for an address.
+    /// The certificate for `host`, which is `None` for a client without SNI.
     pub fn certificate(&self, host: Option<&str>) -> Option<Certificate> {
-        let host = bare(host.unwrap_or(LOCALHOST));
-        if !is_local(&host) && !is_listed(&self.hosts.load(), &host) {
+        let host = normalize_host(host.unwrap_or(LOCALHOST));
+        if !is_localhost(&host) && !is_listed(&self.hosts.load(), &host) {
             return None;
         }
         let now = (self.clock)();
-        let mut made = self.made.lock();
-        if let Some(known) = made.get(&host).filter(|known| known.expires > now + RENEWED) {
-            return Some(known.clone());
+        let mut issued = self.issued.lock();
+        if let Some(cached) = issued.get(&host).filter(|cached| cached.expires > now + RENEW_BEFORE) {
+            return Some(cached.clone());
         }
         let certificate = self.issue(&host, now).ok()?;
-        if made.len() >= MAX_CERTIFICATES {
-            made.clear();
+        if issued.len() >= MAX_CERTIFICATES {
+            issued.clear();
         }
-        made.insert(host, certificate.clone());
+        issued.insert(host, certificate.clone());
         Some(certificate)
     }
 
     fn issue(&self, host: &str, now: Duration) -> Result<Certificate, TlsError> {
         let names = if host == LOCALHOST { &[LOCALHOST, "127.0.0.1", "::1"][..] } else { &[host] };
-        let mut made = self.authority.issue(names, LIFETIME, now)?;
+        let mut issued = self.authority.issue(names, LIFETIME, now)?;
         if self.authority.is_intermediate() {
-            made.chain.push_str(&self.authority.certificate);
+            issued.chain.push_str(&self.authority.certificate);
         }
-        Certificate::from_pem(made.chain.as_bytes(), made.key.as_bytes())
+        Certificate::from_pem(issued.chain.as_bytes(), issued.key.as_bytes())
     }
 }
 
-impl fmt::Debug for Local {
+impl fmt::Debug for LocalCa {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Local").field("authority", &self.authority).finish_non_exhaustive()
     }
 }
 
-/// A host as it is in certificates.
-fn bare(host: &str) -> String {
+/// Lower case and without a trailing dot, as in certificates.
+fn normalize_host(host: &str) -> String {
     host.strip_suffix('.').unwrap_or(host).to_ascii_lowercase()
 }
 
-/// Whether a name means this machine without a question to anyone (RFC 6761 §6.3).
-fn is_local(host: &str) -> bool {
+/// Whether a name resolves to loopback without DNS (RFC 6761 §6.3).
+fn is_localhost(host: &str) -> bool {
     host == LOCALHOST || host.ends_with(".localhost")
 }
 
@@ -150,14 +150,14 @@ mod tests {
     fn each_name_below_localhost_gets_a_certificate_while_that_counts() {
         let folder = tempfile::tempdir().unwrap();
         let authority = Authority::new("test", Scope::Loopback, clock()).unwrap();
-        let key = folder.path().join(KEY);
-        fs::write(folder.path().join(CERTIFICATE), &authority.certificate).unwrap();
+        let key = folder.path().join(CA_KEY_FILE);
+        fs::write(folder.path().join(CA_CERT_FILE), &authority.certificate).unwrap();
         fs::write(&key, &authority.key).unwrap();
         fs::set_permissions(&key, fs::Permissions::from_mode(0o644)).unwrap();
-        assert!(Local::read(folder.path(), clock).unwrap_err().to_string().contains("chmod 600"));
+        assert!(LocalCa::read(folder.path(), clock).unwrap_err().to_string().contains("chmod 600"));
         fs::set_permissions(&key, fs::Permissions::from_mode(0o600)).unwrap();
 
-        let local = Local::read(folder.path(), clock).unwrap();
+        let local = LocalCa::read(folder.path(), clock).unwrap();
         let names = |host| local.certificate(host).map(|certificate| certificate.names);
         let all = ["localhost", "127.0.0.1", "::1"].map(str::to_owned).to_vec();
         let rows = [
@@ -185,11 +185,11 @@ mod tests {
         let root = Authority::new("root", Scope::Everything, now).unwrap();
         for (authority, length) in [(below(&root, now), 2), (root, 1)] {
             let folder = tempfile::tempdir().unwrap();
-            let key = folder.path().join(KEY);
-            fs::write(folder.path().join(CERTIFICATE), &authority.certificate).unwrap();
+            let key = folder.path().join(CA_KEY_FILE);
+            fs::write(folder.path().join(CA_CERT_FILE), &authority.certificate).unwrap();
             fs::write(&key, &authority.key).unwrap();
             fs::set_permissions(&key, fs::Permissions::from_mode(0o600)).unwrap();
-            let local = Local::read(folder.path(), || DAY * 20_000).unwrap();
+            let local = LocalCa::read(folder.path(), || DAY * 20_000).unwrap();
             assert_eq!(local.certificate(None).unwrap().chain().len(), length);
         }
     }
@@ -202,20 +202,20 @@ mod tests {
         {
             let folder = tempfile::tempdir().unwrap();
             let authority = Authority::new("test", scope, now).unwrap();
-            let key = folder.path().join(KEY);
-            fs::write(folder.path().join(CERTIFICATE), &authority.certificate).unwrap();
+            let key = folder.path().join(CA_KEY_FILE);
+            fs::write(folder.path().join(CA_CERT_FILE), &authority.certificate).unwrap();
             fs::write(&key, &authority.key).unwrap();
             fs::set_permissions(&key, fs::Permissions::from_mode(0o600)).unwrap();
-            let local = Local::read(folder.path(), || DAY * 20_000).unwrap();
-            assert_eq!(local.make_for(hosts(&["a.localhost", "shop.example"])), refused);
+            let local = LocalCa::read(folder.path(), || DAY * 20_000).unwrap();
+            assert_eq!(local.set_hosts(hosts(&["a.localhost", "shop.example"])), refused);
             assert!(
-                local.make_for(hosts(&["a.localhost", "shop.example"])).is_empty(),
+                local.set_hosts(hosts(&["a.localhost", "shop.example"])).is_empty(),
                 "told once"
             );
-            let gets = |host: &str| local.of_site(host).is_some();
+            let gets = |host: &str| local.site_certificate(host).is_some();
             assert!(gets("A.localhost.") && !gets("b.localhost") && !gets("other.example"));
             assert_eq!(gets("shop.example"), refused.is_empty());
-            local.make_for(hosts(&[]));
+            local.set_hosts(hosts(&[]));
             assert!(!gets("a.localhost") && local.certificate(Some("shop.example")).is_none());
         }
     }

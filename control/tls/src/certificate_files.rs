@@ -1,120 +1,122 @@
-//! Certificates from files that are looked at again and again, so that a renewed one needs no restart.
+//! Certificate files that are checked periodically, so that a renewal needs no restart.
 //!
 //! # Invariants
-//! - New files count when both are complete, belong together and are valid now. Until then the old
-//!   certificate stays.
-//! - The same problem is reported once.
+//! - New files take effect when both are complete, match each other and are valid now. Until then
+//!   the old certificate stays in use.
+//! - The same error is reported once.
 
 use std::path::PathBuf;
 use std::time::Duration;
 
 use aws_lc_rs::digest::{SHA256, digest};
 
-use crate::certificate::{Certificate, read, read_secret};
+use crate::certificate::{Certificate, read_file, read_secret};
 use crate::error::TlsError;
 
-/// All pairs of files of a node.
+/// All certificate and key files of a node.
 #[derive(Debug)]
-pub struct Files(Vec<Pair>);
+pub struct WatchedCertificates(Vec<FilePair>);
 
 /// A chain and its key.
 #[derive(Debug)]
-struct Pair {
+struct FilePair {
     chain: PathBuf,
     key: PathBuf,
-    /// What clients get.
-    shown: Certificate,
-    /// The content that it was made from.
-    content: Vec<u8>,
+    /// The certificate in use.
+    current: Certificate,
+    /// A digest of the files that it was loaded from.
+    content_hash: Vec<u8>,
     /// The problem that was reported last.
-    reported: Option<String>,
+    last_error: Option<String>,
 }
 
-/// What has changed since the last look.
+/// What has changed since the last check.
 #[derive(Debug)]
-pub enum News {
+pub enum ReloadResult {
     /// A renewed certificate replaces the old one.
     Renewed(Certificate),
-    /// The old certificate stays, since there is this problem.
-    Stays(TlsError),
+    /// The old certificate stays in use because of this error.
+    Failed(TlsError),
 }
 
-impl Files {
-    /// Reads pairs of chain and key. Certificates that have expired count: clients may still accept them.
+impl WatchedCertificates {
+    /// Loads pairs of chain and key. Expired certificates are allowed: clients may still accept
+    /// them.
     ///
     /// # Errors
-    /// The first thing that is wrong with a file.
+    /// The first error in any file.
     pub fn open(pairs: impl IntoIterator<Item = (PathBuf, PathBuf)>) -> Result<Self, TlsError> {
         let pairs = pairs.into_iter().map(|(chain, key)| {
-            let (pem, secret) = (read(&chain)?, read_secret(&key)?);
-            let shown = Certificate::from_read(&chain, &pem, &key, &secret)?;
-            Ok(Pair { chain, key, shown, content: content(&pem, &secret), reported: None })
+            let (pem, secret) = (read_file(&chain)?, read_secret(&key)?);
+            let current = Certificate::from_file_contents(&chain, &pem, &key, &secret)?;
+            Ok(FilePair { chain, key, current, content_hash: digest_contents(&pem, &secret), last_error: None })
         });
         pairs.collect::<Result<_, TlsError>>().map(Self)
     }
 
-    /// The certificates that count now.
+    /// The certificates in use.
     pub fn certificates(&self) -> impl Iterator<Item = Certificate> {
-        self.0.iter().map(|pair| pair.shown.clone())
+        self.0.iter().map(|pair| pair.current.clone())
     }
 
-    /// The chains whose files could not be used at the last look, with the reasons.
+    /// The chains whose files could not be used at the last check, with the reasons.
     pub fn list_errors(&self) -> Vec<(PathBuf, String)> {
         self.0
             .iter()
-            .filter_map(|pair| Some((pair.chain.clone(), pair.reported.clone()?)))
+            .filter_map(|pair| Some((pair.chain.clone(), pair.last_error.clone()?)))
             .collect()
     }
 
-    /// Looks at all files again. Returns what has changed, with the file of the chain.
-    pub fn look(&mut self, now: Duration) -> Vec<(PathBuf, News)> {
-        let news = self.0.iter_mut().filter_map(|pair| Some((pair.chain.clone(), pair.look(now)?)));
-        news.collect()
+    /// Checks all files again. Returns the changes, each with the path of its chain.
+    pub fn reload(&mut self, now: Duration) -> Vec<(PathBuf, ReloadResult)> {
+        let changes = self.0.iter_mut().filter_map(|pair| Some((pair.chain.clone(), pair.reload(now)?)));
+        changes.collect()
     }
 }
 
-impl Pair {
-    fn look(&mut self, now: Duration) -> Option<News> {
-        let problem = match self.renewed(now) {
+impl FilePair {
+    fn reload(&mut self, now: Duration) -> Option<ReloadResult> {
+        let problem = match self.read_renewed(now) {
             Ok(renewed) => {
-                self.reported = None;
-                return renewed.map(News::Renewed);
+                self.last_error = None;
+                return renewed.map(ReloadResult::Renewed);
             }
             Err(problem) => problem,
         };
-        let said = problem.to_string();
-        let is_new = self.reported.as_ref() != Some(&said);
-        self.reported = Some(said);
-        is_new.then_some(News::Stays(problem))
+        let message = problem.to_string();
+        let is_new = self.last_error.as_ref() != Some(&message);
+        self.last_error = Some(message);
+        is_new.then_some(ReloadResult::Failed(problem))
     }
 
-    /// The certificate in the files, if it is another one and usable.
-    fn renewed(&mut self, now: Duration) -> Result<Option<Certificate>, TlsError> {
-        let (pem, secret) = (read(&self.chain)?, read_secret(&self.key)?);
-        let content = content(&pem, &secret);
-        let blame = |source| TlsError::File { path: self.chain.clone(), source: Box::new(source) };
-        if content == self.content {
-            return self.shown.valid_at(now).map_err(blame).map(|()| None);
+    /// The certificate in the files, if it has changed and is usable.
+    fn read_renewed(&mut self, now: Duration) -> Result<Option<Certificate>, TlsError> {
+        let (pem, secret) = (read_file(&self.chain)?, read_secret(&self.key)?);
+        let content_hash = digest_contents(&pem, &secret);
+        let file_error = |source| TlsError::File { path: self.chain.clone(), source: Box::new(source) };
+        if content_hash == self.content_hash {
+            return self.current.check_validity(now).map_err(file_error).map(|()| None);
         }
-        let renewed = Certificate::from_read(&self.chain, &pem, &self.key, &secret)?;
-        renewed.valid_at(now).map_err(blame)?;
-        (self.shown, self.content) = (renewed.clone(), content);
+        let renewed = Certificate::from_file_contents(&self.chain, &pem, &self.key, &secret)?;
+        renewed.check_validity(now).map_err(file_error)?;
+        (self.current, self.content_hash) = (renewed.clone(), content_hash);
         Ok(Some(renewed))
     }
 }
 
-/// Tells whether any of these files has changed, without keeping their content in memory.
+/// A digest that shows whether any of these files has changed, without keeping their content in
+/// memory.
 ///
 /// # Errors
 /// If one cannot be read.
 pub fn fingerprint(files: &[PathBuf]) -> Result<Vec<u8>, TlsError> {
-    let digests = files.iter().map(|file| Ok(digest(&SHA256, &read(file)?)));
+    let digests = files.iter().map(|file| Ok(digest(&SHA256, &read_file(file)?)));
     let digests: Vec<_> = digests.collect::<Result<_, TlsError>>()?;
     Ok(digests.iter().flat_map(AsRef::as_ref).copied().collect())
 }
 
-/// Tells contents apart, without keeping a key in memory once more.
-fn content(chain: &[u8], key: &[u8]) -> Vec<u8> {
+/// Detects changed content without keeping a second copy of the key in memory.
+fn digest_contents(chain: &[u8], key: &[u8]) -> Vec<u8> {
     [digest(&SHA256, chain).as_ref(), digest(&SHA256, key).as_ref()].concat()
 }
 
@@ -145,12 +147,12 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let (chain, key) = (dir.path().join("a.pem"), dir.path().join("a.key"));
         let pair = || [(chain.clone(), key.clone())];
-        assert!(Files::open(pair()).unwrap_err().to_string().contains("a.pem"));
+        assert!(WatchedCertificates::open(pair()).unwrap_err().to_string().contains("a.pem"));
         let old = identity(1);
         save(&chain, &old.chain);
         save(&key, &old.key);
-        let mut files = Files::open(pair()).unwrap();
-        assert!(files.look(NOW).is_empty());
+        let mut files = WatchedCertificates::open(pair()).unwrap();
+        assert!(files.reload(NOW).is_empty());
 
         // In the order in which programs write them; each problem is told once.
         let new = identity(90);
@@ -165,20 +167,20 @@ mod tests {
         let mut before = String::new();
         for (step, want) in steps {
             step();
-            let told: Vec<_> = files.look(NOW).into_iter().map(|(_, news)| news).collect();
+            let told: Vec<_> = files.reload(NOW).into_iter().map(|(_, news)| news).collect();
             match &told[..] {
-                [News::Stays(problem)] if problem.to_string().contains(want) => {
+                [ReloadResult::Failed(problem)] if problem.to_string().contains(want) => {
                     before = problem.to_string();
                 }
                 [] if before.contains(want) => {}
                 other => panic!("{want}: {other:?}"),
             }
-            assert!(files.look(NOW).is_empty(), "{want}");
+            assert!(files.reload(NOW).is_empty(), "{want}");
             assert_eq!(files.certificates().next().unwrap().expires, NOW + DAY);
         }
         save(&chain, &new.chain);
         save(&key, &new.key);
-        assert!(matches!(&files.look(NOW)[..], [(_, News::Renewed(_))]));
+        assert!(matches!(&files.reload(NOW)[..], [(_, ReloadResult::Renewed(_))]));
         assert_eq!(files.certificates().next().unwrap().expires, NOW + DAY * 90);
     }
 
@@ -188,10 +190,10 @@ mod tests {
         let file = dir.path().join("both.pem");
         let both = |identity: &Identity| format!("{}{}", identity.chain, identity.key);
         save(&file, &both(&identity(2)));
-        let mut files = Files::open([(file.clone(), file.clone())]).unwrap();
+        let mut files = WatchedCertificates::open([(file.clone(), file.clone())]).unwrap();
         save(&file, &both(&identity(1)));
-        let told = |files: &mut Files, now| match files.look(now).pop() {
-            Some((_, News::Stays(problem))) => problem.to_string(),
+        let told = |files: &mut WatchedCertificates, now| match files.reload(now).pop() {
+            Some((_, ReloadResult::Failed(problem))) => problem.to_string(),
             other => format!("{other:?}"),
         };
         assert!(told(&mut files, NOW + DAY).contains("both.pem: the certificate expired on"));

@@ -1,8 +1,9 @@
-//! Selects the certificate for a client, by its server name (SNI) and the key types that it supports.
+//! Selects the certificate for a client, by its server name (SNI) and the key types that it
+//! supports.
 //!
 //! # Invariants
-//! - The table is replaced as a whole: a handshake sees the old one or the new one.
-//! - A name without a certificate ends the handshake; no other site's certificate is shown for it.
+//! - The table is replaced atomically: a handshake sees the old one or the new one.
+//! - A name without a certificate fails the handshake; no other site's certificate is sent for it.
 
 use std::borrow::Cow;
 use std::cmp::Reverse;
@@ -18,37 +19,37 @@ use rustls::sign::CertifiedKey;
 use rustls::{CipherSuite, NamedGroup, SignatureAlgorithm, SignatureScheme};
 
 use crate::certificate::Certificate;
-use crate::challenges::{ACME_TLS, Challenges};
-use crate::local::Local;
+use crate::challenges::{ACME_TLS, AlpnChallenges};
+use crate::local_ca::LocalCa;
 
-/// How long before its end a certificate is reported at the earliest.
+/// The max time before its expiry at which a certificate is reported.
 const MAX_EXPIRY_WARNING: Duration = Duration::from_secs(14 * 86_400);
 
 /// Certificates by name, shared by TCP and QUIC.
 #[derive(Debug, Default)]
-pub struct Names {
-    table: ArcSwap<Table>,
-    sources: Mutex<Sources>,
-    /// For sites that want their certificates from there, and for names below `localhost` that have none here.
-    local: Option<Local>,
-    /// For CAs that check a name.
-    challenges: OnceLock<Arc<Challenges>>,
+pub struct CertResolver {
+    table: ArcSwap<SniTable>,
+    sources: Mutex<CertSources>,
+    /// For sites that use the local CA, and for subdomains of `localhost` without a certificate.
+    local: Option<LocalCa>,
+    /// TLS-ALPN-01 challenges.
+    challenges: OnceLock<Arc<AlpnChallenges>>,
 }
 
-/// All certificates that were handed over.
+/// All certificates, by source.
 #[derive(Debug, Default)]
-struct Sources {
+struct CertSources {
     certificates: BTreeMap<&'static str, Vec<Certificate>>,
-    /// The time of the last look, since 1970.
+    /// The Unix time of the last expiry check.
     now: Duration,
 }
 
 /// Each list has the best certificate of each key type, in order of preference.
 #[derive(Debug, Default)]
-struct Table {
+struct SniTable {
     by_name: HashMap<String, Vec<Certificate>>,
-    /// For clients that name no host, as with an IP address.
-    without_name: Vec<Certificate>,
+    /// For clients without SNI, such as those that connect to an IP address.
+    without_sni: Vec<Certificate>,
 }
 
 /// The keys whose signatures a client can verify.
@@ -59,7 +60,7 @@ struct KeySupport<'a> {
 }
 
 impl<'a> KeySupport<'a> {
-    fn of(hello: &'a ClientHello<'_>) -> Self {
+    fn from_hello(hello: &'a ClientHello<'_>) -> Self {
         // Before TLS 1.3, an ECDSA scheme names no curve: the supported groups do (RFC 8422 §5.1).
         let is_tls13 = |suite: &CipherSuite| u16::from(*suite) >> 8 == 0x13;
         let has_tls13 = hello.cipher_suites().iter().any(is_tls13);
@@ -79,62 +80,62 @@ impl<'a> KeySupport<'a> {
     }
 }
 
-impl Names {
-    /// Without certificates, except for those that `local` makes.
-    pub fn new(local: Option<Local>) -> Self {
+impl CertResolver {
+    /// A resolver without certificates, except for those that `local` issues.
+    pub fn new(local: Option<LocalCa>) -> Self {
         Self { local, ..Self::default() }
     }
 
-    /// Shows CAs the proofs that they ask for within the handshake.
-    pub fn answer_cas(&self, challenges: &Arc<Challenges>) {
+    /// Enables TLS-ALPN-01 challenges.
+    pub fn set_challenges(&self, challenges: &Arc<AlpnChallenges>) {
         let _set_once = self.challenges.set(Arc::clone(challenges));
     }
 
-    /// Shows `certificates` from now on. For a name in several of them, RSA comes last, because its
+    /// Replaces the certificates. For a name in several of them, RSA comes last, because its
     /// signatures cost the most. Otherwise the one that expires last is preferred.
     pub fn replace(&self, certificates: impl IntoIterator<Item = Certificate>) {
         self.replace_from("", certificates);
     }
 
-    /// The same for the certificates of one source, such as files. Those of other sources stay. For a name in
-    /// several sources, the last one in the order of their names counts, unless its certificate has expired.
+    /// Replaces the certificates of one source, such as files. For a name in several sources, the
+    /// source whose name sorts last wins, unless its certificate has expired.
     pub fn replace_from(
         &self,
         source: &'static str,
         certificates: impl IntoIterator<Item = Certificate>,
     ) {
-        let mut sources = self.sources();
+        let mut sources = self.lock_sources();
         sources.certificates.insert(source, certificates.into_iter().collect());
-        self.table.store(Arc::new(sources.table()));
+        self.table.store(Arc::new(sources.build_table()));
     }
 
-    /// Has the local authority make the certificates of `hosts`, whatever other sources have for them. Returns those
-    /// that it does not count for, each once.
-    pub fn make_for(&self, hosts: BTreeSet<String>) -> Vec<String> {
-        self.local.as_ref().map_or_else(Vec::new, |local| local.make_for(hosts))
+    /// Makes the local CA issue the certificates of `hosts`, overriding other sources. Returns the
+    /// hosts that its name constraints exclude, each only the first time.
+    pub fn set_local_hosts(&self, hosts: BTreeSet<String>) -> Vec<String> {
+        self.local.as_ref().map_or_else(Vec::new, |local| local.set_hosts(hosts))
     }
 
-    /// It is `now`, since 1970. Certificates that have expired make room for those of other sources.
-    pub fn look(&self, now: Duration) {
-        let mut sources = self.sources();
+    /// Sets the Unix time. Expired certificates give way to those of other sources.
+    pub fn update_time(&self, now: Duration) {
+        let mut sources = self.lock_sources();
         let before = mem::replace(&mut sources.now, now);
-        let changes = |one: &Certificate| (one.expires > before) != (one.expires > now);
+        let changes = |entry: &Certificate| (entry.expires > before) != (entry.expires > now);
         if sources.certificates.values().flatten().any(changes) {
-            self.table.store(Arc::new(sources.table()));
+            self.table.store(Arc::new(sources.build_table()));
         }
     }
 
-    fn sources(&self) -> MutexGuard<'_, Sources> {
+    fn lock_sources(&self) -> MutexGuard<'_, CertSources> {
         self.sources.lock()
     }
 
     /// The preferred certificate of `host`: its own, or that of its wildcard.
-    pub fn of(&self, host: &str) -> Option<Certificate> {
-        self.table.load().of(host).first().cloned()
+    pub fn find(&self, host: &str) -> Option<Certificate> {
+        self.table.load().lookup(host).first().cloned()
     }
 
-    /// Whether a client gets a certificate that asks for this name, or for none.
-    pub fn shows(&self, name: Option<&str>) -> bool {
+    /// Whether a client with this SNI, or without any, gets a certificate.
+    pub fn has_certificate(&self, name: Option<&str>) -> bool {
         self.select(name, |_| true).is_some()
     }
 
@@ -146,16 +147,16 @@ impl Names {
         is_usable: impl Fn(&Certificate) -> bool,
     ) -> Option<Arc<CertifiedKey>> {
         let table = self.table.load();
-        let listed = table.shown(name);
+        let listed = table.candidates(name);
         let local = self.local.as_ref().and_then(|local| {
-            if listed.is_empty() { local.certificate(name) } else { local.of_site(name?) }
+            if listed.is_empty() { local.certificate(name) } else { local.site_certificate(name?) }
         });
         let all = || local.iter().chain(listed);
         let selected = all().find(|&certificate| is_usable(certificate)).or_else(|| all().next());
         selected.map(|certificate| Arc::clone(&certificate.certified))
     }
 
-    /// All names, and when the first of the certificates that clients get for each expires, since 1970.
+    /// All names, each with the earliest expiry of its certificates as Unix time.
     pub fn expiries(&self) -> BTreeMap<String, Duration> {
         let table = self.table.load();
         let expiries = table.by_name.iter().filter_map(|(name, listed)| {
@@ -167,41 +168,41 @@ impl Names {
     /// The names whose certificate should have been renewed by `now`, and when it expires; both since 1970.
     pub fn list_expiring(&self, now: Duration) -> BTreeMap<String, Duration> {
         // Renewal is usually due with a third of the lifetime left.
-        let is_overdue = |certificate: &&Certificate| {
+        let is_expiring = |certificate: &&Certificate| {
             let lifetime = certificate.expires.saturating_sub(certificate.valid_from);
             certificate.expires.saturating_sub(now) <= MAX_EXPIRY_WARNING.min(lifetime / 6)
         };
         let table = self.table.load();
         let expiring = table.by_name.iter().filter_map(|(name, listed)| {
-            let expires = listed.iter().filter(is_overdue).map(|one| one.expires).min()?;
+            let expires = listed.iter().filter(is_expiring).map(|entry| entry.expires).min()?;
             Some((name.clone(), expires))
         });
         expiring.collect()
     }
 
-    /// Whether a connection that was opened for the name `opened` may carry requests for `host`.
+    /// Whether a connection that was opened for the name `sni` may carry requests for `host`.
     /// Browsers send them if the certificate has both names (RFC 9113 §9.1.1). Neither QUIC nor a resumed
     /// session reports which key type was selected, so the certificate of any type is enough.
-    pub fn covers(&self, opened: Option<&str>, host: &str) -> bool {
-        if opened.is_some_and(|opened| opened.eq_ignore_ascii_case(host)) {
+    pub fn covers(&self, sni: Option<&str>, host: &str) -> bool {
+        if sni.is_some_and(|sni| sni.eq_ignore_ascii_case(host)) {
             return true;
         }
         let table = self.table.load();
-        let listed = table.shown(opened);
+        let listed = table.candidates(sni);
         listed.is_empty()
             || listed.iter().any(|certificate| certificate.covers(host))
-            // A host without a certificate cannot be asked for elsewhere: it is not turned away.
-            || table.of(host).is_empty()
+            // A host without a certificate cannot get a connection of its own, so it is accepted.
+            || table.lookup(host).is_empty()
     }
 
     /// Whether there is any certificate.
     pub fn is_empty(&self) -> bool {
-        self.table.load().without_name.is_empty() && self.local.is_none()
+        self.table.load().without_sni.is_empty() && self.local.is_none()
     }
 }
 
-impl Sources {
-    fn table(&self) -> Table {
+impl CertSources {
+    fn build_table(&self) -> SniTable {
         let mut all: Vec<(&'static str, &Certificate)> = Vec::new();
         for (source, certificates) in &self.certificates {
             all.extend(certificates.iter().map(|certificate| (*source, certificate)));
@@ -224,36 +225,36 @@ impl Sources {
         let by_name = exact.keys().map(|&name| (name.to_owned(), list(name))).collect();
         let first_name = first.and_then(|certificate| certificate.names.first());
         let alternatives = first_name.map(|name| list(name.as_str())).unwrap_or_default();
-        let without_name = keep_one_per_key_type(first.into_iter().chain(&alternatives));
-        Table { by_name, without_name }
+        let without_sni = keep_one_per_key_type(first.into_iter().chain(&alternatives));
+        SniTable { by_name, without_sni }
     }
 }
 
 /// The first certificate of each key type: no client would get a later one.
 fn keep_one_per_key_type<'c>(all: impl Iterator<Item = &'c Certificate>) -> Vec<Certificate> {
-    let mut kept: Vec<Certificate> = Vec::new();
+    let mut selected: Vec<Certificate> = Vec::new();
     for certificate in all {
-        if kept.iter().all(|earlier| earlier.key_type != certificate.key_type) {
-            kept.push(certificate.clone());
+        if selected.iter().all(|earlier| earlier.key_type != certificate.key_type) {
+            selected.push(certificate.clone());
         }
     }
-    kept
+    selected
 }
 
 fn to_wildcard(host: &str) -> Option<String> {
     Some(format!("*.{}", host.split_once('.')?.1))
 }
 
-impl Table {
-    /// What a client may get that asks for this name, or for none.
-    fn shown(&self, name: Option<&str>) -> &[Certificate] {
+impl SniTable {
+    /// The certificates for a client with this SNI, or without any.
+    fn candidates(&self, name: Option<&str>) -> &[Certificate] {
         match name {
-            Some(name) => self.of(name),
-            None => &self.without_name,
+            Some(name) => self.lookup(name),
+            None => &self.without_sni,
         }
     }
 
-    fn of(&self, host: &str) -> &[Certificate] {
+    fn lookup(&self, host: &str) -> &[Certificate] {
         let mut host = Cow::Borrowed(host.strip_suffix('.').unwrap_or(host));
         if host.bytes().any(|byte| byte.is_ascii_uppercase()) {
             host.to_mut().make_ascii_lowercase();
@@ -263,13 +264,13 @@ impl Table {
     }
 }
 
-impl ResolvesServerCert for Names {
+impl ResolvesServerCert for CertResolver {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        let asks = hello.alpn().is_some_and(|mut offered| offered.any(|one| one == ACME_TLS));
-        if asks {
+        let is_challenge = hello.alpn().is_some_and(|mut offered| offered.any(|entry| entry == ACME_TLS));
+        if is_challenge {
             return self.challenges.get()?.certificate(hello.server_name()?);
         }
-        let support = KeySupport::of(&hello);
+        let support = KeySupport::from_hello(&hello);
         self.select(hello.server_name(), |certificate| support.accepts(certificate))
     }
 }
@@ -301,7 +302,7 @@ mod tests {
 
     #[test]
     fn finds_names_and_wildcards() {
-        let names = Names::default();
+        let names = CertResolver::default();
         assert!(names.is_empty());
         names.replace([
             certificate(&["shop.example", "*.shop.example"], 9),
@@ -315,7 +316,7 @@ mod tests {
             ("example", false),
             ("", false),
         ] {
-            assert_eq!(names.of(host).is_some(), found, "{host}");
+            assert_eq!(names.find(host).is_some(), found, "{host}");
         }
     }
 
@@ -324,7 +325,7 @@ mod tests {
         for (lifetime, day, want) in
             [(6, 4, false), (6, 5, true), (90, 75, false), (90, 77, true), (90, 99, true)]
         {
-            let names = Names::default();
+            let names = CertResolver::default();
             names.replace([certificate(&["a.example"], lifetime)]);
             let expiring = names.list_expiring(NOW + DAY * day);
             assert_eq!(expiring.contains_key("a.example"), want, "day {day} of {lifetime}");
@@ -335,38 +336,38 @@ mod tests {
     fn prefers_the_certificate_that_expires_last() {
         let (old, new) = (certificate(&["a.example"], 1), certificate(&["a.example"], 90));
         for order in [[old.clone(), new.clone()], [new.clone(), old]] {
-            let names = Names::default();
+            let names = CertResolver::default();
             names.replace(order);
-            assert_eq!(names.of("a.example").unwrap().expires, new.expires);
+            assert_eq!(names.find("a.example").unwrap().expires, new.expires);
         }
     }
 
     #[test]
     fn sources_do_not_replace_each_other() {
-        let names = Names::default();
+        let names = CertResolver::default();
         names.replace_from("files", [certificate(&["a.example"], 9)]);
         names.replace_from("orders", [certificate(&["b.example"], 9)]);
         names.replace_from("orders", [certificate(&["c.example"], 9)]);
         assert_eq!(names.expiries().into_keys().collect::<Vec<_>>(), ["a.example", "c.example"]);
-        assert!(names.shows(Some("a.example")) && names.shows(None));
-        assert!(!names.shows(Some("b.example")));
+        assert!(names.has_certificate(Some("a.example")) && names.has_certificate(None));
+        assert!(!names.has_certificate(Some("b.example")));
     }
 
     #[test]
     fn prefers_the_last_source_until_its_certificate_expires() {
-        let names = Names::default();
+        let names = CertResolver::default();
         let (file, ordered) = (certificate(&["a.example"], 365), certificate(&["a.example"], 90));
         names.replace_from("ordered", [ordered.clone()]);
         names.replace_from("files", [file.clone()]);
         for (day, shown) in [(0, &ordered), (89, &ordered), (91, &file), (0, &ordered)] {
-            names.look(NOW + Duration::from_secs(day * 86_400));
-            assert_eq!(names.of("a.example").unwrap().expires, shown.expires, "day {day}");
+            names.update_time(NOW + Duration::from_secs(day * 86_400));
+            assert_eq!(names.find("a.example").unwrap().expires, shown.expires, "day {day}");
         }
     }
 
     #[test]
     fn a_connection_carries_only_hosts_of_its_certificate() {
-        let names = Names::default();
+        let names = CertResolver::default();
         names
             .replace([certificate(&["a.example", "b.example"], 9), certificate(&["c.example"], 9)]);
         assert!(names.covers(Some("a.example"), "b.example"));
@@ -377,7 +378,7 @@ mod tests {
 
     #[test]
     fn a_connection_carries_covered_hosts_that_have_a_certificate_of_their_own() {
-        let names = Names::default();
+        let names = CertResolver::default();
         names.replace([
             certificate(&["a.example", "b.example", "*.a.example"], 9),
             certificate(&["b.example"], 90),
@@ -398,7 +399,7 @@ mod tests {
     }
 
     fn assert_selected(
-        names: &Names,
+        names: &CertResolver,
         name: Option<&str>,
         support: &KeySupport<'_>,
         want: &Certificate,
@@ -412,7 +413,7 @@ mod tests {
         let key = KeyPair::generate_for(&PKCS_RSA_SHA256).unwrap();
         let rsa = certify(&key, &["a.example", "*.a.example"], 90);
         let ecdsa = certificate(&["a.example", "www.a.example"], 9);
-        let names = Names::default();
+        let names = CertResolver::default();
         names.replace([rsa.clone(), ecdsa.clone()]);
         let rows: [(_, &[SignatureScheme], _); 7] = [
             (Some("a.example"), &[RSA, P256], &ecdsa),
@@ -427,7 +428,7 @@ mod tests {
             assert_selected(&names, name, &KeySupport { schemes, curves: None }, want);
         }
         assert_eq!(names.expiries()["a.example"], ecdsa.expires);
-        names.look(NOW + DAY * 10);
+        names.update_time(NOW + DAY * 10);
         let support = KeySupport { schemes: &[RSA, P256], curves: None };
         assert_selected(&names, Some("a.example"), &support, &rsa);
     }
@@ -436,7 +437,7 @@ mod tests {
     fn selects_by_curve_before_tls13() {
         let key = KeyPair::generate_for(&PKCS_ECDSA_P384_SHA384).unwrap();
         let (p384, p256) = (certify(&key, &["a.example"], 90), certificate(&["a.example"], 9));
-        let names = Names::default();
+        let names = CertResolver::default();
         names.replace([p256.clone(), p384.clone()]);
         for (curves, want) in [(None, &p384), (Some(&[NamedGroup::secp256r1][..]), &p256)] {
             let support = KeySupport { schemes: &[P256, P384], curves };
