@@ -56,7 +56,7 @@ use meridian_control_node::listener::api::ApiHandler;
 use meridian_control_node::listener::connection::Connection;
 use meridian_control_node::response::{ApiResponse, without_body};
 use meridian_control_node::sys;
-use meridian_control_wire::endpoint::Found;
+use meridian_control_wire::endpoint::RouteMatch;
 use meridian_control_wire::problem::ErrorCode;
 
 use crate::api::forward::ForwardResult;
@@ -81,13 +81,13 @@ impl ApiHandler for Api {
         Box::pin(async move {
             let is_head = *request.method() == Method::HEAD;
             let path = request.uri().path().to_owned();
-            let matched = Found::of(ROUTES, request.method().as_str(), &path);
+            let matched = RouteMatch::find(ROUTES, request.method().as_str(), &path);
             let span = span::start_span(context, &matched, &mut request, &connection);
             let config = &context.config;
             let (resource, timeout) = match &matched {
-                Found::Route(route, _) => (route.resource, route.timeout(config)),
-                Found::OtherMethods(route, _) => (route.resource, route.timeout(config)),
-                Found::Nothing => (UNKNOWN, config.limits.call_timeout.get()),
+                RouteMatch::Route(route, _) => (route.resource, route.timeout(config)),
+                RouteMatch::MethodNotAllowed(route, _) => (route.resource, route.timeout(config)),
+                RouteMatch::NotFound => (UNKNOWN, config.limits.call_timeout.get()),
             };
             // A change of a site also reads and writes its history, in further round trips to a majority.
             let history_wait = config.quorum_timeout().saturating_mul(2);
@@ -131,17 +131,17 @@ fn timeout_error(timeout: Duration) -> ApiError {
 /// requires.
 async fn dispatch(
     context: &Context,
-    matched: Found<'_, '_, Route>,
+    matched: RouteMatch<'_, '_, Route>,
     request: Request<ClientBody>,
     connection: &Connection,
     wait: Duration,
 ) -> Result<ApiResponse, ApiError> {
     let (route, name) = match matched {
-        Found::Route(route, name) => (route, name),
-        Found::OtherMethods(_, allowed) => {
+        RouteMatch::Route(route, name) => (route, name),
+        RouteMatch::MethodNotAllowed(_, allowed) => {
             return Err(method_not_allowed(request.method(), &allowed));
         }
-        Found::Nothing => {
+        RouteMatch::NotFound => {
             let detail = format!("no endpoint at {}", request.uri().path());
             return Err(ApiError::new(ErrorCode::NotFound, detail));
         }

@@ -36,7 +36,7 @@ pub(crate) async fn load_merged(context: &Context, edge: &str) -> Option<DiskHis
     let reported = context.registry.table().member(edge).and_then(|member| member.disk());
     let stored = load_stored(context, edge).await;
     match (stored, reported) {
-        (Some(stored), Some(reported)) => Some(stored.joined(reported)),
+        (Some(stored), Some(reported)) => Some(stored.merge(reported)),
         (stored, reported) => stored.or(reported),
     }
 }
@@ -49,7 +49,7 @@ async fn load_stored(context: &Context, edge: &str) -> Option<DiskHistory> {
         let values = register.siblings().iter().filter_map(|write| write.value.clone());
         let histories =
             values.filter_map(|value| serde_json::from_value::<DiskHistory>(value).ok());
-        return histories.reduce(DiskHistory::joined);
+        return histories.reduce(DiskHistory::merge);
     }
     let found = context.store(DataClass::Health).register(&key).await;
     let value = found.ok()??.value.clone()?;
@@ -60,7 +60,7 @@ async fn load_stored(context: &Context, edge: &str) -> Option<DiskHistory> {
 pub(crate) async fn save(context: &Context, edge: &str, update: Option<DiskHistory>) {
     let Some(update) = update else { return };
     let before = load_stored(context, edge).await;
-    let history = before.map_or(update, |before| before.joined(update));
+    let history = before.map_or(update, |before| before.merge(update));
     if before == Some(history) {
         return;
     }

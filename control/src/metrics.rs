@@ -152,11 +152,11 @@ impl ControlMetrics {
         for code in ErrorCode::ALL {
             drop(metrics.errors.get_or_create(&CodeLabel { code: code.token() }));
         }
-        for state in EDGE_STATES.map(EdgeState::token) {
+        for state in EDGE_STATES.map(EdgeState::as_str) {
             drop(metrics.transitions.get_or_create(&StateLabel { state }));
         }
         for reason in BYE_REASONS {
-            drop(metrics.byes.get_or_create(&ReasonLabel { reason: reason.token() }));
+            drop(metrics.byes.get_or_create(&ReasonLabel { reason: reason.as_str() }));
         }
         metrics.observe(&[], &[], 0);
         metrics.observe_journal(0, 0);
@@ -226,7 +226,7 @@ impl ControlMetrics {
         *certificate_sites = sites;
         for status in statuses {
             let label = SiteLabel { site: status.site.clone() };
-            let remaining = status.expires.map_or(0, |expires| expires.after(now).as_secs());
+            let remaining = status.expires.map_or(0, |expires| expires.remaining(now).as_secs());
             let remaining = i64::try_from(remaining).unwrap_or(i64::MAX);
             self.certificates.get_or_create(&label).set(remaining);
             let failed = i64::from(status.failure.is_some());
@@ -236,7 +236,7 @@ impl ControlMetrics {
 
     /// Counts a stream that ended with a `bye`.
     pub(crate) fn count_bye(&self, reason: ByeReason) {
-        self.byes.get_or_create(&ReasonLabel { reason: reason.token() }).inc();
+        self.byes.get_or_create(&ReasonLabel { reason: reason.as_str() }).inc();
     }
 
     /// Updates the first and last position of the journal.
@@ -257,18 +257,18 @@ impl ControlMetrics {
 
     /// Counts an edge that changed to `state`.
     pub(crate) fn count_transition(&self, state: EdgeState) {
-        self.transitions.get_or_create(&StateLabel { state: state.token() }).inc();
+        self.transitions.get_or_create(&StateLabel { state: state.as_str() }).inc();
     }
 
     /// Updates the gauges for edges and regions.
     pub(crate) fn observe(&self, edges: &[EdgeView], regions: &[RegionView], position: u64) {
         for state in EDGE_STATES {
             let count = edges.iter().filter(|edge| edge.state == state).count();
-            set_gauge(&self.edges, state.token(), count);
+            set_gauge(&self.edges, state.as_str(), count);
         }
         for state in REGION_STATES {
             let count = regions.iter().filter(|region| region.state == state).count();
-            set_gauge(&self.regions, state.token(), count);
+            set_gauge(&self.regions, state.as_str(), count);
         }
         self.position.set(i64::try_from(position).unwrap_or(i64::MAX));
     }

@@ -17,7 +17,7 @@ use meridian_config::control::consistency::DataClass;
 use meridian_config::units::NodeName;
 use meridian_control_node::sys;
 use meridian_control_wire::EdgeState;
-use meridian_control_wire::seed::{Digest, Moment, SeedOrder, SeedState, SeedView};
+use meridian_control_wire::seed::{Digest, Timestamp, SeedOrder, SeedState, SeedView};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -39,7 +39,7 @@ pub(crate) enum SeedRecord {
         order: SeedOrder,
         /// The name of the token.
         by: String,
-        at: Moment,
+        at: Timestamp,
     },
     /// The seed has ended.
     Ended {
@@ -133,7 +133,7 @@ pub(crate) async fn maintain_seeds(context: &Context) {
     sync_scheduler(context);
     let ended = context.scheduler().finished_jobs();
     for (job, view) in ended {
-        let (id, state) = (job.id.clone(), view.state.token());
+        let (id, state) = (job.id.clone(), view.state.as_str());
         let [stored, failed] = [
             view.edges.iter().map(|edge| edge.stored).sum::<u64>(),
             view.edges.iter().map(|edge| edge.failed).sum::<u64>(),

@@ -10,7 +10,7 @@ use meridian_config::network::Network;
 use meridian_config::signed_path::split_token;
 use meridian_control_node::sys::wall;
 use meridian_control_node::tokens::read_secret;
-use meridian_control_wire::edge_admin::{SignatureOrder, SignatureView};
+use meridian_control_wire::edge_admin::{SignatureRequest, SignatureView};
 use meridian_edge_access::basic_auth::hash;
 use meridian_edge_access::signature::in_path::{add_signature, check_directory};
 use meridian_edge_access::signature::{Grant, sign as signature, extract_from_query};
@@ -62,7 +62,7 @@ pub(crate) fn sign(args: &SignArgs) -> Result<(), CommandError> {
 }
 
 /// The URL without an earlier signature in its path, and what to sign.
-fn build_order(args: &SignArgs, expires: u64) -> Result<(Uri, SignatureOrder), CommandError> {
+fn build_order(args: &SignArgs, expires: u64) -> Result<(Uri, SignatureRequest), CommandError> {
     let mut text = typed::url(&args.url).map_err(CommandError::Usage)?;
     let wrong = |error| CommandError::Usage(format!("{}: is not a URL: {error}", args.url));
     let mut url: Uri = text.parse().map_err(wrong)?;
@@ -77,7 +77,7 @@ fn build_order(args: &SignArgs, expires: u64) -> Result<(Uri, SignatureOrder), C
         check_directory(directory, url.path()).map_err(CommandError::Usage)?;
     }
     let address = args.address.map(in_short);
-    Ok((url, SignatureOrder { url: text, expires, address, prefix: args.prefix, in_path }))
+    Ok((url, SignatureRequest { url: text, expires, address, prefix: args.prefix, in_path }))
 }
 
 fn key_in(file: &Path) -> Result<String, CommandError> {
@@ -90,8 +90,8 @@ fn key_in(file: &Path) -> Result<String, CommandError> {
     Ok(key)
 }
 
-fn by_key(key: &str, path: &str, order: &SignatureOrder) -> SignatureView {
-    let SignatureOrder { expires, address, prefix, in_path, .. } = order;
+fn by_key(key: &str, path: &str, order: &SignatureRequest) -> SignatureView {
+    let SignatureRequest { expires, address, prefix, in_path, .. } = order;
     let (is_prefix, expires, address) =
         (*prefix || in_path.is_some(), *expires, address.as_deref());
     let signature = signature(
@@ -103,7 +103,7 @@ fn by_key(key: &str, path: &str, order: &SignatureOrder) -> SignatureView {
 }
 
 /// An edge signs with the key of the site's rule, which does not leave it.
-fn by_edge(args: &TargetArgs, order: &SignatureOrder) -> Result<SignatureView, CommandError> {
+fn by_edge(args: &TargetArgs, order: &SignatureRequest) -> Result<SignatureView, CommandError> {
     let target = Target::find(args)?;
     runtime(1)?.block_on(async {
         let mut last = CommandError::Failed("the cluster has no edge".to_owned());

@@ -22,7 +22,7 @@ use meridian_control_tls::encryption::is_encrypted_empty;
 use meridian_control_wire::register::{Register, Registers};
 use meridian_control_wire::replica_status::ReplicaStatus;
 use meridian_control_wire::site_history::HISTORY_PREFIX;
-use meridian_control_wire::{Intent, IntentOrder, Regions};
+use meridian_control_wire::{Intent, IntentRequest, Regions};
 use serde::{Deserialize, Serialize, Serializer};
 use serde_json::{Value, json};
 
@@ -216,7 +216,7 @@ impl<'c> Changes<'c> {
         let undrained = self.undrained.iter().map(|region| (region, Intent::Active));
         for (region, state) in drained.chain(undrained) {
             let path = format!("/v1/regions/{region}/intent");
-            control.put(&path, &json!(IntentOrder { state })).await?;
+            control.put(&path, &json!(IntentRequest { state })).await?;
         }
         Ok(())
     }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use meridian_control_wire::replica_status::CertificateStatus;
-use meridian_control_wire::seed::Moment;
+use meridian_control_wire::seed::Timestamp;
 
 use crate::table::Table;
 
@@ -28,7 +28,7 @@ pub(crate) fn table(certificates: &[CertificateStatus], all: bool) -> String {
         .words("expires")
         .words("next order");
     for one in &shown {
-        let moment = |moment: Option<Moment>, none: &str| {
+        let moment = |moment: Option<Timestamp>, none: &str| {
             moment.map_or_else(|| none.to_owned(), |moment| moment.to_string())
         };
         let (expires, next) = (moment(one.expires, "there is none"), moment(one.next, "now"));
@@ -59,11 +59,11 @@ pub(crate) fn table(certificates: &[CertificateStatus], all: bool) -> String {
 /// When the certificates expire by which these nodes know each other: all of them, or those that have to be renewed
 /// `now`, given as the time since 1970.
 pub(crate) fn of_nodes<'n>(
-    nodes: impl Iterator<Item = (&'n str, Moment)>,
+    nodes: impl Iterator<Item = (&'n str, Timestamp)>,
     now: Duration,
     all: bool,
 ) -> String {
-    let shown = nodes.filter(|(_, expires)| all || expires.after(now) < SOON);
+    let shown = nodes.filter(|(_, expires)| all || expires.remaining(now) < SOON);
     let shown: Vec<String> = shown.map(|(name, expires)| format!("{name} {expires}")).collect();
     if shown.is_empty() {
         return String::new();
@@ -83,7 +83,7 @@ fn some(names: &[String]) -> String {
 #[cfg(test)]
 mod tests {
     use meridian_control_wire::replica_status::CertificateStatus;
-    use meridian_control_wire::seed::Moment;
+    use meridian_control_wire::seed::Timestamp;
 
     use super::{DAY, of_nodes, table};
 
@@ -92,7 +92,7 @@ mod tests {
         let now = DAY * 20_000;
         let nodes = [("fra-1", 400_u32), ("iad-1", 29)];
         let shown = |all| {
-            let nodes = nodes.map(|(name, days)| (name, Moment::at(now + DAY * days)));
+            let nodes = nodes.map(|(name, days)| (name, Timestamp::from_unix(now + DAY * days)));
             of_nodes(nodes.into_iter(), now, all)
         };
         assert_eq!(shown(false), "\nnode certificates expire: iad-1 2024-11-02T00:00:00Z\n");

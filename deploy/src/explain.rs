@@ -6,8 +6,8 @@
 
 use meridian_config::shared::Scope;
 use meridian_control_wire::explain::{
-    AppliedRules, ExplainedBreaker, ExplainedFunction, Explanation, KnownPurges, MatchingRule,
-    NextRequest, OnDisk, RefusedTag, StoredVariant,
+    AppliedRules, ExplainedBreaker, ExplainedFunction, Explanation, ExplainedPurges, MatchingRule,
+    NextRequest, DiskEntryInfo, RejectedTag, StoredVariant,
 };
 use serde::Deserialize;
 use serde_json::Value;
@@ -81,8 +81,8 @@ fn text(answer: &Value) -> String {
     }
 }
 
-fn on_disk(disk: &OnDisk) -> String {
-    let OnDisk { segment, stamp, variants, age_seconds, in_memory } = disk;
+fn on_disk(disk: &DiskEntryInfo) -> String {
+    let DiskEntryInfo { segment, stamp, variants, age_seconds, in_memory } = disk;
     let place = if *in_memory {
         "also on disk"
     } else {
@@ -157,7 +157,7 @@ fn listed(tags: &[String]) -> String {
     tags.iter().map(quoted).collect::<Vec<_>>().join(" ")
 }
 
-fn not_a_tag(refused: &RefusedTag) -> String {
+fn not_a_tag(refused: &RejectedTag) -> String {
     format!("not a tag: {:?}: {}", refused.value, refused.detail)
 }
 
@@ -285,7 +285,7 @@ fn word(selector: &Value) -> String {
     }
 }
 
-fn applied(purges: &KnownPurges) -> String {
+fn applied(purges: &ExplainedPurges) -> String {
     let known = match purges.staleness_seconds {
         Some(seconds) => {
             format!("includes all that were acknowledged more than {seconds:.1} s ago")
@@ -336,8 +336,8 @@ fn variant(stored: &StoredVariant) -> String {
 #[cfg(test)]
 mod tests {
     use meridian_control_wire::explain::{
-        AppliedPurge, AppliedRules, Explanation, KnownPurges, MatchingRule, MatchingSelector,
-        NextRequest, RefusedTag, StoredVariant,
+        AppliedPurge, AppliedRules, Explanation, ExplainedPurges, MatchingRule, MatchingSelector,
+        NextRequest, RejectedTag, StoredVariant,
     };
     use serde_json::json;
 
@@ -391,7 +391,7 @@ mod tests {
 
     #[test]
     fn quotes_tags_and_explains_invalid_ones() {
-        let refused = RefusedTag {
+        let refused = RejectedTag {
             value: "a\tb".to_owned(),
             reason: "control-character".to_owned(),
             detail: "why".to_owned(),
@@ -422,7 +422,7 @@ mod tests {
                 selectors: vec![all, tag],
                 ..StoredVariant::default()
             };
-            let purges = KnownPurges { epoch: 8, staleness_seconds: Some(0.26), control: None };
+            let purges = ExplainedPurges { epoch: 8, staleness_seconds: Some(0.26), control: None };
             Explanation { purges, ..stored(variant) }
         };
         let rows = [

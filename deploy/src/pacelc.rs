@@ -48,7 +48,7 @@ pub(crate) fn text(prices: &Prices) -> String {
         .collect();
     let key = |(row, replica): &(&CostRow, &str)| {
         let CostRow { operation, engine, level, condition, .. } = *row;
-        [operation, engine, level, condition.token(), *replica].map(|word: &str| word.to_owned())
+        [operation, engine, level, condition.as_str(), *replica].map(|word: &str| word.to_owned())
     };
     rows.sort_by_cached_key(key);
     let mut table = Table::default()
@@ -69,7 +69,7 @@ pub(crate) fn text(prices: &Prices) -> String {
             row.operation.clone(),
             row.engine.clone(),
             row.level.clone(),
-            row.condition.token().to_owned(),
+            row.condition.as_str().to_owned(),
             (*replica).to_owned(),
             row.requests.to_string(),
             format_percent(row.error_share),

@@ -18,10 +18,10 @@ use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use meridian_config::units::NodeName;
 use meridian_control_node::backoff::Backoff;
 use meridian_control_wire::purge::{
-    Delivery, DeliveryState, EdgeDelivery, PurgeOrder, PurgeReceipt, PurgeView,
+    Delivery, DeliveryState, EdgeDelivery, PurgeSpec, PurgeReceipt, PurgeView,
 };
 use meridian_control_wire::selector::Selector;
-use meridian_control_wire::wait::Wait;
+use meridian_control_wire::wait::PurgeWait;
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
@@ -72,12 +72,12 @@ fn order(args: &PurgeOrderArgs) -> Result<(), CommandError> {
         return runtime.block_on(purge_at_edge(&edge, args, &arguments));
     }
     let order =
-        PurgeOrder { site: args.site.clone(), ..PurgeOrder::new(arguments.concat(), args.soft) };
+        PurgeSpec { site: args.site.clone(), ..PurgeSpec::new(arguments.concat(), args.soft) };
     let target = Target::find(&args.target)?;
     let key = args.idempotency_key.clone().unwrap_or_else(random_key);
     // Only what every edge has applied can be counted.
-    let is_late = args.count && args.wait == Wait::None;
-    let wait = if is_late { Wait::Effective } else { args.wait.clone() };
+    let is_late = args.count && args.wait == PurgeWait::None;
+    let wait = if is_late { PurgeWait::Effective } else { args.wait.clone() };
     let outcome = runtime.block_on(async {
         let count = if args.count { Some(Count::begin(&target).await?) } else { None };
         let mut outcome = send(&target, &order, key, &wait, args.timeout.get()).await?;
@@ -93,17 +93,17 @@ fn order(args: &PurgeOrderArgs) -> Result<(), CommandError> {
 /// Sends the purge until it is accepted, and waits for the edges in `wait`.
 pub(crate) async fn send(
     target: &Target,
-    order: &PurgeOrder,
+    order: &PurgeSpec,
     key: String,
-    wait: &Wait,
+    wait: &PurgeWait,
     timeout: Duration,
 ) -> Result<Outcome, CommandError> {
     let region = match wait {
-        Wait::Region(region) => {
+        PurgeWait::Region(region) => {
             let edges = target.edges_in(Some(region.as_str())).await?;
             edges.into_iter().map(|edge| edge.name.to_string()).collect()
         }
-        Wait::None | Wait::Quorum | Wait::Effective => BTreeSet::new(),
+        PurgeWait::None | PurgeWait::Quorum | PurgeWait::Effective => BTreeSet::new(),
     };
     let goal = Goal { wait: wait.clone(), region };
     let deadline = Instant::now() + timeout;
@@ -121,7 +121,7 @@ fn selectors(args: &PurgeOrderArgs) -> Result<Vec<Vec<Selector>>, CommandError> 
         all.into_iter().chain(urls).chain(prefixes).chain(tags).chain(hosts).collect();
     let arguments = selectors.map_err(CommandError::Usage)?;
     let selectors = arguments.concat();
-    let order = PurgeOrder { selectors, soft: args.soft, site: args.site.clone() };
+    let order = PurgeSpec { selectors, soft: args.soft, site: args.site.clone() };
     order.check().map_err(CommandError::Usage)?;
     let patterns = args.paths.iter().chain(&args.urls).chain(&args.prefixes);
     let widened = patterns.filter_map(|pattern| typed::describe_widening(pattern));
@@ -137,7 +137,7 @@ pub(crate) fn random_key() -> String {
 /// The edges that must apply the purge.
 #[derive(Debug)]
 struct Goal {
-    wait: Wait,
+    wait: PurgeWait,
     /// The edges of the region.
     region: BTreeSet<String>,
 }
@@ -150,11 +150,11 @@ impl Goal {
         // purge.
         let unapplied = || late().chain(edges.lapsed.iter().map(ToString::to_string));
         match self.wait {
-            Wait::None => Vec::new(),
-            Wait::Quorum if edges.acked * 2 > edges.total => Vec::new(),
-            Wait::Quorum => unapplied().collect(),
-            Wait::Region(_) => unapplied().filter(|name| self.region.contains(name)).collect(),
-            Wait::Effective => late().collect(),
+            PurgeWait::None => Vec::new(),
+            PurgeWait::Quorum if edges.acked * 2 > edges.total => Vec::new(),
+            PurgeWait::Quorum => unapplied().collect(),
+            PurgeWait::Region(_) => unapplied().filter(|name| self.region.contains(name)).collect(),
+            PurgeWait::Effective => late().collect(),
         }
     }
 }
@@ -181,7 +181,7 @@ pub(crate) struct Outcome {
 /// A purge in progress.
 struct Sent<'a> {
     control: &'a Client,
-    order: &'a PurgeOrder,
+    order: &'a PurgeSpec,
     key: String,
     goal: Goal,
     deadline: Instant,
@@ -271,7 +271,7 @@ fn bar(edges: usize) -> ProgressBar {
 }
 
 /// A line about the purge; others only about edges that have not applied it.
-fn text(order: &PurgeOrder, outcome: &Outcome) -> String {
+fn text(order: &PurgeSpec, outcome: &Outcome) -> String {
     let receipt = &outcome.receipt;
     let verb = if order.soft { "softly purged" } else { "purged" };
     let replayed = if receipt.replayed { " (already requested before; not repeated)" } else { "" };
@@ -332,7 +332,7 @@ fn slowest(delivery: &[EdgeDelivery]) -> String {
 
 /// A missing acknowledgement is a failure, although the purge remains valid.
 fn judge(outcome: &Outcome, timeout: &str) -> Result<(), CommandError> {
-    if outcome.receipt.edges.total == 0 && outcome.wait != Wait::None.to_string() {
+    if outcome.receipt.edges.total == 0 && outcome.wait != PurgeWait::None.to_string() {
         return Err(CommandError::Failed(format!("{NO_EDGE}; see `meridian status`")));
     }
     if outcome.missing.is_empty() {
@@ -350,7 +350,7 @@ fn judge(outcome: &Outcome, timeout: &str) -> Result<(), CommandError> {
 mod tests {
     use std::time::Duration;
 
-    use meridian_control_wire::purge::{Delivery, PurgeOrder};
+    use meridian_control_wire::purge::{Delivery, PurgeSpec};
     use meridian_control_wire::selector::Selector;
     use serde_json::{Value, json};
     use tokio::time::Instant;
@@ -387,8 +387,8 @@ mod tests {
         Reaction::Answer(status, "", json!({"code": code, "detail": "the scripted reason"}))
     }
 
-    fn tag() -> PurgeOrder {
-        PurgeOrder::new(vec![Selector::Tag("a".to_owned())], false)
+    fn tag() -> PurgeSpec {
+        PurgeSpec::new(vec![Selector::Tag("a".to_owned())], false)
     }
 
     async fn send(

@@ -11,7 +11,7 @@ use std::time::Duration;
 use meridian_config::places::{find_place, round_trip};
 use meridian_control_wire::seed::{SeedOrder, SeedState, SeedUrl, SeedView};
 use meridian_control_wire::{
-    EdgeState, Edges, Intent, IntentOrder, RegionState, RegionView, Regions,
+    EdgeState, Edges, Intent, IntentRequest, RegionState, RegionView, Regions,
 };
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -99,7 +99,7 @@ fn described(region: &RegionView) -> String {
         RegionState::Active | RegionState::Degraded => "",
         RegionState::Down | RegionState::Drained => "; it gets no new clients",
     };
-    let (state, edges) = (region.state.token(), &region.edges);
+    let (state, edges) = (region.state.as_str(), &region.edges);
     format!(
         "{}{city}: {state}, {} of {} edges healthy{effect}",
         region.region, edges.healthy, edges.total
@@ -112,7 +112,7 @@ async fn intend(
     intent: Intent,
 ) -> Result<RegionView, CommandError> {
     let path = format!("/v1/regions/{}/intent", args.region);
-    let order = json!(IntentOrder { state: intent });
+    let order = json!(IntentRequest { state: intent });
     let region = patiently(async || target.control.put(&path, &order).await).await?;
     RegionView::deserialize(region).map_err(|error| CommandError::Failed(error.to_string()))
 }

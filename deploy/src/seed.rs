@@ -17,7 +17,7 @@ use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use meridian_config::text::{read_all_text as text_of, read_text_file};
 use meridian_config::units::{ByteSize, HumanDuration};
 use meridian_control_wire::seed::{
-    Moment, SeedFailure, SeedOrder, SeedProgress, SeedState, SeedUrl, SeedView, Seeds,
+    Timestamp, SeedFailure, SeedOrder, SeedProgress, SeedState, SeedUrl, SeedView, Seeds,
 };
 use meridian_load::catalogue::list_origin;
 use tokio::task::LocalSet;
@@ -169,10 +169,10 @@ async fn below(prefix: &str, target: &Target) -> Result<Vec<SeedUrl>, CommandErr
 }
 
 /// The time from a duration such as `2h`, or from a timestamp.
-fn moment(text: &str) -> Result<Moment, String> {
+fn moment(text: &str) -> Result<Timestamp, String> {
     if let Ok(span) = text.parse::<HumanDuration>() {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        return Ok(Moment::at(now + span.get()));
+        return Ok(Timestamp::from_unix(now + span.get()));
     }
     let rule = "must be a duration such as 2h, or a time such as 2026-12-24T08:00:00Z";
     text.parse().map_err(|_rule: String| format!("--pin {text}: {rule}"))
@@ -191,7 +191,7 @@ fn text(view: &SeedView) -> String {
     let urls = if view.urls == 1 { "URL" } else { "URLs" };
     let mut text = format!(
         "{}: {} {urls}{}{replayed}\nid {}\n\n{}",
-        view.state.token(),
+        view.state.as_str(),
         view.urls,
         pinned(view.pin_until),
         view.id,
@@ -204,7 +204,7 @@ fn text(view: &SeedView) -> String {
     text
 }
 
-fn pinned(until: Option<Moment>) -> String {
+fn pinned(until: Option<Timestamp>) -> String {
     until.map(|until| format!(", pinned until {until}")).unwrap_or_default()
 }
 
@@ -251,7 +251,7 @@ fn list(seeds: &[SeedView]) -> String {
             seed.id.clone(),
             seed.at.to_string(),
             seed.by.clone(),
-            seed.state.token().to_owned(),
+            seed.state.as_str().to_owned(),
             seed.urls.to_string(),
             seed.edges.len().to_string(),
         ]);

@@ -222,7 +222,7 @@ fn registered(control: &str, edges: &[EdgeView]) -> Vec<NodeStatus> {
 /// Adds the control plane's state of the node.
 fn judged(node: NodeStatus, edges: &[EdgeView]) -> NodeStatus {
     let view = edges.iter().find(|edge| edge.name.as_str() == node.name);
-    NodeStatus { state: view.map(|view| view.state.token()), ..node }
+    NodeStatus { state: view.map(|view| view.state.as_str()), ..node }
 }
 
 /// Queries all nodes concurrently. Keeps their order.
@@ -345,7 +345,7 @@ fn regions(regions: &[RegionView], all: bool) -> String {
         .words("intent")
         .words("healthy edges");
     let is_usual = |region: &RegionView| {
-        region.state.token() == "active" && region.edges.healthy == region.edges.total
+        region.state.as_str() == "active" && region.edges.healthy == region.edges.total
     };
     let mut rows = 0;
     for region in regions.iter().filter(|region| all || !is_usual(region)) {
@@ -353,8 +353,8 @@ fn regions(regions: &[RegionView], all: bool) -> String {
         table.row([
             region.region.to_string(),
             region.city.clone(),
-            region.state.token().to_owned(),
-            region.intent.token().to_owned(),
+            region.state.as_str().to_owned(),
+            region.intent.as_str().to_owned(),
             format!("{} of {}", region.edges.healthy, region.edges.total),
         ]);
     }

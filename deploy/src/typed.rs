@@ -6,7 +6,7 @@
 use std::net::Ipv4Addr;
 
 use meridian_config::units::Host;
-use meridian_control_wire::pattern::{Prefix, read_wildcard};
+use meridian_control_wire::pattern::{Prefix, wildcard_prefix};
 use meridian_control_wire::selector::Selector;
 
 /// Endings that make `index.html` a file and not a host. None of them is a top-level domain.
@@ -68,7 +68,7 @@ fn find_prefix(text: &str) -> Option<Prefix> {
     let after_scheme = text.find("://").map_or(0, |at| at + 3);
     let path = text.get(after_scheme..)?.find('/').map(|at| after_scheme + at);
     let (host, pattern) = text.split_at(path.filter(|at| text.find('*') > Some(*at)).unwrap_or(0));
-    let prefix = read_wildcard(pattern)?;
+    let prefix = wildcard_prefix(pattern)?;
     let slash = if prefix.text.is_empty() && pattern.starts_with('/') { "/" } else { "" };
     Some(Prefix { text: format!("{host}{slash}{}", prefix.text), ..prefix })
 }

@@ -45,7 +45,7 @@ use meridian_control_node::interim::Interims;
 use meridian_control_node::loopback;
 use meridian_control_node::tokens::Denied;
 use meridian_control_tls::node_role::NodeRole;
-use meridian_control_wire::endpoint::{Endpoint, Found};
+use meridian_control_wire::endpoint::{Endpoint, RouteMatch};
 
 use crate::admin::handlers::{Admin, SyncCall, AsyncCall, auth_error_response};
 use crate::admin::routes::{Handler as RouteHandler, ROUTES};
@@ -75,14 +75,14 @@ impl Handler for Admin {
             Ok(()) if !accepts_tokens && request.headers().contains_key(header::AUTHORIZATION) => {
                 problem(method, StatusCode::FORBIDDEN, "forbidden", PLAINTEXT_TOKEN_ERROR)
             }
-            Ok(()) => match Found::of(ROUTES, method.as_str(), path) {
-                Found::Route(route, _)
+            Ok(()) => match RouteMatch::find(ROUTES, method.as_str(), path) {
+                RouteMatch::Route(route, _)
                     if let Err(denial) =
                         self.authorize_read(&route.endpoint, request.headers(), connection) =>
                 {
                     auth_error_response(method, &denial)
                 }
-                Found::Route(route, name) => match route.handler {
+                RouteMatch::Route(route, name) => match route.handler {
                     RouteHandler::Immediate(read) => {
                         let query = request.uri().query().unwrap_or_default();
                         read(self, &SyncCall { method, name, query, headers: request.headers() })
@@ -97,8 +97,8 @@ impl Handler for Admin {
                         }));
                     }
                 },
-                Found::OtherMethods(_, allowed) => method_not_allowed(method, path, &allowed),
-                Found::Nothing => {
+                RouteMatch::MethodNotAllowed(_, allowed) => method_not_allowed(method, path, &allowed),
+                RouteMatch::NotFound => {
                     let detail = format!("no endpoint at {path}");
                     problem(method, StatusCode::NOT_FOUND, "not_found", &detail)
                 }

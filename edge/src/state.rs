@@ -21,7 +21,7 @@ use meridian_control_node::identity::Identity;
 use meridian_control_node::sys;
 use meridian_control_tls::shared_secrets::{TlsUpdate, SharedSecrets};
 use meridian_control_wire::edge_admin::EdgePurgeReceipt;
-use meridian_control_wire::purge::PurgeOrder;
+use meridian_control_wire::purge::PurgeSpec;
 use meridian_edge_rules::time::Now;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Semaphore;
@@ -229,7 +229,7 @@ impl Edge {
     ///
     /// # Errors
     /// If there is a control plane: the other edges would keep what this one has purged.
-    pub(crate) fn purge_locally(&self, purge: &PurgeOrder) -> Result<EdgePurgeReceipt, &'static str> {
+    pub(crate) fn purge_locally(&self, purge: &PurgeSpec) -> Result<EdgePurgeReceipt, &'static str> {
         if self.ready_after.is_some() {
             return Err("this edge has a control plane: send purges to POST /v1/purges of a \
                         control replica, which reaches every edge");

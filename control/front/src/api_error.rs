@@ -8,7 +8,7 @@ use http::{HeaderName, HeaderValue, Method, StatusCode};
 use meridian_control_node::problem;
 use meridian_control_node::response::{ApiResponse, Body};
 use meridian_control_node::tokens::Denied;
-use meridian_control_wire::problem::{Broken, ErrorCode, Problem};
+use meridian_control_wire::problem::{RuleViolation, ErrorCode, Problem};
 
 /// The reason and the details of an error response.
 #[derive(Debug)]
@@ -32,7 +32,7 @@ impl ApiError {
     }
 
     /// Adds the violated rules.
-    pub fn with_violations(mut self, violations: Vec<Broken>) -> Self {
+    pub fn with_violations(mut self, violations: Vec<RuleViolation>) -> Self {
         self.problem.violations = violations;
         self
     }

@@ -83,7 +83,7 @@ pub(crate) async fn poll_control_plane(front: Arc<FrontState>, stop: Cancellatio
 
 /// Whether this response is reliable enough to skip the other replicas.
 fn is_authoritative(edges: &Edges) -> bool {
-    !edges.recovering && edges.observers.is_none_or(Observers::are_enough)
+    !edges.recovering && edges.observers.is_none_or(Observers::is_majority)
 }
 
 /// The polling state: the next replica, and the open connection to it.

@@ -43,7 +43,7 @@ pub(super) fn check_certificate(
 fn allowed_roles(access: &[Access]) -> Option<&'static [NodeRole]> {
     match access {
         [Access::Replica] => Some(&[NodeRole::Control]),
-        [Access::Seal | Access::Front] => Some(&[NodeRole::Front]),
+        [Access::EncryptionKey | Access::Front] => Some(&[NodeRole::Front]),
         // Replicas forward requests from edges.
         [Access::Edge | Access::Token(Scope::Edge)] => Some(&[NodeRole::Edge, NodeRole::Control]),
         _ => None,

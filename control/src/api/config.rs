@@ -177,7 +177,7 @@ pub(super) fn to_view(
 ) -> SingleValue {
     let value =
         site_secrets::client_value(context, key, revision.value.clone().unwrap_or_default(), secrets);
-    SingleValue { key: key.to_owned(), value, position: Position::of(revision.seq) }
+    SingleValue { key: key.to_owned(), value, position: Position::from_seq(revision.seq) }
 }
 
 fn build_response(context: &Context, key: &str, revision: &Revision) -> ApiResponse {

@@ -97,7 +97,7 @@ impl Level {
     /// body or edges.
     pub(super) fn header_value(self, barrier: &Barrier, waited: Duration) -> HeaderValue {
         let Barrier { seq, basis, term, staleness } = barrier;
-        let (level, position) = (self.name(), Position::of(*seq));
+        let (level, position) = (self.name(), Position::from_seq(*seq));
         let term = term.map_or_else(String::new, |term| format!(" term={term};"));
         let wait = waited.as_secs_f64() * 1_000.0;
         let staleness = match staleness {
@@ -197,7 +197,7 @@ pub(super) fn store_error(error: OperationError) -> ApiError {
     let not_leader = error == OperationError::NotLeader;
     let detail = match error {
         OperationError::Compacted { low_water } => {
-            let oldest = Position::of(low_water);
+            let oldest = Position::from_seq(low_water);
             format!("the history does not go back that far: use after={oldest} or later")
         }
         other => other.to_string(),

@@ -23,7 +23,7 @@ use meridian_control_wire::node_problem::summarize;
 use meridian_control_wire::operation::{Ack, Pong};
 use meridian_control_wire::problem::{ErrorCode, PROBLEM_JSON};
 use meridian_control_wire::secret::Secret;
-use meridian_control_wire::{Edges, Leaving, MAX_BEAT, Ping, Registered, Registration};
+use meridian_control_wire::{Edges, LeaveRequest, MAX_HEARTBEAT_INTERVAL, Ping, RegistrationResponse, Registration};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
 use crate::api::admin::nodes::list_edges;
@@ -86,8 +86,8 @@ pub(super) async fn register_edge(call: Call<'_>) -> Result<ApiResponse, ApiErro
     let registering = context.registry.register_edge(context.store(DataClass::Health), registration, fingerprint);
     let known = registering.await.map_err(store_error)?;
     let history = match (stored_disk, disk) {
-        (Some(known), Some(current)) => Some(known.joined(current)),
-        (Some(known), None) => Some(known.unused()),
+        (Some(known), Some(current)) => Some(known.merge(current)),
+        (Some(known), None) => Some(known.mark_unused()),
         (None, current) => current,
     };
     disk_histories::save(context, id.as_str(), history).await;
@@ -98,7 +98,7 @@ pub(super) async fn register_edge(call: Call<'_>) -> Result<ApiResponse, ApiErro
     tracing::info!(token, edge = %id, %region, %url, known, "edge registered");
     let status = if known { StatusCode::OK } else { StatusCode::CREATED };
     let stored_disk = stored_disk.filter(|_| disk.is_some());
-    Ok(json(status, &Registered { id, secret, beat_ms: heartbeat_ms(context), disk: stored_disk }))
+    Ok(json(status, &RegistrationResponse { id, secret, beat_ms: heartbeat_ms(context), disk: stored_disk }))
 }
 
 /// Waits until a majority has stored the registration of `edge`, if one is reachable. Needed if
@@ -116,7 +116,7 @@ async fn wait_for_quorum(context: &Context, edge: &NodeName) {
 
 /// Four heartbeats per `heartbeat_timeout`: three may get lost before an edge counts as unhealthy.
 fn heartbeat_ms(context: &Context) -> u64 {
-    millis(context.config.health.heartbeat_timeout.get() / 4).clamp(1, millis(MAX_BEAT))
+    millis(context.config.health.heartbeat_timeout.get() / 4).clamp(1, millis(MAX_HEARTBEAT_INTERVAL))
 }
 
 fn new_secret() -> Result<Secret, ApiError> {
@@ -282,9 +282,9 @@ pub(super) async fn remove_edge(call: Call<'_>) -> Result<ApiResponse, ApiError>
     let name: NodeName = id.parse().map_err(|_rule: String| unknown_edge_error(id))?;
     // Earlier versions send no body, and operators need none.
     let leaving = serde_json::from_slice(&read_body(context, body).await?);
-    let Leaving { disk } = leaving.unwrap_or_default();
+    let LeaveRequest { disk } = leaving.unwrap_or_default();
     let stored_disk = disk_histories::load_merged(context, id).await;
-    let history = stored_disk.zip(disk).map(|(stored, last)| stored.joined(last)).or(stored_disk);
+    let history = stored_disk.zip(disk).map(|(stored, last)| stored.merge(last)).or(stored_disk);
     disk_histories::save(context, id, history.or(disk)).await;
     let removed = context
         .registry

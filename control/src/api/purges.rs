@@ -19,10 +19,10 @@ use meridian_control_wire::cursor::Position;
 use meridian_control_wire::endpoint::Parameter;
 use meridian_control_wire::problem::ErrorCode;
 use meridian_control_wire::purge::{
-    Delivery, DeliveryCount, DeliveryState, ListedPurge, PurgeEntry, PurgeHistory, PurgeOrder,
+    Delivery, DeliveryCount, DeliveryState, ListedPurge, PurgeEntry, PurgeHistory, PurgeSpec,
     PurgeReceipt, PurgeView,
 };
-use meridian_control_wire::wait::Wait;
+use meridian_control_wire::wait::PurgeWait;
 use sha2::{Digest, Sha256};
 
 use crate::api::auth::site_tokens::confine_purge;
@@ -56,13 +56,13 @@ pub(super) const TIMEOUT: Parameter =
 
 /// The parameters `?ack=` and `?timeout=`.
 struct AckParams {
-    wait: Wait,
+    wait: PurgeWait,
     timeout: Duration,
 }
 
 /// The delivery options of a purge request.
 pub(super) struct PurgeOptions {
-    wait: Wait,
+    wait: PurgeWait,
     timeout: Duration,
     trace: Option<TraceContext>,
     started_at: Instant,
@@ -73,7 +73,7 @@ impl PurgeOptions {
     pub(super) fn parse(call: &Call<'_>) -> Result<Self, ApiError> {
         let Call { context, request, .. } = call;
         let AckParams { wait, timeout } = parse_ack_params(context, request.uri().query())?;
-        if let Wait::Region(region) = &wait
+        if let PurgeWait::Region(region) = &wait
             && !context.registry.table().members().iter().any(|(_, edge_region)| edge_region == region)
         {
             let detail = format!("ack=region:{region}: no edge of that region is registered");
@@ -88,8 +88,8 @@ impl PurgeOptions {
 pub(super) fn ack_timeout(context: &Context, request: &Request<ClientBody>) -> Duration {
     let params = parse_ack_params(context, request.uri().query());
     params.map_or(Duration::ZERO, |params| match params.wait {
-        Wait::None => Duration::ZERO,
-        Wait::Quorum | Wait::Region(_) | Wait::Effective => params.timeout,
+        PurgeWait::None => Duration::ZERO,
+        PurgeWait::Quorum | PurgeWait::Region(_) | PurgeWait::Effective => params.timeout,
     })
 }
 
@@ -97,7 +97,7 @@ fn parse_ack_params(context: &Context, query: Option<&str>) -> Result<AckParams,
     check_params(query, &["ack", "timeout"])?;
     let bad = |detail: String| ApiError::new(ErrorCode::BadRequest, detail);
     let wait = match query_param(query, "ack").transpose()? {
-        None => Wait::None,
+        None => PurgeWait::None,
         Some(text) => text.parse().map_err(|rule| bad(format!("ack={text}: {rule}")))?,
     };
     let max = context.config.stream.max_wait;
@@ -123,7 +123,7 @@ pub(super) async fn create_purge(call: Call<'_>) -> Result<ApiResponse, ApiError
     let options = PurgeOptions::parse(&call)?;
     let Call { context, request, .. } = call;
     let key = idempotency_key(request.headers())?;
-    let params: PurgeOrder = read_json(context, request).await?;
+    let params: PurgeSpec = read_json(context, request).await?;
     let key =
         key.map(|key| IdempotencyKey { key: scope_key(&grant, key), fingerprint: hash_purge(&params) });
     let params = confine_purge(context, &grant, params).await?;
@@ -157,7 +157,7 @@ pub(super) async fn submit_purge(
     tracing::info!(token = by, purge = id, selectors, soft, replayed, "purge accepted");
     wait_durable(context, level, position).await?;
     let deadline = sys::now() + timeout;
-    if wait != Wait::None {
+    if wait != PurgeWait::None {
         fetch_members(context).await?;
     }
     let members = || context.registry.table().members();
@@ -180,7 +180,7 @@ pub(super) async fn submit_purge(
     if edges.total == 0 {
         tracing::warn!(purge = id, "the purge reached no edge: none is registered");
     }
-    Ok(PurgeReceipt { id, position: Position::of(position.seq), replayed, edges })
+    Ok(PurgeReceipt { id, position: Position::from_seq(position.seq), replayed, edges })
 }
 
 /// Fetches the registered edges of a majority. If registrations are not in `cp` mode, this replica
@@ -202,7 +202,7 @@ fn scope_key(grant: &Grant, key: [u8; 32]) -> [u8; 32] {
 }
 
 /// A hash of the normalized request.
-fn hash_purge(params: &PurgeOrder) -> [u8; 32] {
+fn hash_purge(params: &PurgeSpec) -> [u8; 32] {
     Sha256::digest(serde_json::to_vec(params).unwrap_or_default()).into()
 }
 
@@ -314,7 +314,7 @@ async fn list_newest(context: &Context, before: Option<u64>, max: usize) -> Resu
     let has_more = is_truncated || end > state.low_water.saturating_add(1);
     let next = match collected.last() {
         Some(last) if is_truncated || collected.len() == max => Some(last.position.clone()),
-        _ => Some(Position::of(end)), // the scan limit was reached
+        _ => Some(Position::from_seq(end)), // the scan limit was reached
     };
     let members = context.registry.table().members();
     let listed = |purge: PurgeEntry| {
@@ -349,7 +349,7 @@ fn to_purge_entry(entry: Entry) -> Option<PurgeEntry> {
     let at = timestamp::format_millis(Duration::from_millis(operation.at_ms));
     Some(PurgeEntry {
         id: operation.id,
-        position: Position::of(entry.seq),
+        position: Position::from_seq(entry.seq),
         selectors: operation.selectors,
         soft: operation.soft,
         site: operation.site,

@@ -8,7 +8,7 @@ use meridian_control_front::api_error::ApiError;
 use meridian_control_node::response::{ApiResponse, json};
 use meridian_control_node::sys;
 use meridian_control_wire::problem::ErrorCode;
-use meridian_control_wire::{IntentOrder, Regions};
+use meridian_control_wire::{IntentRequest, Regions};
 
 use crate::api::input::read_json;
 use crate::api::consistency::store_error;
@@ -29,12 +29,12 @@ pub(super) async fn set_intent(call: Call<'_>) -> Result<ApiResponse, ApiError> 
     let token = context.tokens.authorize(request.headers(), Scope::Operate)?;
     let unknown = || ApiError::new(ErrorCode::NotFound, format!("unknown region {label}"));
     let region: Region = label.parse().map_err(|_rule: String| unknown())?;
-    let params: IntentOrder = read_json(context, request).await?;
+    let params: IntentRequest = read_json(context, request).await?;
     let result = context.registry.set_intent(context.store(DataClass::Health), region, params.state).await;
     let view = result.map_err(|error| match error {
         OperationError::Rejected(CommandRejection::UnknownRegion) => unknown(),
         other => store_error(other),
     })?;
-    tracing::info!(token, region = label, intent = params.state.token(), "region intent set");
+    tracing::info!(token, region = label, intent = params.state.as_str(), "region intent set");
     Ok(json(StatusCode::OK, &view))
 }

@@ -153,7 +153,7 @@ mod tests {
         };
         let shown = |key: &str, size: &usize| {
             let (key, value) = (key.to_owned(), "x".repeat(*size).into());
-            Register::Single(SingleValue { key, value, position: Position::of(1) })
+            Register::Single(SingleValue { key, value, position: Position::from_seq(1) })
         };
         for keys in [
             &["a", "b", "c", "edge-disk-history/e", "seeds/1", "site/d", "site/e", "tls/a"][..],

@@ -8,20 +8,20 @@ use meridian_control_node::response::{json, text};
 use meridian_control_wire::endpoint::{Access, Endpoint, Parameter};
 use meridian_control_wire::explain::Explanation;
 use meridian_control_wire::front_tls::LocalHosts;
-use meridian_control_wire::limits::{LimitNews, LimitReport};
+use meridian_control_wire::limits::{LimitResponse, LimitReport};
 use meridian_control_wire::members::{MemberChange, Members, TransferLeader};
 use meridian_control_wire::observation::Observations;
 use meridian_control_wire::openapi;
 use meridian_control_wire::operation::{Ack, Pong};
 use meridian_control_wire::pacelc::ConsistencyCosts;
-use meridian_control_wire::purge::{PurgeHistory, PurgeOrder, PurgeReceipt, PurgeView};
+use meridian_control_wire::purge::{PurgeHistory, PurgeSpec, PurgeReceipt, PurgeView};
 use meridian_control_wire::register::{Conflicts, NewValue, Register, Registers};
 use meridian_control_wire::reload::ReloadReceipt;
 use meridian_control_wire::replica_status::ReplicaStatus;
 use meridian_control_wire::seed::{SeedOrder, SeedReport, SeedView, SeedWork, Seeds};
 use meridian_control_wire::steering::Steering;
 use meridian_control_wire::{
-    Edges, IntentOrder, Ping, RegionView, Regions, Registered, Registration,
+    Edges, IntentRequest, Ping, RegionView, Regions, RegistrationResponse, Registration,
 };
 use serde_json::Value;
 
@@ -44,7 +44,7 @@ const REGISTER_EDGE: &[Access] = &[Access::Token(Scope::Edge)];
 const EDGE: &[Access] = &[Access::Edge];
 const OPERATE_OR_EDGE: &[Access] = &[Access::Token(Scope::Operate), Access::Edge];
 const REPLICA: &[Access] = &[Access::Replica];
-const KEY_PROOF: &[Access] = &[Access::Seal];
+const KEY_PROOF: &[Access] = &[Access::EncryptionKey];
 const FRONT: &[Access] = &[Access::Front];
 
 const CONSISTENCY: Parameter = Parameter::header(
@@ -63,7 +63,7 @@ const OCTET_STREAM: &str = "application/octet-stream";
 
 /// The OpenAPI document of the control API.
 pub(crate) fn openapi_document() -> Value {
-    openapi::document("Meridian control API", ROUTES.iter().map(|route| &route.endpoint))
+    openapi::build_document("Meridian control API", ROUTES.iter().map(|route| &route.endpoint))
 }
 
 /// The metric labels of all resources.
@@ -90,7 +90,7 @@ pub(super) static ROUTES: &[Route] = &[
         endpoint: Endpoint::change("POST", "/v1/edges", REGISTER_EDGE, "Registers an edge")
             .takes::<Registration>()
             .statuses(&[201, 200])
-            .returns::<Registered>(),
+            .returns::<RegistrationResponse>(),
         resource: "edges",
         data: RouteData::Health,
         served_by: ServedBy::Leader,
@@ -156,7 +156,7 @@ pub(super) static ROUTES: &[Route] = &[
             OPERATE,
             "Drains or undrains a region",
         )
-        .takes::<IntentOrder>()
+        .takes::<IntentRequest>()
         .returns::<RegionView>(),
         resource: "intent",
         data: RouteData::Health,
@@ -200,7 +200,7 @@ pub(super) static ROUTES: &[Route] = &[
     Route {
         endpoint: Endpoint::change("POST", "/v1/purges", PURGE, "Purges cached responses")
             .parameters(&[purges::ACK, purges::TIMEOUT, IDEMPOTENCY_KEY, CONSISTENCY])
-            .takes::<PurgeOrder>()
+            .takes::<PurgeSpec>()
             .statuses(&[202])
             .returns::<PurgeReceipt>(),
         resource: "purges",
@@ -399,7 +399,7 @@ pub(super) static ROUTES: &[Route] = &[
             "Exchanges rate limit counters",
         )
         .takes::<LimitReport>()
-        .returns::<LimitNews>(),
+        .returns::<LimitResponse>(),
         resource: "limits",
         data: RouteData::Health,
         served_by: ServedBy::Any,

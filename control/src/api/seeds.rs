@@ -9,9 +9,9 @@ use meridian_control_front::api_error::ApiError;
 use meridian_control_node::response::{ApiResponse, json};
 use meridian_control_node::sys;
 use meridian_control_wire::endpoint::Parameter;
-use meridian_control_wire::problem::{Broken, ErrorCode};
+use meridian_control_wire::problem::{RuleViolation, ErrorCode};
 use meridian_control_wire::seed::{
-    Moment, SeedOrder, SeedReport, SeedState, SeedUrl, SeedView, SeedWork, Seeds,
+    Timestamp, SeedOrder, SeedReport, SeedState, SeedUrl, SeedView, SeedWork, Seeds,
 };
 
 use crate::api::conditions::idempotency_key;
@@ -54,7 +54,7 @@ pub(super) async fn create_seed(call: Call<'_>) -> Result<ApiResponse, ApiError>
         return replay_response(context, &id, &existing, &order);
     }
     check_seed(context, &order, total.unwrap_or(0))?;
-    let (urls, at) = (order.urls.len(), Moment::at(sys::wall()));
+    let (urls, at) = (order.urls.len(), Timestamp::from_unix(sys::wall()));
     let record = SeedRecord::Running { order: order.clone(), by: by.clone(), at };
     let change = seeding::build_change(&id, &record, Condition::Absent, &by);
     match context.store(DataClass::Config).change_register(change).await {
@@ -129,7 +129,7 @@ fn check_seed(context: &Context, order: &SeedOrder, total: u64) -> Result<(), Ap
         return bad(format!("{urls} urls: must be 1 to seeds.max_urls = {max}"));
     }
     if let Some(until) = order.pin_until
-        && until.after(sys::wall()).is_zero()
+        && until.remaining(sys::wall()).is_zero()
     {
         return bad(format!("pin_until = {until}: must be in the future"));
     }
@@ -141,20 +141,20 @@ fn check_seed(context: &Context, order: &SeedOrder, total: u64) -> Result<(), Ap
     if edges.is_empty() {
         return bad("no edge is registered".to_owned());
     }
-    let needed = order.urls.iter().map(SeedUrl::room).fold(0, u64::saturating_add).max(total);
+    let needed = order.urls.iter().map(SeedUrl::min_memory).fold(0, u64::saturating_add).max(total);
     let table = context.registry.table();
     let is_targeted = |edge: &&meridian_control_wire::EdgeView| {
         order.regions.is_empty() || order.regions.contains(&edge.region)
     };
     let members =
         edges.iter().filter(is_targeted).filter_map(|edge| table.member(edge.name.as_str()));
-    let violations: Vec<Broken> = members
+    let violations: Vec<RuleViolation> = members
         .filter_map(|member| {
             let capacity = member.capacity(order.pin_until.is_some()).filter(|capacity| *capacity < needed)?;
             let verb = if order.pin_until.is_some() { "pin" } else { "store" };
             let rule = format!("can {verb} {capacity} bytes, but the seed needs {needed}");
             let key = member.registration.name.to_string();
-            Some(Broken { key, value: None, rule })
+            Some(RuleViolation { key, value: None, rule })
         })
         .collect();
     if violations.is_empty() {

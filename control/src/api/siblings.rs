@@ -14,7 +14,7 @@ use meridian_config::timestamp;
 use meridian_control_front::api_error::ApiError;
 use meridian_control_node::response::{ApiResponse, empty, json};
 use meridian_control_node::tokens::Grant;
-use meridian_control_wire::cursor::{At, Cursor, Point, Position};
+use meridian_control_wire::cursor::{CursorPosition, Cursor, CursorData, Position};
 use meridian_control_wire::problem::ErrorCode;
 use meridian_control_wire::register::{
     NewValue, Register as RegisterView, Sibling, SiblingValues, SingleValue,
@@ -124,8 +124,8 @@ pub(super) fn to_precondition(request_condition: RequestCondition) -> Result<Pre
         RequestCondition::Tags(tags) => {
             let mut observed: Option<Vector> = None;
             for tag in tags {
-                let Some(At::Vv(versions)) =
-                    tag.parse().ok().and_then(|tag: Cursor| tag.point()).map(|point| point.at)
+                let Some(CursorPosition::Vv(versions)) =
+                    tag.parse().ok().and_then(|tag: Cursor| tag.decode()).map(|point| point.at)
                 else {
                     continue;
                 };
@@ -142,8 +142,8 @@ pub(super) fn to_precondition(request_condition: RequestCondition) -> Result<Pre
 
 /// The entity tag of a register, which identifies its current writes.
 pub(super) fn format_etag(register: &Register) -> String {
-    let at = At::Vv(register.seen().0.clone());
-    format!("\"{}\"", Point { cluster: [0; 16], incarnation: 0, at }.cursor())
+    let at = CursorPosition::Vv(register.seen().0.clone());
+    format!("\"{}\"", CursorData { cluster: [0; 16], incarnation: 0, at }.encode())
 }
 
 /// The value, or all conflicting ones.
@@ -154,7 +154,7 @@ pub(super) fn to_view(
     register: &Register,
     secrets: SecretsMode,
 ) -> RegisterView {
-    let position = Position::of(store.state().last);
+    let position = Position::from_seq(store.state().last);
     let first = register.siblings().first().and_then(|first| first.value.clone());
     match first.filter(|_| !register.is_in_conflict()) {
         Some(value) => {
@@ -192,7 +192,7 @@ pub(super) fn conflict_view(
         key: key.to_owned(),
         siblings: register.siblings().iter().map(sibling).collect(),
         effective: for_client(store.log.effective_value(key, register)),
-        position: Position::of(store.state().last),
+        position: Position::from_seq(store.state().last),
     }
 }
 

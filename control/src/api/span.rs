@@ -8,7 +8,7 @@ use meridian_control_node::listener::connection::Connection;
 use meridian_control_node::trace_context::TRACEPARENT;
 use meridian_control_node::traces::span::Span;
 use meridian_control_node::traces::{mark_unsampled, tracer};
-use meridian_control_wire::endpoint::{Access, Found};
+use meridian_control_wire::endpoint::{Access, RouteMatch};
 
 use crate::api::route::Route;
 use crate::context::Context;
@@ -16,14 +16,14 @@ use crate::context::Context;
 /// Starts the span of a request, if it is a write whose trace is sampled.
 pub(super) fn start_span(
     context: &Context,
-    matched: &Found<'_, '_, Route>,
+    matched: &RouteMatch<'_, '_, Route>,
     request: &mut Request<ClientBody>,
     connection: &Connection,
 ) -> Option<Span> {
     let tracer = tracer()?;
     let scope = match matched {
-        Found::Route(route, _) if *request.method() != Method::GET => operator_scope(route),
-        Found::Route(..) | Found::OtherMethods(..) | Found::Nothing => None,
+        RouteMatch::Route(route, _) if *request.method() != Method::GET => operator_scope(route),
+        RouteMatch::Route(..) | RouteMatch::MethodNotAllowed(..) | RouteMatch::NotFound => None,
     };
     let Some(scope) = scope else {
         request.headers_mut().remove(TRACEPARENT); // other replicas record nothing either
@@ -36,7 +36,7 @@ pub(super) fn start_span(
     };
     let scheme = if connection.handshake().is_some() { "https" } else { "http" };
     span.record_request(request.method(), request.uri(), request.version(), scheme);
-    if let Found::Route(route, _) = matched {
+    if let RouteMatch::Route(route, _) = matched {
         span.set_name(format!("{} {}", route.endpoint.method, route.endpoint.path));
         span.set_attribute("http.route", route.endpoint.path);
     }

@@ -14,7 +14,7 @@ use meridian_control_wire::problem::ErrorCode;
 use meridian_control_wire::replica_status::{
     DiskStatus, EdgeCount, JournalStatus, LogPositions, PeerStatus, RegionCount, ReplicaStatus,
 };
-use meridian_control_wire::seed::Moment;
+use meridian_control_wire::seed::Timestamp;
 use meridian_control_wire::{EdgeState, EdgeView, RegionState, RegionView};
 
 use crate::certificates::status::list_certificates;
@@ -49,14 +49,14 @@ pub(super) fn get_status(context: &Context) -> ApiResponse {
         journal: JournalStatus {
             sound: journal.is_healthy,
             incarnation: journal.incarnation,
-            last: Position::of(journal.last),
-            low_water: Position::of(journal.low_water),
+            last: Position::from_seq(journal.last),
+            low_water: Position::from_seq(journal.low_water),
         },
         store: DiskStatus {
             sound: context.stores.is_healthy(),
             position: context.registry.position(),
         },
-        certificate_expires: context.identity.expires_at().map(Moment::at),
+        certificate_expires: context.identity.expires_at().map(Timestamp::from_unix),
         certificates,
         acme_directory: config.acme.as_ref().map(|acme| acme.directory.clone()),
         problems: Some(problems),

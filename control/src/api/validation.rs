@@ -7,7 +7,7 @@ use meridian_config::renamed::to_stored_site;
 use meridian_config::units::{CODE_PREFIX, CodeName};
 use meridian_config::violation::{KeyPath, Violations};
 use meridian_control_front::api_error::ApiError;
-use meridian_control_wire::problem::{Broken, ErrorCode};
+use meridian_control_wire::problem::{RuleViolation, ErrorCode};
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 
@@ -69,9 +69,9 @@ pub(super) async fn check_code_exists(context: &Context, site: &Site) -> Result<
 }
 
 pub(super) fn invalid_site_error(key: &str, errors: Violations) -> ApiError {
-    let violations: Vec<Broken> = errors
+    let violations: Vec<RuleViolation> = errors
         .into_iter()
-        .map(|error| Broken { key: error.key, value: error.value, rule: error.rule })
+        .map(|error| RuleViolation { key: error.key, value: error.value, rule: error.rule })
         .collect();
     let detail = format!("{key} is not a valid site: see violations");
     ApiError::new(ErrorCode::InvalidValue, detail).with_violations(violations)

@@ -6,7 +6,7 @@ use std::time::Duration;
 use meridian_config::control::consistency::DataClass;
 use meridian_control_tls::site_tls::TLS_PREFIX;
 use meridian_control_wire::replica_status::CertificateStatus;
-use meridian_control_wire::seed::Moment;
+use meridian_control_wire::seed::Timestamp;
 
 use crate::certificates::plan::renewal_time;
 use crate::certificates::records::{Seconds, SiteState, RecordError, directory_in_use, read_sites};
@@ -36,7 +36,7 @@ pub(super) fn build_status(
     loaded: Result<SiteState, RecordError>,
     validation: Validation<'_>,
 ) -> CertificateStatus {
-    let at = |seconds: Seconds| Moment::at(Duration::from_secs(seconds));
+    let at = |seconds: Seconds| Timestamp::from_unix(Duration::from_secs(seconds));
     let state = match loaded {
         Ok(state) => state,
         Err(error) => {

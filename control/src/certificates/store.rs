@@ -8,7 +8,7 @@ use meridian_config::control::consistency::{DataClass, Engine};
 use meridian_config::units::NodeName;
 use meridian_control_node::sys;
 use meridian_control_wire::EdgeState;
-use meridian_control_wire::wait::Wait;
+use meridian_control_wire::wait::PurgeWait;
 use serde::Deserialize;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -98,7 +98,7 @@ impl AcmeStore for Arc<Context> {
                 // This replica has just started: edges reconnect within this time.
                 return tokio::time::sleep(timeout).await;
             }
-            self.broadcaster.wait_for_delivery(&Wait::Effective, position, connected, timeout).await;
+            self.broadcaster.wait_for_delivery(&PurgeWait::Effective, position, connected, timeout).await;
         })
     }
 

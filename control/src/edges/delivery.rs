@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use meridian_config::units::{NodeName, Region};
 use meridian_control_node::trace_context::TraceContext;
 use meridian_control_wire::purge::{Delivery, DeliveryState, EdgeDelivery};
-use meridian_control_wire::wait::Wait;
+use meridian_control_wire::wait::PurgeWait;
 
 /// A registered edge.
 pub(crate) type Member = (NodeName, Region);
@@ -150,16 +150,16 @@ impl DeliveryTracker {
     }
 
     /// Whether the purge of the entry `seq` satisfies `wait`.
-    pub(crate) fn is_satisfied(&self, wait: &Wait, seq: u64, members: &[Member]) -> bool {
+    pub(crate) fn is_satisfied(&self, wait: &PurgeWait, seq: u64, members: &[Member]) -> bool {
         let has_applied = |member: &Member| self.has_applied(&member.0, seq);
         match wait {
-            Wait::None => true,
-            Wait::Quorum => {
+            PurgeWait::None => true,
+            PurgeWait::Quorum => {
                 let acked = members.iter().filter(|member| has_applied(member)).count();
                 members.is_empty() || acked * 2 > members.len()
             }
-            Wait::Region(region) => members.iter().filter(|(_, edge_region)| edge_region == region).all(has_applied),
-            Wait::Effective => members.iter().all(has_applied),
+            PurgeWait::Region(region) => members.iter().filter(|(_, edge_region)| edge_region == region).all(has_applied),
+            PurgeWait::Effective => members.iter().all(has_applied),
         }
     }
 }
@@ -177,7 +177,7 @@ mod tests {
 
     use meridian_config::units::NodeName;
     use meridian_control_node::trace_context::TraceContext;
-    use meridian_control_wire::wait::Wait;
+    use meridian_control_wire::wait::PurgeWait;
 
     use super::{DeliveryEvent, Member, DeliveryTracker};
 
@@ -195,8 +195,8 @@ mod tests {
     #[expect(clippy::disallowed_methods, reason = "any instant will do to count from")]
     fn waits_only_for_the_selected_edges() {
         let (now, mut progress) = (Instant::now(), DeliveryTracker::new(2));
-        let region = |name: &str| Wait::Region(name.parse().unwrap());
-        let waits = [Wait::None, region("nrt"), Wait::Quorum, region("fra"), Wait::Effective];
+        let region = |name: &str| PurgeWait::Region(name.parse().unwrap());
+        let waits = [PurgeWait::None, region("nrt"), PurgeWait::Quorum, region("fra"), PurgeWait::Effective];
         let reached =
             |progress: &DeliveryTracker| waits.clone().map(|wait| progress.is_satisfied(&wait, 5, &members()));
         assert_eq!(reached(&progress), [true, false, false, false, false]);

@@ -28,7 +28,7 @@ use meridian_control_node::trace_context::TraceContext;
 use meridian_control_node::traces::tracer;
 use meridian_control_wire::cursor::{Cursor, Position};
 use meridian_control_wire::frame::{Bye, ByeReason, Frame, Hello};
-use meridian_control_wire::wait::Wait;
+use meridian_control_wire::wait::PurgeWait;
 use parking_lot::{Mutex, MutexGuard};
 use serde_json::Value;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -195,7 +195,7 @@ impl Broadcaster {
     /// entries are renumbered.
     pub(crate) async fn wait_for_delivery(
         &self,
-        wait: &Wait,
+        wait: &PurgeWait,
         position: LogPosition,
         members: impl Fn() -> Vec<Member>,
         timeout: Duration,
@@ -262,7 +262,7 @@ impl Broadcaster {
             server: self.server.clone(),
             mode: self.store.mode(),
             incarnation: state.incarnation,
-            low_water: Position::of(state.low_water),
+            low_water: Position::from_seq(state.low_water),
             heartbeat_ms: millis(self.limits.heartbeat.get()),
         })
     }
@@ -316,7 +316,7 @@ impl StreamWriter {
         let Err(end_reason) = self.stream_changes(from).await;
         if let Some(reason) = end_reason {
             self.broadcaster.metrics.count_bye(reason);
-            tracing::info!(edge = %self.edge, reason = reason.token(), "change stream ended");
+            tracing::info!(edge = %self.edge, reason = reason.as_str(), "change stream ended");
             let bye = Bye {
                 reason,
                 retry_after_ms: millis(sys::jittered(RECONNECT_DELAY)),

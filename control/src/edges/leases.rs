@@ -23,7 +23,7 @@ use std::time::{Duration, Instant};
 
 use meridian_config::units::NodeName;
 use meridian_control_wire::FailClosed;
-use meridian_control_wire::drift::DRIFT;
+use meridian_control_wire::drift::DRIFT_DIVISOR;
 use meridian_control_wire::operation::Lease;
 
 /// The leases granted by this replica, for one leadership at a time.
@@ -103,7 +103,7 @@ impl Leases {
     pub(crate) fn expires_at(&self, edge: &NodeName, logged_at: Option<Instant>) -> Option<Instant> {
         let grant = self.grants.get(edge).filter(|grant| grant.all_fail_closed)?;
         let last = logged_at.map_or(grant.received_at, |logged_at| grant.received_at.min(logged_at));
-        last.max(self.leadership?.started_at).checked_add(self.duration + self.duration / DRIFT)
+        last.max(self.leadership?.started_at).checked_add(self.duration + self.duration / DRIFT_DIVISOR)
     }
 
     /// Whether that time has passed.

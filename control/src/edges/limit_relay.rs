@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
 use meridian_config::units::{NodeName, Region};
-use meridian_control_wire::limits::{Heard, LimitNews, LimitReport, MAX_BYTES, ToldBatch};
+use meridian_control_wire::limits::{BatchCursor, LimitResponse, LimitReport, MAX_BATCH_BYTES, PeerBatch};
 
 /// How long a batch is retained for edges to fetch.
 const BATCH_TTL: Duration = Duration::from_secs(5);
@@ -38,7 +38,7 @@ struct RegionQueue {
 struct QueuedBatch {
     seq: u64,
     received_at: Instant,
-    peer_batch: ToldBatch,
+    peer_batch: PeerBatch,
 }
 
 impl LimitRelay {
@@ -55,11 +55,11 @@ impl LimitRelay {
         edge: &NodeName,
         report: LimitReport,
         now: Instant,
-    ) -> LimitNews {
+    ) -> LimitResponse {
         let queue = self.regions.entry(region.clone()).or_default();
-        for batch in report.batches.into_iter().filter(|batch| batch.bytes() <= MAX_BYTES) {
+        for batch in report.batches.into_iter().filter(|batch| batch.estimated_size() <= MAX_BATCH_BYTES) {
             queue.last_seq += 1;
-            let relayed = ToldBatch { edge: edge.clone(), run: report.run, batch };
+            let relayed = PeerBatch { edge: edge.clone(), run: report.run, batch };
             queue.entries.push_back(QueuedBatch { seq: queue.last_seq, received_at: now, peer_batch: relayed });
         }
         let is_old = |entry: &QueuedBatch| now.saturating_duration_since(entry.received_at) > BATCH_TTL;
@@ -72,15 +72,15 @@ impl LimitRelay {
         let unseen = queue.entries.iter().skip_while(|entry| entry.seq <= seq);
         for entry in unseen.collect::<Vec<_>>() {
             if entry.peer_batch.edge != *edge {
-                bytes += entry.peer_batch.batch.bytes();
-                if bytes > MAX_BYTES {
+                bytes += entry.peer_batch.batch.estimated_size();
+                if bytes > MAX_BATCH_BYTES {
                     break; // the rest is sent with the next response
                 }
                 relayed.push(entry.peer_batch.clone());
             }
             seq = entry.seq;
         }
-        LimitNews { heard: Heard { replica: self.run_id, place: seq }, told: relayed }
+        LimitResponse { heard: BatchCursor { replica: self.run_id, place: seq }, told: relayed }
     }
 }
 
@@ -102,7 +102,7 @@ mod tests {
     fn hears(
         board: &mut LimitRelay,
         edge: &str,
-        heard: &mut Option<Heard>,
+        heard: &mut Option<BatchCursor>,
         batches: Vec<LimitBatch>,
         now: Instant,
     ) -> Vec<u64> {

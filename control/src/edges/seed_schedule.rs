@@ -22,7 +22,7 @@ use meridian_config::units::{NodeName, Region};
 use meridian_control_node::backoff::Backoff;
 use meridian_control_node::tokens::Fingerprint;
 use meridian_control_wire::seed::{
-    Digest, MAX_TASKS, Moment, SeedFailure, SeedOrder, SeedOutcome, SeedProgress, SeedResult,
+    Digest, MAX_TASKS, Timestamp, SeedFailure, SeedOrder, SeedOutcome, SeedProgress, SeedResult,
     SeedState, SeedTask, SeedView,
 };
 
@@ -46,7 +46,7 @@ pub(crate) struct SeedJob {
     pub(crate) order: SeedOrder,
     /// Name of the token.
     pub(crate) by: String,
-    pub(crate) at: Moment,
+    pub(crate) at: Timestamp,
 }
 
 /// An edge that can work on seed orders.
@@ -319,7 +319,7 @@ impl SeedScheduler {
             let urls = state.urls();
             let Some(edge_tasks) = state.edges.get_mut(edge) else { continue };
             edge_tasks.record_results(&reported, max_attempts, now);
-            let pin_ms = state.job.order.pin_until.map(|until| Moment::at(until.after(wall)).ms);
+            let pin_ms = state.job.order.pin_until.map(|until| Timestamp::from_unix(until.remaining(wall)).ms);
             while tasks.len() < MAX_TASKS && url_bytes < MAX_URL_BYTES && !edge_tasks.is_backing_off(now) {
                 let Some(number) = edge_tasks.assign_next(urls) else { break };
                 let index = usize::try_from(number).ok();

@@ -42,7 +42,7 @@ pub(crate) fn majority_state(
 
 /// The problems that a node has sent, within the limits of a summary.
 pub(crate) fn accept_problems(sent: Option<&[NodeProblem]>) -> Vec<NodeProblem> {
-    sent.map_or_else(|| vec![NodeProblem::of_old_version()], summarize)
+    sent.map_or_else(|| vec![NodeProblem::for_old_version()], summarize)
 }
 
 /// The latest observations of other replicas.

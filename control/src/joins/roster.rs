@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use meridian_config::places::find_place;
 use meridian_config::units::{Address, NodeName, Region};
-use meridian_control_wire::join::{InviteOrder, JoinRequest, JoinRole, NodeCredentials};
+use meridian_control_wire::join::{InviteRequest, JoinRequest, JoinRole, NodeCredentials};
 use serde::{Deserialize, Serialize};
 
 use crate::joins::directory::{CERTIFICATE_LIFETIME, hash_hex};
@@ -106,12 +106,12 @@ impl Roster {
     /// Adds an invitation, and returns its name.
     pub(crate) fn invite(
         &mut self,
-        params: &InviteOrder,
+        params: &InviteRequest,
         token: &str,
         existing: &ExistingNodes,
         now: u64,
     ) -> Result<NodeName, JoinError> {
-        let InviteOrder { role, region, name, uses, valid_seconds } = params.clone();
+        let InviteRequest { role, region, name, uses, valid_seconds } = params.clone();
         let (uses, valid) = (uses.get(), u64::from(valid_seconds.get()));
         require(valid <= 366 * DAY, "an invitation is valid for at most a year")?;
         require(

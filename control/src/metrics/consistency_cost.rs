@@ -56,7 +56,7 @@ impl CostMetrics {
             operation: key.operation,
             level: key.level,
             engine: key.engine,
-            condition: key.condition.token(),
+            condition: key.condition.as_str(),
         };
         self.latency.get_or_create(&label).observe(sample.latency.as_secs_f64());
         if let Some(staleness) = sample.staleness {

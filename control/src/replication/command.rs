@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use meridian_config::units::{NodeName, Region};
 use meridian_control_node::tokens::Fingerprint;
-use meridian_control_wire::purge::PurgeOrder;
+use meridian_control_wire::purge::PurgeSpec;
 use meridian_control_wire::{EdgeState, Intent, Registration};
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
@@ -92,7 +92,7 @@ impl Command {
 /// A purge.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) struct PurgeRequest {
-    pub(crate) order: PurgeOrder,
+    pub(crate) order: PurgeSpec,
     /// Name of the token.
     pub(crate) by: String,
     pub(crate) key: Option<IdempotencyKey>,
@@ -267,7 +267,7 @@ mod tests {
 
     use super::{
         AcceptedPurge, Batch, StateLimits, RegisterChange, Command, Condition, EdgeChange, EdgeRecord, Outcome,
-        PurgeOrder, PurgeRequest, CommandRejection, IdempotencyKey, Revision,
+        PurgeSpec, PurgeRequest, CommandRejection, IdempotencyKey, Revision,
     };
 
     fn comes_back<T: Serialize + DeserializeOwned + PartialEq + std::fmt::Debug>(value: &T) {
@@ -280,7 +280,7 @@ mod tests {
             "location": [50.0, 8.5], "admin": "http://b"});
         let registration = serde_json::from_value(registration).unwrap();
         let secret = Fingerprint::from_secret("0123456789abcdef");
-        let purge: PurgeOrder = serde_json::from_value(json!({"tag": "a", "soft": true})).unwrap();
+        let purge: PurgeSpec = serde_json::from_value(json!({"tag": "a", "soft": true})).unwrap();
         let key = Some(IdempotencyKey { key: [1; 32], fingerprint: [2; 32] });
         let name = || "fra-1".parse().unwrap();
         let record = EdgeRecord {

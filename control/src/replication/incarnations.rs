@@ -9,7 +9,7 @@
 //! - A cursor is known only if every entry up to it belongs to this history.
 //! - Dropping old incarnations makes cursors foreign, never the other way round.
 
-use meridian_control_wire::cursor::{At, Cursor, Point};
+use meridian_control_wire::cursor::{CursorPosition, Cursor, CursorData};
 use serde::{Deserialize, Serialize};
 
 use crate::replication::store::CursorState;
@@ -67,12 +67,12 @@ impl Incarnations {
     /// The cursor of the entry `seq`. Before the first incarnation it belongs to no history.
     pub(crate) fn cursor(&self, seq: u64) -> Cursor {
         let (cluster, incarnation) = (self.cluster.unwrap_or_default(), self.current());
-        Point { cluster, incarnation, at: At::Seq(seq) }.cursor()
+        CursorData { cluster, incarnation, at: CursorPosition::Seq(seq) }.encode()
     }
 
     /// Judges `cursor` in a history whose last entry is `last`.
     pub(crate) fn cursor_state(&self, cursor: &Cursor, last: u64) -> CursorState {
-        let Some(Point { cluster, incarnation, at: At::Seq(seq) }) = cursor.point() else {
+        let Some(CursorData { cluster, incarnation, at: CursorPosition::Seq(seq) }) = cursor.decode() else {
             return CursorState::Foreign;
         };
         // An incarnation ends where the next one starts.
@@ -126,7 +126,7 @@ mod tests {
             ("nonsense".parse().unwrap(), CursorState::Foreign),
         ];
         for (cursor, want) in rows {
-            assert_eq!(restored.cursor_state(&cursor, last), want, "{:?}", cursor.point());
+            assert_eq!(restored.cursor_state(&cursor, last), want, "{:?}", cursor.decode());
         }
     }
 

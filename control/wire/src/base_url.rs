@@ -3,7 +3,7 @@
 //! Only checks the syntax; never resolves or connects.
 //!
 //! # Invariants
-//! - It can be put before an origin-form target (RFC 9112 §3.2.1) in a `Location` field: visible
+//! - It can be put before an origin-form target (RFC 9112 §3.2.1) in a `Location` header: visible
 //!   ASCII, no slash after the authority, no `@`.
 
 use std::fmt;
@@ -13,7 +13,7 @@ use std::str::FromStr;
 use meridian_config::units::serde_as_text;
 use schemars::JsonSchema;
 
-/// The longest base URL, in bytes.
+/// Max length of a base URL, in bytes.
 pub const MAX_URL: usize = 512;
 
 const RULE: &str = "must be scheme://host or scheme://host:port, scheme http or https, \

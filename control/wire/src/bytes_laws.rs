@@ -14,10 +14,10 @@ use crate::cursor::{Cursor, MAX_CURSOR, Position};
 use crate::frame::{Frame, FrameDecoder, WireError};
 use crate::operation::Operation;
 use crate::problem::Problem;
-use crate::purge::{PurgeOrder, PurgeReceipt};
+use crate::purge::{PurgeSpec, PurgeReceipt};
 use crate::secret::Secret;
 use crate::selector::{MAX_SELECTORS, MAX_TEXT, Selector};
-use crate::{MAX_CITY, Registered, Registration};
+use crate::{MAX_CITY, RegistrationResponse, Registration};
 
 /// Valid events of a stream.
 const EVENTS: [&str; 9] = [
@@ -182,7 +182,7 @@ proptest! {
         kind in select(vec!["host", "url", "prefix", "tag"]),
         text in "[a-z/\u{a0} ]{1,8}",
     ) {
-        if let Some(order) = read::<PurgeOrder>(&bytes) {
+        if let Some(order) = read::<PurgeSpec>(&bytes) {
             prop_assert!(is_bounded(&order.selectors));
         }
         if let Some(operation) = read::<Operation>(&bytes) {
@@ -218,8 +218,8 @@ proptest! {
             prop_assert!(edge.city.len() <= MAX_CITY && edge.location.is_valid());
             prop_assert!(!edge.city.chars().any(char::is_control));
         }
-        if let Some(registered) = read::<Registered>(&bytes) {
-            prop_assert!(registered.beat_ms > 0 && registered.beat() <= crate::MAX_BEAT);
+        if let Some(registered) = read::<RegistrationResponse>(&bytes) {
+            prop_assert!(registered.beat_ms > 0 && registered.heartbeat_interval() <= crate::MAX_HEARTBEAT_INTERVAL);
         }
         read::<Problem>(&bytes);
         }
@@ -233,7 +233,7 @@ proptest! {
         let url = format!("http://a:{port}").parse::<BaseUrl>();
         prop_assert_eq!(url.is_ok(), (1..=65_535).contains(&port));
         let seq = digits.parse::<Position>().unwrap().seq();
-        prop_assert!(seq.is_none_or(|seq| Position::of(seq).as_str() == digits));
+        prop_assert!(seq.is_none_or(|seq| Position::from_seq(seq).as_str() == digits));
         let text = String::from_utf8_lossy(&bytes);
         let text = text.trim_matches('"');
         if let Ok(url) = text.parse::<BaseUrl>() {
@@ -245,14 +245,14 @@ proptest! {
         if let Ok(cursor) = text.parse::<Cursor>() {
             prop_assert_eq!(cursor.as_str(), text);
             prop_assert!(text.len() <= MAX_CURSOR);
-            if let Some(point) = cursor.point() {
-                prop_assert_eq!(point.cursor().point(), Some(point));
+            if let Some(point) = cursor.decode() {
+                prop_assert_eq!(point.encode().decode(), Some(point));
             }
         }
         if let Ok(position) = text.parse::<Position>() {
             prop_assert_eq!(position.as_str(), text);
             if let Some(seq) = position.seq() {
-                prop_assert_eq!(Position::of(seq), position);
+                prop_assert_eq!(Position::from_seq(seq), position);
             }
         }
     }

@@ -1,7 +1,7 @@
 //! An edge's position in the stream. Only control replicas interpret it.
 //!
 //! # Invariants
-//! - Cursors and positions are URL-safe, limited in length, and valid in header fields.
+//! - Cursors and positions are URL-safe, limited in length, and valid in headers.
 //! - A cursor names the cluster and the incarnation of its log, so that a foreign cursor can be
 //!   distinguished from an old one.
 //! - Positions of one log are also ordered as strings.
@@ -34,11 +34,11 @@ impl Cursor {
     }
 
     /// Its content; `None` if it has another format.
-    pub fn point(&self) -> Option<Point> {
+    pub fn decode(&self) -> Option<CursorData> {
         let bytes = URL_SAFE_NO_PAD.decode(&self.0).ok()?;
-        let (inside, rest) = postcard::take_from_bytes::<Inside>(&bytes).ok()?;
-        let Inside { version, cluster, incarnation, at } = inside;
-        (version == VERSION && rest.is_empty()).then_some(Point { cluster, incarnation, at })
+        let (encoded, rest) = postcard::take_from_bytes::<EncodedCursor>(&bytes).ok()?;
+        let EncodedCursor { version, cluster, incarnation, at } = encoded;
+        (version == VERSION && rest.is_empty()).then_some(CursorData { cluster, incarnation, at })
     }
 }
 
@@ -49,69 +49,69 @@ impl Cursor {
         if self == other {
             return Some(true);
         }
-        let (here, there) = (self.point()?, other.point()?);
-        if (here.cluster, here.incarnation) != (there.cluster, there.incarnation) {
+        let (ours, theirs) = (self.decode()?, other.decode()?);
+        if (ours.cluster, ours.incarnation) != (theirs.cluster, theirs.incarnation) {
             return None;
         }
-        match (here.at, there.at) {
-            (At::Seq(here), At::Seq(there)) => Some(here >= there),
-            (At::Vv(here), At::Vv(there)) => Some(
-                there.iter().all(|(replica, n)| here.get(replica).is_some_and(|have| have >= n)),
+        match (ours.at, theirs.at) {
+            (CursorPosition::Seq(ours), CursorPosition::Seq(theirs)) => Some(ours >= theirs),
+            (CursorPosition::Vv(ours), CursorPosition::Vv(theirs)) => Some(
+                theirs.iter().all(|(replica, n)| ours.get(replica).is_some_and(|have| have >= n)),
             ),
-            (At::Seq(_), At::Vv(_)) | (At::Vv(_), At::Seq(_)) => None,
+            (CursorPosition::Seq(_), CursorPosition::Vv(_)) | (CursorPosition::Vv(_), CursorPosition::Seq(_)) => None,
         }
     }
 
     /// Whether both are vectors and this one includes `other`. Replicas may express one position by
     /// different vectors, so equality is not enough.
-    pub fn encloses(&self, other: &Self) -> bool {
-        let is_vector = |cursor: &Self| matches!(cursor.point(), Some(Point { at: At::Vv(_), .. }));
+    pub fn covers_vector(&self, other: &Self) -> bool {
+        let is_vector = |cursor: &Self| matches!(cursor.decode(), Some(CursorData { at: CursorPosition::Vv(_), .. }));
         self == other || (is_vector(other) && self.covers(other) == Some(true))
     }
 
     /// The union of both vectors if they belong to one cluster; else `other`.
     #[must_use]
-    pub fn joined(&self, other: &Self) -> Self {
-        let (Some(mut here), Some(there)) = (self.point(), other.point()) else {
+    pub fn merge(&self, other: &Self) -> Self {
+        let (Some(mut ours), Some(theirs)) = (self.decode(), other.decode()) else {
             return other.clone();
         };
-        let same = (here.cluster, here.incarnation) == (there.cluster, there.incarnation);
-        let (At::Vv(known), At::Vv(more)) = (&mut here.at, there.at) else { return other.clone() };
+        let same = (ours.cluster, ours.incarnation) == (theirs.cluster, theirs.incarnation);
+        let (CursorPosition::Vv(merged), CursorPosition::Vv(incoming)) = (&mut ours.at, theirs.at) else { return other.clone() };
         if !same {
             return other.clone();
         }
-        for (replica, n) in more {
-            let known = known.entry(replica).or_default();
-            *known = n.max(*known);
+        for (replica, n) in incoming {
+            let merged = merged.entry(replica).or_default();
+            *merged = n.max(*merged);
         }
-        here.cursor()
+        ours.encode()
     }
 }
 
 /// The content of a cursor.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Point {
+pub struct CursorData {
     /// The cluster that the log belongs to.
     pub cluster: [u8; 16],
     /// The incarnation of the log.
     pub incarnation: u64,
     /// The position.
-    pub at: At,
+    pub at: CursorPosition,
 }
 
-impl Point {
+impl CursorData {
     /// Encodes it as a cursor.
-    pub fn cursor(&self) -> Cursor {
+    pub fn encode(&self) -> Cursor {
         let Self { cluster, incarnation, at } = self.clone();
-        let inside = Inside { version: VERSION, cluster, incarnation, at };
-        let bytes = postcard::to_allocvec(&inside).expect("cannot fail for plain data");
+        let encoded = EncodedCursor { version: VERSION, cluster, incarnation, at };
+        let bytes = postcard::to_allocvec(&encoded).expect("cannot fail for plain data");
         Cursor(URL_SAFE_NO_PAD.encode(bytes))
     }
 }
 
 /// A position in a log.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum At {
+pub enum CursorPosition {
     /// Everything up to this sequence number.
     Seq(u64),
     /// The number of operations from each replica.
@@ -119,19 +119,19 @@ pub enum At {
 }
 
 #[derive(Serialize, Deserialize)]
-struct Inside {
+struct EncodedCursor {
     version: u8,
     cluster: [u8; 16],
     incarnation: u64,
-    at: At,
+    at: CursorPosition,
 }
 
 impl FromStr for Cursor {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let fits = (1..=MAX_CURSOR).contains(&text.len()) && is_url_safe(text);
-        if fits { Ok(Self(text.to_owned())) } else { Err("is not a cursor".to_owned()) }
+        let is_valid = (1..=MAX_CURSOR).contains(&text.len()) && is_url_safe(text);
+        if is_valid { Ok(Self(text.to_owned())) } else { Err("is not a cursor".to_owned()) }
     }
 }
 
@@ -147,7 +147,7 @@ pub struct Position(String);
 
 impl Position {
     /// The position of the sequence number `seq`.
-    pub fn of(seq: u64) -> Self {
+    pub fn from_seq(seq: u64) -> Self {
         Self(format!("{seq:020}"))
     }
 
@@ -158,8 +158,8 @@ impl Position {
 
     /// The sequence number; `None` if it has another format.
     pub fn seq(&self) -> Option<u64> {
-        let fits = self.0.len() == 20 && self.0.bytes().all(|b| b.is_ascii_digit());
-        if fits { self.0.parse().ok() } else { None }
+        let is_valid = self.0.len() == 20 && self.0.bytes().all(|b| b.is_ascii_digit());
+        if is_valid { self.0.parse().ok() } else { None }
     }
 }
 
@@ -167,8 +167,8 @@ impl FromStr for Position {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let fits = (1..=MAX_CURSOR).contains(&text.len()) && is_url_safe(text);
-        if fits { Ok(Self(text.to_owned())) } else { Err("is not a position".to_owned()) }
+        let is_valid = (1..=MAX_CURSOR).contains(&text.len()) && is_url_safe(text);
+        if is_valid { Ok(Self(text.to_owned())) } else { Err("is not a position".to_owned()) }
     }
 }
 
@@ -192,29 +192,29 @@ mod tests {
 
     use proptest::prelude::{any, proptest};
 
-    use super::{At, Cursor, MAX_CURSOR, Point, Position};
+    use super::{CursorPosition, Cursor, MAX_CURSOR, CursorData, Position};
 
     #[test]
     fn cursors_have_a_fixed_format() {
         let rows = [
-            (At::Seq(300), "AQcHBwcHBwcHBwcHBwcHBwcCAKwC"),
-            (At::Vv(BTreeMap::from([("a".to_owned(), 5)])), "AQcHBwcHBwcHBwcHBwcHBwcCAQEBYQU"),
+            (CursorPosition::Seq(300), "AQcHBwcHBwcHBwcHBwcHBwcCAKwC"),
+            (CursorPosition::Vv(BTreeMap::from([("a".to_owned(), 5)])), "AQcHBwcHBwcHBwcHBwcHBwcCAQEBYQU"),
         ];
         for (at, golden) in rows {
-            let point = Point { cluster: [7; 16], incarnation: 2, at };
-            assert_eq!(point.cursor().as_str(), golden);
-            assert_eq!(golden.parse::<Cursor>().unwrap().point(), Some(point));
+            let point = CursorData { cluster: [7; 16], incarnation: 2, at };
+            assert_eq!(point.encode().as_str(), golden);
+            assert_eq!(golden.parse::<Cursor>().unwrap().decode(), Some(point));
         }
     }
 
     #[test]
     fn cursors_cover_earlier_ones_of_the_same_incarnation() {
         let seq = |cluster, incarnation, n| {
-            Point { cluster: [cluster; 16], incarnation, at: At::Seq(n) }.cursor()
+            CursorData { cluster: [cluster; 16], incarnation, at: CursorPosition::Seq(n) }.encode()
         };
         let vv = |entries: &[(&str, u64)]| {
             let entries = entries.iter().map(|(name, n)| ((*name).to_owned(), *n)).collect();
-            Point { cluster: [1; 16], incarnation: 1, at: At::Vv(entries) }.cursor()
+            CursorData { cluster: [1; 16], incarnation: 1, at: CursorPosition::Vv(entries) }.encode()
         };
         let text = |text: &str| text.parse::<Cursor>().unwrap();
         let rows = [
@@ -241,7 +241,7 @@ mod tests {
         // Another version, extra bytes, truncated, arbitrary text.
         let rows = ["AgcHBwcHBwcHBwcHBwcHBwcCAKwC", "AQcHBwcHBwcHBwcHBwcHBwcCAKwCAA", "AQcH", "x"];
         for text in rows {
-            assert_eq!(text.parse::<Cursor>().unwrap().point(), None, "{text}");
+            assert_eq!(text.parse::<Cursor>().unwrap().decode(), None, "{text}");
         }
         for text in ["", "a b", "a=", "a\n", "é"] {
             assert!(text.parse::<Cursor>().is_err(), "{text:?}");
@@ -253,22 +253,22 @@ mod tests {
     proptest! {
         #[test]
         fn positions_are_ordered_as_strings(a in any::<u64>(), b in any::<u64>()) {
-            assert_eq!(a.cmp(&b), Position::of(a).cmp(&Position::of(b)));
-            assert_eq!(Position::of(a).seq(), Some(a));
+            assert_eq!(a.cmp(&b), Position::from_seq(a).cmp(&Position::from_seq(b)));
+            assert_eq!(Position::from_seq(a).seq(), Some(a));
         }
 
         #[test]
         fn contents_round_trip(cluster in any::<[u8; 16]>(), incarnation in any::<u64>(),
                                   seq in any::<u64>()) {
-            let point = Point { cluster, incarnation, at: At::Seq(seq) };
-            let text = point.cursor().as_str().to_owned();
-            assert_eq!(text.parse::<Cursor>().unwrap().point(), Some(point));
+            let point = CursorData { cluster, incarnation, at: CursorPosition::Seq(seq) };
+            let text = point.encode().as_str().to_owned();
+            assert_eq!(text.parse::<Cursor>().unwrap().decode(), Some(point));
         }
 
         #[test]
         fn arbitrary_text_never_panics(text in any::<String>()) {
             if let Ok(cursor) = text.parse::<Cursor>() {
-                drop(cursor.point());
+                drop(cursor.decode());
             }
         }
     }

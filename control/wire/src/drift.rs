@@ -4,4 +4,4 @@
 //! expired. Both therefore use the same assumption about clock drift.
 
 /// A clock gains or loses less than one part in this many: 0.02 %.
-pub const DRIFT: u32 = 5_000;
+pub const DRIFT_DIVISOR: u32 = 5_000;

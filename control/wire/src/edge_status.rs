@@ -7,7 +7,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::node_problem::NodeProblem;
-use crate::seed::Moment;
+use crate::seed::Timestamp;
 
 /// The status of an edge.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
@@ -54,7 +54,7 @@ pub struct EdgeStatus {
     pub control: Option<ControlStatus>,
     /// When the mTLS certificate of this node expires.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub certificate_expires: Option<Moment>,
+    pub certificate_expires: Option<Timestamp>,
     /// Resources of the process.
     pub process: ProcessStatus,
 }

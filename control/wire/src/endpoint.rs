@@ -14,7 +14,7 @@ pub struct Endpoint {
     pub summary: &'static str,
     /// Any of these may call it; empty for everyone.
     pub access: &'static [Access],
-    /// Parameters of the query, and header fields.
+    /// Query parameters and headers.
     pub parameters: &'static [Parameter],
     /// The body of a request.
     pub request: Option<Content>,
@@ -27,32 +27,32 @@ pub struct Endpoint {
 /// Who may call an endpoint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Access {
-    /// Those with a token of this scope.
+    /// Callers with a token of this scope.
     Token(Scope),
     /// A registered edge, with its own secret.
     Edge,
     /// Another control replica, with the shared secret.
     Replica,
-    /// A front door, with a text that follows from its `encryption_key_file`.
-    Seal,
-    /// A front door, by its certificate. Where nodes have none, everyone in their network.
+    /// A front door, with a token derived from its `encryption_key_file`.
+    EncryptionKey,
+    /// A front door, by its certificate. If nodes have no certificates, anyone in their network.
     Front,
     /// A new node, with the token of an invitation.
     Invitation,
-    /// Those with the key of a console, which its link ends with.
-    Key,
+    /// Callers with the console's key, which is the end of its link.
+    ConsoleKey,
     /// Everyone, if the node listens only on loopback.
     Loopback,
 }
 
-/// A parameter of the query, or a header field.
+/// A query parameter or a header.
 #[derive(Debug, Clone, Copy)]
 pub struct Parameter {
     /// Its name.
     pub name: &'static str,
     /// Where it is sent.
     pub location: Location,
-    /// Whether a request without it is refused.
+    /// Whether a request without it is rejected.
     pub required: bool,
     /// What it means.
     pub description: &'static str,
@@ -63,7 +63,7 @@ pub struct Parameter {
 pub enum Location {
     /// In the query.
     Query,
-    /// In a header field.
+    /// In a header.
     Header,
 }
 
@@ -73,14 +73,14 @@ pub struct Content {
     /// Its media type.
     pub media_type: &'static str,
     /// Its schema, if it is JSON.
-    pub schema: Option<SchemaOf>,
+    pub schema: Option<SchemaFn>,
 }
 
 /// Writes the schema of a type.
-pub type SchemaOf = fn(&mut SchemaGenerator) -> Schema;
+pub type SchemaFn = fn(&mut SchemaGenerator) -> Schema;
 
-/// The media type of a response without an end.
-const EVENTS: &str = "text/event-stream";
+/// The media type of server-sent events.
+const EVENT_STREAM: &str = "text/event-stream";
 
 impl Parameter {
     /// An optional query parameter.
@@ -88,7 +88,7 @@ impl Parameter {
         Self { name, location: Location::Query, required: false, description }
     }
 
-    /// An optional header field.
+    /// An optional header.
     pub const fn header(name: &'static str, description: &'static str) -> Self {
         Self { name, location: Location::Header, required: false, description }
     }
@@ -169,7 +169,7 @@ impl Endpoint {
 
     /// The parameter in `path`, or an empty text if the endpoint has none; `None` if the path does
     /// not match. Paths are compared unescaped, as no name in the API needs escaping.
-    pub fn parameter_in<'p>(&self, path: &'p str) -> Option<&'p str> {
+    pub fn match_path<'p>(&self, path: &'p str) -> Option<&'p str> {
         let Some((before, rest)) = self.path.split_once('{') else {
             return (path == self.path).then_some("");
         };
@@ -185,11 +185,11 @@ impl Endpoint {
             && !matches!(self.path, "/healthz" | "/readyz" | "/v1/ca")
     }
 
-    /// The methods that it answers.
+    /// The methods that it supports.
     pub fn methods(&self) -> &'static [&'static str] {
-        let is_endless = self.response.is_some_and(|content| content.media_type == EVENTS);
+        let is_stream = self.response.is_some_and(|content| content.media_type == EVENT_STREAM);
         match self.method {
-            "GET" if is_endless => &["GET"],
+            "GET" if is_stream => &["GET"],
             "GET" => &["GET", "HEAD"],
             "POST" => &["POST"],
             "PUT" => &["PUT"],
@@ -201,23 +201,23 @@ impl Endpoint {
 
 /// The route of a request.
 #[derive(Debug)]
-pub enum Found<'r, 'p, R> {
+pub enum RouteMatch<'r, 'p, R> {
     /// The route, and the parameter in the path.
     Route(&'r R, &'p str),
     /// The path exists, but only with the methods in the `Allow` value.
-    OtherMethods(&'r R, String),
-    /// None.
-    Nothing,
+    MethodNotAllowed(&'r R, String),
+    /// No route has this path.
+    NotFound,
 }
 
-impl<'r, 'p, R: AsRef<Endpoint>> Found<'r, 'p, R> {
+impl<'r, 'p, R: AsRef<Endpoint>> RouteMatch<'r, 'p, R> {
     /// Finds the route of a request. Routes with the same path must be adjacent.
-    pub fn of(routes: &'r [R], method: &str, path: &'p str) -> Self {
+    pub fn find(routes: &'r [R], method: &str, path: &'p str) -> Self {
         let mut other = None;
         let mut allowed: Vec<&str> = Vec::new();
         for route in routes {
             let endpoint = route.as_ref();
-            let Some(name) = endpoint.parameter_in(path) else { continue };
+            let Some(name) = endpoint.match_path(path) else { continue };
             if endpoint.methods().contains(&method) {
                 return Self::Route(route, name);
             }
@@ -225,8 +225,8 @@ impl<'r, 'p, R: AsRef<Endpoint>> Found<'r, 'p, R> {
             other = other.or(Some(route));
         }
         match other {
-            Some(route) => Self::OtherMethods(route, allowed.join(", ")),
-            None => Self::Nothing,
+            Some(route) => Self::MethodNotAllowed(route, allowed.join(", ")),
+            None => Self::NotFound,
         }
     }
 }
@@ -261,7 +261,7 @@ mod tests {
             ("/v1/edges", "", None),
         ];
         for (of, path, want) in rows {
-            assert_eq!(Endpoint::get(of, "").parameter_in(path), want, "{of} in {path}");
+            assert_eq!(Endpoint::get(of, "").match_path(path), want, "{of} in {path}");
         }
     }
 }

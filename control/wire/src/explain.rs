@@ -1,4 +1,4 @@
-//! `GET /v1/explain` of an edge: what it has stored for a URL, and what the next request gets.
+//! `GET /v1/explain` of an edge: what it has cached for a URL, and what the next request gets.
 
 use std::collections::BTreeMap;
 
@@ -33,7 +33,7 @@ pub struct Explanation {
     pub stored: Vec<StoredVariant>,
     /// What the disk of the edge has for the key; absent if it has nothing that may be used.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub disk: Option<OnDisk>,
+    pub disk: Option<DiskEntryInfo>,
     /// Whether its fetches are not collapsed, as earlier responses could not be shared.
     pub kept_apart: bool,
     /// Why the last response was not cached, if the edge remembers it.
@@ -41,7 +41,7 @@ pub struct Explanation {
     /// Where the edge would fetch it from, the first choice first.
     pub origins: Vec<ExplainedOrigin>,
     /// What the edge knows about purges.
-    pub purges: KnownPurges,
+    pub purges: ExplainedPurges,
     /// What the next such request gets.
     pub next: NextRequest,
 }
@@ -57,7 +57,7 @@ pub struct ExplainedFunction {
 
 /// Variants on disk.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
-pub struct OnDisk {
+#[schemars(rename = "OnDisk")] pub struct DiskEntryInfo {
     /// The number of the file that has them.
     pub segment: u32,
     /// Number of purges that were known when they were written: only later ones apply.
@@ -169,7 +169,7 @@ pub struct StoredVariant {
     /// Its tags, by which purges can select it.
     pub tags: Vec<String>,
     /// Values of `Surrogate-Key` and `Cache-Tag` that are not valid tags.
-    pub refused_tags: Vec<RefusedTag>,
+    pub refused_tags: Vec<RejectedTag>,
     /// `current`, `outdated` (softly purged) or `purged`.
     pub standing: String,
     /// The origin has refused it since it was cached, so it is not served until the origin confirms it.
@@ -183,7 +183,7 @@ pub struct StoredVariant {
 
 /// An invalid tag from the origin.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
-pub struct RefusedTag {
+#[schemars(rename = "RefusedTag")] pub struct RejectedTag {
     /// Its beginning.
     pub value: String,
     /// `too-long` or `control-character`.
@@ -220,7 +220,7 @@ pub struct AppliedPurge {
 
 /// What the edge knows of purges.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
-pub struct KnownPurges {
+#[schemars(rename = "KnownPurges")] pub struct ExplainedPurges {
     /// The number of the newest one.
     pub epoch: u64,
     /// Every purge acknowledged longer ago than this is applied. `null` if unknown.

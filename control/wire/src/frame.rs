@@ -29,7 +29,7 @@ pub const MAX_FRAME: usize = 2 << 20;
 /// The version of the stream, in its first frame.
 pub const VERSION: u32 = 1;
 
-/// A piece of the stream.
+/// One frame of the stream.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Frame {
     /// The first frame: the replica and its version.
@@ -38,7 +38,7 @@ pub enum Frame {
     SnapBegin {
         /// The cursor after the snapshot.
         cursor: Cursor,
-        /// The edge must drop all stored responses.
+        /// The edge must drop all cached responses.
         purge_all: bool,
     },
     /// Purges of a snapshot, older than its cursor.
@@ -82,7 +82,7 @@ pub struct Hello {
     pub mode: Mode,
     /// The incarnation of the log.
     pub incarnation: u64,
-    /// The oldest kept entry; an edge that is further behind gets a snapshot.
+    /// The oldest retained entry; an edge that is further behind gets a snapshot.
     pub low_water: Position,
     /// A frame arrives at least this often.
     pub heartbeat_ms: u64,
@@ -143,8 +143,8 @@ pub enum ByeReason {
 }
 
 impl ByeReason {
-    /// The word in JSON, logs and metrics.
-    pub const fn token(self) -> &'static str {
+    /// Its name in JSON, logs and metrics.
+    pub const fn as_str(self) -> &'static str {
         match self {
             Self::Slow => "slow",
             Self::Stopping => "stopping",
@@ -165,7 +165,7 @@ struct Versioned<T> {
 }
 
 #[derive(Serialize, Deserialize)]
-struct Beginning {
+struct SnapBeginData {
     cursor: Cursor,
     purge_all: bool,
 }
@@ -177,7 +177,7 @@ struct Register<K, V> {
 }
 
 #[derive(Serialize)]
-struct Nothing {}
+struct EmptyData {}
 
 impl Frame {
     /// The edge's cursor after it, if the stream can be resumed there.
@@ -194,19 +194,19 @@ impl Frame {
     /// Appends it to `out`.
     pub fn write(&self, out: &mut Vec<u8>) {
         match self {
-            Self::Hello(hello) => event(out, "hello", None, &Versioned { version: VERSION, hello }),
+            Self::Hello(hello) => write_event(out, "hello", None, &Versioned { version: VERSION, hello }),
             Self::SnapBegin { cursor, purge_all } => {
                 let (cursor, purge_all) = (cursor.clone(), *purge_all);
-                event(out, "snap-begin", None, &Beginning { cursor, purge_all });
+                write_event(out, "snap-begin", None, &SnapBeginData { cursor, purge_all });
             }
-            Self::SnapItem(item) => event(out, "snap-item", None, item),
-            Self::SnapEnd { cursor } => event(out, "snap-end", Some(cursor), &Nothing {}),
-            Self::Op { cursor, operation } => event(out, "op", Some(cursor), operation),
+            Self::SnapItem(item) => write_event(out, "snap-item", None, item),
+            Self::SnapEnd { cursor } => write_event(out, "snap-end", Some(cursor), &EmptyData {}),
+            Self::Op { cursor, operation } => write_event(out, "op", Some(cursor), operation),
             Self::Config { cursor, key, value } => {
-                event(out, "config", Some(cursor), &Register { key, value });
+                write_event(out, "config", Some(cursor), &Register { key, value });
             }
-            Self::Bookmark { cursor } => event(out, "bookmark", Some(cursor), &Nothing {}),
-            Self::Bye(bye) => event(out, "bye", None, bye),
+            Self::Bookmark { cursor } => write_event(out, "bookmark", Some(cursor), &EmptyData {}),
+            Self::Bye(bye) => write_event(out, "bye", None, bye),
         }
     }
 
@@ -218,7 +218,7 @@ impl Frame {
     }
 }
 
-fn event(out: &mut Vec<u8>, name: &str, id: Option<&Cursor>, data: &impl Serialize) {
+fn write_event(out: &mut Vec<u8>, name: &str, id: Option<&Cursor>, data: &impl Serialize) {
     out.extend_from_slice(b"event: ");
     out.extend_from_slice(name.as_bytes());
     if let Some(id) = id {
@@ -247,7 +247,7 @@ pub enum WireError {
     },
     /// A frame is invalid.
     #[error("a frame {event:?} of the stream is broken: {why}")]
-    Broken {
+    Malformed {
         /// Kind of the frame.
         event: String,
         /// The error.
@@ -272,13 +272,13 @@ impl FrameDecoder {
         let mut from = self.unread.len().saturating_sub(1);
         self.unread.extend_from_slice(bytes);
         let (mut frames, mut start) = (Vec::new(), 0);
-        while let Some(end) = end_of_event(&self.unread, from) {
+        while let Some(end) = find_event_end(&self.unread, from) {
             let event = self.unread.get(start..end).unwrap_or_default();
             if event.len() > MAX_FRAME {
                 return Err(WireError::TooLong);
             }
             let text = std::str::from_utf8(event).map_err(|_invalid| WireError::NotText)?;
-            frames.extend(frame(text)?);
+            frames.extend(parse_frame(text)?);
             start = end + 2;
             from = start;
         }
@@ -291,12 +291,12 @@ impl FrameDecoder {
 }
 
 /// The position of the next empty line, at or after `from`.
-fn end_of_event(bytes: &[u8], from: usize) -> Option<usize> {
+fn find_event_end(bytes: &[u8], from: usize) -> Option<usize> {
     bytes.get(from..)?.windows(2).position(|two| two == b"\n\n").map(|at| from + at)
 }
 
 /// Decodes an event; `None` for a comment or an unknown kind.
-fn frame(text: &str) -> Result<Option<Frame>, WireError> {
+fn parse_frame(text: &str) -> Result<Option<Frame>, WireError> {
     let (mut event, mut id, mut data) = ("", None, String::new());
     for line in text.lines() {
         let (field, value) = line.split_once(':').unwrap_or((line, ""));
@@ -308,43 +308,43 @@ fn frame(text: &str) -> Result<Option<Frame>, WireError> {
             _ => {}
         }
     }
-    let broken = |why: String| WireError::Broken { event: event.to_owned(), why };
+    let malformed = |why: String| WireError::Malformed { event: event.to_owned(), why };
     let cursor = || {
-        let id = id.ok_or_else(|| broken("it has no id".to_owned()))?;
-        id.parse::<Cursor>().map_err(|rule| broken(format!("its id {rule}")))
+        let id = id.ok_or_else(|| malformed("it has no id".to_owned()))?;
+        id.parse::<Cursor>().map_err(|rule| malformed(format!("its id {rule}")))
     };
     Ok(Some(match event {
-        "hello" => Frame::Hello(hello(&data)?),
+        "hello" => Frame::Hello(parse_hello(&data)?),
         "snap-begin" => {
-            let Beginning { cursor, purge_all } = json(event, &data)?;
+            let SnapBeginData { cursor, purge_all } = parse_json(event, &data)?;
             Frame::SnapBegin { cursor, purge_all }
         }
-        "snap-item" => Frame::SnapItem(json(event, &data)?),
+        "snap-item" => Frame::SnapItem(parse_json(event, &data)?),
         "snap-end" => Frame::SnapEnd { cursor: cursor()? },
-        "op" => Frame::Op { cursor: cursor()?, operation: json(event, &data)? },
+        "op" => Frame::Op { cursor: cursor()?, operation: parse_json(event, &data)? },
         "config" => {
-            let Register { key, value } = json(event, &data)?;
+            let Register { key, value } = parse_json(event, &data)?;
             Frame::Config { cursor: cursor()?, key, value }
         }
         "bookmark" => Frame::Bookmark { cursor: cursor()? },
-        "bye" => Frame::Bye(json(event, &data)?),
+        "bye" => Frame::Bye(parse_json(event, &data)?),
         _ => return Ok(None),
     }))
 }
 
 /// Checks the version first, because another one may use different fields.
-fn hello(data: &str) -> Result<Hello, WireError> {
+fn parse_hello(data: &str) -> Result<Hello, WireError> {
     #[derive(Deserialize)]
     struct Version {
         version: u32,
     }
-    let Version { version: found } = json("hello", data)?;
-    if found == VERSION { json("hello", data) } else { Err(WireError::Version { found }) }
+    let Version { version: found } = parse_json("hello", data)?;
+    if found == VERSION { parse_json("hello", data) } else { Err(WireError::Version { found }) }
 }
 
-fn json<T: DeserializeOwned>(event: &str, data: &str) -> Result<T, WireError> {
+fn parse_json<T: DeserializeOwned>(event: &str, data: &str) -> Result<T, WireError> {
     serde_json::from_str(data)
-        .map_err(|error| WireError::Broken { event: event.to_owned(), why: error.to_string() })
+        .map_err(|error| WireError::Malformed { event: event.to_owned(), why: error.to_string() })
 }
 
 #[cfg(test)]

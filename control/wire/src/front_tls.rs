@@ -1,18 +1,19 @@
-//! What front doors need for HTTPS of sites, as edges have it from their stream.
+//! The TLS data of sites for front doors. Edges get the same data from their stream.
 
 use std::collections::BTreeMap;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// `GET /v1/tls`, for those with the seal.
+/// `GET /v1/tls`, for nodes with the encryption key.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct FrontTls {
-    /// How new this is: the incarnation of the log, and its last entry. The same at all replicas.
+    /// The version of this data: the incarnation of the log, and its last entry. The same at all
+    /// replicas.
     pub position: (u64, u64),
-    /// Certificates, answers for CAs and secrets of session tickets: the registers below `tls/` by key, each sealed
-    /// under its key.
+    /// Certificates, ACME challenges and session ticket keys: the registers below `tls/` by key,
+    /// each encrypted with that key as its name.
     pub sealed: BTreeMap<String, String>,
 }
 

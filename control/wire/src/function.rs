@@ -1,4 +1,4 @@
-//! `GET /v1/functions/{name}` of an edge, and the log there: the function of a site.
+//! `GET /v1/functions/{name}` of an edge: the status and the log of a site's function.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -19,14 +19,14 @@ pub struct FunctionView {
     pub file: Option<String>,
     /// Code that is not in use, although the control plane or the file has it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub refused: Option<RefusedCode>,
+    pub refused: Option<RejectedCode>,
     /// What each version has done since the start of the edge, the newest last.
     pub versions: Vec<FunctionCounts>,
 }
 
 /// Code that an edge does not use.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
-pub struct RefusedCode {
+#[schemars(rename = "RefusedCode")] pub struct RejectedCode {
     /// Its name.
     pub version: String,
     /// Why it cannot be loaded. `null`: it has not arrived yet.
@@ -56,14 +56,14 @@ pub struct FunctionCounts {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct FunctionLog {
     /// The oldest first.
-    pub lines: Vec<FunctionLine>,
+    pub lines: Vec<FunctionLogLine>,
     /// The number of the next line.
     pub next: u64,
 }
 
 /// A line of the log.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
-pub struct FunctionLine {
+#[schemars(rename = "FunctionLine")] pub struct FunctionLogLine {
     /// When, in milliseconds since 1970.
     pub at_unix_ms: u64,
     /// The beginning of the hash of its code.

@@ -47,7 +47,7 @@ impl FromStr for JoinRole {
 /// `POST /v1/invitations`.
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct InviteOrder {
+#[schemars(rename = "InviteOrder")] pub struct InviteRequest {
     /// The role of the new node.
     pub role: JoinRole,
     /// Its region, from the table of places.
@@ -63,7 +63,7 @@ pub struct InviteOrder {
 
 /// A new invitation.
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
-pub struct Invited {
+#[schemars(rename = "Invited")] pub struct InviteResponse {
     /// Its name, by which it can be removed.
     pub id: NodeName,
     /// A replica to join at.
@@ -94,7 +94,7 @@ pub struct JoinRequest {
 
 /// Everything that a new node needs.
 #[derive(Clone, Serialize, Deserialize, JsonSchema)]
-pub struct Joined {
+#[schemars(rename = "Joined")] pub struct JoinResponse {
     /// Its name.
     pub name: NodeName,
     /// Its region.
@@ -111,7 +111,7 @@ pub struct Joined {
     pub control_file: Option<String>,
 }
 
-impl fmt::Debug for Joined {
+impl fmt::Debug for JoinResponse {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Joined").field("name", &self.name).finish_non_exhaustive()
     }
@@ -119,7 +119,7 @@ impl fmt::Debug for Joined {
 
 /// The response to `POST /v1/renewals`.
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
-pub struct Renewed {
+#[schemars(rename = "Renewed")] pub struct RenewalResponse {
     /// The new certificate, in PEM.
     pub certificate: String,
 }

@@ -1,25 +1,27 @@
 //! Data exchanged between the control plane, edges, front doors and clients; nothing else.
 //!
 //! - this file: registration and pings of edges; views of edges and regions
-//! - [`selector`], [`operation`], [`purge`]: purges as ordered, logged and delivered;
-//!   [`wait`]: which edges a purge waits for; [`tag`]: the syntax of tags
-//! - [`dialect`]: purges as plugins send them; [`pattern`]: their URL patterns; [`site_purge`]: their sites
+//! - [`selector`], [`operation`], [`purge`]: purges as requested, logged and delivered; [`wait`]:
+//!   which edges a purge waits for; [`tag`]: the syntax of tags
+//! - [`plugin_purge`]: purges as plugins send them; [`pattern`]: their URL patterns;
+//!   [`site_purge`]: their sites
 //! - [`frame`]: the stream to an edge. [`cursor`]: an edge's position in it
 //! - [`observation`]: the state of an edge as seen by single replicas
 //! - [`front_tls`]: certificates of sites for front doors
-//! - [`limits`]: clients that ask often, as edges of a region tell each other
-//! - [`register`], [`site_history`], [`rollout`], [`seed`], [`steering`], [`pacelc`], [`members`], [`replica_status`]: other
-//!   resources of the control API
+//! - [`limits`]: the rate limit counters that the edges of a region share
+//! - [`register`], [`site_history`], [`rollout`], [`seed`], [`steering`], [`pacelc`], [`members`],
+//!   [`replica_status`]: other resources of the control API
 //! - [`edge_status`], [`explain`], [`function`], [`edge_admin`]: the admin listener of an edge
-//! - [`traffic`]: why requests miss, top lists and the tail. [`trial`]: a proposed site in live traffic
+//! - [`traffic`]: why requests miss, top lists and the tail. [`trial`]: a proposed site in live
+//!   traffic
 //! - [`outage`]: what survives an origin outage, and rehearsals of one
 //! - [`join`]: invitations, joined nodes and the list of replicas
-//! - [`uncounted`]: what marks the requests of the console
+//! - [`uncounted`]: the header that marks the console's requests
 //! - [`endpoint`], [`openapi`]: the description of an API
-//! - [`base_url`], [`secret`]: values with their own rules
+//! - [`base_url`], [`secret`]: validated values
 //! - [`drift`]: the clock drift that leases allow for
-//! - [`reload`]: what a node has taken over from its changed configuration file; [`upgrade`]: its new process
-//! - [`problem`]: the body of an error. [`node_problem`]: what a node knows to be wrong
+//! - [`reload`]: the result of a configuration reload; [`upgrade`]: the result of a binary upgrade
+//! - [`problem`]: the body of an error. [`node_problem`]: the problems that a node reports
 //!
 //! It only checks syntax. The control plane decides who may register and whether an edge is alive.
 //! Nodes are addressed by name, through their own tables; `url` and `admin` tell clients and
@@ -35,7 +37,7 @@
 
 pub mod base_url;
 pub mod cursor;
-pub mod dialect;
+pub mod plugin_purge;
 pub mod drift;
 pub mod edge_admin;
 pub mod edge_status;
@@ -92,11 +94,11 @@ use crate::secret::Secret;
 
 pub use crate::observation::EdgeState;
 
-/// The longest name of a city, in bytes of UTF-8.
+/// Max length of a city name, in bytes of UTF-8.
 pub const MAX_CITY: usize = 128;
 
-/// Longest interval between heartbeats that a replica may request: one hour.
-pub const MAX_BEAT: Duration = Duration::from_secs(3_600);
+/// Max interval between heartbeats that a replica may request: one hour.
+pub const MAX_HEARTBEAT_INTERVAL: Duration = Duration::from_secs(3_600);
 
 /// `POST /v1/edges`: an edge registers, with a token of scope `edge`.
 ///
@@ -141,32 +143,33 @@ pub struct DiskHistory {
 }
 
 impl DiskHistory {
-    /// Whether `known`, which the control plane remembers, happened after the state of this disk.
-    pub fn is_older_than(&self, known: &Self) -> bool {
-        let is_later_start = known.starts == self.starts && known.run != self.run;
-        known.own_purges > self.own_purges || known.starts > self.starts || is_later_start
+    /// Whether this disk is older than the history that the control plane has recorded.
+    pub fn is_older_than(&self, recorded: &Self) -> bool {
+        let is_later_start = recorded.starts == self.starts && recorded.run != self.run;
+        recorded.own_purges > self.own_purges || recorded.starts > self.starts || is_later_start
     }
 
-    /// Both histories in one.
+    /// Merges both histories.
     #[must_use]
-    pub fn joined(self, later: Self) -> Self {
+    pub fn merge(self, later: Self) -> Self {
         let (starts, own_purges) =
             (self.starts.max(later.starts), self.own_purges.max(later.own_purges));
-        // Of two processes with the same count, the second has started from a copy, and has to be told so again.
+        // Of two processes with the same start count, the second runs on a copy of the disk.
+        // Keeping the first one's id detects that again.
         let run = if later.starts > self.starts { later.run } else { self.run };
         Self { starts, own_purges, run }
     }
 
     /// The history after the edge has run without this disk: its next start with it lacks the purges of that time.
     #[must_use]
-    pub fn unused(self) -> Self {
+    pub fn mark_unused(self) -> Self {
         if self.is_unused() {
             return self;
         }
         Self { starts: self.starts.saturating_add(1), run: 0, ..self }
     }
 
-    /// Whether the edge has run without this disk last.
+    /// Whether the edge's last run did not use this disk.
     pub fn is_unused(&self) -> bool {
         self.run == 0
     }
@@ -174,12 +177,12 @@ impl DiskHistory {
 
 /// The response to a [`Registration`]: 201, or 200 if the name was known.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Registered {
+#[schemars(rename = "Registered")] pub struct RegistrationResponse {
     /// The id of the edge in API paths: its name.
     pub id: NodeName,
     /// The secret for its heartbeats, as `Authorization: Bearer`. It replaces the previous one.
     pub secret: Secret,
-    /// Requested interval between heartbeats, in milliseconds; 1 to [`MAX_BEAT`].
+    /// Requested interval between heartbeats, in milliseconds; 1 to [`MAX_HEARTBEAT_INTERVAL`].
     #[serde(deserialize_with = "beat_ms")]
     pub beat_ms: u64,
     /// What the control plane knew of its disk before.
@@ -187,9 +190,9 @@ pub struct Registered {
     pub disk: Option<DiskHistory>,
 }
 
-impl Registered {
+impl RegistrationResponse {
     /// The interval at which the edge stays healthy with some margin.
-    pub const fn beat(&self) -> Duration {
+    pub const fn heartbeat_interval(&self) -> Duration {
         Duration::from_millis(self.beat_ms)
     }
 }
@@ -362,7 +365,7 @@ impl EdgeView {
 
 /// `DELETE /v1/edges/{id}` by the edge itself, which stops: an optional body.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
-pub struct Leaving {
+#[schemars(rename = "Leaving")] pub struct LeaveRequest {
     /// The last state of its disk, if it has one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disk: Option<DiskHistory>,
@@ -380,8 +383,8 @@ pub enum Intent {
 }
 
 impl Intent {
-    /// The word in JSON, logs and metrics.
-    pub const fn token(self) -> &'static str {
+    /// Its name in JSON, logs and metrics.
+    pub const fn as_str(self) -> &'static str {
         match self {
             Self::Active => "active",
             Self::Drained => "drained",
@@ -430,8 +433,8 @@ pub enum RegionState {
 }
 
 impl RegionState {
-    /// The word in JSON, logs and metrics.
-    pub const fn token(self) -> &'static str {
+    /// Its name in JSON, logs and metrics.
+    pub const fn as_str(self) -> &'static str {
         match self {
             Self::Active => "active",
             Self::Degraded => "degraded",
@@ -444,7 +447,7 @@ impl RegionState {
 /// `PUT /v1/regions/{region}/intent`: with a token of scope `operate`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)] // a misspelt field must not be ignored
-pub struct IntentOrder {
+#[schemars(rename = "IntentOrder")] pub struct IntentRequest {
     /// The new intent.
     pub state: Intent,
 }
@@ -461,14 +464,14 @@ fn city<'de, D: Deserializer<'de>>(from: D) -> Result<String, D::Error> {
 
 fn location<'de, D: Deserializer<'de>>(from: D) -> Result<Location, D::Error> {
     let place = Location::deserialize(from)?;
-    on_earth(place)
+    check_coordinates(place)
 }
 
 fn maybe_location<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Location>, D::Error> {
-    Option::<Location>::deserialize(from)?.map(on_earth).transpose()
+    Option::<Location>::deserialize(from)?.map(check_coordinates).transpose()
 }
 
-fn on_earth<E: de::Error>(place: Location) -> Result<Location, E> {
+fn check_coordinates<E: de::Error>(place: Location) -> Result<Location, E> {
     if place.is_valid() {
         Ok(place)
     } else {
@@ -478,7 +481,7 @@ fn on_earth<E: de::Error>(place: Location) -> Result<Location, E> {
 
 fn beat_ms<'de, D: Deserializer<'de>>(from: D) -> Result<u64, D::Error> {
     let beat = u64::deserialize(from)?;
-    if (1..=MAX_BEAT.as_secs() * 1_000).contains(&beat) {
+    if (1..=MAX_HEARTBEAT_INTERVAL.as_secs() * 1_000).contains(&beat) {
         Ok(beat)
     } else {
         Err(de::Error::custom("beat_ms must be between 1 and 3600000"))
@@ -487,7 +490,7 @@ fn beat_ms<'de, D: Deserializer<'de>>(from: D) -> Result<u64, D::Error> {
 
 #[cfg(test)]
 mod tests {
-    use super::{DiskHistory, Edges, FailClosed, IntentOrder, Ping, Registered, Registration};
+    use super::{DiskHistory, Edges, FailClosed, IntentRequest, Ping, RegistrationResponse, Registration};
 
     const REGISTRATION: &str = r#"{"name":"fra-1","region":"fra","city":"Frankfurt",
         "location":[50.03,8.57],"url":"http://127.0.0.1:8083","admin":"http://127.0.0.1:8084"}"#;
@@ -527,9 +530,9 @@ mod tests {
     fn ignores_unknown_fields_except_in_orders() {
         let text = REGISTRATION.replacen('{', r#"{"later":1,"#, 1);
         assert!(serde_json::from_str::<Registration>(&text).is_ok());
-        assert!(serde_json::from_str::<IntentOrder>(r#"{"state":"drained"}"#).is_ok());
-        assert!(serde_json::from_str::<IntentOrder>(r#"{"state":"drained","later":1}"#).is_err());
-        assert!(serde_json::from_str::<IntentOrder>(r#"{"state":"asleep"}"#).is_err());
+        assert!(serde_json::from_str::<IntentRequest>(r#"{"state":"drained"}"#).is_ok());
+        assert!(serde_json::from_str::<IntentRequest>(r#"{"state":"drained","later":1}"#).is_err());
+        assert!(serde_json::from_str::<IntentRequest>(r#"{"state":"asleep"}"#).is_err());
     }
 
     #[test]
@@ -547,23 +550,23 @@ mod tests {
         for ((starts, own_purges, run), is_older) in rows {
             let disk = DiskHistory { starts, own_purges, run };
             assert_eq!(disk.is_older_than(&known), is_older, "{disk:?}");
-            let joined = known.joined(disk);
+            let joined = known.merge(disk);
             assert_eq!((joined.starts, joined.own_purges), (starts.max(5), 9));
             // An answer may get lost: the next one has to say the same.
             assert!(!is_older || disk.is_older_than(&joined));
         }
         let next = DiskHistory { starts: 6, own_purges: 9, run: 2 };
-        assert!(!next.is_older_than(&known) && next.is_older_than(&known.unused()));
-        assert_eq!(known.unused().unused(), known.unused());
+        assert!(!next.is_older_than(&known) && next.is_older_than(&known.mark_unused()));
+        assert_eq!(known.mark_unused().mark_unused(), known.mark_unused());
     }
 
     #[test]
     fn rejects_impossible_heartbeat_intervals() {
         let answer = |beat: u64| {
             let text = format!(r#"{{"id":"a","secret":"0123456789abcdef","beat_ms":{beat}}}"#);
-            serde_json::from_str::<Registered>(&text)
+            serde_json::from_str::<RegistrationResponse>(&text)
         };
-        assert_eq!(answer(250).unwrap().beat().as_millis(), 250);
+        assert_eq!(answer(250).unwrap().heartbeat_interval().as_millis(), 250);
         assert!(answer(1).is_ok() && answer(3_600_000).is_ok());
         assert!(answer(0).is_err() && answer(3_600_001).is_err());
     }

@@ -1,7 +1,8 @@
-//! `POST /v1/edge/{id}/limits`: what the edges of a region tell each other of clients that ask often.
+//! `POST /v1/edge/{id}/limits`: the rate limit counters that the edges of a region share.
 //!
-//! An edge tells every replica what it has let pass, and hears from each what the other edges of its
-//! region have told there. So two edges count together as long as any replica reaches both.
+//! An edge reports the requests that it has admitted to every replica, and receives from each what
+//! the other edges of its region have reported there. So two edges share their counts as long as
+//! any replica reaches both.
 
 use std::collections::BTreeMap;
 
@@ -9,8 +10,8 @@ use meridian_config::units::NodeName;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// Most bytes of the batches in a report or an answer: edges read no answer above 64 KiB.
-pub const MAX_BYTES: usize = 48 * 1024;
+/// Max bytes of the batches in a report or a response: edges read no response above 64 KiB.
+pub const MAX_BATCH_BYTES: usize = 48 * 1024;
 
 /// The requests that an edge admitted under rate limits, and its position in the reports of other
 /// edges.
@@ -24,7 +25,7 @@ pub struct LimitReport {
     /// `heard` of the last response. `None`: the edge wants only batches that are reported from now
     /// on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub heard: Option<Heard>,
+    pub heard: Option<BatchCursor>,
 }
 
 /// Requests that an edge admitted.
@@ -38,8 +39,8 @@ pub struct LimitBatch {
 
 impl LimitBatch {
     /// Its length as JSON, or a bit more.
-    pub fn bytes(&self) -> usize {
-        let counts = self.counts.values().flat_map(BTreeMap::keys).map(|who| who.len() + 16);
+    pub fn estimated_size(&self) -> usize {
+        let counts = self.counts.values().flat_map(BTreeMap::keys).map(|key| key.len() + 16);
         let names = self.counts.keys().map(|name| name.len() + 8);
         200 + names.sum::<usize>() + counts.sum::<usize>()
     }
@@ -47,7 +48,7 @@ impl LimitBatch {
 
 /// A position in the batches that a replica has received.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
-pub struct Heard {
+#[schemars(rename = "Heard")] pub struct BatchCursor {
     /// A random number of the process of the replica.
     pub replica: u64,
     /// The position.
@@ -56,16 +57,16 @@ pub struct Heard {
 
 /// The response: what other edges of the region have reported.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct LimitNews {
+#[schemars(rename = "LimitNews")] pub struct LimitResponse {
     /// To be sent with the next report.
-    pub heard: Heard,
+    pub heard: BatchCursor,
     /// The batches, in the order in which the replica got them.
-    pub told: Vec<ToldBatch>,
+    pub told: Vec<PeerBatch>,
 }
 
 /// A batch of another edge.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct ToldBatch {
+#[schemars(rename = "ToldBatch")] pub struct PeerBatch {
     /// Its name.
     pub edge: NodeName,
     /// `run` of its report.
@@ -86,9 +87,9 @@ mod tests {
             let counts = (0..limits).map(|n| (format!("shop/login-{n}"), counts.clone())).collect();
             let batch = LimitBatch { number: u64::MAX, counts };
             let edge = "a".repeat(63).parse().unwrap();
-            let told = ToldBatch { edge, run: u64::MAX, batch };
+            let told = PeerBatch { edge, run: u64::MAX, batch };
             let length = serde_json::to_string(&told).unwrap().len();
-            assert!((length..length * 2 + 200).contains(&told.batch.bytes()), "{length}");
+            assert!((length..length * 2 + 200).contains(&told.batch.estimated_size()), "{length}");
         }
     }
 }

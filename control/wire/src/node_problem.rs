@@ -1,5 +1,6 @@
-//! What a node knows to be wrong, for `meridian status`. Each node lists its own problems in `GET /v1/status`. Edges
-//! also send theirs in heartbeats, and replicas in their observations, so that one replica can report all.
+//! The problems of a node, for `meridian status`. Each node lists its own in `GET /v1/status`.
+//! Edges also send theirs in heartbeats, and replicas in their observations, so that one replica
+//! can report all.
 //!
 //! # Invariants
 //! - A problem describes the present: it is listed only while its cause lasts.
@@ -12,15 +13,16 @@ use std::time::Duration;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::seed::Moment;
+use crate::seed::Timestamp;
 
-/// Entries per code. Further subjects are only counted.
+/// Max entries per code. Further subjects are only counted.
 const MAX_PER_CODE: usize = 10;
-/// Characters of a subject or message.
+/// Max characters of a subject or message.
 const MAX_TEXT: usize = 400;
-/// Size of a summary as JSON. A heartbeat must fit the smallest `limits.body_size`, 4 KiB.
+/// Max size of a summary as JSON. A heartbeat must fit the smallest `limits.body_size`, 4 KiB.
 pub const MAX_SUMMARY_BYTES: usize = 2_560;
-/// The log of a node warns of its certificate for the same time.
+/// How long before its expiry the node certificate is reported. The log warning uses the same
+/// period.
 const NODE_CERTIFICATE_WARNING: Duration = Duration::from_secs(30 * 86_400);
 
 /// The code for a node whose problems are not known.
@@ -44,19 +46,19 @@ pub struct NodeProblem {
 pub struct FrontStatus {
     /// Its name.
     pub name: String,
-    /// What is wrong from its point of view.
+    /// Its current problems.
     pub problems: Vec<NodeProblem>,
 }
 
 impl NodeProblem {
     /// A problem whose texts are cut to one line of bounded length.
     pub fn new(code: &str, subject: &str, message: impl Display) -> Self {
-        let (subject, message) = (clip(subject, MAX_TEXT), clip(&message.to_string(), MAX_TEXT));
-        Self { code: clip(code, MAX_TEXT), subject, message, more: 0 }
+        let (subject, message) = (truncate_line(subject, MAX_TEXT), truncate_line(&message.to_string(), MAX_TEXT));
+        Self { code: truncate_line(code, MAX_TEXT), subject, message, more: 0 }
     }
 
     /// Replaces the problems of a node whose version reports none.
-    pub fn of_old_version() -> Self {
+    pub fn for_old_version() -> Self {
         Self::new(STATUS_UNKNOWN, "", "this version does not report problems: upgrade it")
     }
 }
@@ -68,7 +70,7 @@ pub struct Problems(Vec<NodeProblem>);
 impl Problems {
     /// Adds a problem. `message` is formatted only if the problem is listed.
     pub fn add(&mut self, code: &str, subject: &str, message: impl Display) {
-        match self.0.iter_mut().filter(|known| known.code == code).nth(MAX_PER_CODE - 1) {
+        match self.0.iter_mut().filter(|existing| existing.code == code).nth(MAX_PER_CODE - 1) {
             Some(last) => last.more += 1,
             None => self.0.push(NodeProblem::new(code, subject, message)),
         }
@@ -77,7 +79,7 @@ impl Problems {
     /// Adds a problem if the mTLS certificate of the node expires soon. Both times are since 1970.
     pub fn check_node_certificate(&mut self, expires: Option<Duration>, now: Duration) {
         let is_due = |expires: &Duration| expires.saturating_sub(now) < NODE_CERTIFICATE_WARNING;
-        if let Some(expires) = expires.filter(is_due).map(Moment::at) {
+        if let Some(expires) = expires.filter(is_due).map(Timestamp::from_unix) {
             let message =
                 format!("its mTLS certificate is valid until {expires}: meridian identity renew");
             self.add("node_certificate_expiring", "", message);
@@ -86,7 +88,7 @@ impl Problems {
 
     /// Whether a problem has this code.
     pub fn has(&self, code: &str) -> bool {
-        self.0.iter().any(|known| known.code == code)
+        self.0.iter().any(|existing| existing.code == code)
     }
 
     /// The problems, in the order in which they were added.
@@ -95,8 +97,8 @@ impl Problems {
     }
 }
 
-/// Shrinks `problems` to [`MAX_SUMMARY_BYTES`]. It gives up subjects first, then the ends of messages, and whole codes
-/// last.
+/// Shrinks `problems` to [`MAX_SUMMARY_BYTES`]. It drops subjects first, then truncates messages,
+/// and drops entire codes last.
 pub fn summarize(problems: &[NodeProblem]) -> Vec<NodeProblem> {
     let fits = |list: &[NodeProblem]| {
         serde_json::to_vec(list).is_ok_and(|json| json.len() <= MAX_SUMMARY_BYTES)
@@ -114,24 +116,24 @@ pub fn summarize(problems: &[NodeProblem]) -> Vec<NodeProblem> {
 }
 
 fn shrink(problems: &[NodeProblem], per_code: usize, length: usize) -> Vec<NodeProblem> {
-    let mut kept: Vec<NodeProblem> = Vec::new();
+    let mut shrunk: Vec<NodeProblem> = Vec::new();
     for problem in problems.iter().take(MAX_SUMMARY_BYTES) {
         let NodeProblem { code, subject, message, more } = problem;
-        match kept.iter_mut().filter(|known| known.code == *code).nth(per_code - 1) {
+        match shrunk.iter_mut().filter(|existing| existing.code == *code).nth(per_code - 1) {
             Some(last) => last.more = last.more.saturating_add(*more).saturating_add(1),
-            None => kept.push(NodeProblem {
+            None => shrunk.push(NodeProblem {
                 more: *more,
-                ..NodeProblem::new(code, &clip(subject, length), clip(message, length))
+                ..NodeProblem::new(code, &truncate_line(subject, length), truncate_line(message, length))
             }),
         }
     }
-    kept
+    shrunk
 }
 
 /// At most `length` characters on one line, without control characters: the text goes to a terminal.
-fn clip(text: &str, length: usize) -> String {
+fn truncate_line(text: &str, length: usize) -> String {
     let text = text.trim().replace('\n', "; ");
-    let printable = text.chars().map(|one| if one.is_control() { ' ' } else { one });
+    let printable = text.chars().map(|c| if c.is_control() { ' ' } else { c });
     if text.chars().count() <= length {
         return printable.collect();
     }

@@ -19,8 +19,8 @@ pub enum EdgeState {
 }
 
 impl EdgeState {
-    /// The word in JSON, logs and metrics.
-    pub const fn token(self) -> &'static str {
+    /// Its name in JSON, logs and metrics.
+    pub const fn as_str(self) -> &'static str {
         match self {
             Self::Healthy => "healthy",
             Self::Unhealthy => "unhealthy",
@@ -59,8 +59,8 @@ pub struct Observers {
 }
 
 impl Observers {
-    /// Whether these are enough to change the state of an edge.
-    pub const fn are_enough(self) -> bool {
+    /// Whether the observers are a majority, which is required to change the state of an edge.
+    pub const fn is_majority(self) -> bool {
         self.heard.saturating_mul(2) > self.all
     }
 }
@@ -80,7 +80,7 @@ mod tests {
     #[test]
     fn a_majority_is_enough() {
         for (heard, all, want) in [(1, 1, true), (1, 2, false), (2, 3, true), (2, 4, false)] {
-            assert_eq!(Observers { heard, all }.are_enough(), want, "{heard} of {all}");
+            assert_eq!(Observers { heard, all }.is_majority(), want, "{heard} of {all}");
         }
     }
 }

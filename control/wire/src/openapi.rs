@@ -10,7 +10,7 @@ use crate::endpoint::{Access, Content, Endpoint, Location, Parameter};
 use crate::problem::{PROBLEM_JSON, Problem};
 
 /// Generates the document of an API.
-pub fn document<'e>(title: &str, endpoints: impl IntoIterator<Item = &'e Endpoint>) -> Value {
+pub fn build_document<'e>(title: &str, endpoints: impl IntoIterator<Item = &'e Endpoint>) -> Value {
     let mut schemas = Schemas::new();
     let mut paths: BTreeMap<&str, Map<String, Value>> = BTreeMap::new();
     for endpoint in endpoints {
@@ -23,17 +23,17 @@ pub fn document<'e>(title: &str, endpoints: impl IntoIterator<Item = &'e Endpoin
         "info": {"title": title, "version": env!("CARGO_PKG_VERSION")},
         "paths": paths,
         "components": {
-            "schemas": schemas.all(),
+            "schemas": schemas.take_definitions(),
             "responses": {
                 "Problem": {"description": "An error (RFC 9457): decide by `code`", "content": problem},
             },
             "securitySchemes": {
-                "token": bearer("A token from the node's configuration with the named scope"),
-                "edge": bearer("The secret that an edge received at its registration"),
-                "replica": bearer("The secret that all control replicas share"),
-                "seal": bearer("A token that front doors derive from their encryption_key_file"),
-                "invitation": bearer("The token from `meridian invite`"),
-                "key": bearer("The key at the end of the console's link"),
+                "token": bearer_scheme("A token from the node's configuration with the named scope"),
+                "edge": bearer_scheme("The secret that an edge received at its registration"),
+                "replica": bearer_scheme("The secret that all control replicas share"),
+                "seal": bearer_scheme("A token that front doors derive from their encryption_key_file"),
+                "invitation": bearer_scheme("The token from `meridian invite`"),
+                "key": bearer_scheme("The key at the end of the console's link"),
             },
         },
     })
@@ -42,7 +42,7 @@ pub fn document<'e>(title: &str, endpoints: impl IntoIterator<Item = &'e Endpoin
 const PROBLEM: Content =
     Content { media_type: PROBLEM_JSON, schema: Some(SchemaGenerator::subschema_for::<Problem>) };
 
-fn bearer(description: &str) -> Value {
+fn bearer_scheme(description: &str) -> Value {
     json!({"type": "http", "scheme": "bearer", "description": description})
 }
 
@@ -76,7 +76,7 @@ impl Schemas {
         let success = success.map(|content| self.content(content, Direction::Response));
         let mut responses: Map<String, Value> = Map::new();
         for status in endpoint.statuses {
-            let mut response = json!({"description": meaning(*status)});
+            let mut response = json!({"description": describe_status(*status)});
             if let (Some(content), Some(response)) = (&success, response.as_object_mut()) {
                 response.insert("content".to_owned(), content.clone());
             }
@@ -84,7 +84,7 @@ impl Schemas {
         }
         responses.insert("default".to_owned(), json!({"$ref": "#/components/responses/Problem"}));
         let mut operation = json!({
-            "operationId": id(endpoint),
+            "operationId": operation_id(endpoint),
             "summary": endpoint.summary,
             "parameters": parameters(endpoint),
             "responses": responses,
@@ -109,18 +109,18 @@ impl Schemas {
     }
 
     /// All named schemas. A type used in both directions has only one.
-    fn all(&mut self) -> Map<String, Value> {
+    fn take_definitions(&mut self) -> Map<String, Value> {
         let mut all = self.responses.take_definitions(true);
         for (name, schema) in self.requests.take_definitions(true) {
-            let known = all.entry(&name).or_insert_with(|| schema.clone());
-            debug_assert_eq!(*known, schema, "{name} differs between requests and responses");
+            let existing = all.entry(&name).or_insert_with(|| schema.clone());
+            debug_assert_eq!(*existing, schema, "{name} differs between requests and responses");
         }
         all
     }
 }
 
-/// `get_v1_edges_id_explain`.
-fn id(endpoint: &Endpoint) -> String {
+/// An id such as `get_v1_edges_id_explain`.
+fn operation_id(endpoint: &Endpoint) -> String {
     let words = endpoint.path.split(|c: char| !c.is_ascii_alphanumeric()).filter(|w| !w.is_empty());
     let method = endpoint.method.to_lowercase();
     std::iter::once(method.as_str()).chain(words).collect::<Vec<_>>().join("_")
@@ -153,14 +153,14 @@ fn security(access: &Access) -> Value {
         Access::Token(scope) => json!({"token": [scope.as_str()]}),
         Access::Edge => json!({"edge": []}),
         Access::Replica => json!({"replica": []}),
-        Access::Seal => json!({"seal": []}),
+        Access::EncryptionKey => json!({"seal": []}),
         Access::Invitation => json!({"invitation": []}),
-        Access::Key => json!({"key": []}),
+        Access::ConsoleKey => json!({"key": []}),
         Access::Loopback | Access::Front => json!({}),
     }
 }
 
-const fn meaning(status: u16) -> &'static str {
+const fn describe_status(status: u16) -> &'static str {
     match status {
         201 => "Created",
         202 => "Accepted; the work continues",

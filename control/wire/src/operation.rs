@@ -6,7 +6,7 @@ use serde::{Deserialize, Deserializer, Serialize, de};
 use crate::cursor::{Cursor, is_url_safe};
 use crate::selector::{Selector, check_batch};
 
-/// The longest id of an operation, in bytes.
+/// Max length of an operation id, in bytes.
 pub const MAX_ID: usize = 64;
 
 /// A purge. It never changes: its id identifies all of it.
@@ -18,7 +18,7 @@ pub struct Operation {
     /// What it selects; at least one.
     #[serde(deserialize_with = "selectors")]
     pub selectors: Vec<Selector>,
-    /// A soft purge: stored responses become stale instead of being dropped.
+    /// A soft purge: cached responses become stale instead of being dropped.
     #[serde(default)]
     pub soft: bool,
     /// The name of the site that its tags are limited to. Older edges and snapshots ignore it, and purge more.
@@ -57,7 +57,7 @@ pub struct Pong {
     pub seeds: bool,
 }
 
-/// Whether the default would mean the same as this number.
+/// Whether the number is the default, 0, and can be omitted.
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde asks so")]
 fn is_none(number: &u64) -> bool {
     *number == 0

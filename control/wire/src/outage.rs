@@ -1,4 +1,4 @@
-//! What an edge would answer if its origins failed now, and rehearsals of that.
+//! What an edge would serve if its origins failed now, and rehearsals of such an outage.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -65,7 +65,7 @@ pub struct Verdict {
 }
 
 impl Verdict {
-    /// Whether it is still answered when the outage has lasted `seconds`.
+    /// Whether the URL is still served when the outage has lasted `seconds`.
     pub fn survives_after(&self, seconds: u64) -> bool {
         self.survives && self.seconds_left.is_none_or(|left| left > seconds)
     }
@@ -88,7 +88,7 @@ pub enum Fix {
 /// `POST /v1/rehearsals`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct RehearsalOrder {
+#[schemars(rename = "RehearsalOrder")] pub struct RehearsalRequest {
     /// A URL of the site, or a path of the default site.
     pub url: String,
     /// How long the mark is valid. Default and max: 900.

@@ -28,8 +28,8 @@ pub enum Condition {
 }
 
 impl Condition {
-    /// The word in JSON and metrics.
-    pub const fn token(self) -> &'static str {
+    /// Its name in JSON and metrics.
+    pub const fn as_str(self) -> &'static str {
         match self {
             Self::Healthy => "healthy",
             Self::Partitioned => "partitioned",

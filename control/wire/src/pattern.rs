@@ -3,7 +3,7 @@
 //! # Invariants
 //! - Every URL that a pattern matches from its start has the prefix. Edges run no regular expressions for purges.
 
-/// What all URLs that match a pattern start with.
+/// The common prefix of all URLs that match a pattern.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Prefix {
     /// Has no query. It may be empty.
@@ -13,24 +13,24 @@ pub struct Prefix {
 }
 
 /// The prefix of a URL with `*`, as a glob, or as a regular expression if it has `.*`. `None`: it has no star.
-pub fn read_wildcard(url: &str) -> Option<Prefix> {
+pub fn wildcard_prefix(url: &str) -> Option<Prefix> {
     if url.contains(".*") {
-        return Some(read_regex(url));
+        return Some(regex_prefix(url));
     }
     let (start, rest) = url.split_once('*')?;
-    Some(cut_query(start, rest.bytes().all(|byte| byte == b'*')))
+    Some(strip_query(start, rest.bytes().all(|byte| byte == b'*')))
 }
 
 /// The prefix of a regular expression that matches from the start of a URL.
-pub fn read_regex(regex: &str) -> Prefix {
+pub fn regex_prefix(regex: &str) -> Prefix {
     if regex.contains('|') {
         return Prefix { text: String::new(), is_exact: false };
     }
     let (mut text, rest) = split_literal(regex.strip_prefix('^').unwrap_or(regex));
     if rest.starts_with(['?', '*', '{']) {
-        text.pop(); // it may be absent
+        text.pop(); // the quantifier makes the last character optional
     }
-    cut_query(&text, ["", ".*", ".*$", "(.*)", "(.*)$"].contains(&rest))
+    strip_query(&text, ["", ".*", ".*$", "(.*)", "(.*)$"].contains(&rest))
 }
 
 /// The literal text at the start of `regex` without its escapes, and the rest.
@@ -49,7 +49,7 @@ pub(crate) fn split_literal(regex: &str) -> (String, &str) {
     }
 }
 
-fn cut_query(start: &str, is_exact: bool) -> Prefix {
+fn strip_query(start: &str, is_exact: bool) -> Prefix {
     let path = start.split(['?', '#']).next().unwrap_or_default();
     Prefix { text: path.to_owned(), is_exact: is_exact && path.len() == start.len() }
 }
@@ -60,7 +60,7 @@ mod tests {
     use proptest::test_runner::TestRunner;
     use regex::Regex;
 
-    use super::{Prefix, read_regex, read_wildcard, split_literal};
+    use super::{Prefix, regex_prefix, wildcard_prefix, split_literal};
 
     #[test]
     fn finds_the_prefix() {
@@ -77,12 +77,12 @@ mod tests {
         ];
         for (url, text, is_exact) in rows {
             assert_eq!(
-                read_wildcard(url),
+                wildcard_prefix(url),
                 Some(Prefix { text: text.to_owned(), is_exact }),
                 "{url}"
             );
         }
-        assert_eq!(read_wildcard("/a.b?c"), None);
+        assert_eq!(wildcard_prefix("/a.b?c"), None);
     }
 
     /// Whether `read` covers every URL that generated expressions match, and no other where it claims to be exact.
@@ -113,7 +113,7 @@ mod tests {
 
     #[test]
     fn everything_that_a_pattern_matches_is_purged() {
-        assert!(covers_all_matches(read_regex));
+        assert!(covers_all_matches(regex_prefix));
         let ignores_quantifiers =
             |regex: &str| Prefix { text: split_literal(regex).0, is_exact: false };
         assert!(!covers_all_matches(ignores_quantifiers));

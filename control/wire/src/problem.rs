@@ -27,12 +27,12 @@ pub struct Problem {
     pub detail: String,
     /// All violated rules, if several were checked.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub violations: Vec<Broken>,
+    pub violations: Vec<RuleViolation>,
 }
 
 /// A violated rule.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Broken {
+#[schemars(rename = "Broken")] pub struct RuleViolation {
     /// Position in the value, such as `query.keep[0]`; empty for the whole value.
     pub key: String,
     /// The actual value, shortened.
@@ -43,7 +43,7 @@ pub struct Broken {
 }
 
 impl Problem {
-    /// An error with this code; `detail` is for people.
+    /// An error with this code and a human-readable `detail`.
     pub fn new(code: ErrorCode, detail: impl Into<String>) -> Self {
         Self {
             kind: "about:blank".to_owned(),

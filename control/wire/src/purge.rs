@@ -1,4 +1,4 @@
-//! The purge API: orders, receipts, the history.
+//! The purge API: requests, receipts, the history.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -9,32 +9,32 @@ use serde::de::{self, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::cursor::Position;
-use crate::selector::{KINDS, Selector, check_batch, field};
+use crate::selector::{KINDS, Selector, check_batch, read_selector};
 
-/// The fields of an order.
+/// The fields of a purge request.
 const FIELDS: [&str; 8] = ["all", "host", "url", "prefix", "tag", "selectors", "soft", "site"];
 
 /// `POST /v1/purges`: one selector, `{"tag":"a"}`, or several, `{"selectors":[...]}`; and `soft`.
 ///
 /// It serializes in the second form.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct PurgeOrder {
+pub struct PurgeSpec {
     /// What to remove; at least one.
     pub selectors: Vec<Selector>,
-    /// Only ask for revalidation.
+    /// Only marks the responses as stale, so that they are revalidated.
     pub soft: bool,
     /// The name of the site that its tags are limited to.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub site: Option<String>,
 }
 
-impl PurgeOrder {
-    /// An order for all sites.
+impl PurgeSpec {
+    /// A purge of all sites.
     pub const fn new(selectors: Vec<Selector>, soft: bool) -> Self {
         Self { selectors, soft, site: None }
     }
 
-    /// Checks the limits of an order.
+    /// Checks the limits of a purge request.
     ///
     /// # Errors
     /// The rule that it breaks.
@@ -50,14 +50,14 @@ impl PurgeOrder {
     }
 }
 
-impl<'de> Deserialize<'de> for PurgeOrder {
+impl<'de> Deserialize<'de> for PurgeSpec {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        from.deserialize_map(Order)
+        from.deserialize_map(PurgeVisitor)
     }
 }
 
-/// An order in both forms: with one selector, or with several.
-impl JsonSchema for PurgeOrder {
+/// Describes both forms: with one selector, or with several.
+impl JsonSchema for PurgeSpec {
     fn schema_name() -> Cow<'static, str> {
         "PurgeOrder".into()
     }
@@ -82,24 +82,24 @@ impl JsonSchema for PurgeOrder {
     }
 }
 
-struct Order;
+struct PurgeVisitor;
 
-impl<'de> Visitor<'de> for Order {
-    type Value = PurgeOrder;
+impl<'de> Visitor<'de> for PurgeVisitor {
+    type Value = PurgeSpec;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "an object with one of {}, or selectors", KINDS.join(", "))
     }
 
-    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<PurgeOrder, A::Error> {
-        let mut order = PurgeOrder::new(Vec::new(), false);
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<PurgeSpec, A::Error> {
+        let mut purge = PurgeSpec::new(Vec::new(), false);
         let mut first: Option<String> = None;
         while let Some(name) = map.next_key::<String>()? {
             if name == "soft" {
-                order.soft = map.next_value()?;
+                purge.soft = map.next_value()?;
                 continue;
             } else if name == "site" {
-                order.site = map.next_value()?;
+                purge.site = map.next_value()?;
                 continue;
             }
             if let Some(first) = &first {
@@ -107,16 +107,16 @@ impl<'de> Visitor<'de> for Order {
                 return Err(de::Error::custom(rule));
             }
             if name == "selectors" {
-                order.selectors = map.next_value()?;
+                purge.selectors = map.next_value()?;
             } else {
-                let selector = field(&name, &mut map)?
+                let selector = read_selector(&name, &mut map)?
                     .ok_or_else(|| de::Error::unknown_field(&name, &FIELDS))?;
-                order.selectors.push(selector);
+                purge.selectors.push(selector);
             }
             first = Some(name);
         }
-        order.check().map_err(de::Error::custom)?;
-        Ok(order)
+        purge.check().map_err(de::Error::custom)?;
+        Ok(purge)
     }
 }
 
@@ -240,7 +240,7 @@ pub struct DeliveryCount {
 
 #[cfg(test)]
 mod tests {
-    use super::PurgeOrder;
+    use super::PurgeSpec;
 
     #[test]
     fn accepts_one_selector_or_a_list() {
@@ -253,9 +253,9 @@ mod tests {
             ),
         ];
         for (text, want) in rows {
-            let order: PurgeOrder = serde_json::from_str(text).unwrap();
+            let order: PurgeSpec = serde_json::from_str(text).unwrap();
             assert_eq!(serde_json::to_string(&order).unwrap(), want);
-            assert_eq!(serde_json::from_str::<PurgeOrder>(want).unwrap(), order);
+            assert_eq!(serde_json::from_str::<PurgeSpec>(want).unwrap(), order);
         }
     }
 
@@ -275,7 +275,7 @@ mod tests {
             ("7", "an object with one of"),
         ];
         for (text, want) in rows {
-            let error = serde_json::from_str::<PurgeOrder>(text).unwrap_err().to_string();
+            let error = serde_json::from_str::<PurgeSpec>(text).unwrap_err().to_string();
             assert!(error.contains(want), "{text}: {error}");
         }
     }

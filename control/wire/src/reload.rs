@@ -1,4 +1,4 @@
-//! `POST /v1/reload`, which all nodes have at their listener for operators.
+//! `POST /v1/reload`, on the admin listener of every node.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

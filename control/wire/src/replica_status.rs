@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::cursor::Position;
 use crate::node_problem::NodeProblem;
-use crate::seed::Moment;
+use crate::seed::Timestamp;
 
 /// Number of edges in a region or in total.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
@@ -54,7 +54,7 @@ pub struct ReplicaStatus {
     pub store: DiskStatus,
     /// When the mTLS certificate of this node expires.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub certificate_expires: Option<Moment>,
+    pub certificate_expires: Option<Timestamp>,
     /// Certificates that the control plane orders for sites.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub certificates: Vec<CertificateStatus>,
@@ -77,9 +77,9 @@ pub struct CertificateStatus {
     /// The hosts that it is for.
     pub names: Vec<String>,
     /// When it expires; `null`: there is none yet.
-    pub expires: Option<Moment>,
+    pub expires: Option<Timestamp>,
     /// When it is renewed, or ordered again after a failure; `null`: now.
-    pub next: Option<Moment>,
+    pub next: Option<Timestamp>,
     /// Why the last order failed, until one succeeds.
     pub failure: Option<String>,
     /// Hosts of the site that the CA cannot issue a certificate for.

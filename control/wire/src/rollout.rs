@@ -10,14 +10,14 @@ use serde_json::Value;
 /// Prefix of the configuration keys with rollouts. It sorts after `site/`, so a new edge gets the site first.
 pub const ROLLOUT_PREFIX: &str = "site_rollout/";
 /// The stage with all regions that no other stage names.
-pub const REST: &str = "rest";
+pub const REST_STAGE: &str = "rest";
 /// Max running rollouts, each of which adds to every heartbeat.
 pub const MAX_ROLLOUTS: usize = 32;
 
 /// `POST /v1/sites/{name}/rollout`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct RolloutOrder {
+#[schemars(rename = "RolloutOrder")] pub struct RolloutRequest {
     /// The new site.
     pub value: Value,
     /// Regions in order. The remaining ones follow as the stage `rest`.
@@ -36,7 +36,7 @@ pub struct RolloutOrder {
 /// `POST /v1/sites/{name}/rollout/promote`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct PromoteOrder {
+#[schemars(rename = "PromoteOrder")] pub struct PromoteRequest {
     /// Promotes only this rollout.
     pub id: Option<u64>,
     /// Promotes only this stage, so that a repeated request skips none.
@@ -49,7 +49,7 @@ pub struct PromoteOrder {
 /// `POST /v1/sites/{name}/rollout/abort`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct AbortOrder {
+#[schemars(rename = "AbortOrder")] pub struct AbortRequest {
     /// Aborts only this rollout.
     pub id: Option<u64>,
 }

@@ -1,7 +1,7 @@
 //! A bearer secret (RFC 6750 §2.1).
 //!
 //! # Invariants
-//! - It is a valid header field value.
+//! - It is a valid header value.
 //! - `Debug` hides it, and there is no `Display`, so that it cannot get into a log.
 
 use std::fmt;
@@ -27,7 +27,7 @@ impl Secret {
         }
     }
 
-    /// The text, only for an `Authorization` field.
+    /// The text, only for an `Authorization` header.
     pub fn expose(&self) -> &str {
         &self.0
     }

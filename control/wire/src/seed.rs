@@ -1,9 +1,9 @@
-//! Seeds: content that edges fetch before clients ask for it. Orders and progress for clients,
-//! tasks and results for edges.
+//! Seeds: content that edges prefetch before clients request it. Seed orders and progress for API
+//! clients, tasks and results for edges.
 //!
 //! # Invariants
-//! - A URL is limited, visible text: absolute, or a path of the default site.
-//! - In the tasks of an edge a number identifies each URL: its fixed position in the order.
+//! - A URL is visible text of limited length: absolute, or a path of the default site.
+//! - In the tasks of an edge a number identifies each URL: its fixed position in the seed order.
 
 use std::fmt;
 use std::str::FromStr;
@@ -16,14 +16,14 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// Length limit of a URL, in bytes: common to browsers and servers, and small enough for a batch in
-/// one answer.
+/// one response.
 pub const MAX_URL: usize = 2_048;
 
-/// Limit of URLs in one answer to an edge.
+/// Max URLs in one response to an edge.
 pub const MAX_TASKS: usize = 32;
 
-/// Approximate memory of a stored response without its body: head, key and table entry.
-const HEAD: u64 = 1_024;
+/// Approximate memory of a cached response without its body: head, key and table entry.
+const ENTRY_OVERHEAD: u64 = 1_024;
 
 /// A SHA-256; in JSON 64 hexadecimal digits.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
@@ -71,42 +71,42 @@ impl From<Digest> for String {
 )]
 #[serde(try_from = "String", into = "String")]
 #[schemars(inline)]
-pub struct Moment {
+pub struct Timestamp {
     /// Milliseconds since 1970.
     pub ms: u64,
 }
 
-impl Moment {
-    /// Since 1970.
-    pub fn at(since: Duration) -> Self {
-        Self { ms: u64::try_from(since.as_millis()).unwrap_or(u64::MAX) }
+impl Timestamp {
+    /// Converts a duration since 1970.
+    pub fn from_unix(unix_time: Duration) -> Self {
+        Self { ms: u64::try_from(unix_time.as_millis()).unwrap_or(u64::MAX) }
     }
 
-    /// How long it is after `now`, given as the time since 1970.
-    pub fn after(self, now: Duration) -> Duration {
+    /// The time from the Unix time `now` until this timestamp; zero if it has passed.
+    pub fn remaining(self, now: Duration) -> Duration {
         Duration::from_millis(self.ms).saturating_sub(now)
     }
 }
 
-impl fmt::Display for Moment {
+impl fmt::Display for Timestamp {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&timestamp::format_seconds(Duration::from_millis(self.ms)))
     }
 }
 
-impl FromStr for Moment {
+impl FromStr for Timestamp {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
         let rule = "is not a time such as 2026-12-24T08:00:00Z";
         let time = humantime::parse_rfc3339_weak(text)
             .map_err(|error| format!("{text:?} {rule}: {error}"))?;
-        let since = time.duration_since(UNIX_EPOCH);
-        since.map(Self::at).map_err(|_before| format!("{text:?} {rule}: it is before 1970"))
+        let unix_time = time.duration_since(UNIX_EPOCH);
+        unix_time.map(Self::from_unix).map_err(|_before| format!("{text:?} {rule}: it is before 1970"))
     }
 }
 
-impl TryFrom<String> for Moment {
+impl TryFrom<String> for Timestamp {
     type Error = String;
 
     fn try_from(text: String) -> Result<Self, String> {
@@ -114,15 +114,15 @@ impl TryFrom<String> for Moment {
     }
 }
 
-impl From<Moment> for String {
-    fn from(moment: Moment) -> Self {
-        moment.to_string()
+impl From<Timestamp> for String {
+    fn from(timestamp: Timestamp) -> Self {
+        timestamp.to_string()
     }
 }
 
 /// One URL of a seed: `"/a"`, or `{"url":"/a","sha256":"..","size":7}`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(try_from = "Written", into = "Written")]
+#[serde(try_from = "SeedUrlRepr", into = "SeedUrlRepr")]
 pub struct SeedUrl {
     /// An absolute URL, or a path of the default site.
     pub url: String,
@@ -135,7 +135,7 @@ pub struct SeedUrl {
 #[derive(Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "SeedUrl")]
 #[serde(untagged, expecting = "a URL, or an object with url and optionally sha256 and size")]
-enum Written {
+enum SeedUrlRepr {
     Plain(String),
     Full(Full),
 }
@@ -162,34 +162,34 @@ impl SeedUrl {
             return Err(format!("url {:?} {rule}", url.chars().take(80).collect::<String>()));
         }
         let rest = url.strip_prefix("http://").or_else(|| url.strip_prefix("https://"));
-        let names_host = rest.is_some_and(|rest| !rest.is_empty() && !rest.starts_with('/'));
-        if names_host || url.starts_with('/') {
+        let has_host = rest.is_some_and(|rest| !rest.is_empty() && !rest.starts_with('/'));
+        if has_host || url.starts_with('/') {
             Ok(Self { url, sha256: None, size: None })
         } else {
             Err(format!("url {url:?} must be http://host/path, https://host/path or /path"))
         }
     }
 
-    /// The memory that its response takes at least, in bytes. Without a size only the head counts.
-    pub fn room(&self) -> u64 {
-        self.size.unwrap_or(0).saturating_add(HEAD)
+    /// The min memory of its cached response, in bytes. Without a size, this is only the overhead.
+    pub fn min_memory(&self) -> u64 {
+        self.size.unwrap_or(0).saturating_add(ENTRY_OVERHEAD)
     }
 }
 
-impl TryFrom<Written> for SeedUrl {
+impl TryFrom<SeedUrlRepr> for SeedUrl {
     type Error = String;
 
-    fn try_from(written: Written) -> Result<Self, String> {
-        match written {
-            Written::Plain(url) => Self::new(url),
-            Written::Full(Full { url, sha256, size }) => {
+    fn try_from(repr: SeedUrlRepr) -> Result<Self, String> {
+        match repr {
+            SeedUrlRepr::Plain(url) => Self::new(url),
+            SeedUrlRepr::Full(Full { url, sha256, size }) => {
                 Ok(Self { sha256, size, ..Self::new(url)? })
             }
         }
     }
 }
 
-impl From<SeedUrl> for Written {
+impl From<SeedUrl> for SeedUrlRepr {
     fn from(SeedUrl { url, sha256, size }: SeedUrl) -> Self {
         if sha256.is_none() && size.is_none() {
             Self::Plain(url)
@@ -210,7 +210,7 @@ pub struct SeedOrder {
     pub regions: Vec<Region>,
     /// Until then it is not evicted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub pin_until: Option<Moment>,
+    pub pin_until: Option<Timestamp>,
 }
 
 /// `GET /v1/seeds/{id}`, and the response to `POST /v1/seeds`.
@@ -223,13 +223,13 @@ pub struct SeedView {
     /// Name of the token.
     pub by: String,
     /// When it was accepted.
-    pub at: Moment,
+    pub at: Timestamp,
     /// URLs of the seed.
     pub urls: u64,
     /// Regions; empty for all.
     pub regions: Vec<Region>,
     /// Until when its responses are pinned, if they are.
-    pub pin_until: Option<Moment>,
+    pub pin_until: Option<Timestamp>,
     /// An earlier request with this `Idempotency-Key` exists; nothing new was started.
     #[serde(default)]
     pub replayed: bool,
@@ -269,8 +269,8 @@ pub enum SeedState {
 }
 
 impl SeedState {
-    /// The word in JSON, logs and metrics.
-    pub const fn token(self) -> &'static str {
+    /// Its name in JSON, logs and metrics.
+    pub const fn as_str(self) -> &'static str {
         match self {
             Self::Running => "running",
             Self::Done => "done",
@@ -375,7 +375,7 @@ pub struct SeedTask {
 
 #[cfg(test)]
 mod tests {
-    use super::{Moment, SeedOrder, SeedUrl};
+    use super::{Timestamp, SeedOrder, SeedUrl};
 
     #[test]
     fn urls_use_their_shortest_form() {
@@ -415,10 +415,10 @@ mod tests {
 
     #[test]
     fn moments_round_trip() {
-        let moment: Moment = "2026-12-24T08:00:00Z".parse().unwrap();
+        let moment: Timestamp = "2026-12-24T08:00:00Z".parse().unwrap();
         assert_eq!(moment.to_string(), "2026-12-24T08:00:00Z");
         assert_eq!("2026-12-24 08:00:00".parse(), Ok(moment));
-        assert!("1969-12-24T08:00:00Z".parse::<Moment>().is_err());
-        assert_eq!(Moment { ms: u64::MAX }.to_string(), "9999-12-31T23:59:59Z");
+        assert!("1969-12-24T08:00:00Z".parse::<Timestamp>().is_err());
+        assert_eq!(Timestamp { ms: u64::MAX }.to_string(), "9999-12-31T23:59:59Z");
     }
 }

@@ -16,7 +16,7 @@ use serde::de::{self, MapAccess, Visitor};
 use serde::ser::SerializeMap;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::tag::canonical;
+use crate::tag::normalize_tag;
 
 /// Limit of selectors in one operation.
 pub const MAX_SELECTORS: usize = 1_000;
@@ -34,23 +34,23 @@ pub const MAX_TEXT: usize = 512 << 10;
 /// The fields that name a kind of selector.
 pub(crate) const KINDS: [&str; 5] = ["all", "host", "url", "prefix", "tag"];
 
-/// Selects stored responses.
+/// Selects cached responses.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Selector {
     /// All of them.
     All,
-    /// All of the site with this host.
+    /// All responses of the site with this host.
     Host(String),
     /// One URL with its exact normalised query: all variants, both schemes.
     Url(String),
-    /// All whose path begins with `path`.
+    /// All responses whose path begins with `path`.
     Prefix {
         /// The host of the site; `None` for every site.
         host: Option<String>,
         /// Begins with a slash. It is a string prefix and need not end at a slash.
         path: String,
     },
-    /// All with this `Surrogate-Key` or `Cache-Tag` value.
+    /// All responses with this `Surrogate-Key` or `Cache-Tag` value.
     Tag(String),
 }
 
@@ -80,7 +80,7 @@ impl Selector {
     /// # Errors
     /// The rule that `text` breaks.
     pub fn host(text: String) -> Result<Self, String> {
-        host_name(&text).map_err(|rule| format!("host {rule}"))?;
+        check_host(&text).map_err(|rule| format!("host {rule}"))?;
         Ok(Self::Host(text))
     }
 
@@ -89,7 +89,7 @@ impl Selector {
     /// # Errors
     /// The rule that `text` breaks.
     pub fn url(text: String) -> Result<Self, String> {
-        visible("url", &text, MAX_TARGET)?;
+        check_visible("url", &text, MAX_TARGET)?;
         Ok(Self::Url(text))
     }
 
@@ -98,7 +98,7 @@ impl Selector {
     /// # Errors
     /// The rule that `text` breaks.
     pub fn prefix(text: &str) -> Result<Self, String> {
-        visible("prefix", text, MAX_TARGET)?;
+        check_visible("prefix", text, MAX_TARGET)?;
         let rest = text.strip_prefix("http://").or_else(|| text.strip_prefix("https://"));
         let rest = match rest {
             Some(rest) if rest.starts_with('/') => {
@@ -115,7 +115,7 @@ impl Selector {
             return Err("prefix must not contain a query or fragment: it matches paths".to_owned());
         }
         if !host.is_empty() {
-            host_name(host).map_err(|rule| format!("prefix: its host {rule}"))?;
+            check_host(host).map_err(|rule| format!("prefix: its host {rule}"))?;
         }
         let host = (!host.is_empty()).then(|| host.to_owned());
         Ok(Self::Prefix { host, path: path.to_owned() })
@@ -126,14 +126,14 @@ impl Selector {
     /// # Errors
     /// The rule that `text` breaks.
     pub fn tag(text: &str) -> Result<Self, String> {
-        let tag = canonical(text).map_err(|rule| format!("tag {rule}"))?;
+        let tag = normalize_tag(text).map_err(|rule| format!("tag {rule}"))?;
         Ok(Self::Tag(tag.to_owned()))
     }
 }
 
-fn visible(what: &str, text: &str, most: usize) -> Result<(), String> {
-    if text.is_empty() || text.len() > most {
-        return Err(format!("{what} must be 1 to {most} bytes, this one has {}", text.len()));
+fn check_visible(what: &str, text: &str, max_len: usize) -> Result<(), String> {
+    if text.is_empty() || text.len() > max_len {
+        return Err(format!("{what} must be 1 to {max_len} bytes, this one has {}", text.len()));
     }
     if text.chars().any(|c| c.is_control() || c.is_whitespace()) {
         return Err(format!("{what} must not contain white space or control characters"));
@@ -141,10 +141,10 @@ fn visible(what: &str, text: &str, most: usize) -> Result<(), String> {
     Ok(())
 }
 
-fn host_name(text: &str) -> Result<(), String> {
-    let fits = (1..=MAX_HOST).contains(&text.len())
+fn check_host(text: &str) -> Result<(), String> {
+    let is_valid = (1..=MAX_HOST).contains(&text.len())
         && text.bytes().all(|b| b.is_ascii_alphanumeric() || b"-._[]:".contains(&b));
-    if fits {
+    if is_valid {
         Ok(())
     } else {
         Err("must be a host name with an optional port, without scheme and path".to_owned())
@@ -171,7 +171,7 @@ pub fn check_batch(selectors: &[Selector]) -> Result<(), String> {
 }
 
 /// Reads the value of the field `name`, if it is a kind of selector.
-pub(crate) fn field<'de, A: MapAccess<'de>>(
+pub(crate) fn read_selector<'de, A: MapAccess<'de>>(
     name: &str,
     map: &mut A,
 ) -> Result<Option<Selector>, A::Error> {
@@ -189,7 +189,7 @@ pub(crate) fn field<'de, A: MapAccess<'de>>(
 
 impl<'de> Deserialize<'de> for Selector {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        from.deserialize_map(One)
+        from.deserialize_map(SelectorVisitor)
     }
 }
 
@@ -217,9 +217,9 @@ impl JsonSchema for Selector {
     }
 }
 
-struct One;
+struct SelectorVisitor;
 
-impl<'de> Visitor<'de> for One {
+impl<'de> Visitor<'de> for SelectorVisitor {
     type Value = Selector;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -230,7 +230,7 @@ impl<'de> Visitor<'de> for One {
         let mut found: Option<Selector> = None;
         while let Some(name) = map.next_key::<String>()? {
             let selector =
-                field(&name, &mut map)?.ok_or_else(|| de::Error::unknown_field(&name, &KINDS))?;
+                read_selector(&name, &mut map)?.ok_or_else(|| de::Error::unknown_field(&name, &KINDS))?;
             if let Some(first) = &found {
                 let kinds = format!("{} and {}", first.kind(), selector.kind());
                 return Err(de::Error::custom(format!("a selector has one kind, not {kinds}")));

@@ -1,27 +1,28 @@
-//! Which site a purge applies to, and purges of tokens that are limited to sites.
+//! Which site a purge applies to, and purges with tokens that are limited to sites.
 //!
 //! # Invariants
-//! - A confined order purges all that the original one would purge in these sites, or it is refused.
+//! - A restricted purge covers everything that the original one would purge in these sites, or it
+//!   is rejected.
 
 use http::Uri;
 use meridian_config::host_pattern::HostPattern;
 
-use crate::purge::PurgeOrder;
+use crate::purge::PurgeSpec;
 use crate::selector::Selector;
 
-/// A reserved name that no site has, so it leads to the default site.
+/// A reserved name that no site has, so it routes to the default site.
 pub const DEFAULT_HOST: &str = "default.invalid";
 
 /// A site that a token may purge.
 #[derive(Debug, Clone, Copy)]
-pub struct OwnSite<'s> {
+pub struct AllowedSite<'s> {
     /// Its name.
     pub name: &'s str,
     /// Its `hosts`.
     pub hosts: &'s [HostPattern],
 }
 
-/// A host that leads to the site with these `hosts`. A purge of that host purges the whole site.
+/// A host that routes to the site with these `hosts`. A purge of that host purges the entire site.
 pub fn pick_host(hosts: &[HostPattern]) -> String {
     let best = hosts.iter().min_by_key(|host| host.is_wildcard());
     best.map_or(DEFAULT_HOST.to_owned(), |host| host.as_str().replace('*', "wildcard"))
@@ -43,38 +44,39 @@ pub fn find_host(selector: &Selector) -> Option<String> {
         Selector::All | Selector::Tag(_) | Selector::Prefix { host: None, .. } => None,
         Selector::Host(host) | Selector::Prefix { host: Some(host), .. } => Some(normalize(host)),
         Selector::Url(url) => {
-            let is_whole = url.starts_with('/') || url.contains("://");
-            let uri = if is_whole { url.parse() } else { format!("http://{url}").parse::<Uri>() };
+            let is_uri = url.starts_with('/') || url.contains("://");
+            let uri = if is_uri { url.parse() } else { format!("http://{url}").parse::<Uri>() };
             let host = uri.ok().and_then(|uri| Some(normalize(uri.authority()?.as_str())));
             Some(host.unwrap_or_default())
         }
     }
 }
 
-/// Limits `order` to the sites `own`. `is_own` says whether a result of [`find_host`] leads to one of them.
+/// Restricts `purge` to the sites in `allowed`. `is_allowed` returns whether a result of
+/// [`find_host`] routes to one of them.
 ///
 /// # Errors
-/// What goes beyond these sites.
-pub fn confine_order(
-    order: PurgeOrder,
-    own: &[OwnSite<'_>],
-    is_own: impl Fn(&str) -> bool,
-) -> Result<PurgeOrder, String> {
-    if own.is_empty() {
+/// If the purge reaches beyond these sites.
+pub fn restrict_purge(
+    purge: PurgeSpec,
+    allowed: &[AllowedSite<'_>],
+    is_allowed: impl Fn(&str) -> bool,
+) -> Result<PurgeSpec, String> {
+    if allowed.is_empty() {
         return Err("this node has no such site".to_owned());
     }
     let is_tag = |selector: &Selector| matches!(selector, Selector::Tag(_));
-    if order.selectors.iter().all(is_tag) {
-        return match (&order.site, own) {
-            (Some(site), _) if own.iter().any(|own| own.name == site) => Ok(order),
+    if purge.selectors.iter().all(is_tag) {
+        return match (&purge.site, allowed) {
+            (Some(site), _) if allowed.iter().any(|allowed| allowed.name == site) => Ok(purge),
             (Some(site), _) => Err(format!("it cannot purge tags of {site}")),
-            (None, [only]) => Ok(PurgeOrder { site: Some(only.name.to_owned()), ..order }),
+            (None, [only]) => Ok(PurgeSpec { site: Some(only.name.to_owned()), ..purge }),
             (None, _) => Err("name the site of the tags (--site)".to_owned()),
         };
     }
     let mut selectors = Vec::new();
-    for selector in order.selectors {
-        let hosts = own.iter().map(|site| pick_host(site.hosts));
+    for selector in purge.selectors {
+        let hosts = allowed.iter().map(|site| pick_host(site.hosts));
         match selector {
             Selector::Tag(_) => return Err("purge tags in a request of their own".to_owned()),
             Selector::All => selectors.extend(hosts.map(Selector::Host)),
@@ -88,13 +90,13 @@ pub fn confine_order(
             }
         }
     }
-    let confined = PurgeOrder::new(selectors, order.soft);
-    confined.check()?;
-    match confined.selectors.iter().filter_map(find_host).find(|host| !is_own(host)) {
+    let restricted = PurgeSpec::new(selectors, purge.soft);
+    restricted.check()?;
+    match restricted.selectors.iter().filter_map(find_host).find(|host| !is_allowed(host)) {
         Some(host) if host.is_empty() => {
             Err("a path means the default site: add the host".to_owned())
         }
         Some(host) => Err(format!("{host} is not one of their hosts")),
-        None => Ok(confined),
+        None => Ok(restricted),
     }
 }

@@ -1,14 +1,14 @@
-//! Tags of responses, by which purges select them.
+//! Cache tags, by which purges select responses.
 //!
-//! Edges read them from header fields, operators type them. [`canonical`] makes equal tags equal in
+//! Edges read them from headers, operators type them. [`normalize_tag`] makes equal tags equal in
 //! bytes.
 
-/// The longest tag, in bytes of UTF-8.
+/// Max length of a tag, in bytes of UTF-8.
 pub const MAX_TAG: usize = 1_024;
 
 /// Why a text is not a valid tag.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum NotATag {
+pub enum InvalidTag {
     /// It is empty or white space.
     #[error("must not be empty")]
     Empty,
@@ -20,9 +20,9 @@ pub enum NotATag {
     Control,
 }
 
-impl NotATag {
-    /// The token in JSON.
-    pub const fn token(self) -> &'static str {
+impl InvalidTag {
+    /// Its name in JSON.
+    pub const fn as_str(self) -> &'static str {
         match self {
             Self::Empty => "empty",
             Self::TooLong(_) => "too-long",
@@ -35,14 +35,14 @@ impl NotATag {
 ///
 /// # Errors
 /// The rule that `text` breaks.
-pub fn canonical(text: &str) -> Result<&str, NotATag> {
+pub fn normalize_tag(text: &str) -> Result<&str, InvalidTag> {
     let tag = text.trim();
     if tag.is_empty() {
-        Err(NotATag::Empty)
+        Err(InvalidTag::Empty)
     } else if tag.len() > MAX_TAG {
-        Err(NotATag::TooLong(tag.len()))
+        Err(InvalidTag::TooLong(tag.len()))
     } else if tag.chars().any(char::is_control) {
-        Err(NotATag::Control)
+        Err(InvalidTag::Control)
     } else {
         Ok(tag)
     }
@@ -50,7 +50,7 @@ pub fn canonical(text: &str) -> Result<&str, NotATag> {
 
 #[cfg(test)]
 mod tests {
-    use super::{MAX_TAG, NotATag, canonical};
+    use super::{MAX_TAG, InvalidTag, normalize_tag};
 
     #[test]
     fn tags_have_one_spelling() {
@@ -62,14 +62,14 @@ mod tests {
             ("été", Ok("été")),
             ("c,d\"", Ok("c,d\"")),
             (&longest, Ok(&longest)),
-            (&longer, Err(NotATag::TooLong(MAX_TAG + 2))),
-            ("", Err(NotATag::Empty)),
-            (" \t", Err(NotATag::Empty)),
-            ("a\tb", Err(NotATag::Control)),
-            ("a\u{92}b", Err(NotATag::Control)),
+            (&longer, Err(InvalidTag::TooLong(MAX_TAG + 2))),
+            ("", Err(InvalidTag::Empty)),
+            (" \t", Err(InvalidTag::Empty)),
+            ("a\tb", Err(InvalidTag::Control)),
+            ("a\u{92}b", Err(InvalidTag::Control)),
         ];
         for (text, want) in rows {
-            assert_eq!(canonical(text), want, "{text:?}");
+            assert_eq!(normalize_tag(text), want, "{text:?}");
         }
     }
 }

@@ -1,7 +1,7 @@
-//! A proposed site that an edge evaluates in the shadow of live traffic.
+//! A proposed site that an edge evaluates against live traffic, in shadow mode.
 //!
-//! `PUT`, `GET` and `DELETE /v1/trials/{name}` at its admin listener, where `name` is the site.
-//! All three answer with a [`TrialReport`]. A site has one trial at a time; another `id` gets 409.
+//! `PUT`, `GET` and `DELETE /v1/trials/{name}` at its admin listener, where `name` is the site. All
+//! three respond with a [`TrialReport`]. A site has one trial at a time; another `id` gets 409.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 /// Starts a trial. Repeating it with the same `id` changes nothing.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct TrialOrder {
+#[schemars(rename = "TrialOrder")] pub struct TrialRequest {
     /// Chosen by the caller.
     pub id: String,
     /// The proposed site, as the JSON that `site put` stores. Its function is not run.

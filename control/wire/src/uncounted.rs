@@ -1,10 +1,11 @@
-//! Requests of the console, which no node counts: it would show its own.
+//! Marks the console's requests, which nodes leave out of their statistics: otherwise the console
+//! would show its own traffic.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// The field that marks them. An edge wants its own mark as the value, as clients reach it, too; control replicas
-/// take any value.
+/// The header that marks them. An edge requires its own mark as the value, because clients can
+/// reach it too; control replicas accept any value.
 pub const UNCOUNTED: &str = "meridian-uncounted";
 
 /// `GET /v1/uncounted` of an edge.

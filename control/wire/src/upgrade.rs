@@ -1,4 +1,4 @@
-//! `POST /v1/upgrade`, which edges, origins and front doors have at their listener for operators.
+//! `POST /v1/upgrade`, on the admin listener of edges, origins and front doors.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

@@ -1,13 +1,13 @@
-//! What the answer to a purge waits for.
+//! What the response to a purge request waits for.
 
 use std::fmt;
 use std::str::FromStr;
 
 use meridian_config::units::Region;
 
-/// Which edges must have applied a purge before it is answered.
+/// Which edges must have applied a purge before the response is sent.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Wait {
+pub enum PurgeWait {
     /// None: the purge is durable.
     None,
     /// A majority of the registered edges.
@@ -18,7 +18,7 @@ pub enum Wait {
     Effective,
 }
 
-impl Wait {
+impl PurgeWait {
     /// The forms, and their meaning.
     pub const HELP: [(&'static str, &'static str); 4] = [
         ("none", "the purge is durable; edges apply it within milliseconds"),
@@ -28,7 +28,7 @@ impl Wait {
     ];
 }
 
-impl FromStr for Wait {
+impl FromStr for PurgeWait {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -44,7 +44,7 @@ impl FromStr for Wait {
     }
 }
 
-impl fmt::Display for Wait {
+impl fmt::Display for PurgeWait {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::None => f.write_str("none"),
@@ -57,16 +57,16 @@ impl fmt::Display for Wait {
 
 #[cfg(test)]
 mod tests {
-    use super::Wait;
+    use super::PurgeWait;
 
     #[test]
     fn forms_round_trip_and_are_explained() {
-        for (text, _) in Wait::HELP {
-            let wait: Wait = text.parse().unwrap();
+        for (text, _) in PurgeWait::HELP {
+            let wait: PurgeWait = text.parse().unwrap();
             assert_eq!(wait.to_string(), text);
         }
         for text in ["all", "region", "region:", "Quorum", ""] {
-            assert!(text.parse::<Wait>().is_err(), "{text:?}");
+            assert!(text.parse::<PurgeWait>().is_err(), "{text:?}");
         }
     }
 }

@@ -71,10 +71,10 @@ impl AsRef<Endpoint> for Route {
 
 /// The OpenAPI document of the console.
 pub(crate) fn document() -> Value {
-    openapi::document("Meridian console API", ROUTES.iter().map(|route| &route.endpoint))
+    openapi::build_document("Meridian console API", ROUTES.iter().map(|route| &route.endpoint))
 }
 
-const KEY: &[Access] = &[Access::Key];
+const KEY: &[Access] = &[Access::ConsoleKey];
 const TRIAL_ID: &[Parameter] = &[Parameter::query("id", "The id that started the trial")];
 
 const fn get(path: &'static str, summary: &'static str) -> Endpoint {

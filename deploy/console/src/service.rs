@@ -21,7 +21,7 @@ use meridian_control_node::listener::connection::Connection;
 use meridian_control_node::problem::{Code, Problem};
 use meridian_control_node::query::{Plus, find_params};
 use meridian_control_node::response::{ApiResponse, from_bytes, json, text, without_body};
-use meridian_control_wire::endpoint::Found;
+use meridian_control_wire::endpoint::RouteMatch;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::time::timeout;
@@ -235,10 +235,10 @@ impl Console {
 
 /// The route of a request to the API, and the parameter in its path.
 fn found(head: &Parts) -> Result<(&'static Route, &str), Problem> {
-    match Found::of(ROUTES, head.method.as_str(), head.uri.path()) {
-        Found::Route(route, name) => Ok((route, name)),
-        Found::OtherMethods(_, allowed) => Err(Problem::not_allowed(&head.method, allowed)),
-        Found::Nothing => Err(nothing(head)),
+    match RouteMatch::find(ROUTES, head.method.as_str(), head.uri.path()) {
+        RouteMatch::Route(route, name) => Ok((route, name)),
+        RouteMatch::MethodNotAllowed(_, allowed) => Err(Problem::not_allowed(&head.method, allowed)),
+        RouteMatch::NotFound => Err(nothing(head)),
     }
 }
 

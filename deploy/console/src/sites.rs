@@ -24,7 +24,7 @@ use meridian_config::units::SiteName;
 use meridian_control_node::problem::{Code, Problem};
 use meridian_control_node::sys;
 use meridian_control_wire::site_purge::pick_host;
-use meridian_control_wire::trial::TrialOrder;
+use meridian_control_wire::trial::TrialRequest;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -216,6 +216,6 @@ pub(crate) async fn start_trial(
     start: TrialStart,
 ) -> Result<Trial, Problem> {
     let (stored, draft) = accept_edit(nodes, name, start.edit).await?;
-    let order = TrialOrder { id: start.id, site: draft.masked, seconds: start.seconds };
+    let order = TrialRequest { id: start.id, site: draft.masked, seconds: start.seconds };
     Ok(at_edges::start_trial(nodes, &stored.name, json!(order)).await)
 }

@@ -255,7 +255,7 @@ fn regions(seen: &Seen, nodes: &[NodeView], cut: &BTreeSet<&str>) -> Vec<RegionV
                 some if some < edges.len() => "degraded",
                 _ => "healthy",
             },
-            intent: view.map(|view| view.intent).unwrap_or_default().token(),
+            intent: view.map(|view| view.intent).unwrap_or_default().as_str(),
             cut: cut.contains(region.as_str()),
         });
     }

@@ -50,7 +50,7 @@ struct Edges(Arc<AtomicU64>);
 
 impl Replica {
     fn status() -> Value {
-        let (counts, position) = (json!({"total": EDGES, "healthy": EDGES}), Position::of(1));
+        let (counts, position) = (json!({"total": EDGES, "healthy": EDGES}), Position::from_seq(1));
         json!({
             "name": "control-1", "region": "fra", "version": "0.1.0", "role": "leader", "term": 1,
             "leader": "control-1", "consistency": Consistency::default(), "uptime_ms": 1, "peers": [],

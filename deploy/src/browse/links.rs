@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use http::Uri;
 use meridian_console::outage::Edge;
 use meridian_console::traffic::Unreachable;
-use meridian_control_wire::outage::{REHEARSAL_PATH, Rehearsal, RehearsalOrder, STOP};
+use meridian_control_wire::outage::{REHEARSAL_PATH, Rehearsal, RehearsalRequest, STOP};
 use serde::Serialize;
 
 use crate::cli::OpenArgs;
@@ -52,7 +52,7 @@ pub(super) async fn start_rehearsal(page: &str, args: &OpenArgs) -> Result<Links
         (false, _) => url,
     };
     let site = find_base(&url).ok_or_else(|| refuse("must be a path or an HTTP(S) URL"))?;
-    let rehearsal = request_mark(&deployment.edges, &RehearsalOrder { url, seconds: None }).await?;
+    let rehearsal = request_mark(&deployment.edges, &RehearsalRequest { url, seconds: None }).await?;
     let (url, stop_url) =
         (format!("{site}{}", rehearsal.path), format!("{site}{REHEARSAL_PATH}{STOP}"));
     Ok(Links { url, stop_url, rehearsal, dir })
@@ -68,7 +68,7 @@ fn find_base(url: &str) -> Option<String> {
 /// From the first edge that signs one.
 async fn request_mark(
     edges: &[Edge<Client>],
-    order: &RehearsalOrder,
+    order: &RehearsalRequest,
 ) -> Result<Rehearsal, CommandError> {
     let mut failed = Vec::new();
     for Edge { name, api, .. } in edges {

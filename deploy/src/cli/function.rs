@@ -6,7 +6,7 @@ use clap::{Args, Subcommand, ValueEnum};
 use meridian_config::origin_url::OriginUrl;
 use meridian_config::places::parse_region;
 use meridian_config::units::{HumanDuration, Ratio, Region};
-use meridian_control_wire::wait::Wait;
+use meridian_control_wire::wait::PurgeWait;
 
 use crate::cli::target::TargetArgs;
 
@@ -127,7 +127,7 @@ pub(crate) struct FunctionDeployArgs {
 pub(crate) struct FunctionRolloutArgs {
     /// Wait until these edges use the version: none, quorum, region:R or effective (all)
     #[arg(long, value_name = "EDGES", default_value = "effective")]
-    pub(crate) wait: Wait,
+    pub(crate) wait: PurgeWait,
     /// Timeout for --wait
     #[arg(long, value_name = "TIME", default_value = "30s")]
     pub(crate) timeout: HumanDuration,

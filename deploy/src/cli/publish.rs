@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::Args;
 use meridian_config::pattern::PathPattern;
 use meridian_config::units::HumanDuration;
-use meridian_control_wire::wait::Wait;
+use meridian_control_wire::wait::PurgeWait;
 
 use crate::cli::target::TargetArgs;
 
@@ -77,7 +77,7 @@ pub(crate) struct RolloutArgs {
     pub(crate) origins: Vec<String>,
     /// Wait until these edges have applied the purge: none, quorum, region:R or effective (all)
     #[arg(long, value_name = "EDGES", default_value = "effective")]
-    pub(crate) wait: Wait,
+    pub(crate) wait: PurgeWait,
     /// Timeout for the origins, and again for the edges
     #[arg(long, value_name = "TIME", default_value = "60s")]
     pub(crate) timeout: HumanDuration,

@@ -2,7 +2,7 @@
 
 use clap::{ArgGroup, Args, Subcommand};
 use meridian_config::units::HumanDuration;
-use meridian_control_wire::wait::Wait;
+use meridian_control_wire::wait::PurgeWait;
 
 use crate::cli::target::{SingleEdgeArgs, TargetArgs};
 
@@ -23,7 +23,7 @@ pub(crate) struct PurgeArgs {
 
 /// The text after the options in `--help`.
 fn after_help() -> String {
-    let waits = Wait::HELP.map(|(wait, meaning)| format!("  {wait:<12}{meaning}\n")).concat();
+    let waits = PurgeWait::HELP.map(|(wait, meaning)| format!("  {wait:<12}{meaning}\n")).concat();
     format!("{SELECTORS}{waits}\n{OUTCOMES}")
 }
 
@@ -91,7 +91,7 @@ pub(crate) struct PurgeOrderArgs {
     pub(crate) count: bool,
     /// Wait until these edges have applied the purge: none, quorum, region:R or effective (all)
     #[arg(long, value_name = "EDGES", default_value = "none")]
-    pub(crate) wait: Wait,
+    pub(crate) wait: PurgeWait,
     /// Timeout, including retries
     #[arg(long, value_name = "TIME", default_value = "2s")]
     pub(crate) timeout: HumanDuration,

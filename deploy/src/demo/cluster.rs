@@ -12,7 +12,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use meridian_control_wire::edge_status::EdgeStatus;
-use meridian_control_wire::purge::{Delivery, PurgeOrder, PurgeReceipt, PurgeView};
+use meridian_control_wire::purge::{Delivery, PurgeSpec, PurgeReceipt, PurgeView};
 use meridian_control_wire::selector::Selector;
 use meridian_lab::cluster::PrivateCluster;
 use meridian_lab::workdir::Workdir;
@@ -275,14 +275,14 @@ impl DemoCluster {
 
     /// Marks all cached responses as stale on every edge.
     pub(crate) async fn expire_all(&self) -> Result<(), CommandError> {
-        let order = PurgeOrder::new(vec![Selector::All], true);
+        let order = PurgeSpec::new(vec![Selector::All], true);
         self.purge_everywhere(&order).await.map(drop)
     }
 
     /// Purges, and waits until every edge has applied it.
     pub(crate) async fn purge_everywhere(
         &self,
-        order: &PurgeOrder,
+        order: &PurgeSpec,
     ) -> Result<PurgeReceipt, CommandError> {
         let is_everywhere = |edges: &Delivery| edges.acked == edges.total;
         let receipt = self.purge(order, "effective", is_everywhere).await?;
@@ -296,7 +296,7 @@ impl DemoCluster {
     /// receipt `is_enough`. Returns the last receipt.
     pub(crate) async fn purge(
         &self,
-        order: &PurgeOrder,
+        order: &PurgeSpec,
         ack: &str,
         is_enough: impl Fn(&Delivery) -> bool,
     ) -> Result<PurgeReceipt, CommandError> {

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use meridian_control_wire::purge::{PurgeOrder, PurgeReceipt};
+use meridian_control_wire::purge::{PurgeSpec, PurgeReceipt};
 use meridian_control_wire::register::Register;
 use meridian_control_wire::selector::Selector;
 use serde_json::{Value, json};
@@ -102,7 +102,7 @@ pub(crate) async fn purge_tag(replica: &Replica, key: &str) -> Timed<PurgeReceip
 }
 
 pub(crate) fn purge_body(tag: &str) -> Vec<u8> {
-    let order = PurgeOrder::new(vec![Selector::Tag(tag.to_owned())], false);
+    let order = PurgeSpec::new(vec![Selector::Tag(tag.to_owned())], false);
     serde_json::to_vec(&order).unwrap_or_default()
 }
 

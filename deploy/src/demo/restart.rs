@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use http::uri::PathAndQuery;
 use meridian_control_wire::edge_status::{DiskStatus, EdgeStatus};
-use meridian_control_wire::purge::PurgeOrder;
+use meridian_control_wire::purge::PurgeSpec;
 use meridian_control_wire::selector::Selector;
 use meridian_load::seen::Seen;
 use rustix::process::{Pid, Signal, kill_process};
@@ -195,7 +195,7 @@ fn disk_matches(status: &EdgeStatus, condition: impl Fn(&DiskStatus) -> bool) ->
 
 async fn purge(cluster: &DemoCluster, paths: &[PathAndQuery]) -> Result<(), CommandError> {
     let selectors = paths.iter().map(|path| Selector::Url(path.to_string())).collect();
-    let order = PurgeOrder::new(selectors, false);
+    let order = PurgeSpec::new(selectors, false);
     // Not "effective": the killed edge could not acknowledge it.
     cluster.purge(&order, "none", |_| true).await.map(drop)
 }

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use meridian_control_wire::purge::{Delivery, PurgeOrder};
+use meridian_control_wire::purge::{Delivery, PurgeSpec};
 use meridian_control_wire::selector::Selector;
 use serde_json::json;
 use tokio::task::JoinSet;
@@ -101,7 +101,7 @@ pub(crate) async fn run(
 async fn purge_during_fetches(
     cluster: &DemoCluster,
     edges: &[Edge],
-    purge: &PurgeOrder,
+    purge: &PurgeSpec,
     report: &Report,
 ) -> Result<bool, CommandError> {
     if let Some(edge) = edges.first() {
@@ -142,7 +142,7 @@ async fn purge_during_fetches(
 async fn purge_with_isolated_edge(
     cluster: &DemoCluster,
     edges: &[Edge],
-    order: &PurgeOrder,
+    order: &PurgeSpec,
     report: &mut Report,
 ) -> Result<(), CommandError> {
     let Some((isolated, others)) = edges.split_last() else { return Ok(()) };
@@ -207,6 +207,6 @@ fn connect_edges(cluster: &DemoCluster, path: &str) -> Result<Vec<Edge>, Command
     cluster.info.edges.iter().map(edge).collect()
 }
 
-fn build_purge(path: &str) -> PurgeOrder {
-    PurgeOrder::new(vec![Selector::Url(path.to_owned())], false)
+fn build_purge(path: &str) -> PurgeSpec {
+    PurgeSpec::new(vec![Selector::Url(path.to_owned())], false)
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use meridian_config::timestamp;
-use meridian_control_wire::function::{FunctionLine, FunctionLog};
+use meridian_control_wire::function::{FunctionLogLine, FunctionLog};
 use serde::Serialize;
 use tokio::time::sleep;
 
@@ -32,7 +32,7 @@ struct Source {
 struct Line {
     edge: String,
     #[serde(flatten)]
-    line: FunctionLine,
+    line: FunctionLogLine,
 }
 
 pub(super) fn logs(args: &FunctionLogsArgs) -> Result<(), CommandError> {
@@ -112,7 +112,7 @@ mod tests {
 
     #[test]
     fn a_line_stays_one_line() {
-        let line = FunctionLine {
+        let line = FunctionLogLine {
             at_unix_ms: 1_500,
             version: "ab".to_owned(),
             text: "a\nb\u{1b}[2J".to_owned(),

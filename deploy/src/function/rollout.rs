@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use meridian_config::units::{CodeName, Region};
 use meridian_control_wire::function::FunctionView;
-use meridian_control_wire::wait::Wait;
+use meridian_control_wire::wait::PurgeWait;
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
@@ -80,13 +80,13 @@ impl Rollout<'_> {
     pub(super) async fn wait(&self, regions: &[Region]) -> Result<Rolled, CommandError> {
         let mut edges = self.target.edges().await?;
         edges.retain(|edge| regions.is_empty() || regions.contains(&edge.region));
-        if let Wait::Region(region) = &self.args.wait {
+        if let PurgeWait::Region(region) = &self.args.wait {
             edges.retain(|edge| edge.region == *region);
         }
         let wanted = match self.args.wait {
-            Wait::None => 0,
-            Wait::Quorum => edges.len() / 2 + 1,
-            Wait::Region(_) | Wait::Effective => edges.len(),
+            PurgeWait::None => 0,
+            PurgeWait::Quorum => edges.len() / 2 + 1,
+            PurgeWait::Region(_) | PurgeWait::Effective => edges.len(),
         };
         let deadline = Instant::now() + self.args.timeout.get();
         loop {
@@ -166,13 +166,13 @@ pub(super) fn judge(rolled: &Rolled) -> Result<(), CommandError> {
 
 #[cfg(test)]
 mod tests {
-    use meridian_control_wire::function::RefusedCode;
+    use meridian_control_wire::function::RejectedCode;
 
     use super::*;
 
     #[test]
     fn tells_why_an_edge_does_not_use_a_version() {
-        let refused = |message: Option<&str>| RefusedCode {
+        let refused = |message: Option<&str>| RejectedCode {
             version: "b".to_owned(),
             message: message.map(str::to_owned),
             line: Some(3),

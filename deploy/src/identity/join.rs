@@ -28,7 +28,7 @@ use meridian_control_node::sys;
 use meridian_control_node::tokens::read_secret;
 use meridian_control_tls::authority::new_key;
 use meridian_control_tls::node_role::NodeRole;
-use meridian_control_wire::join::{JoinRequest, JoinRole, Joined};
+use meridian_control_wire::join::{JoinRequest, JoinRole, JoinResponse};
 use serde_json::json;
 
 use crate::cli::join::{InitArgs, JoinArgs, NewNodeArgs};
@@ -201,7 +201,7 @@ pub(crate) fn join_cluster(args: &JoinArgs) -> Result<(), CommandError> {
     let request = JoinRequest { credentials: directory.read_credentials().map_err(fail)?, address };
     let trusted = ClusterCa::read(&directory.secret("ca.pem")).map_err(fail)?;
     let client = Client::new(&args.url, Some(token.text))?.trusting(trusted);
-    let joined: Joined =
+    let joined: JoinResponse =
         runtime.block_on(retry_call(async || client.post("/v1/joins", &request).await))?;
     let config = node_config::render_joined(node.role, &joined, &request.address, &listeners)?;
     joined.secrets.iter().try_for_each(|(name, text)| node.write_secret(name, text))?;

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use meridian_config::hex;
-use meridian_control_wire::purge::PurgeOrder;
+use meridian_control_wire::purge::PurgeSpec;
 use meridian_control_wire::selector::{Selector, check_batch};
 use meridian_origin::manifest::{Manifest, UNVERSIONED, tag, written};
 use serde::Serialize;
@@ -122,7 +122,7 @@ impl<'a> Rollout<'a> {
         }
         digest.update(format!("{selectors:?}"));
         let key = hex::encode(digest.finalize().iter().take(16));
-        let order = PurgeOrder::new(selectors, false);
+        let order = PurgeSpec::new(selectors, false);
         let timeout = self.args.timeout.get();
         let key = format!("release-{key}");
         send(&self.target, &order, key, &self.args.wait, timeout).await.map(Some)

@@ -2,9 +2,9 @@
 
 use meridian_config::shared::Scope;
 use meridian_control_wire::edge_admin::{EdgePurgeResult, SweepReceipt};
-use meridian_control_wire::purge::{Delivery, PurgeOrder};
+use meridian_control_wire::purge::{Delivery, PurgeSpec};
 use meridian_control_wire::selector::Selector;
-use meridian_control_wire::wait::Wait;
+use meridian_control_wire::wait::PurgeWait;
 use serde::Serialize;
 use serde_json::Value;
 
@@ -34,7 +34,7 @@ pub(super) async fn purge_at_edge(
     args: &PurgeOrderArgs,
     arguments: &[Vec<Selector>],
 ) -> Result<(), CommandError> {
-    if matches!(args.wait, Wait::Region(_)) {
+    if matches!(args.wait, PurgeWait::Region(_)) {
         return Err(edge.refuse("--wait region:R"));
     }
     if args.idempotency_key.is_some() {
@@ -43,7 +43,7 @@ pub(super) async fn purge_at_edge(
     let client = edge.connect(Scope::Purge).await?.within(args.timeout.get());
     let before = if args.count { Some(sweep(edge).await?) } else { None };
     let order =
-        PurgeOrder { site: args.site.clone(), ..PurgeOrder::new(arguments.concat(), args.soft) };
+        PurgeSpec { site: args.site.clone(), ..PurgeSpec::new(arguments.concat(), args.soft) };
     let result: EdgePurgeResult =
         client.post("/v1/purges", &order).await.map_err(|error| explain_error(edge, error))?;
     edge.check_name(&result.receipt.edge)?;
@@ -86,7 +86,7 @@ fn explain_error(edge: &SingleEdge, error: ClientError) -> CommandError {
     }
 }
 
-fn format_text(order: &PurgeOrder, outcome: &Outcome) -> String {
+fn format_text(order: &PurgeSpec, outcome: &Outcome) -> String {
     let EdgePurgeResult { receipt, unmatched } = &outcome.result;
     let verb = if order.soft { "softly purged" } else { "purged" };
     let mut purged = order.selectors.clone();

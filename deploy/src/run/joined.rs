@@ -19,7 +19,7 @@ use meridian_control_node::reload::Reloader;
 use meridian_control_node::sys;
 use meridian_control_node::tokens::read_secret;
 use meridian_control_tls::node_role::NodeRole;
-use meridian_control_wire::join::{Renewed, Replicas};
+use meridian_control_wire::join::{RenewalResponse, Replicas};
 use serde::de::DeserializeOwned;
 use tokio::sync::watch;
 use tokio::time::sleep;
@@ -122,7 +122,7 @@ impl Follower {
             return Ok(());
         }
         let body = serde_json::to_vec(&self.directory.read_credentials()?)?;
-        let Renewed { certificate } = self.call(Method::POST, "/v1/renewals", body.into()).await?;
+        let RenewalResponse { certificate } = self.call(Method::POST, "/v1/renewals", body.into()).await?;
         let file = self.directory.certificate();
         Ok(sys::blocking(move || write_text(&file, &certificate)).await??)
     }

@@ -27,7 +27,7 @@ pub(super) async fn sent(
     whole: SeedOrder,
     key: &str,
 ) -> Result<Vec<SeedView>, CommandError> {
-    let total = whole.urls.iter().map(SeedUrl::room).fold(0, u64::saturating_add);
+    let total = whole.urls.iter().map(SeedUrl::min_memory).fold(0, u64::saturating_add);
     let orders = if whole.urls.len() > 1 {
         let known: Seeds = patiently(async || control.get("/v1/seeds").await).await?;
         let (urls, size) = (known.max_urls.unwrap_or(MAX_URLS), known.max_size.unwrap_or(MAX_SIZE));

@@ -16,7 +16,7 @@ use http::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderMap, HeaderName, HeaderVal
 use indicatif::ProgressBar;
 use meridian_config::units::HumanDuration;
 use meridian_control_wire::edge_admin::StoreView;
-use meridian_control_wire::seed::{Moment, SeedFailure, SeedProgress};
+use meridian_control_wire::seed::{Timestamp, SeedFailure, SeedProgress};
 use meridian_origin::charset::Probe;
 use meridian_origin::media::content_type;
 use serde::Serialize;
@@ -45,7 +45,7 @@ const REPR_DIGEST: HeaderName = HeaderName::from_static("repr-digest");
 #[derive(Debug, Serialize)]
 pub(super) struct Sent {
     pub(super) urls: u64,
-    pub(super) pin_until: Option<Moment>,
+    pub(super) pin_until: Option<Timestamp>,
     pub(super) edges: Vec<SeedProgress>,
     pub(super) failures: Vec<SeedFailure>,
 }
@@ -55,7 +55,7 @@ pub(super) struct Sent {
 pub(super) struct Terms {
     /// How long they stay fresh.
     pub(super) lifetime: HumanDuration,
-    pub(super) pin_until: Option<Moment>,
+    pub(super) pin_until: Option<Timestamp>,
 }
 
 /// An edge, and its purge position at the start.

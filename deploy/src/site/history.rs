@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use meridian_config::edge::site_json::format_site_file;
 use meridian_control_wire::site_history::{
-    RollbackOrder, RollbackReceipt, SiteDiff, SiteHistory, SiteRevision,
+    RollbackRequest, RollbackReceipt, SiteDiff, SiteHistory, SiteRevision,
 };
 use serde_json::json;
 
@@ -93,7 +93,7 @@ pub(super) async fn roll_back(args: &SiteRollbackArgs) -> Result<(), CommandErro
         ))
     })?;
     let from = revisions.first().map(|newest| newest.revision);
-    let order = RollbackOrder { to, from, keep_cached: args.keep_cached };
+    let order = RollbackRequest { to, from, keep_cached: args.keep_cached };
     let confirmation = Confirmation::begin(&target, name).await?;
     let control = target.control.within(REQUEST_TIMEOUT);
     let path = format!("/v1/sites/{name}/rollback?ack=effective");

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use meridian_config::units::SiteName;
 use meridian_control_wire::rollout::{
-    AbortOrder, PromoteOrder, Rollout, RolloutCounts, RolloutOrder, RolloutState, RolloutStatus,
+    AbortRequest, PromoteRequest, Rollout, RolloutCounts, RolloutRequest, RolloutState, RolloutStatus,
 };
 use serde_json::Value;
 use tokio::time::sleep;
@@ -31,7 +31,7 @@ pub(super) async fn start_rollout(args: &SitePutArgs, value: Value) -> Result<()
     let (target, name) = (Target::find(&args.write.target)?, &args.name);
     check_origins(&target, &format!("{KEY}{name}"), &value).await?;
     let SitePutArgs { hold, tolerate, min_requests, .. } = *args;
-    let order = RolloutOrder {
+    let order = RolloutRequest {
         value: value.clone(),
         stages: args.stages.clone(),
         hold,
@@ -102,7 +102,7 @@ pub(super) async fn print_status(args: &SiteNameArgs) -> Result<(), CommandError
 pub(super) async fn promote_rollout(args: &SitePromoteArgs) -> Result<(), CommandError> {
     let (control, path) = (Target::find(&args.target)?.control, format_path(&args.name));
     let RolloutStatus { rollout, .. } = control.get(&path).await.map_err(explain_error)?;
-    let order = PromoteOrder { id: Some(rollout.id), stage: Some(rollout.stage), all: args.all };
+    let order = PromoteRequest { id: Some(rollout.id), stage: Some(rollout.stage), all: args.all };
     write_result(
         &control.post(&format!("{path}/promote"), &order).await?,
         Format::of(args.target.json),
@@ -112,7 +112,7 @@ pub(super) async fn promote_rollout(args: &SitePromoteArgs) -> Result<(), Comman
 
 pub(super) async fn abort_rollout(args: &SiteNameArgs) -> Result<(), CommandError> {
     let (control, path) = (Target::find(&args.target)?.control, format_path(&args.name));
-    let status = control.post(&format!("{path}/abort"), &AbortOrder { id: None }).await;
+    let status = control.post(&format!("{path}/abort"), &AbortRequest { id: None }).await;
     write_result(&status.map_err(explain_error)?, Format::of(args.target.json), format_summary)
 }
 

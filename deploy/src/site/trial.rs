@@ -8,7 +8,7 @@ use std::time::Duration;
 use meridian_config::edge::Site;
 use meridian_config::edge::site_json::without_defaults;
 use meridian_console::traffic::{Unreachable, compute_share};
-use meridian_control_wire::trial::{Conflict, TrialCounts, TrialOrder, TrialReport};
+use meridian_control_wire::trial::{Conflict, TrialCounts, TrialRequest, TrialReport};
 use serde::Serialize;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
@@ -81,7 +81,7 @@ pub(super) async fn try_site(args: &SiteTryArgs, mut site: Site) -> Result<(), C
     let edges = find_edges(&args.single, &args.target).await?;
     let mut signals = Signals::new(|| notice("SIGHUP ignored"))?;
     let order =
-        TrialOrder { id: random_key(), site: without_defaults(&site), seconds: length.as_secs() };
+        TrialRequest { id: random_key(), site: without_defaults(&site), seconds: length.as_secs() };
     let mut trial = Trial::start(edges, args.name.as_str(), &order).await?;
     notice(&format!(
         "trying {} on live traffic at {} for {}; Ctrl-C ends it early",
@@ -102,7 +102,7 @@ pub(super) async fn try_site(args: &SiteTryArgs, mut site: Site) -> Result<(), C
 
 impl Trial {
     /// Goes on without edges that are down or too old, but not if an edge rejects the order.
-    async fn start(edges: Vec<Edge>, site: &str, order: &TrialOrder) -> Result<Self, CommandError> {
+    async fn start(edges: Vec<Edge>, site: &str, order: &TrialRequest) -> Result<Self, CommandError> {
         let path = format!("/v1/trials/{site}");
         let calls = edges.into_iter().map(|edge| {
             let (path, order) = (path.clone(), json!(order));
@@ -261,7 +261,7 @@ mod tests {
             region: "fra".to_owned(),
             api: Client::of_edge(listener.url(), None).unwrap(),
         });
-        let order = TrialOrder { id: "own".to_owned(), site: json!({}), seconds: 60 };
+        let order = TrialRequest { id: "own".to_owned(), site: json!({}), seconds: 60 };
         Trial::start(edges.collect(), "shop", &order).await
     }
 

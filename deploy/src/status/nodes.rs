@@ -6,7 +6,7 @@ use std::time::Duration;
 use meridian_control_wire::edge_status::{DiskStatus, EdgeStatus, MemoryStatus};
 use meridian_control_wire::node_problem::{FrontStatus, NodeProblem};
 use meridian_control_wire::replica_status::ReplicaStatus;
-use meridian_control_wire::seed::Moment;
+use meridian_control_wire::seed::Timestamp;
 use serde::Serialize;
 
 use crate::client::Client;
@@ -42,7 +42,7 @@ pub(super) struct NodeStatus {
     pub(super) replica: Option<ReplicaStatus>,
     /// When the certificate expires by which other nodes know it.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) certificate_expires: Option<Moment>,
+    pub(super) certificate_expires: Option<Timestamp>,
     /// Missing information, or that its disk takes nothing, with the reason.
     #[serde(skip)]
     pub(super) note: Option<String>,
@@ -202,7 +202,7 @@ impl NodeStatus {
 
 /// A node that reports nothing must not pass `--check`.
 fn require_problems(reported: Option<Vec<NodeProblem>>) -> Vec<NodeProblem> {
-    reported.unwrap_or_else(|| vec![NodeProblem::of_old_version()])
+    reported.unwrap_or_else(|| vec![NodeProblem::for_old_version()])
 }
 
 /// Why an edge has no counters: earlier versions do not have this endpoint.

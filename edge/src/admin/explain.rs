@@ -11,7 +11,7 @@ use http::{HeaderMap, Method};
 use meridian_config::site_rule::SiteRule;
 use meridian_control_wire::explain::{
     AppliedPurge, AppliedRules, ControlLoss, ExplainedBreaker, ExplainedOrigin, Explanation,
-    KnownPurges, MatchingRule, MatchingSelector, NextRequest, NotStored, OnDisk, RefusedTag,
+    ExplainedPurges, MatchingRule, MatchingSelector, NextRequest, NotStored, DiskEntryInfo, RejectedTag,
     StoredVariant,
 };
 use meridian_edge_rules::decide::{Decision, Forward, Lookup};
@@ -61,7 +61,7 @@ pub(crate) async fn explain(edge: &Edge, probe: &mut ProbeRequest) -> Option<Exp
     let probe = &*probe;
     let loaded = read_from_disk(edge, site, &key).await;
     let now = edge.clock.now();
-    let disk = loaded.as_ref().map(|loaded| OnDisk {
+    let disk = loaded.as_ref().map(|loaded| DiskEntryInfo {
         segment: loaded.segment,
         stamp: loaded.stamp,
         variants: loaded.variants.len(),
@@ -109,8 +109,8 @@ pub(crate) async fn explain(edge: &Edge, probe: &mut ProbeRequest) -> Option<Exp
 }
 
 /// The edge's purge state, and its effect on a request.
-fn explain_purges(edge: &Edge, site: &Site, matched: RuleSet, now: Now) -> KnownPurges {
-    KnownPurges {
+fn explain_purges(edge: &Edge, site: &Site, matched: RuleSet, now: Now) -> ExplainedPurges {
+    ExplainedPurges {
         epoch: edge.epochs.current(),
         staleness_seconds: edge.control_staleness().map(|staleness| staleness.as_secs_f64()),
         control: site.control.as_ref().map(|control| {
@@ -275,10 +275,10 @@ const fn state_name(state: PurgeState) -> &'static str {
     }
 }
 
-fn list_rejected_tags(surrogate: &HeaderMap) -> Vec<RefusedTag> {
-    let tags = invalid_tags(surrogate).map(|(value, reason)| RefusedTag {
+fn list_rejected_tags(surrogate: &HeaderMap) -> Vec<RejectedTag> {
+    let tags = invalid_tags(surrogate).map(|(value, reason)| RejectedTag {
         value: value.chars().take(MAX_SHOWN_TAG_LEN).collect(),
-        reason: reason.token().to_owned(),
+        reason: reason.as_str().to_owned(),
         detail: format!("a tag {reason}"),
     });
     tags.collect()

@@ -7,7 +7,7 @@ use http::{Response, StatusCode};
 use meridian_config::shared::Scope;
 use meridian_config::units::CodeName;
 use meridian_control_wire::function::{
-    FunctionCounts, FunctionLine, FunctionLog, FunctionView, RefusedCode,
+    FunctionCounts, FunctionLogLine, FunctionLog, FunctionView, RejectedCode,
 };
 
 use crate::admin::handlers::{Admin, SyncCall, json_response, auth_error_response};
@@ -17,9 +17,9 @@ use crate::functions::code_store::CodeError;
 use crate::respond::problem;
 use crate::site::function::SiteFunction;
 
-fn build_rejected_code(version: String, error: Option<CodeError>) -> RefusedCode {
+fn build_rejected_code(version: String, error: Option<CodeError>) -> RejectedCode {
     let (line, column) = error.as_ref().map(|cause| (cause.line, cause.column)).unwrap_or_default();
-    RefusedCode { version, message: error.map(|cause| cause.message), line, column }
+    RejectedCode { version, message: error.map(|cause| cause.message), line, column }
 }
 
 fn list_version_counts(activity: &FunctionActivity) -> Vec<FunctionCounts> {
@@ -78,7 +78,7 @@ impl Admin {
         }
         let (lines, next) = self.edge.functions.code_store.activity(call.name).lines_from(from);
         let to_unix_ms = |at: SystemTime| at.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
-        let lines = lines.into_iter().map(|line| FunctionLine {
+        let lines = lines.into_iter().map(|line| FunctionLogLine {
             at_unix_ms: u64::try_from(to_unix_ms(line.at)).unwrap_or(u64::MAX),
             version: line.version,
             text: line.text,

@@ -15,7 +15,7 @@ use meridian_control_node::metrics_format;
 use meridian_control_node::query::{Plus, parse_params};
 use meridian_control_node::reload::Reloader;
 use meridian_control_node::tokens::Denied;
-use meridian_control_wire::edge_admin::{BreakerOrder, BreakerView, StoreView, StoredReceipt};
+use meridian_control_wire::edge_admin::{BreakerRequest, BreakerView, StoreView, StoredReceipt};
 use meridian_control_wire::seed::{SeedOutcome, SeedUrl};
 use meridian_control_wire::uncounted::UncountedMark;
 use prometheus_client::registry::Registry;
@@ -345,7 +345,7 @@ pub(super) fn parse_target(url: &str) -> Result<Uri, String> {
 }
 
 /// The breaker change in `body`, if it is valid.
-async fn read_breaker_request(body: ClientBody) -> Option<BreakerOrder> {
+async fn read_breaker_request(body: ClientBody) -> Option<BreakerRequest> {
     let body = timeout(BODY_TIMEOUT, Limited::new(body, MAX_BODY).collect()).await.ok()?.ok()?;
     let bytes: Bytes = body.to_bytes();
     serde_json::from_slice(&bytes).ok()

@@ -15,7 +15,7 @@ use http::{HeaderMap, Method, Response, StatusCode};
 use meridian_config::shared::Scope;
 use meridian_control_wire::outage::{
     MAX_REHEARSAL_SECONDS, MAX_URLS, OutageQuery, OutageVerdicts, REHEARSAL_PATH, Rehearsal,
-    RehearsalOrder, Verdict,
+    RehearsalRequest, Verdict,
 };
 use meridian_edge_access::rehearsal::sign_token;
 use tokio::task::coop::consume_budget;
@@ -55,7 +55,7 @@ impl Admin {
     }
 }
 
-fn sign_rehearsal(edge: &Edge, request: &RehearsalOrder) -> Result<Rehearsal, AdminError> {
+fn sign_rehearsal(edge: &Edge, request: &RehearsalRequest) -> Result<Rehearsal, AdminError> {
     let seconds = request.seconds.unwrap_or(MAX_REHEARSAL_SECONDS);
     if !(1..=MAX_REHEARSAL_SECONDS).contains(&seconds) {
         return Err(bad_request(format!("seconds = {seconds}: must be 1 to {MAX_REHEARSAL_SECONDS}")));

@@ -8,8 +8,8 @@ use meridian_config::shared::Scope;
 use meridian_control_node::client_body::ClientBody;
 use meridian_control_node::tokens::{Denied, Grant};
 use meridian_control_wire::edge_admin::{EdgePurgeResult, SweepReceipt};
-use meridian_control_wire::purge::PurgeOrder;
-use meridian_control_wire::site_purge::{OwnSite, confine_order};
+use meridian_control_wire::purge::PurgeSpec;
+use meridian_control_wire::site_purge::{AllowedSite, restrict_purge};
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 
@@ -29,7 +29,7 @@ impl Admin {
             Ok(grant) => grant,
             Err(denial) => return auth_error_response(&method, &denial),
         };
-        let spec: PurgeOrder = match read_json(call.request.into_body()).await {
+        let spec: PurgeSpec = match read_json(call.request.into_body()).await {
             Ok(spec) => spec,
             Err(detail) => return problem(&method, StatusCode::BAD_REQUEST, "bad_request", &detail),
         };
@@ -62,18 +62,18 @@ impl Admin {
         }
     }
 
-    fn restrict_purge(&self, grant: &Grant, spec: PurgeOrder) -> Result<PurgeOrder, Denied> {
+    fn restrict_purge(&self, grant: &Grant, spec: PurgeSpec) -> Result<PurgeSpec, Denied> {
         let Some(names) = &grant.sites else { return Ok(spec) };
         let sites = self.edge.sites.load();
         let allowed = names.iter().filter_map(|name| sites.by_name(name.as_str()));
         let allowed: Vec<_> =
-            allowed.map(|site| OwnSite { name: &site.name, hosts: &site.config.hosts }).collect();
+            allowed.map(|site| AllowedSite { name: &site.name, hosts: &site.config.hosts }).collect();
         let is_allowed = |host: &str| {
             sites
                 .route(|| Some(host))
                 .is_some_and(|site| allowed.iter().any(|allowed| allowed.name == site.name))
         };
-        confine_order(spec, &allowed, is_allowed).map_err(|reason| grant.deny(&reason))
+        restrict_purge(spec, &allowed, is_allowed).map_err(|reason| grant.deny(&reason))
     }
 
     /// `POST /v1/sweeps`.

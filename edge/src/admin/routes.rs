@@ -5,7 +5,7 @@ use std::pin::Pin;
 use http::Response;
 use meridian_config::shared::Scope;
 use meridian_control_wire::edge_admin::{
-    BreakerOrder, BreakerView, EdgePurgeResult, SignatureOrder, SignatureView, StoreView,
+    BreakerRequest, BreakerView, EdgePurgeResult, SignatureRequest, SignatureView, StoreView,
     StoredReceipt, SweepReceipt,
 };
 use meridian_control_wire::edge_status::EdgeStatus;
@@ -13,12 +13,12 @@ use meridian_control_wire::endpoint::{Access, Endpoint, Parameter};
 use meridian_control_wire::explain::Explanation;
 use meridian_control_wire::function::{FunctionLog, FunctionView};
 use meridian_control_wire::openapi;
-use meridian_control_wire::outage::{OutageQuery, OutageVerdicts, Rehearsal, RehearsalOrder};
-use meridian_control_wire::purge::PurgeOrder;
+use meridian_control_wire::outage::{OutageQuery, OutageVerdicts, Rehearsal, RehearsalRequest};
+use meridian_control_wire::purge::PurgeSpec;
 use meridian_control_wire::reload::ReloadReceipt;
 use meridian_control_wire::seed::SeedUrl;
 use meridian_control_wire::traffic::{EdgeTraffic, TailPage};
-use meridian_control_wire::trial::{TrialOrder, TrialReport};
+use meridian_control_wire::trial::{TrialRequest, TrialReport};
 use meridian_control_wire::uncounted::UncountedMark;
 use meridian_control_wire::upgrade::UpgradeReceipt;
 use serde_json::Value;
@@ -50,7 +50,7 @@ impl AsRef<Endpoint> for Route {
 
 /// The OpenAPI document of the edge's admin API.
 pub(crate) fn build_openapi() -> Value {
-    openapi::document("Meridian edge admin API", ROUTES.iter().map(|route| &route.endpoint))
+    openapi::build_document("Meridian edge admin API", ROUTES.iter().map(|route| &route.endpoint))
 }
 
 const OPERATE: &[Access] = &[Access::Token(Scope::Operate), Access::Loopback];
@@ -146,7 +146,7 @@ pub(super) const ROUTES: &[Route] = &[
             OPERATE,
             "Evaluates a proposed site in the shadow of live traffic",
         )
-        .takes::<TrialOrder>()
+        .takes::<TrialRequest>()
         .returns::<TrialReport>(),
         handler: Handler::Async(|admin, change| Box::pin(admin.handle_trial(change))),
     },
@@ -173,7 +173,7 @@ pub(super) const ROUTES: &[Route] = &[
             OPERATE,
             "Signs a mark whose requests are answered as in an origin outage",
         )
-        .takes::<RehearsalOrder>()
+        .takes::<RehearsalRequest>()
         .returns::<Rehearsal>(),
         handler: Handler::Async(|admin, change| Box::pin(admin.start_rehearsal(change))),
     },
@@ -200,7 +200,7 @@ pub(super) const ROUTES: &[Route] = &[
             PURGE,
             "Purges cached responses of this edge, if it has no control plane",
         )
-        .takes::<PurgeOrder>()
+        .takes::<PurgeSpec>()
         .returns::<EdgePurgeResult>(),
         handler: Handler::Async(|admin, change| Box::pin(admin.purge(change))),
     },
@@ -241,7 +241,7 @@ pub(super) const ROUTES: &[Route] = &[
             OPERATE,
             "Signs a URL with the key of its site's rule",
         )
-        .takes::<SignatureOrder>()
+        .takes::<SignatureRequest>()
         .returns::<SignatureView>(),
         handler: Handler::Async(|admin, change| Box::pin(admin.sign(change))),
     },
@@ -257,7 +257,7 @@ pub(super) const ROUTES: &[Route] = &[
             OPERATE,
             "Forces the breaker of an origin open or closed, or resets it",
         )
-        .takes::<BreakerOrder>()
+        .takes::<BreakerRequest>()
         .returns::<BreakerView>(),
         handler: Handler::Async(|admin, change| Box::pin(admin.set_breaker(change))),
     },

@@ -4,7 +4,7 @@
 use http::{HeaderMap, Response, StatusCode};
 use meridian_config::network::Network;
 use meridian_config::shared::Scope;
-use meridian_control_wire::edge_admin::{SignatureOrder, SignatureView};
+use meridian_control_wire::edge_admin::{SignatureRequest, SignatureView};
 use meridian_edge_access::signature::Grant;
 use meridian_edge_access::signature::in_path::{add_signature, check_directory};
 
@@ -31,7 +31,7 @@ impl Admin {
             Ok(actor) => actor,
             Err(denial) => return auth_error_response(&method, &denial),
         };
-        let request: Result<SignatureOrder, String> = read_json(call.request.into_body()).await;
+        let request: Result<SignatureRequest, String> = read_json(call.request.into_body()).await;
         match request.map_err(SignError::BadRequest).and_then(|request| sign_url(&self.edge, &request)) {
             Ok(view) => {
                 tracing::info!(by = actor, "URL signed");
@@ -47,8 +47,8 @@ impl Admin {
     }
 }
 
-fn sign_url(edge: &Edge, request: &SignatureOrder) -> Result<SignatureView, SignError> {
-    let SignatureOrder { url, expires, address, prefix, in_path } = request;
+fn sign_url(edge: &Edge, request: &SignatureRequest) -> Result<SignatureView, SignError> {
+    let SignatureRequest { url, expires, address, prefix, in_path } = request;
     let target = parse_target(url).map_err(SignError::BadRequest)?;
     if let Some(Err(rule)) = address.as_ref().map(|address| address.parse::<Network>()) {
         return Err(SignError::BadRequest(format!("address {rule}")));

@@ -6,7 +6,7 @@ use meridian_control_wire::edge_status::{
     BreakerStatus, CacheStatus, ControlStatus, EdgeStatus, OriginStatus, PurgeStatus,
     RequestCounts, SiteStatus,
 };
-use meridian_control_wire::seed::Moment;
+use meridian_control_wire::seed::Timestamp;
 use meridian_control_wire::traffic::Cause;
 
 use crate::admin::disk_metrics;
@@ -55,7 +55,7 @@ pub(crate) fn build_status(edge: &Edge, ready: bool) -> EdgeStatus {
             epoch: edge.epochs.current(),
         },
         control: edge.ready_after.is_some().then(|| build_control_status(edge)),
-        certificate_expires: edge.certificate.expires_at().map(Moment::at),
+        certificate_expires: edge.certificate.expires_at().map(Timestamp::from_unix),
         process: process_metrics::status(&edge.runtimes),
     }
 }

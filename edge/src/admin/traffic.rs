@@ -8,7 +8,7 @@ use http::{Method, Response, StatusCode};
 use meridian_config::shared::Scope;
 use meridian_control_node::sys;
 use meridian_control_wire::traffic::{Cause, EdgeTraffic, Minute, TailFilter};
-use meridian_control_wire::trial::{TrialOrder, TrialReport};
+use meridian_control_wire::trial::{TrialRequest, TrialReport};
 
 use crate::admin::handlers::{Admin, SyncCall, AsyncCall, json_response, auth_error_response, parse_query};
 use crate::admin::metrics::estimate::HitRatioEstimates;
@@ -101,7 +101,7 @@ impl Admin {
     fn run_trial(
         &self,
         name: &str,
-        spec: Option<TrialOrder>,
+        spec: Option<TrialRequest>,
         should_end: bool,
     ) -> Result<TrialReport, AdminError> {
         let (edge, trials) = (&self.edge, &self.edge.traffic.trials);

@@ -11,7 +11,7 @@
 use std::collections::{BTreeMap, HashMap, VecDeque};
 
 use meridian_config::units::NodeName;
-use meridian_control_wire::limits::{Heard, LimitBatch, LimitNews, LimitReport, MAX_BYTES};
+use meridian_control_wire::limits::{BatchCursor, LimitBatch, LimitResponse, LimitReport, MAX_BATCH_BYTES};
 use meridian_edge_access::limit::decide::Limit;
 use parking_lot::Mutex;
 
@@ -44,7 +44,7 @@ struct State {
 pub(crate) struct ExchangeProgress {
     /// Number of the last batch sent to the replica.
     sent: u64,
-    cursor: Option<Heard>,
+    cursor: Option<BatchCursor>,
 }
 
 /// Sliding window of the batches received from another edge, to detect duplicates.
@@ -100,7 +100,7 @@ impl LimitExchange {
         limits.peek()?;
         let mut batch = LimitBatch::default();
         for (name, limit) in limits {
-            if batch.bytes() > MAX_BYTES / 2 {
+            if batch.estimated_size() > MAX_BATCH_BYTES / 2 {
                 break; // the rest goes with the next heartbeat
             }
             let unreported = limit.take_unreported().into_iter();
@@ -121,8 +121,8 @@ impl LimitExchange {
         // After a long outage, send only the newest batches: a replica limits the size of a report.
         let mut bytes = 0;
         let fits = |batch: &&LimitBatch| {
-            bytes += batch.bytes();
-            batch.number > progress.sent && bytes <= MAX_BYTES
+            bytes += batch.estimated_size();
+            batch.number > progress.sent && bytes <= MAX_BATCH_BYTES
         };
         let mut batches: Vec<_> = state.batches.iter().rev().take_while(fits).cloned().collect();
         batches.reverse();
@@ -135,7 +135,7 @@ impl LimitExchange {
         edge: &Edge,
         progress: ExchangeProgress,
         report: &LimitReport,
-        response: LimitNews,
+        response: LimitResponse,
     ) -> ExchangeProgress {
         let sites = edge.sites.load();
         let now = edge.clock.mono().saturating_duration_since(edge.started_at);

@@ -95,7 +95,7 @@ impl Progress {
     /// The new cursor once everything up to `cursor` is applied.
     fn merge_cursor(&self, cursor: Cursor) -> Cursor {
         match self.cursor.as_ref().filter(|_| self.merges_cursors) {
-            Some(current) => current.joined(&cursor),
+            Some(current) => current.merge(&cursor),
             None => cursor,
         }
     }
@@ -212,7 +212,7 @@ impl ChangeStream {
 
     /// Handles a graceful end of the stream. Returns the delay before the next stream.
     fn handle_bye(&self, access: &ControlAccess<'_>, ring: &mut ReplicaRing, bye: &Bye) -> Duration {
-        info!(reason = bye.reason.token(), "the replica ended the change stream");
+        info!(reason = bye.reason.as_str(), "the replica ended the change stream");
         let index_of = |name: &NodeName| {
             access.replicas.iter().position(|replica| replica.name == name.as_str())
         };

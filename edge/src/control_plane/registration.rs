@@ -24,7 +24,7 @@ use meridian_control_node::backoff::Backoff;
 use meridian_control_node::sys;
 use meridian_control_node::sys::handover::{self, AnnounceGuard, Step};
 use meridian_control_wire::operation::Pong;
-use meridian_control_wire::{DiskHistory, FailClosed, Leaving, Ping, Registered, Registration};
+use meridian_control_wire::{DiskHistory, FailClosed, LeaveRequest, Ping, RegistrationResponse, Registration};
 use serde_json::Value;
 use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
@@ -188,7 +188,7 @@ impl Registrar {
 
     async fn unregister_at(&self, replica: &Replica, identity: &Identity) -> Result<(), ReplicaError> {
         let path = format!("/v1/edges/{}", identity.id);
-        let request = self.edge.journal.history().map(|disk| Leaving { disk: Some(disk) });
+        let request = self.edge.journal.history().map(|disk| LeaveRequest { disk: Some(disk) });
         let request = request.and_then(|request| serde_json::to_vec(&request).ok());
         let body = request.unwrap_or_default().into();
         let (status, body) =
@@ -273,10 +273,10 @@ impl Registrar {
             return Err(ReplicaError::Rejected { status, body: body_excerpt(&body) });
         }
         let invalid = |error: String| ReplicaError::InvalidResponse(error);
-        let registered: Registered =
+        let registered: RegistrationResponse =
             serde_json::from_slice(&body).map_err(|error| invalid(error.to_string()))?;
         let secret = bearer_header(&registered.secret).map_err(|error| invalid(error.to_string()))?;
-        let interval = registered.beat();
+        let interval = registered.heartbeat_interval();
         let identity = Arc::new(Identity { id: registered.id.to_string(), secret, heartbeat_interval: interval });
         if let Some(recorded) = registered.disk {
             self.check_disk_history(&recorded, state);

@@ -10,7 +10,7 @@ use meridian_config::load;
 use meridian_config::origin_url::OriginRef;
 use meridian_config::units::HumanDuration;
 use meridian_config::violation::KeyPath;
-use meridian_control_wire::dialect::TAG_HEADERS;
+use meridian_control_wire::plugin_purge::TAG_HEADERS;
 use serde_json::Value;
 use tracing::warn;
 

@@ -7,7 +7,7 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use http::{HeaderValue, Method, StatusCode};
-use meridian_control_wire::tag::canonical;
+use meridian_control_wire::tag::normalize_tag;
 use meridian_edge_function::call::FunctionRequest;
 use meridian_edge_rules::policy::RuleOverrides;
 use meridian_edge_rules::storable::NotStorable;
@@ -143,6 +143,6 @@ fn parse_tags(value: &Value) -> Option<HeaderValue> {
     let tags = value
         .as_array()?
         .iter()
-        .map(|tag| canonical(tag.as_str()?).ok().filter(|tag| !tag.contains(',')));
+        .map(|tag| normalize_tag(tag.as_str()?).ok().filter(|tag| !tag.contains(',')));
     HeaderValue::try_from(tags.collect::<Option<Vec<_>>>()?.join(",")).ok()
 }

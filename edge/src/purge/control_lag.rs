@@ -2,7 +2,7 @@
 //! lag exceeds its limit. The task that follows the purge stream updates two atomics.
 //!
 //! Uses only this edge's clock, and only elapsed time, measured from when a ping was *sent*: its
-//! response may be that old. A clock may run fast or slow by [`DRIFT`].
+//! response may be that old. A clock may run fast or slow by [`DRIFT_DIVISOR`].
 //!
 //! # Invariants
 //! - [`ControlLag::upper_bound`] is an upper bound: every purge acknowledged longer ago has been
@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use meridian_config::control_loss::ControlLoss;
-use meridian_control_wire::drift::DRIFT;
+use meridian_control_wire::drift::DRIFT_DIVISOR;
 
 /// No lease: only the route's own limit applies.
 const NO_LEASE: u64 = u64::MAX;
@@ -56,13 +56,13 @@ pub(crate) struct LagLimit(u64);
 
 impl LagLimit {
     pub(crate) fn new(time: Duration) -> Self {
-        Self(nanos(time - time / DRIFT).saturating_sub(1))
+        Self(nanos(time - time / DRIFT_DIVISOR).saturating_sub(1))
     }
 
     /// The configured time.
     pub(crate) fn configured(self) -> Duration {
         let measured = self.0.saturating_add(1);
-        Duration::from_nanos(measured.saturating_add(measured / u64::from(DRIFT - 1)))
+        Duration::from_nanos(measured.saturating_add(measured / u64::from(DRIFT_DIVISOR - 1)))
     }
 
     /// The limit as measured by this clock.
@@ -141,7 +141,7 @@ impl ControlLag {
     /// sync.
     pub(crate) fn upper_bound(&self, now: Instant) -> Option<Duration> {
         let measured = Duration::from_nanos(self.measure(now)?);
-        Some(measured + measured / (DRIFT - 1) + Duration::from_nanos(1))
+        Some(measured + measured / (DRIFT_DIVISOR - 1) + Duration::from_nanos(1))
     }
 
     /// The rest of the lease; `None` without one.

@@ -56,9 +56,9 @@ impl Staleness {
     pub(crate) fn on_delivered(&mut self, cursor: &Cursor) {
         // Only pings whose position is covered: the order of responses implies nothing about the
         // others.
-        let reached = self.pending.iter().filter(|(pending, _)| cursor.encloses(pending));
+        let reached = self.pending.iter().filter(|(pending, _)| cursor.covers_vector(pending));
         self.record_sync(reached.map(|(_, sync)| *sync).max());
-        self.missing.take_if(|(missing, _)| cursor.encloses(missing));
+        self.missing.take_if(|(missing, _)| cursor.covers_vector(missing));
         if self.passed.back() != Some(cursor) {
             if self.passed.len() >= MAX_PASSED {
                 self.passed.pop_front();
@@ -76,7 +76,7 @@ impl Staleness {
 
     fn has_passed(&self, cursor: &Cursor) -> bool {
         self.passed.iter().rev().any(|passed| passed == cursor)
-            || self.passed.back().is_some_and(|newest| newest.encloses(cursor))
+            || self.passed.back().is_some_and(|newest| newest.covers_vector(cursor))
     }
 
     /// The response to a ping sent at `fresh.at` reported `cursor`.

@@ -2,13 +2,13 @@
 //! its origin invalidate it.
 //!
 //! A value of a tag header is UTF-8 text, or ISO-8859-1 if its bytes are not UTF-8 (RFC 9110 §5.5
-//! leaves it open). [`canonical`] decides which text is a valid tag.
+//! leaves it open). [`normalize_tag`] decides which text is a valid tag.
 
 use std::borrow::Cow;
 use std::str::from_utf8;
 
 use http::{HeaderMap, HeaderName, HeaderValue};
-use meridian_control_wire::tag::{NotATag, canonical};
+use meridian_control_wire::tag::{InvalidTag, normalize_tag};
 use meridian_edge_rules::groups::{CACHE_GROUPS, parse_groups};
 
 use crate::purge::epochs::{Epochs, Tags};
@@ -43,16 +43,16 @@ pub(crate) fn hash_labels<'r>(
 
 pub(crate) fn valid_tags(surrogate: &HeaderMap) -> impl Iterator<Item = Cow<'_, str>> {
     raw_tags(surrogate).filter_map(|value| match value {
-        Cow::Borrowed(text) => canonical(text).ok().map(Cow::Borrowed),
-        Cow::Owned(text) => canonical(&text).ok().map(|tag| Cow::Owned(tag.to_owned())),
+        Cow::Borrowed(text) => normalize_tag(text).ok().map(Cow::Borrowed),
+        Cow::Owned(text) => normalize_tag(&text).ok().map(|tag| Cow::Owned(tag.to_owned())),
     })
 }
 
 /// Invalid tags: no purge can match the response by them.
-pub(crate) fn invalid_tags(surrogate: &HeaderMap) -> impl Iterator<Item = (Cow<'_, str>, NotATag)> {
-    raw_tags(surrogate).filter_map(|value| match canonical(&value) {
-        Ok(_) | Err(NotATag::Empty) => None,
-        Err(reason @ (NotATag::TooLong(_) | NotATag::Control)) => Some((value, reason)),
+pub(crate) fn invalid_tags(surrogate: &HeaderMap) -> impl Iterator<Item = (Cow<'_, str>, InvalidTag)> {
+    raw_tags(surrogate).filter_map(|value| match normalize_tag(&value) {
+        Ok(_) | Err(InvalidTag::Empty) => None,
+        Err(reason @ (InvalidTag::TooLong(_) | InvalidTag::Control)) => Some((value, reason)),
     })
 }
 
@@ -168,9 +168,9 @@ mod tests {
         assert_eq!(valid_tags(&fields).collect::<Vec<_>>(), ["a", "b", "f"]);
         let refused: Vec<_> = invalid_tags(&fields).collect();
         let want = [
-            (long.as_str(), NotATag::TooLong(1_025)),
-            ("c\td", NotATag::Control),
-            ("e\u{92}", NotATag::Control),
+            (long.as_str(), InvalidTag::TooLong(1_025)),
+            ("c\td", InvalidTag::Control),
+            ("e\u{92}", InvalidTag::Control),
         ];
         assert_eq!(refused, want.map(|(value, why)| (value.into(), why)));
     }

@@ -11,7 +11,7 @@ use http::{HeaderValue, Request, Response, StatusCode, header};
 use meridian_config::shared::Scope;
 use meridian_control_node::client_body::ClientBody;
 use meridian_control_node::tokens::Denied;
-use meridian_control_wire::dialect::{METHODS, PluginRequest, Translation};
+use meridian_control_wire::plugin_purge::{METHODS, PluginRequest, Translation};
 use serde_json::json;
 
 use crate::access_rules::decision::client_address;
@@ -151,7 +151,7 @@ fn translate(
 async fn apply_purge(
     edge: &Edge,
     site: &Site,
-    Translation { order: purge, widened }: Translation,
+    Translation { purge, widened }: Translation,
     token: Option<HeaderValue>,
 ) -> Result<Response<Body>, Rejection> {
     let unavailable = |detail| (StatusCode::SERVICE_UNAVAILABLE, "purge_failed", detail);

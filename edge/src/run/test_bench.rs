@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use meridian_control_wire::purge::PurgeOrder;
+use meridian_control_wire::purge::PurgeSpec;
 
 use crate::site::outcome::Outcome;
 use crate::state::Edge;
@@ -41,7 +41,7 @@ impl TestBench {
     }
 
     /// Applies a purge.
-    pub fn purge(&self, order: &PurgeOrder) {
+    pub fn purge(&self, order: &PurgeSpec) {
         self.edge.purger.apply_local(&self.edge.sites.load(), order);
     }
 

@@ -19,7 +19,7 @@ use bytes::Bytes;
 use http::StatusCode;
 use http::header::{ACCEPT_ENCODING, CONTENT_ENCODING, HeaderMap, HeaderName, HeaderValue};
 use meridian_control_wire::cursor::Cursor;
-use meridian_control_wire::seed::{Digest, Moment, SeedOutcome, SeedUrl};
+use meridian_control_wire::seed::{Digest, Timestamp, SeedOutcome, SeedUrl};
 use meridian_edge_rules::decide::Lookup;
 use meridian_edge_rules::exchange::{ExchangeTimes, ResponseView};
 use meridian_edge_rules::verdict::Source;
@@ -79,8 +79,8 @@ pub(crate) fn parse_upload(
         match name.as_str() {
             "url" => url = Some(SeedUrl::new(value.clone())?),
             "pin_until" => {
-                let until: Moment = value.parse().map_err(|reason| format!("pin_until {reason}"))?;
-                pin = Some(until.after(unix_time));
+                let until: Timestamp = value.parse().map_err(|reason| format!("pin_until {reason}"))?;
+                pin = Some(until.remaining(unix_time));
             }
             _ => return Err(format!("{name:?} is unknown: use url and pin_until")),
         }

@@ -16,7 +16,7 @@ use http::Uri;
 use meridian_config::loopback::is_address;
 use meridian_config::signed_path::strip_token;
 use meridian_control_wire::operation::Operation;
-use meridian_control_wire::purge::PurgeOrder;
+use meridian_control_wire::purge::PurgeSpec;
 use meridian_control_wire::selector::Selector as WireSelector;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Mutex as AsyncMutex, Notify};
@@ -136,7 +136,7 @@ impl Purger {
     }
 
     /// Applies a purge that only this edge receives, and returns its number.
-    pub(crate) fn apply_local(&self, sites: &Sites, spec: &PurgeOrder) -> u64 {
+    pub(crate) fn apply_local(&self, sites: &Sites, spec: &PurgeSpec) -> u64 {
         self.counters.applied.fetch_add(1, Ordering::Relaxed);
         self.purge_within(sites, spec.site.as_deref(), &spec.selectors, spec.soft)
     }

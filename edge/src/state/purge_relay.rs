@@ -4,12 +4,12 @@
 use std::pin::Pin;
 
 use http::HeaderValue;
-use meridian_control_wire::purge::PurgeOrder;
+use meridian_control_wire::purge::PurgeSpec;
 use serde_json::Value;
 
 /// Sends a purge with the `Authorization` of its sender, or else with the edge's token.
 pub(crate) type PurgeRelay =
-    Box<dyn Fn(&PurgeOrder, Option<HeaderValue>) -> RelayFuture + Send + Sync>;
+    Box<dyn Fn(&PurgeSpec, Option<HeaderValue>) -> RelayFuture + Send + Sync>;
 
 /// Resolves to the receipt of the control plane.
 pub(crate) type RelayFuture = Pin<Box<dyn Future<Output = Result<Value, RelayError>> + Send>>;

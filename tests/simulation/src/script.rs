@@ -315,7 +315,7 @@ impl Writer {
             positions.max().unwrap_or_default()
         };
         let replica = self.replica();
-        let after = Position::of(known.saturating_sub(1));
+        let after = Position::from_seq(known.saturating_sub(1));
         let answer = to(replica, "GET", format!("/v1/purges?after={after}")).send(PATIENCE).await;
         let Some(answer) = answer.filter(|answer| answer.status == 200) else { return };
         let page = answer.json();

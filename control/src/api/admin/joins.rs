@@ -14,7 +14,7 @@ use meridian_control_node::sys;
 use meridian_control_node::tokens::parse_bearer;
 use meridian_control_wire::endpoint::{Access, Endpoint};
 use meridian_control_wire::join::{
-    InviteOrder, Invited, JoinRequest, JoinRole, Joined, NodeCredentials, Renewed,
+    InviteRequest, InviteResponse, JoinRequest, JoinRole, JoinResponse, NodeCredentials, RenewalResponse,
 };
 use meridian_control_wire::problem::ErrorCode;
 use meridian_control_wire::secret::Secret;
@@ -48,8 +48,8 @@ pub(in crate::api) const INVITE: Route = leader_route(
         OPERATE,
         "Invites a node; the token needs all scopes except edge",
     )
-    .takes::<InviteOrder>()
-    .returns::<Invited>(),
+    .takes::<InviteRequest>()
+    .returns::<InviteResponse>(),
     "invitations",
     |call| Box::pin(invite(call)),
 );
@@ -62,7 +62,7 @@ pub(in crate::api) const JOIN: Route = leader_route(
         "Exchanges an invitation for a certificate and secrets",
     )
     .takes::<JoinRequest>()
-    .returns::<Joined>(),
+    .returns::<JoinResponse>(),
     "joins",
     |call| Box::pin(join(call)),
 );
@@ -75,7 +75,7 @@ pub(in crate::api) const RENEW: Route = leader_route(
         "Renews the certificate of the node with these credentials",
     )
     .takes::<NodeCredentials>()
-    .returns::<Renewed>(),
+    .returns::<RenewalResponse>(),
     "renewals",
     |call| Box::pin(renew(call)),
 );
@@ -148,7 +148,7 @@ async fn invite(call: Call<'_>) -> Result<ApiResponse, ApiError> {
         context.tokens.authorize(request.headers(), scope)?;
     }
     let joins = require_joins(context)?;
-    let params: InviteOrder = read_json(context, request).await?;
+    let params: InviteRequest = read_json(context, request).await?;
     let (existing, now, role) =
         (list_existing(context)?, sys::wall().as_secs(), params.role.as_str());
     let address = context.peers.address(&context.config.name);
@@ -162,7 +162,7 @@ async fn invite(call: Call<'_>) -> Result<ApiResponse, ApiError> {
         .await?;
     tracing::info!(token = by, %id, role, region = %params.region, uses = params.uses.get(), "node invited");
     let expires = format_time(now + u64::from(params.valid_seconds.get()));
-    Ok(json(StatusCode::OK, &Invited { id, url: format!("https://{address}"), token, expires }))
+    Ok(json(StatusCode::OK, &InviteResponse { id, url: format!("https://{address}"), token, expires }))
 }
 
 async fn join(call: Call<'_>) -> Result<ApiResponse, ApiError> {
@@ -191,7 +191,7 @@ async fn join(call: Call<'_>) -> Result<ApiResponse, ApiError> {
     let (region, replicas) = (node.region, existing.replicas);
     Ok(json(
         StatusCode::OK,
-        &Joined { name, region, certificate, replicas, secrets, origin_networks, control_file },
+        &JoinResponse { name, region, certificate, replicas, secrets, origin_networks, control_file },
     ))
 }
 
@@ -204,5 +204,5 @@ async fn renew(call: Call<'_>) -> Result<ApiResponse, ApiError> {
     let (name, node) = joins.update(store, &by, |roster| roster.renew(&credentials, now)).await?;
     let certificate = joins.issue(&name, node.role, &credentials.public_key, node.issued)?;
     tracing::info!(node = %name, "node certificate renewed");
-    Ok(json(StatusCode::OK, &Renewed { certificate }))
+    Ok(json(StatusCode::OK, &RenewalResponse { certificate }))
 }

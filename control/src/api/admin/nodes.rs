@@ -14,7 +14,7 @@ use meridian_control_wire::endpoint::Endpoint;
 use meridian_control_wire::join::{JoinRole, NodeView, Nodes, Replicas};
 use meridian_control_wire::members::MemberChange;
 use meridian_control_wire::problem::ErrorCode;
-use meridian_control_wire::{EdgeState, EdgeView, Intent, IntentOrder};
+use meridian_control_wire::{EdgeState, EdgeView, Intent, IntentRequest};
 use serde_json::Value;
 
 use crate::api::admin::joins::{OPERATE, format_time, leader_route, list_replicas, require_joins};
@@ -59,7 +59,7 @@ pub(in crate::api) const REPLICAS: Route = leader_route(
 
 pub(in crate::api) const DRAIN: Route = leader_route(
     Endpoint::change("PUT", "/v1/edges/{id}/intent", OPERATE, "Drains or undrains one edge")
-        .takes::<IntentOrder>()
+        .takes::<IntentRequest>()
         .statuses(&[204]),
     "edge_intent",
     |call| Box::pin(set_intent(call)),
@@ -110,7 +110,7 @@ async fn list_nodes(call: Call<'_>) -> Result<ApiResponse, ApiError> {
         add(peer.name, JoinRole::Control, state, None);
     }
     for edge in list_edges(context) {
-        let state = if edge.intent == Intent::Drained { "drained" } else { edge.state.token() };
+        let state = if edge.intent == Intent::Drained { "drained" } else { edge.state.as_str() };
         add(edge.name, JoinRole::Edge, state, None);
     }
     Ok(json(StatusCode::OK, &Nodes { nodes: nodes.into_values().collect() }))
@@ -123,11 +123,11 @@ async fn set_intent(call: Call<'_>) -> Result<ApiResponse, ApiError> {
         let detail = "draining one edge needs consistency.config = \"cp\": drain its region";
         return Err(ApiError::new(ErrorCode::NotOffered, detail));
     }
-    let IntentOrder { state } = read_json(context, request).await?;
+    let IntentRequest { state } = read_json(context, request).await?;
     if !write_intent(context, name, state, &by).await? {
         return Err(unknown_node_error(name));
     }
-    tracing::info!(token = by, edge = name, intent = state.token(), "edge intent set");
+    tracing::info!(token = by, edge = name, intent = state.as_str(), "edge intent set");
     Ok(empty(StatusCode::NO_CONTENT))
 }
 

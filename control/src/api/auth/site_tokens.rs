@@ -16,8 +16,8 @@ use meridian_config::host_pattern::{HostPattern, list_parents};
 use meridian_config::loopback::is_address;
 use meridian_control_front::api_error::ApiError;
 use meridian_control_node::tokens::{Denied, Grant};
-use meridian_control_wire::purge::PurgeOrder;
-use meridian_control_wire::site_purge::{DEFAULT_HOST, OwnSite, confine_order};
+use meridian_control_wire::purge::PurgeSpec;
+use meridian_control_wire::site_purge::{DEFAULT_HOST, AllowedSite, restrict_purge};
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -101,8 +101,8 @@ impl Routing {
 pub(in crate::api) async fn confine_purge(
     context: &Context,
     grant: &Grant,
-    purge: PurgeOrder,
-) -> Result<PurgeOrder, ApiError> {
+    purge: PurgeSpec,
+) -> Result<PurgeSpec, ApiError> {
     let Some(names) = &grant.sites else { return Ok(purge) };
     let mut sites = Vec::new();
     for name in names.iter() {
@@ -116,7 +116,7 @@ pub(in crate::api) async fn confine_purge(
         }
     }
     let own: Vec<_> =
-        sites.iter().map(|(name, site)| OwnSite { name, hosts: site.hosts() }).collect();
+        sites.iter().map(|(name, site)| AllowedSite { name, hosts: site.hosts() }).collect();
     let has_default = sites.iter().any(|(_, site)| site.default == Some(true));
     // Reads all sites, which an exact host does not need.
     let all_hosts = LazyCell::new(|| list_all_hosts(context));
@@ -132,7 +132,7 @@ pub(in crate::api) async fn confine_purge(
         // Any other name may belong to a site in the file of an edge.
         has_default && (matches!(host, "" | DEFAULT_HOST) || is_address(host))
     };
-    Ok(confine_order(purge, &own, is_own).map_err(|reason| grant.deny(&reason))?)
+    Ok(restrict_purge(purge, &own, is_own).map_err(|reason| grant.deny(&reason))?)
 }
 
 fn list_all_hosts(context: &Context) -> BTreeSet<String> {

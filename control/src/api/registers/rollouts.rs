@@ -19,8 +19,8 @@ use meridian_control_wire::endpoint::Endpoint;
 use meridian_control_wire::node_problem::NodeProblem;
 use meridian_control_wire::problem::ErrorCode;
 use meridian_control_wire::rollout::{
-    AbortOrder, MAX_ROLLOUTS, PromoteOrder, REST, ROLLOUT_PREFIX, Rollout, RolloutCounts,
-    RolloutOrder, RolloutRegion, RolloutState, RolloutStatus, StoredRollout,
+    AbortRequest, MAX_ROLLOUTS, PromoteRequest, REST_STAGE, ROLLOUT_PREFIX, Rollout, RolloutCounts,
+    RolloutRequest, RolloutRegion, RolloutState, RolloutStatus, StoredRollout,
 };
 
 use crate::api::auth::site_tokens::check_write;
@@ -57,7 +57,7 @@ pub(in crate::api) const START: Route = Route {
         CONFIG,
         "Changes a site region by region",
     )
-    .takes::<RolloutOrder>()
+    .takes::<RolloutRequest>()
     .returns::<RolloutStatus>(),
     handler: |call| Box::pin(start_rollout(call)),
     ..STATUS
@@ -70,7 +70,7 @@ pub(in crate::api) const PROMOTE: Route = Route {
         CONFIG,
         "Passes the current stage without its checks",
     )
-    .takes::<PromoteOrder>()
+    .takes::<PromoteRequest>()
     .returns::<RolloutStatus>(),
     resource: "rollout_promote",
     handler: |call| Box::pin(promote_rollout(call)),
@@ -84,7 +84,7 @@ pub(in crate::api) const ABORT: Route = Route {
         CONFIG,
         "Ends a rollout, and purges the site in its regions",
     )
-    .takes::<AbortOrder>()
+    .takes::<AbortRequest>()
     .returns::<RolloutStatus>(),
     resource: "rollout_abort",
     handler: |call| Box::pin(abort_rollout(call)),
@@ -104,7 +104,7 @@ async fn start_rollout(call: Call<'_>) -> Result<ApiResponse, ApiError> {
     let grant = authorize(&call)?;
     let Call { context, name, request, .. } = call;
     check_engine(context)?;
-    let (params, key) = (read_json::<RolloutOrder>(context, request).await?, format!("{SITE}{name}"));
+    let (params, key) = (read_json::<RolloutRequest>(context, request).await?, format!("{SITE}{name}"));
     let mut recorder = SiteRecorder::open(context, name).await?;
     let rollout = plan_rollout(context, &params, &grant.name)?;
     let ValidatedValue { value, .. } = ValidatedValue::new(context, &key, params.value).await?;
@@ -162,7 +162,7 @@ fn check_engine(context: &Context) -> Result<(), ApiError> {
     }
     // An old replica would not send the end of a rollout to its edges.
     let (reported, old) =
-        (context.registry.table().reported_problems(sys::now()), NodeProblem::of_old_version());
+        (context.registry.table().reported_problems(sys::now()), NodeProblem::for_old_version());
     let found = reported
         .iter()
         .find(|(node, problems)| context.config.replicas.contains(node) && problems.contains(&old));
@@ -174,25 +174,25 @@ fn check_engine(context: &Context) -> Result<(), ApiError> {
 }
 
 /// Checks the settings of `params`, and applies their defaults.
-fn plan_rollout(context: &Context, params: &RolloutOrder, by: &str) -> Result<Rollout, ApiError> {
+fn plan_rollout(context: &Context, params: &RolloutRequest, by: &str) -> Result<Rollout, ApiError> {
     let reject = |detail: String| Err(ApiError::new(ErrorCode::BadRequest, detail));
     let tolerate = params.tolerate.unwrap_or(0.02);
     if !(0.0..=1.0).contains(&tolerate) {
         return reject(format!("tolerate = {tolerate}: must be from 0 to 1"));
     } else if params.stages.is_empty() {
-        return reject(format!("stages: must name a region, or {REST}"));
+        return reject(format!("stages: must name a region, or {REST_STAGE}"));
     }
     let members = context.registry.table().members();
     let mut remaining: BTreeSet<Region> = members.into_iter().map(|(_, region)| region).collect();
     let region_list = Vec::from_iter(remaining.iter().map(Region::as_str)).join(", ");
     let mut stages = params.stages.clone();
-    stages.pop_if(|last| last.as_str() == REST);
+    stages.pop_if(|last| last.as_str() == REST_STAGE);
     if let Some(stage) = stages.iter().find(|stage| !remaining.remove(*stage)) {
         return reject(format!(
-            "stages: {stage} is repeated or has no edge; use {region_list}, and {REST} at the end"
+            "stages: {stage} is repeated or has no edge; use {region_list}, and {REST_STAGE} at the end"
         ));
     }
-    stages.extend(REST.parse::<Region>().ok().filter(|_| !remaining.is_empty() || region_list.is_empty()));
+    stages.extend(REST_STAGE.parse::<Region>().ok().filter(|_| !remaining.is_empty() || region_list.is_empty()));
     Ok(Rollout {
         id: context.store(DataClass::Config).state().last.saturating_add(1),
         state: RolloutState::Running,
@@ -258,7 +258,7 @@ async fn show_rollout(call: Call<'_>) -> Result<ApiResponse, ApiError> {
 async fn promote_rollout(call: Call<'_>) -> Result<ApiResponse, ApiError> {
     let grant = authorize(&call)?;
     let Call { context, name, request, .. } = call;
-    let params: PromoteOrder = read_json(context, request).await?;
+    let params: PromoteRequest = read_json(context, request).await?;
     let (mut driver, mut recorder) = open_rollout(context, name, params.id).await?;
     let Rollout { stage, reason, .. } = &driver.stored.rollout;
     let Some(value) = &driver.stored.value else {
@@ -279,7 +279,7 @@ async fn promote_rollout(call: Call<'_>) -> Result<ApiResponse, ApiError> {
 async fn abort_rollout(call: Call<'_>) -> Result<ApiResponse, ApiError> {
     let grant = authorize(&call)?;
     let Call { context, name, request, .. } = call;
-    let params: AbortOrder = read_json(context, request).await?;
+    let params: AbortRequest = read_json(context, request).await?;
     let (mut driver, _recorder) = open_rollout(context, name, params.id).await?;
     if driver.is_running() {
         driver.end(RolloutState::Aborted, format!("requested by {}", grant.name)).await?;

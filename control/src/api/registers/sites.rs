@@ -23,12 +23,12 @@ use meridian_control_tls::encrypted_sites::decrypt_secrets;
 use meridian_control_wire::cursor::Position;
 use meridian_control_wire::endpoint::{Access, Endpoint, Parameter};
 use meridian_control_wire::problem::ErrorCode;
-use meridian_control_wire::purge::PurgeOrder;
+use meridian_control_wire::purge::PurgeSpec;
 use meridian_control_wire::register::{NewValue, SingleValue};
 use meridian_control_wire::rollout::RolloutState;
 use meridian_control_wire::selector::Selector;
 use meridian_control_wire::site_history::{
-    RollbackOrder, RollbackReceipt, SiteDiff, SiteHistory, SiteRevision,
+    RollbackRequest, RollbackReceipt, SiteDiff, SiteHistory, SiteRevision,
 };
 use meridian_control_wire::site_purge::pick_host;
 use serde_json::{Value, json};
@@ -84,7 +84,7 @@ pub(in crate::api) const ROLLBACK: Route = Route {
         "Restores a revision of a site, and purges the site",
     )
     .parameters(&[purges::ACK, purges::TIMEOUT])
-    .takes::<RollbackOrder>()
+    .takes::<RollbackRequest>()
     .returns::<RollbackReceipt>(),
     resource: "site_rollback",
     data: RouteData::ConfigAndPurges,
@@ -188,7 +188,7 @@ fn format_revision(
 async fn roll_back(call: Call<'_>) -> Result<ApiResponse, ApiError> {
     let (grant, options) = (authorize(&call)?, PurgeOptions::parse(&call)?);
     let Call { context, name, request, .. } = call;
-    let params: RollbackOrder = read_json(context, request).await?;
+    let params: RollbackRequest = read_json(context, request).await?;
     if context.config.consistency.is_ap_with_cp_purges(DataClass::Config) {
         // The leader for purges may not have the revision that the client read at another replica.
         context.store(DataClass::Config).catch_up().await.map_err(store_error)?;
@@ -196,7 +196,7 @@ async fn roll_back(call: Call<'_>) -> Result<ApiResponse, ApiError> {
     let (site, revision) = restore_revision(context, name, &grant, &params).await?;
     let mut purge = None;
     if !params.keep_cached {
-        let params = PurgeOrder::new(vec![Selector::Host(pick_host(&site.hosts))], false);
+        let params = PurgeSpec::new(vec![Selector::Host(pick_host(&site.hosts))], false);
         let request = PurgeRequest { order: params, by: grant.name, key: None };
         purge = Some(purges::submit_purge(context, request, options).await.map_err(|error| {
             let detail = format!(
@@ -216,7 +216,7 @@ async fn restore_revision(
     context: &Context,
     name: &str,
     grant: &Grant,
-    params: &RollbackOrder,
+    params: &RollbackRequest,
 ) -> Result<(Site, u64), ApiError> {
     let (key, store, to) = (format!("{SITE}{name}"), context.store(DataClass::Config), params.to);
     let mut recorder = SiteRecorder::open(context, name).await?;
@@ -280,7 +280,7 @@ pub(in crate::api) async fn import_history(call: Call<'_>, site: &str) -> Result
     history.revisions = revisions;
     history.save().await.map_err(store_error)?;
     tracing::info!(token = by, site, "site history restored");
-    let position = Position::of(context.store(DataClass::Config).state().last);
+    let position = Position::from_seq(context.store(DataClass::Config).state().last);
     Ok(json(
         StatusCode::OK,
         &SingleValue { key: key.to_owned(), value: json!(history.revisions), position },

@@ -1,16 +1,16 @@
 //! The table of routes: every path has one row, and answers with the right engine.
 
 use meridian_config::control::consistency::DataClass;
-use meridian_control_wire::endpoint::Found;
+use meridian_control_wire::endpoint::RouteMatch;
 
 use super::{ROUTES, resource_labels};
 
 fn class(path: &str, mix: &str) -> DataClass {
-    match Found::of(ROUTES, "GET", path) {
-        Found::Route(route, _) | Found::OtherMethods(route, _) => {
+    match RouteMatch::find(ROUTES, "GET", path) {
+        RouteMatch::Route(route, _) | RouteMatch::MethodNotAllowed(route, _) => {
             route.data.class(mix.parse().unwrap())
         }
-        Found::Nothing => panic!("there is no {path}"),
+        RouteMatch::NotFound => panic!("there is no {path}"),
     }
 }
 
@@ -22,7 +22,7 @@ fn each_resource_has_one_label() {
     labels.dedup();
     assert_eq!(labels.len(), count);
     for path in ["/v1/regions/fra", "/v1/conflict", "/v1/readyz", "/v2/edges", "/", "*", ""] {
-        assert!(matches!(Found::of(ROUTES, "GET", path), Found::Nothing), "{path}");
+        assert!(matches!(RouteMatch::find(ROUTES, "GET", path), RouteMatch::NotFound), "{path}");
     }
 }
 
@@ -35,8 +35,8 @@ fn unsupported_methods_get_a_list_of_allowed_ones() {
         ("/v1/edges/fra-1", "DELETE"),
     ];
     for (path, want) in rows {
-        match Found::of(ROUTES, "PATCH", path) {
-            Found::OtherMethods(_, allowed) => assert_eq!(allowed, want, "{path}"),
+        match RouteMatch::find(ROUTES, "PATCH", path) {
+            RouteMatch::MethodNotAllowed(_, allowed) => assert_eq!(allowed, want, "{path}"),
             other => panic!("{path}: {other:?}"),
         }
     }

@@ -8,7 +8,7 @@ use meridian_control_node::sys;
 use meridian_control_wire::FailClosed;
 use meridian_control_wire::operation::Lease;
 use meridian_control_wire::purge::Delivery;
-use meridian_control_wire::wait::Wait;
+use meridian_control_wire::wait::PurgeWait;
 use parking_lot::MutexGuard;
 
 use crate::edges::delivery::Member;
@@ -54,20 +54,20 @@ impl Broadcaster {
     }
 
     /// Whether the purge of the entry `seq` satisfies `wait`.
-    pub(crate) fn is_delivered(&self, wait: &Wait, seq: u64, members: &[Member]) -> bool {
+    pub(crate) fn is_delivered(&self, wait: &PurgeWait, seq: u64, members: &[Member]) -> bool {
         match wait {
-            Wait::None | Wait::Quorum | Wait::Region(_) => {
+            PurgeWait::None | PurgeWait::Quorum | PurgeWait::Region(_) => {
                 self.progress().is_satisfied(wait, seq, members)
             }
-            Wait::Effective => self.delivery(seq, members).pending.is_empty(),
+            PurgeWait::Effective => self.delivery(seq, members).pending.is_empty(),
         }
     }
 
     /// Waits until the lease of the next pending edge in `wait` has expired.
     ///
     /// Cancel safe.
-    pub(crate) async fn wait_for_lease_expiry(&self, wait: &Wait, seq: u64, members: &[Member]) {
-        if *wait != Wait::Effective {
+    pub(crate) async fn wait_for_lease_expiry(&self, wait: &PurgeWait, seq: u64, members: &[Member]) {
+        if *wait != PurgeWait::Effective {
             return pending().await;
         }
         let logged_at = self.progress().logged_at(seq);

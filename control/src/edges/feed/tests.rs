@@ -9,7 +9,7 @@ use meridian_config::control::{Control, Stream};
 use meridian_config::load::parse;
 use meridian_config::units::HumanDuration;
 use meridian_control_wire::frame::{Frame, FrameDecoder};
-use meridian_control_wire::purge::PurgeOrder;
+use meridian_control_wire::purge::PurgeSpec;
 use meridian_control_wire::selector::Selector;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -38,7 +38,7 @@ async fn catches_up_with_100000_purges() {
     let mut writers = JoinSet::new();
     for n in 0..PURGES {
         let selectors = vec![Selector::Url(format!("http://shop.example/products/{n}"))];
-        let order = PurgeOrder::new(selectors, false);
+        let order = PurgeSpec::new(selectors, false);
         let writing = Arc::clone(&store);
         // Writers share syncs; they start in order, and each waits for its position.
         writers.spawn(async move {
@@ -119,7 +119,7 @@ async fn many_changes_are_sent_together() {
         }
         for n in 0..4 {
             let selectors = vec![Selector::Tag(format!("t{n}"))];
-            let order = PurgeOrder::new(selectors, false);
+            let order = PurgeSpec::new(selectors, false);
             let request = PurgeRequest { order, by: "ci".to_owned(), key: None };
             assert!(store.purge(request).await.is_ok());
         }

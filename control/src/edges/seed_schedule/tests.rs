@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use meridian_config::units::NodeName;
 use meridian_control_node::tokens::Fingerprint;
 use meridian_control_wire::seed::{
-    Digest, Moment, SeedOrder, SeedOutcome, SeedResult, SeedState, SeedTask, SeedUrl,
+    Digest, Timestamp, SeedOrder, SeedOutcome, SeedResult, SeedState, SeedTask, SeedUrl,
 };
 use proptest::prelude::{any, prop_assert, prop_assert_eq, proptest};
 
@@ -25,9 +25,9 @@ fn job(id: &str, urls: usize, regions: &[&str]) -> Arc<SeedJob> {
     let order = SeedOrder {
         urls: (0..urls).map(url).collect(),
         regions: regions.iter().map(|region| region.parse().unwrap()).collect(),
-        pin_until: Some(Moment { ms: 5_000 }),
+        pin_until: Some(Timestamp { ms: 5_000 }),
     };
-    Arc::new(SeedJob { id: id.to_owned(), revision: 1, order, by: "ci".into(), at: Moment { ms: 0 } })
+    Arc::new(SeedJob { id: id.to_owned(), revision: 1, order, by: "ci".into(), at: Timestamp { ms: 0 } })
 }
 
 fn edge(name: &str) -> NodeName {

@@ -102,7 +102,7 @@ async fn forward_next(consensus: &dyn ControlStore, ap: &ApStore) -> Result<bool
 
 /// The id of the log that `cursor` belongs to.
 fn log_id_for_cursor(cursor: &Cursor) -> Option<String> {
-    Some(virtual_replica_id(&cursor.point()?.cluster))
+    Some(virtual_replica_id(&cursor.decode()?.cluster))
 }
 
 #[cfg(test)]

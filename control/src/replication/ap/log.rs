@@ -16,7 +16,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bytes::Bytes;
 use meridian_control_node::sys;
 use meridian_control_node::sys::millis;
-use meridian_control_wire::cursor::{At, Cursor, Point};
+use meridian_control_wire::cursor::{CursorPosition, Cursor, CursorData};
 use parking_lot::{Mutex, MutexGuard};
 use redb::Durability;
 use serde_json::Value;
@@ -538,7 +538,7 @@ impl Log {
 
     /// Judges a cursor. If it names no known replica, it belongs to another cluster.
     pub(crate) fn cursor_state(&self, cursor: &Cursor) -> CursorState {
-        let Some(Point { at: At::Vv(vector), .. }) = cursor.point() else {
+        let Some(CursorData { at: CursorPosition::Vv(vector), .. }) = cursor.decode() else {
             return CursorState::Foreign;
         };
         let (vector, state) = (Vector(vector), self.lock_state());
@@ -582,7 +582,7 @@ fn is_numbering_valid(numbering: u64, state: &State) -> bool {
 
 /// A vector identifies its log by itself.
 fn to_cursor(vector: Vector) -> Cursor {
-    Point { cluster: [0; 16], incarnation: 0, at: At::Vv(vector.0) }.cursor()
+    CursorData { cluster: [0; 16], incarnation: 0, at: CursorPosition::Vv(vector.0) }.encode()
 }
 
 fn map_read_error<T>(read: Result<Result<T, StoreError>, tokio::task::JoinError>) -> Result<T, OperationError> {

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use meridian_config::units::NodeName;
-use meridian_control_wire::drift::DRIFT;
+use meridian_control_wire::drift::DRIFT_DIVISOR;
 
 use crate::replication::ap::vector::Vector;
 
@@ -123,7 +123,7 @@ impl PeerTable {
 
 /// Upper bound of the real time for a duration measured on this clock, which may drift.
 pub(crate) fn add_drift(measured: Duration) -> Duration {
-    measured + measured / (DRIFT - 1) + Duration::from_nanos(1)
+    measured + measured / (DRIFT_DIVISOR - 1) + Duration::from_nanos(1)
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use meridian_config::units::NodeName;
 use meridian_control_wire::cursor::Cursor;
-use meridian_control_wire::purge::PurgeOrder;
+use meridian_control_wire::purge::PurgeSpec;
 use meridian_control_wire::selector::Selector;
 use proptest::prelude::{ProptestConfig, Strategy, proptest};
 use serde_json::json;
@@ -70,7 +70,7 @@ impl Replica {
     }
 
     fn purge(&self, tag: &str, key: Option<(u8, u8)>) -> Option<AcceptedPurge> {
-        let order = PurgeOrder::new(vec![Selector::Tag(tag.to_owned())], false);
+        let order = PurgeSpec::new(vec![Selector::Tag(tag.to_owned())], false);
         let key = key.map(|(key, order)| IdempotencyKey { key: [key; 32], fingerprint: [order; 32] });
         match self.submit(LocalChange::Purge(PurgeRequest { order, by: "t".to_owned(), key })) {
             ChangeResult::Purged(accepted) => Some(accepted),
@@ -185,7 +185,7 @@ impl Edge {
             }
         }
         let cursor = log.cursor(at);
-        self.cursor = Some(self.cursor.as_ref().map_or(cursor.clone(), |old| old.joined(&cursor)));
+        self.cursor = Some(self.cursor.as_ref().map_or(cursor.clone(), |old| old.merge(&cursor)));
     }
 }
 
@@ -382,7 +382,7 @@ proptest! {
             let tag = |n| format!("{number}-{n}-{}", "x".repeat(900));
             let tags: Vec<String> = (0..purges).map(tag).collect();
             let purge = |tag: &String| {
-                let order = PurgeOrder::new(vec![Selector::Tag(tag.clone())], false);
+                let order = PurgeSpec::new(vec![Selector::Tag(tag.clone())], false);
                 let request = PurgeRequest { order, by: "t".to_owned(), key: None };
                 Work::LocalChange(Box::new(LocalChange::Purge(request)))
             };

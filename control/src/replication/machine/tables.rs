@@ -500,7 +500,7 @@ impl<'t> WriteTables<'t> {
     pub(crate) fn put_intent(&mut self, region: &Region, intent: Intent) -> Result<(), TxnError> {
         let mut intents = self.transaction.open_table(INTENTS)?;
         match intent {
-            Intent::Drained => drop(intents.insert(region.as_str(), intent.token())?),
+            Intent::Drained => drop(intents.insert(region.as_str(), intent.as_str())?),
             Intent::Active => drop(intents.remove(region.as_str())?),
         }
         Ok(())

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 
 use meridian_config::control::Journal;
 use meridian_control_node::tokens::Fingerprint;
-use meridian_control_wire::purge::PurgeOrder;
+use meridian_control_wire::purge::PurgeSpec;
 use meridian_control_wire::selector::Selector;
 use meridian_control_wire::{EdgeState, Intent};
 use proptest::prelude::{any, proptest};
@@ -85,7 +85,7 @@ fn intend(region: &str, intent: Intent) -> Command {
 }
 
 fn purge(tag: &str, key: Option<u8>) -> Command {
-    let order = PurgeOrder::new(vec![Selector::Tag(tag.to_owned())], false);
+    let order = PurgeSpec::new(vec![Selector::Tag(tag.to_owned())], false);
     let mut fingerprint = [0; 32];
     fingerprint[..tag.len()].copy_from_slice(tag.as_bytes());
     let key = key.map(|key| IdempotencyKey { key: [key; 32], fingerprint });
@@ -333,7 +333,7 @@ fn stores_the_versions_that_members_and_rows_need() {
     let folder = tempfile::tempdir().unwrap();
     let machine = open(folder.path()).unwrap();
     let purge = |tag: &str| {
-        let order = PurgeOrder::new(vec![Selector::Tag(tag.to_owned())], false);
+        let order = PurgeSpec::new(vec![Selector::Tag(tag.to_owned())], false);
         let request = PurgeRequest { order, by: "ci".to_owned(), key: None };
         Command::Purge { request, nonce: 1 }
     };
@@ -414,7 +414,7 @@ proptest! {
             disk.set_full(*is_full, false);
             let tag = format!("{number}-{}", "x".repeat(*size));
             let request = PurgeRequest {
-                order: PurgeOrder::new(vec![Selector::Tag(tag)], false),
+                order: PurgeSpec::new(vec![Selector::Tag(tag)], false),
                 by: "ci".to_owned(),
                 key: None,
             };
@@ -441,7 +441,7 @@ fn what_an_error_lost_is_repeated_until_that_succeeds() {
     let notes = |number: u8| vec![("applied".to_owned(), vec![number])];
     let large = || {
         let selectors = vec![Selector::Tag("x".repeat(300_000))];
-        let order = PurgeOrder::new(selectors, false);
+        let order = PurgeSpec::new(selectors, false);
         let request = PurgeRequest { order, by: "ci".to_owned(), key: None };
         vec![batch(1, vec![Command::Purge { request, nonce: 7 }])]
     };

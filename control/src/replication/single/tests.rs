@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use meridian_config::control::Control;
 use meridian_config::load::parse;
-use meridian_control_wire::purge::PurgeOrder;
+use meridian_control_wire::purge::PurgeSpec;
 use meridian_control_wire::selector::Selector;
 use proptest::prelude::{any, proptest};
 use proptest::strategy::{Just, Strategy};
@@ -36,7 +36,7 @@ fn request(tag: &str, key: Option<u8>) -> PurgeRequest {
     let mut fingerprint = [0; 32];
     fingerprint[..tag.len()].copy_from_slice(tag.as_bytes());
     let key = key.map(|key| IdempotencyKey { key: [key; 32], fingerprint });
-    PurgeRequest { order: PurgeOrder::new(selectors, false), by: "ci".to_owned(), key }
+    PurgeRequest { order: PurgeSpec::new(selectors, false), by: "ci".to_owned(), key }
 }
 
 /// Runs `work` with a running store, and then stops it.

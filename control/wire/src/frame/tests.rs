@@ -25,7 +25,7 @@ fn golden() -> Vec<(Frame, &'static str)> {
         server,
         mode: Mode::Cp,
         incarnation: 3,
-        low_water: Position::of(17),
+        low_water: Position::from_seq(17),
         heartbeat_ms: 250,
     };
     let item = SnapItem { selectors: vec![Selector::All], soft: true };

@@ -13,7 +13,7 @@ use std::time::Duration;
 use http::Request;
 use meridian_control_node::problem::{Code, Problem};
 use meridian_control_node::sys;
-use meridian_control_wire::purge::{PurgeOrder, PurgeReceipt};
+use meridian_control_wire::purge::{PurgeSpec, PurgeReceipt};
 use meridian_control_wire::selector::Selector;
 use meridian_lab::poll_until;
 use serde_json::json;
@@ -170,7 +170,7 @@ impl StalePages {
 
     /// Returns how long it took until it was effective at all edges.
     async fn purge(&self, cluster: &LabCluster, soft: bool) -> Result<Duration, Problem> {
-        let order = PurgeOrder::new(vec![Selector::Url(format!("/{}", self.name))], soft);
+        let order = PurgeSpec::new(vec![Selector::Url(format!("/{}", self.name))], soft);
         let order = serde_json::to_value(order).unwrap_or_default();
         let control = cluster.first_node(Role::Control)?;
         let key = format!("lab-{:016x}", sys::random_u64());

@@ -9,7 +9,7 @@ use http::{HeaderValue, Request, StatusCode};
 use meridian_config::site_secrets::redact_site;
 use meridian_config::units::SiteName;
 use meridian_control_node::problem::{Code, Problem};
-use meridian_control_wire::problem::Broken;
+use meridian_control_wire::problem::RuleViolation;
 use meridian_control_wire::register::{Register, Registers};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -186,7 +186,7 @@ pub(super) async fn call_control(
     };
     let detail = body.get("detail").and_then(Value::as_str);
     let mut detail = detail.map_or_else(|| response.status().to_string(), str::to_owned);
-    let violations = body.get("violations").and_then(|all| Vec::<Broken>::deserialize(all).ok());
+    let violations = body.get("violations").and_then(|all| Vec::<RuleViolation>::deserialize(all).ok());
     detail.extend(violations.iter().flatten().map(|one| format!("\n{}: {}", one.key, one.rule)));
     Err(Problem::new(code, detail))
 }

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use meridian_control_node::backoff::Backoff;
 use meridian_control_node::sys;
-use meridian_control_wire::join::{InviteOrder, Invited, NodeView, Nodes};
-use meridian_control_wire::{Intent, IntentOrder};
+use meridian_control_wire::join::{InviteRequest, InviteResponse, NodeView, Nodes};
+use meridian_control_wire::{Intent, IntentRequest};
 use serde_json::json;
 use tokio::time::sleep;
 
@@ -60,11 +60,11 @@ pub(crate) fn invite_node(args: &InviteArgs) -> Result<(), CommandError> {
     let valid_seconds = valid_seconds
         .ok_or_else(|| CommandError::Usage("--expires must be at least 1s".to_owned()))?;
     let (region, name) = (args.region.clone(), args.name.clone());
-    let order = InviteOrder { role: args.role, region, name, uses: args.uses, valid_seconds };
+    let order = InviteRequest { role: args.role, region, name, uses: args.uses, valid_seconds };
     let control = Target::find(&args.target)?.control;
-    let invited: Invited =
+    let invited: InviteResponse =
         runtime(1)?.block_on(retry_call(async || control.post("/v1/invitations", &order).await))?;
-    write_result(&invited, Format::of(args.target.json), |Invited { id, url, token, expires }| {
+    write_result(&invited, Format::of(args.target.json), |InviteResponse { id, url, token, expires }| {
         notice(&format!(
             "{id} is valid until {expires} (uses: {}). Run this on the new host:",
             args.uses
@@ -112,7 +112,7 @@ async fn list_nodes(target: &TargetArgs) -> Result<(), CommandError> {
 
 async fn set_intent(args: &NodeNameArgs, state: Intent) -> Result<(), CommandError> {
     let (control, name) = (Target::find(&args.target)?.control, &args.name);
-    let (path, order) = (format!("/v1/edges/{name}/intent"), json!(IntentOrder { state }));
+    let (path, order) = (format!("/v1/edges/{name}/intent"), json!(IntentRequest { state }));
     retry_call(async || control.put(&path, &order).await).await?;
     write_result(&json!({"name": name, "intent": state}), Format::of(args.target.json), |_| {
         match state {

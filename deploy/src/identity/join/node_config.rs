@@ -10,7 +10,7 @@ use meridian_config::edge::acme::LETS_ENCRYPT;
 use meridian_config::load::parse;
 use meridian_config::role::Role;
 use meridian_config::units::Address;
-use meridian_control_wire::join::{JoinRole, Joined};
+use meridian_control_wire::join::{JoinRole, JoinResponse};
 use serde_json::{Map, Value, json};
 
 use crate::cli::join::{InitArgs, JoinArgs};
@@ -132,11 +132,11 @@ pub(super) fn render_first(args: &InitArgs, address: &Address) -> Result<String,
 
 pub(super) fn render_joined(
     role: JoinRole,
-    joined: &Joined,
+    joined: &JoinResponse,
     address: &Address,
     listeners: &Listeners,
 ) -> Result<String, CommandError> {
-    let Joined { name, region, replicas, origin_networks, .. } = joined;
+    let JoinResponse { name, region, replicas, origin_networks, .. } = joined;
     let names: Vec<_> = replicas.keys().filter(|other| *other != name).collect();
     let serving = json!({"admin": choose_listener(address), "tls": {"listen": listeners.https}, "peers": replicas});
     match role {

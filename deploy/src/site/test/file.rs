@@ -6,7 +6,7 @@ use std::env;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Uri};
 use meridian_config::text::typography_hint;
 use meridian_config::units::HumanDuration;
-use meridian_control_wire::purge::PurgeOrder;
+use meridian_control_wire::purge::PurgeSpec;
 use meridian_control_wire::selector::Selector;
 use meridian_edge::TestBench;
 use serde::Deserialize;
@@ -42,7 +42,7 @@ pub(super) struct Private {
 #[serde(try_from = "WrittenStep")]
 pub(super) enum Step {
     Request(Box<(TestRequest, Expect)>),
-    Purge(PurgeOrder),
+    Purge(PurgeSpec),
     Age(HumanDuration),
     Origin(OriginState),
 }
@@ -56,7 +56,7 @@ struct WrittenStep {
     headers: Option<Headers>,
     body: Option<String>,
     expect: Option<Expect>,
-    purge: Option<PurgeOrder>,
+    purge: Option<PurgeSpec>,
     age: Option<HumanDuration>,
     origin: Option<OriginState>,
 }
@@ -182,7 +182,7 @@ impl TryFrom<WrittenStep> for Step {
 }
 
 /// Reads URLs as `meridian purge` does.
-fn read_patterns(mut order: PurgeOrder) -> Result<PurgeOrder, String> {
+fn read_patterns(mut order: PurgeSpec) -> Result<PurgeSpec, String> {
     let read = |selector| match selector {
         Selector::Url(url) => typed::urls(&url),
         other => Ok(vec![other]),

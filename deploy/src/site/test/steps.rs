@@ -4,7 +4,7 @@ use std::fmt::Debug;
 
 use http::{Method, Uri};
 use meridian_config::pattern::glob_match;
-use meridian_control_wire::purge::PurgeOrder;
+use meridian_control_wire::purge::PurgeSpec;
 use meridian_control_wire::selector::Selector;
 
 use crate::explain::in_words;
@@ -141,7 +141,7 @@ async fn check_private(
         headers: client.0.clone(),
         body: String::new(),
     };
-    edge.bench.purge(&PurgeOrder::new(vec![Selector::All], false));
+    edge.bench.purge(&PurgeSpec::new(vec![Selector::All], false));
     edge.bench.set_origins_down(false);
     if let Some(client) = clients.get(owner) {
         check_request(edge, &get(client), &Expect::default())

@@ -46,7 +46,7 @@ impl ChangeStream {
             server: "c".parse().unwrap(),
             mode: Mode::Cp,
             incarnation: 1,
-            low_water: Position::of(0),
+            low_water: Position::from_seq(0),
             heartbeat_ms: 1_000,
         };
         let frames = [Frame::Hello(hello)].into_iter().chain(frames).collect();

@@ -530,7 +530,7 @@ fn an_older_copy_of_the_disk_is_noticed_until_it_has_dropped_everything() {
     let own = journal.history().unwrap();
     assert_eq!((own.starts, own.own_purges), (4, 2));
     drop(journal);
-    assert!(!start(&folder, 0, &zero).is_older_than(&known.joined(own)));
+    assert!(!start(&folder, 0, &zero).is_older_than(&known.merge(own)));
 }
 
 #[test]

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use meridian_control_wire::trial::{Conflict, TrialCounts, TrialOrder, TrialReport};
+use meridian_control_wire::trial::{Conflict, TrialCounts, TrialRequest, TrialReport};
 use parking_lot::{Mutex, RwLock};
 
 use crate::http::host;
@@ -71,7 +71,7 @@ impl Trials {
     /// Starts a trial, or returns the one with the same id.
     pub(crate) fn start(
         &self,
-        request: &TrialOrder,
+        request: &TrialRequest,
         [current, proposed]: [Arc<Site>; 2],
         now: Instant,
     ) -> Result<Arc<Trial>, TrialError> {

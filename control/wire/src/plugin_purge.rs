@@ -1,11 +1,12 @@
-//! The purge requests that applications send to Varnish, nginx and Fastly, as orders for one site.
+//! Translates the purge requests that applications send to Varnish, nginx and Fastly into purges of
+//! one site.
 //!
 //! # Invariants
 //! - A request that has no exact translation purges more, never less.
-//! - No order reaches beyond its site.
+//! - No purge reaches beyond its site.
 
-use crate::pattern::{Prefix, read_regex, read_wildcard, split_literal};
-use crate::purge::PurgeOrder;
+use crate::pattern::{Prefix, regex_prefix, wildcard_prefix, split_literal};
+use crate::purge::PurgeSpec;
 use crate::selector::{Selector, check_batch};
 
 /// The methods that purge.
@@ -15,18 +16,18 @@ pub const METHODS: [&str; 4] = ["PURGE", "BAN", "PURGEKEYS", "SOFTPURGE"];
 pub const TAG_HEADERS: [&str; 4] = ["surrogate-key", "cache-tag", "xkey", "x-cache-tags"];
 
 /// Request headers that list tags.
-const LISTS: [&str; 5] = ["xkey", "xkey-purge", "xkey-softpurge", "surrogate-key", "cache-tag"];
+const TAG_LIST_HEADERS: [&str; 5] = ["xkey", "xkey-purge", "xkey-softpurge", "surrogate-key", "cache-tag"];
 /// Request headers with a regular expression for `X-Cache-Tags`.
-const PATTERNS: [&str; 2] = ["x-cache-tags", "x-cache-tags-pattern"];
+const TAG_REGEX_HEADERS: [&str; 2] = ["x-cache-tags", "x-cache-tags-pattern"];
 /// Request headers that select by tags, which a site has only if `tag_headers` names them.
-const FOREIGN: [&str; 4] =
+const OPT_IN_TAG_HEADERS: [&str; 4] =
     ["cache-tags", "purge-cache-tags", "x-drupal-cache-tags", "x-magento-tags-pattern"];
 
 /// A request with one of the [`METHODS`].
 pub struct PluginRequest<'r> {
     /// Its method.
     pub method: &'r str,
-    /// A host that leads to the site.
+    /// A host that routes to the site.
     pub host: &'r str,
     /// Its path and query.
     pub target: &'r str,
@@ -42,7 +43,7 @@ pub struct PluginRequest<'r> {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Translation {
     /// The purge.
-    pub order: PurgeOrder,
+    pub purge: PurgeSpec,
     /// Why it purges more than was requested, if it does.
     pub widened: Option<String>,
 }
@@ -63,7 +64,7 @@ impl PluginRequest<'_> {
         let soft = self.method == "SOFTPURGE"
             || (self.header)("fastly-soft-purge") == ["1"]
             || is_set("xkey-softpurge") && !is_set("xkey-purge") && !is_set("xkey");
-        Ok(Translation { order: PurgeOrder { selectors, soft, site }, widened })
+        Ok(Translation { purge: PurgeSpec { selectors, soft, site }, widened })
     }
 
     /// The hosts that `X-Host` names literally.
@@ -78,12 +79,12 @@ impl PluginRequest<'_> {
     fn read_tags(&self) -> Result<Vec<Selector>, String> {
         let is_unknown = |name: &&&str| !self.tag_headers.contains(name);
         if let Some(name) =
-            FOREIGN.iter().filter(is_unknown).find(|name| !(self.header)(name).is_empty())
+            OPT_IN_TAG_HEADERS.iter().filter(is_unknown).find(|name| !(self.header)(name).is_empty())
         {
             return Err(format!("the site does not read tags from {name}: see tag_headers"));
         }
         let mut tags = Vec::new();
-        for name in PATTERNS {
+        for name in TAG_REGEX_HEADERS {
             for line in (self.header)(name) {
                 let found = read_tag_regex(&line);
                 tags.extend(
@@ -91,15 +92,15 @@ impl PluginRequest<'_> {
                 );
             }
         }
-        for line in LISTS.iter().chain(self.tag_headers).flat_map(|name| (self.header)(name)) {
+        for line in TAG_LIST_HEADERS.iter().chain(self.tag_headers).flat_map(|name| (self.header)(name)) {
             // A tag may contain a separator, so the parts are added.
             tags.extend(line.split(['|', ',']).map(str::to_owned).chain([line.clone()]));
         }
         // Responses are tagged by words.
         let words: Vec<_> = tags.iter().flat_map(|tag| tag.split([' ', '\t', ','])).collect();
-        let whole = (self.header)("cache-tag");
+        let cache_tags = (self.header)("cache-tag");
         let mut all = Vec::new();
-        for tag in words.into_iter().chain(whole.iter().flat_map(|line| line.split(','))) {
+        for tag in words.into_iter().chain(cache_tags.iter().flat_map(|line| line.split(','))) {
             if !tag.trim().is_empty() {
                 all.push(Selector::tag(tag)?);
             }
@@ -114,22 +115,22 @@ impl PluginRequest<'_> {
 
     fn read_url(&self) -> Result<(Vec<Selector>, Option<String>), String> {
         let style = (self.header)("x-purge-method").concat().to_ascii_lowercase();
-        let whole = |is_exact| Prefix { text: String::new(), is_exact };
+        let entire_site = |is_exact| Prefix { text: String::new(), is_exact };
         let prefix = match (self.method, style.as_str(), &(self.header)("x-url")[..]) {
             ("PURGEKEYS", ..) => {
                 return Err("PURGEKEYS needs tags in xkey-purge or xkey-softpurge".to_owned());
             }
-            (_, _, [regex]) if regex.starts_with('^') => read_regex(regex),
-            (_, _, [regex, more @ ..]) => whole(regex == ".*" && more.is_empty()),
-            ("BAN", ..) | (_, "regex", _) => read_regex(self.target),
-            (_, "" | "default" | "exact", _) => match read_wildcard(self.target) {
+            (_, _, [regex]) if regex.starts_with('^') => regex_prefix(regex),
+            (_, _, [regex, more @ ..]) => entire_site(regex == ".*" && more.is_empty()),
+            ("BAN", ..) | (_, "regex", _) => regex_prefix(self.target),
+            (_, "" | "default" | "exact", _) => match wildcard_prefix(self.target) {
                 Some(prefix) => prefix,
                 None => {
                     let url = format!("http://{}{}", self.host, self.target);
                     return Ok((vec![Selector::url(url)?], None));
                 }
             },
-            _ => whole(false),
+            _ => entire_site(false),
         };
         let has_filter = (self.header)("x-content-type").iter().any(|regex| regex != ".*");
         let path = if prefix.text.starts_with('/') { &prefix.text } else { "/" };
@@ -174,10 +175,10 @@ mod tests {
                 Ok(found) => found,
                 Err(rule) => return rule,
             };
-        let selectors = json!(found.order.selectors).to_string().replace(['"', '{', '}'], "");
-        let marks = [(found.order.soft, " soft"), (found.widened.is_some(), " widened")];
+        let selectors = json!(found.purge.selectors).to_string().replace(['"', '{', '}'], "");
+        let marks = [(found.purge.soft, " soft"), (found.widened.is_some(), " widened")];
         let marks: String = marks.iter().filter(|mark| mark.0).map(|mark| mark.1).collect();
-        assert_eq!(found.order.site.is_some(), selectors.starts_with("[tag"), "{request}");
+        assert_eq!(found.purge.site.is_some(), selectors.starts_with("[tag"), "{request}");
         selectors + &marks
     }
 
