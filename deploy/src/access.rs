@@ -1,4 +1,5 @@
-//! `meridian sign` and `meridian password`: what rules with `signed` and `passwords` take.
+//! `meridian sign` and `meridian password`: create signatures and password hashes for rules with
+//! `build_result` and `passwords`.
 
 use std::io::{self, IsTerminal, Read};
 use std::path::Path;
@@ -19,79 +20,78 @@ use serde::Serialize;
 use crate::cli::access::{PasswordArgs, SignArgs};
 use crate::cli::target::TargetArgs;
 use crate::client::Client;
-use crate::error::{CommandError, chain};
-use crate::output::{Format, notice, write_result, write_text};
+use crate::error::{CommandError, error_chain};
+use crate::output::{Format, print_notice, write_result, write_text};
 use crate::run::runtime;
 use crate::target::Target;
-use crate::typed;
+use crate::url_input;
 
-/// The shortest key, as for `signed.keys`: clients with a signed URL can guess a shorter one.
-const SHORTEST_KEY: usize = 32;
-/// The longest password, as edges take it.
-const LONGEST_PASSWORD: u64 = 512;
+/// Same as for `signed.keys`: a client with a signed URL could brute-force a shorter key.
+const MIN_KEY_LEN: usize = 32;
+/// The max password length that edges accept.
+const MAX_PASSWORD_LEN: u64 = 512;
 
-/// Time limit for the answer of an edge.
-const ASK: Duration = Duration::from_secs(2);
+const EDGE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A signed URL, or a cookie.
 #[derive(Debug, PartialEq, Eq, Serialize)]
-struct Signed {
+struct SignResult {
     #[serde(skip_serializing_if = "Option::is_none")]
     url: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     set_cookie: Option<String>,
-    /// In seconds since 1970.
+    /// Unix time in seconds.
     expires: u64,
 }
 
 /// Signs a URL.
 pub(crate) fn sign(args: &SignArgs) -> Result<(), CommandError> {
-    let (url, order) = build_order(args, (wall() + args.expires.get()).as_secs())?;
+    let (url, request) = build_request(args, (wall() + args.expires.get()).as_secs())?;
     let signature = match &args.key {
-        Some(file) => by_key(&key_in(file)?, url.path(), &order),
-        None => by_edge(&args.target, &order)?,
+        Some(file) => sign_with_key(&read_key(file)?, url.path(), &request),
+        None => sign_at_edge(&args.target, &request)?,
     };
-    if let Some(directory) = order.in_path.as_ref().filter(|_| !args.target.json) {
-        notice(&format!("This link opens everything in {directory}"));
+    if let Some(directory) = request.in_path.as_ref().filter(|_| !args.target.json) {
+        print_notice(&format!("This link opens everything in {directory}"));
     }
     write_result(
-        &signed(args, &signature, &url, order.expires),
-        Format::of(args.target.json),
-        |made| made.url.iter().chain(&made.set_cookie).cloned().collect(),
+        &build_result(args, &signature, &url, request.expires),
+        Format::from_flag(args.target.json),
+        |result| result.url.iter().chain(&result.set_cookie).cloned().collect(),
     )
 }
 
 /// The URL without an earlier signature in its path, and what to sign.
-fn build_order(args: &SignArgs, expires: u64) -> Result<(Uri, SignatureRequest), CommandError> {
-    let mut text = typed::url(&args.url).map_err(CommandError::Usage)?;
-    let wrong = |error| CommandError::Usage(format!("{}: is not a URL: {error}", args.url));
-    let mut url: Uri = text.parse().map_err(wrong)?;
+fn build_request(args: &SignArgs, expires: u64) -> Result<(Uri, SignatureRequest), CommandError> {
+    let mut text = url_input::parse_url(&args.url).map_err(CommandError::Usage)?;
+    let invalid = |error| CommandError::Usage(format!("{}: is not a URL: {error}", args.url));
+    let mut url: Uri = text.parse().map_err(invalid)?;
     if let Some((_, path)) = split_token(url.path()) {
         text = text.replacen(url.path(), path, 1);
-        url = text.parse().map_err(wrong)?;
+        url = text.parse().map_err(invalid)?;
     }
-    let own_directory = url.path().trim_end_matches(|last| last != '/');
+    let url_directory = url.path().trim_end_matches(|last| last != '/');
     let in_path =
-        args.in_path.as_ref().map(|named| named.as_deref().unwrap_or(own_directory).to_owned());
+        args.in_path.as_ref().map(|named| named.as_deref().unwrap_or(url_directory).to_owned());
     if let Some(directory) = &in_path {
         check_directory(directory, url.path()).map_err(CommandError::Usage)?;
     }
-    let address = args.address.map(in_short);
+    let address = args.address.map(format_network);
     Ok((url, SignatureRequest { url: text, expires, address, prefix: args.prefix, in_path }))
 }
 
-fn key_in(file: &Path) -> Result<String, CommandError> {
-    let wrong = |rule: String| CommandError::Usage(format!("{}: {rule}", file.display()));
-    let key = read_secret(file).map_err(wrong)?;
-    if key.len() < SHORTEST_KEY {
+fn read_key(file: &Path) -> Result<String, CommandError> {
+    let invalid = |rule: String| CommandError::Usage(format!("{}: {rule}", file.display()));
+    let key = read_secret(file).map_err(invalid)?;
+    if key.len() < MIN_KEY_LEN {
         let rule = "must have at least 32 characters: `openssl rand -hex 32` generates a key";
-        return Err(wrong(rule.to_owned()));
+        return Err(invalid(rule.to_owned()));
     }
     Ok(key)
 }
 
-fn by_key(key: &str, path: &str, order: &SignatureRequest) -> SignatureView {
-    let SignatureRequest { expires, address, prefix, in_path, .. } = order;
+fn sign_with_key(key: &str, path: &str, request: &SignatureRequest) -> SignatureView {
+    let SignatureRequest { expires, address, prefix, in_path, .. } = request;
     let (is_prefix, expires, address) =
         (*prefix || in_path.is_some(), *expires, address.as_deref());
     let signature = signature(
@@ -102,38 +102,38 @@ fn by_key(key: &str, path: &str, order: &SignatureRequest) -> SignatureView {
     SignatureView { signature, parameter: "signature".to_owned(), cookie: None, path }
 }
 
-/// An edge signs with the key of the site's rule, which does not leave it.
-fn by_edge(args: &TargetArgs, order: &SignatureRequest) -> Result<SignatureView, CommandError> {
+/// Has an edge sign with the key of the site's rule, so that the key never leaves the edge.
+fn sign_at_edge(args: &TargetArgs, request: &SignatureRequest) -> Result<SignatureView, CommandError> {
     let target = Target::find(args)?;
     runtime(1)?.block_on(async {
-        let mut last = CommandError::Failed("the cluster has no edge".to_owned());
+        let mut last_error = CommandError::Failed("the cluster has no edge".to_owned());
         for edge in target.edges().await? {
-            let client = Client::of_edge(&edge.admin, target.edge_token())?.within(ASK);
-            match client.post("/v1/signatures", order).await {
+            let client = Client::for_edge(&edge.admin, target.edge_token())?.with_timeout(EDGE_TIMEOUT);
+            match client.post("/v1/signatures", request).await {
                 Ok(signature) => return Ok(signature),
-                Err(error) if error.is_missing() => {
+                Err(error) if error.is_not_found() => {
                     let hint = "--key must name a file that contains a key";
-                    return Err(CommandError::Usage(format!("{}; {hint}", chain(&error))));
+                    return Err(CommandError::Usage(format!("{}; {hint}", error_chain(&error))));
                 }
-                Err(error) => last = error.into(),
+                Err(error) => last_error = error.into(),
             }
         }
-        Err(last)
+        Err(last_error)
     })
 }
 
 /// The URL or the cookie with a signature.
-fn signed(args: &SignArgs, signature: &SignatureView, url: &Uri, expires: u64) -> Signed {
+fn build_result(args: &SignArgs, signature: &SignatureView, url: &Uri, expires: u64) -> SignResult {
     let SignatureView { signature, parameter, cookie, path: signed_path } = signature;
     let path = url.path();
     if args.cookie {
         let name = args.name.as_ref().or(cookie.as_ref()).unwrap_or(parameter);
         let secure = if url.scheme_str() == Some("https") { "; Secure" } else { "" };
-        let lifetime = args.expires.get().as_secs();
+        let max_age = args.expires.get().as_secs();
         let cookie = format!(
-            "{name}={signature}; Path={path}; Max-Age={lifetime}; HttpOnly; SameSite=Lax{secure}"
+            "{name}={signature}; Path={path}; Max-Age={max_age}; HttpOnly; SameSite=Lax{secure}"
         );
-        return Signed { url: None, set_cookie: Some(cookie), expires };
+        return SignResult { url: None, set_cookie: Some(cookie), expires };
     }
     let name = args.name.as_ref().unwrap_or(parameter);
     let query = url.query().filter(|query| !query.is_empty());
@@ -149,31 +149,31 @@ fn signed(args: &SignArgs, signature: &SignatureView, url: &Uri, expires: u64) -
     let origin =
         url.scheme_str().zip(url.authority()).map(|(scheme, host)| format!("{scheme}://{host}"));
     let url = format!("{}{target}", origin.unwrap_or_default());
-    Signed { url: Some(url), set_cookie: None, expires }
+    SignResult { url: Some(url), set_cookie: None, expires }
 }
 
-/// A network of one address as that address.
-fn in_short(network: Network) -> String {
+/// Formats a network; a single-address network is written without a prefix length.
+fn format_network(network: Network) -> String {
     let text = network.to_string();
     let address = text.split('/').next().unwrap_or_default();
     if address.parse() == Ok(network) { address.to_owned() } else { text }
 }
 
 /// Prints the hash of a password.
-pub(crate) fn password(args: &PasswordArgs) -> Result<(), CommandError> {
-    let wrong = |rule: &str| Err(CommandError::Usage(rule.to_owned()));
+pub(crate) fn hash_password(args: &PasswordArgs) -> Result<(), CommandError> {
+    let invalid = |rule: &str| Err(CommandError::Usage(rule.to_owned()));
     if args.user.as_ref().is_some_and(|user| user.is_empty() || user.contains([':', '\n', '\r'])) {
-        return wrong("a user name must not be empty or contain ':'");
+        return invalid("a user name must not be empty or contain ':'");
     }
-    let password = typed_password().map_err(|source| CommandError::System {
-        what: "read the password from standard input",
+    let password = read_password().map_err(|source| CommandError::System {
+        action: "read the password from standard input",
         source,
     })?;
     if password.is_empty() {
-        return wrong("the password is empty: it is read from standard input");
+        return invalid("the password is empty: it is read from standard input");
     }
-    if password.len() as u64 > LONGEST_PASSWORD {
-        return wrong("the password is longer than 512 bytes");
+    if password.len() as u64 > MAX_PASSWORD_LEN {
+        return invalid("the password is longer than 512 bytes");
     }
     let hash = hash::hash_password(password.as_bytes())
         .map_err(|error| CommandError::Failed(format!("cannot hash the password: {error}")))?;
@@ -183,14 +183,14 @@ pub(crate) fn password(args: &PasswordArgs) -> Result<(), CommandError> {
     }
 }
 
-/// The first line of standard input, which a terminal does not show.
-fn typed_password() -> io::Result<String> {
+/// Reads the first line of standard input, without echo on a terminal.
+fn read_password() -> io::Result<String> {
     if io::stdin().is_terminal() {
-        notice("Password:");
+        print_notice("Password:");
         return Term::stderr().read_secure_line();
     }
     let mut text = String::new();
-    io::stdin().lock().take(LONGEST_PASSWORD + 3).read_to_string(&mut text)?;
+    io::stdin().lock().take(MAX_PASSWORD_LEN + 3).read_to_string(&mut text)?;
     let line = text.trim_start_matches('\u{feff}').split(['\r', '\n']).next();
     Ok(line.unwrap_or_default().to_owned())
 }
@@ -204,13 +204,13 @@ mod tests {
 
     const KEY: &str = "0123456789abcdef0123456789abcdef";
 
-    fn made(line: &str) -> Signed {
+    fn made(line: &str) -> SignResult {
         let words = ["meridian", "sign"].into_iter().chain(line.split(' '));
         let Command::Sign(args) = Cli::try_parse_from(words).unwrap().command else {
             panic!("{line}")
         };
-        let (url, order) = build_order(&args, 1_893_456_000).unwrap();
-        signed(&args, &by_key(KEY, url.path(), &order), &url, order.expires)
+        let (url, order) = build_request(&args, 1_893_456_000).unwrap();
+        build_result(&args, &sign_with_key(KEY, url.path(), &order), &url, order.expires)
     }
 
     #[test]
@@ -252,7 +252,7 @@ mod tests {
     #[test]
     fn addresses_are_written_in_short() {
         for (line, want) in [("192.0.2.7", "192.0.2.7"), ("2001:db8::/32", "2001:db8::/32")] {
-            assert_eq!(in_short(line.parse().unwrap()), want);
+            assert_eq!(format_network(line.parse().unwrap()), want);
         }
     }
 }

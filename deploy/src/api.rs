@@ -5,7 +5,7 @@ use crate::error::CommandError;
 use crate::output::write_text;
 
 /// Prints the document of this version; needs no running node.
-pub(crate) fn api(args: &ApiArgs) -> Result<(), CommandError> {
+pub(crate) fn print_openapi(args: &ApiArgs) -> Result<(), CommandError> {
     let document = match args.role {
         ApiRole::Control => meridian_control::openapi(),
         ApiRole::Edge => meridian_edge::openapi(),

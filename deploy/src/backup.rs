@@ -1,9 +1,11 @@
-//! `meridian backup` and `meridian restore`: what operators have decided, in a file for people.
+//! `meridian backup` and `meridian restore`: the configuration and the drained regions, in a
+//! human-readable file.
 //!
 //! # Invariants
-//! - Purges are not restored, so no restoration can undo one: a running control plane keeps its log,
-//!   and edges drop everything when they meet a new one.
-//! - Nothing changes before the whole file was read, and nothing is overwritten without `--replace`.
+//! - Purges are not restored, so a restore cannot undo one: a running control plane keeps its log,
+//!   and edges drop their entire cache when they see a new log.
+//! - Nothing changes before the entire file has been read, and nothing is overwritten without
+//!   `--replace`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -28,29 +30,29 @@ use serde_json::{Value, json};
 
 use crate::cli::backup::{BackupArgs, RestoreArgs};
 use crate::client::error::ClientError;
-use crate::client::{Client, query_value};
-use crate::config::path;
-use crate::config::site::KEY;
-use crate::error::{CommandError, chain};
-use crate::output::{Format, notice, write_result};
+use crate::client::{Client, encode_query};
+use crate::config::register_path;
+use crate::config::site::SITE_PREFIX;
+use crate::error::{CommandError, error_chain};
+use crate::output::{Format, print_notice, write_result};
 use crate::run::runtime;
 use crate::target::Target;
 
 /// The version of the file.
 const VERSION: u64 = 1;
 
-/// Limit for the length of a file, in bytes.
-const LONGEST: u64 = 1 << 30;
+/// Max size of a backup file, in bytes.
+const MAX_FILE_SIZE: u64 = 1 << 30;
 
-/// Keys in a message.
-const SHOWN: usize = 5;
+/// Max keys listed in a message.
+const MAX_LISTED: usize = 5;
 
 /// The content of a file.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)] // a misspelt field must not be ignored
 struct Backup {
     meridian_backup: u64,
-    /// When it was made: RFC 3339, UTC.
+    /// When it was created: RFC 3339, UTC.
     at: String,
     drained: BTreeSet<Region>,
     /// Registers by key.
@@ -62,10 +64,10 @@ struct Backup {
 
 impl Backup {
     /// The current state of the control plane.
-    async fn of(control: &Client) -> Result<Self, CommandError> {
+    async fn from_control(control: &Client) -> Result<Self, CommandError> {
         match Self::fetch(control, Some("secrets=stored")).await {
-            // Older replicas refuse the parameter, and list everything without it.
-            Err(CommandError::Client(ClientError::Refused {
+            // Older replicas reject the parameter, and list everything without it.
+            Err(CommandError::Client(ClientError::Rejected {
                 status: StatusCode::BAD_REQUEST,
                 ..
             })) => {
@@ -87,30 +89,30 @@ impl Backup {
         let mut after = None;
         loop {
             let query: Vec<&str> = parameter.into_iter().chain(after.as_deref()).collect();
-            let mark = if query.is_empty() { "" } else { "?" };
-            let target = format!("/v1/config{mark}{}", query.join("&"));
+            let separator = if query.is_empty() { "" } else { "?" };
+            let target = format!("/v1/config{separator}{}", query.join("&"));
             let page: Registers = control.get(&target).await?;
             for register in page.registers {
                 match register {
-                    Register::Single(one) => drop(backup.config.insert(one.key, one.value)),
-                    Register::Conflict(several) => {
-                        // Of a value and its removal, the value stays.
-                        let values = several.siblings.into_iter().filter_map(|one| one.value);
-                        backup.conflicts.insert(several.key, values.collect());
+                    Register::Single(entry) => drop(backup.config.insert(entry.key, entry.value)),
+                    Register::Conflict(conflict) => {
+                        // If a value conflicts with its deletion, the value is kept.
+                        let values = conflict.siblings.into_iter().filter_map(|entry| entry.value);
+                        backup.conflicts.insert(conflict.key, values.collect());
                     }
                 }
             }
             let Some(next) = page.next else { break };
-            after = Some(format!("after={}", query_value(&next)));
+            after = Some(format!("after={}", encode_query(&next)));
         }
         let Regions { regions } = control.get("/v1/regions").await?;
-        let drained = regions.into_iter().filter(|one| one.intent == Intent::Drained);
-        backup.drained = drained.map(|one| one.region).collect();
+        let drained = regions.into_iter().filter(|entry| entry.intent == Intent::Drained);
+        backup.drained = drained.map(|entry| entry.region).collect();
         Ok(backup)
     }
 
-    /// Reads a file.
-    fn read(text: &str) -> Result<Self, String> {
+    /// Parses a backup file.
+    fn parse(text: &str) -> Result<Self, String> {
         let content: Value = serde_json::from_str(text)
             .map_err(|error| format!("is damaged or incomplete: {error}"))?;
         match content.get("meridian_backup").and_then(Value::as_u64) {
@@ -127,9 +129,9 @@ impl Backup {
 
     /// Rewrites the sites of earlier releases into a form that replicas accept.
     fn upgrade_sites(mut self) -> Self {
-        let several = self.conflicts.iter_mut().map(|(key, all)| (key, all.as_mut_slice()));
+        let conflicts = self.conflicts.iter_mut().map(|(key, all)| (key, all.as_mut_slice()));
         let single = self.config.iter_mut().map(|(key, value)| (key, slice::from_mut(value)));
-        let sites = several.chain(single).filter(|(key, _)| key.starts_with(KEY));
+        let sites = conflicts.chain(single).filter(|(key, _)| key.starts_with(SITE_PREFIX));
         for site in sites.flat_map(|(_, values)| values) {
             for rule in site.get_mut("rule").and_then(Value::as_array_mut).into_iter().flatten() {
                 if let Some(Value::String(text)) = rule.pointer_mut("/passwords/htpasswd")
@@ -145,71 +147,72 @@ impl Backup {
 
     /// All values of each register, except histories: a restore adds to them, and replaces none.
     fn registers(&self) -> BTreeMap<&str, Vec<&Value>> {
-        let several = self.conflicts.iter().map(|(key, all)| (key.as_str(), all.iter().collect()));
+        let conflicts = self.conflicts.iter().map(|(key, all)| (key.as_str(), all.iter().collect()));
         let single = self.config.iter().map(|(key, value)| (key.as_str(), vec![value]));
-        several.chain(single).filter(|(key, _)| !key.starts_with(HISTORY_PREFIX)).collect()
+        conflicts.chain(single).filter(|(key, _)| !key.starts_with(HISTORY_PREFIX)).collect()
     }
 }
 
-/// What differs between a control plane and a copy.
+/// The differences between the control plane and a backup.
 #[derive(Debug, PartialEq, Default, Serialize)]
 struct Changes<'c> {
     /// Registers to write.
-    #[serde(serialize_with = "without_secrets")]
+    #[serde(serialize_with = "serialize_redacted")]
     written: BTreeMap<&'c str, Vec<&'c Value>>,
     removed: Vec<&'c str>,
     drained: Vec<&'c Region>,
     undrained: Vec<&'c Region>,
-    /// What the control plane loses.
+    /// Registers and drains that the restore would overwrite or remove.
     #[serde(skip)]
     lost: Vec<&'c str>,
 }
 
-/// A copy that was made without a seal file has the secrets of sites in clear text.
-fn without_secrets<S: Serializer>(
+/// Redacts the secrets of sites, which are in clear text in a backup made without an encryption
+/// key.
+fn serialize_redacted<S: Serializer>(
     written: &BTreeMap<&str, Vec<&Value>>,
-    to: S,
+    serializer: S,
 ) -> Result<S::Ok, S::Error> {
-    to.collect_map(written.iter().map(|(key, values)| {
-        let shown = |value: &&Value| match key.strip_prefix("site/") {
+    serializer.collect_map(written.iter().map(|(key, values)| {
+        let redact = |value: &&Value| match key.strip_prefix("site/") {
             Some(_) => redact_site(value),
             None => (*value).clone(),
         };
-        (key, values.iter().map(shown).collect::<Vec<Value>>())
+        (key, values.iter().map(redact).collect::<Vec<Value>>())
     }))
 }
 
 impl<'c> Changes<'c> {
-    fn between(now: &'c Backup, copy: &'c Backup) -> Self {
-        let (before, mut written) = (now.registers(), copy.registers());
+    fn between(current: &'c Backup, backup: &'c Backup) -> Self {
+        let (before, mut written) = (current.registers(), backup.registers());
         let removed: Vec<_> =
             before.keys().copied().filter(|key| !written.contains_key(key)).collect();
         written.retain(|key, values| before.get(key) != Some(values));
         let replaced = written.keys().copied().filter(|key| before.contains_key(key));
-        let undrained: Vec<_> = now.drained.difference(&copy.drained).collect();
+        let undrained: Vec<_> = current.drained.difference(&backup.drained).collect();
         let regions = undrained.iter().map(|region| region.as_str());
         let lost = replaced.chain(removed.iter().copied()).chain(regions).collect();
-        let drained = copy.drained.difference(&now.drained).collect();
+        let drained = backup.drained.difference(&current.drained).collect();
         Self { written, removed, drained, undrained, lost }
     }
 
-    fn are_none(&self) -> bool {
+    fn is_empty(&self) -> bool {
         *self == Self::default()
     }
 
-    /// Makes them.
-    async fn make(&self, control: &Client) -> Result<(), CommandError> {
+    /// Applies the changes to the control plane.
+    async fn apply(&self, control: &Client) -> Result<(), CommandError> {
         for (key, values) in &self.written {
-            let (path, mut tag) = held(control, key).await?;
+            let (path, mut etag) = fetch_etag(control, key).await?;
             for value in values {
-                // Without a tag, the value is added to the others.
-                control.put_if(&path, &json!({ "value": value }), tag.take().as_deref()).await?;
+                // Only the first write has the ETag; the others are added as siblings.
+                control.put_if(&path, &json!({ "value": value }), etag.take().as_deref()).await?;
             }
         }
         for key in &self.removed {
-            let (path, tag) = held(control, key).await?;
-            if tag.is_some() {
-                control.delete_if(&path, tag.as_deref()).await?;
+            let (path, etag) = fetch_etag(control, key).await?;
+            if etag.is_some() {
+                control.delete_if(&path, etag.as_deref()).await?;
             }
         }
         let drained = self.drained.iter().map(|region| (region, Intent::Drained));
@@ -223,29 +226,29 @@ impl<'c> Changes<'c> {
 }
 
 /// The path of a register, and its entity tag if it exists.
-async fn held(control: &Client, key: &str) -> Result<(String, Option<String>), CommandError> {
-    let path = path(key);
-    match control.get_tagged(&path).await {
-        Ok((_, tag)) => Ok((path, tag)),
-        Err(error) if error.is_missing() => Ok((path, None)),
+async fn fetch_etag(control: &Client, key: &str) -> Result<(String, Option<String>), CommandError> {
+    let path = register_path(key);
+    match control.get_with_etag(&path).await {
+        Ok((_, etag)) => Ok((path, etag)),
+        Err(error) if error.is_not_found() => Ok((path, None)),
         Err(error) => Err(error.into()),
     }
 }
 
-fn failed(file: &Path, why: &str) -> CommandError {
-    CommandError::Failed(format!("{} {why}", file.display()))
+fn file_error(file: &Path, reason: &str) -> CommandError {
+    CommandError::Failed(format!("{} {reason}", file.display()))
 }
 
-/// Writes a copy of the control plane to a file.
+/// Writes a backup of the control plane to a file.
 pub(crate) fn backup(args: &BackupArgs) -> Result<(), CommandError> {
     let target = Target::find(&args.target)?;
-    let backup = runtime(1)?.block_on(Backup::of(&target.control))?;
+    let backup = runtime(1)?.block_on(Backup::from_control(&target.control))?;
     let text = format!("{:#}\n", json!(backup));
     write_atomically(&args.file, text.as_bytes(), DEFAULT_MODE)
-        .map_err(|error| failed(&args.file, &format!("cannot be written: {error}")))?;
+        .map_err(|error| file_error(&args.file, &format!("cannot be written: {error}")))?;
     let (values, regions) = (backup.registers().len(), backup.drained.len());
-    let about = json!({ "file": args.file, "registers": values, "drained": backup.drained });
-    write_result(&about, Format::of(args.target.json), |_| {
+    let summary = json!({ "file": args.file, "registers": values, "drained": backup.drained });
+    write_result(&summary, Format::from_flag(args.target.json), |_| {
         let file = args.file.display();
         format!(
             "wrote {file}. Configuration values: {values}, drained regions: {regions}\nTo restore \
@@ -254,29 +257,29 @@ pub(crate) fn backup(args: &BackupArgs) -> Result<(), CommandError> {
     })
 }
 
-/// Gives the control plane the content of a file.
+/// Restores the control plane from a backup file.
 pub(crate) fn restore(args: &RestoreArgs) -> Result<(), CommandError> {
-    let text = read_text_file(&args.file, LONGEST).map_err(|why| failed(&args.file, &why.to_string()))?;
-    let copy = Backup::read(&text).map_err(|why| failed(&args.file, &why))?.upgrade_sites();
+    let text = read_text_file(&args.file, MAX_FILE_SIZE).map_err(|reason| file_error(&args.file, &reason.to_string()))?;
+    let backup = Backup::parse(&text).map_err(|reason| file_error(&args.file, &reason))?.upgrade_sites();
     let target = Target::find(&args.target)?;
     let runtime = runtime(1)?;
-    let now = runtime.block_on(Backup::of(&target.control))?.upgrade_sites();
-    let changes = Changes::between(&now, &copy);
+    let current = runtime.block_on(Backup::from_control(&target.control))?.upgrade_sites();
+    let changes = Changes::between(&current, &backup);
     if !args.replace && !changes.lost.is_empty() {
-        let why = format!(
+        let reason = format!(
             "differs from the control plane in {}: use --replace to restore the backup anyway; \
              `meridian backup` to another file saves the current state",
-            some_of(&changes.lost)
+            format_truncated(&changes.lost)
         );
-        return Err(failed(&args.file, &why));
+        return Err(file_error(&args.file, &reason));
     }
     runtime.block_on(async {
-        refuse_conflicts(&target.control, &changes, &args.file).await?;
-        restore_histories(&target.control, &now, &copy).await;
-        changes.make(&target.control).await
+        check_conflicts(&target.control, &changes, &args.file).await?;
+        restore_histories(&target.control, &current, &backup).await;
+        changes.apply(&target.control).await
     })?;
-    write_result(&changes, Format::of(args.target.json), |changes| {
-        if changes.are_none() {
+    write_result(&changes, Format::from_flag(args.target.json), |changes| {
+        if changes.is_empty() {
             return format!("the control plane has all of {} already", args.file.display());
         }
         let (written, removed) = (changes.written.len(), changes.removed.len());
@@ -284,50 +287,50 @@ pub(crate) fn restore(args: &RestoreArgs) -> Result<(), CommandError> {
         format!(
             "as on {}. Values written: {written}, removed: {removed}; regions drained: {drained}, \
              undrained: {undrained}",
-            copy.at
+            backup.at
         )
     })
 }
 
 /// Restores the histories that the control plane lacks. A failure must not keep the sites from being restored.
-async fn restore_histories(control: &Client, now: &Backup, copy: &Backup) {
-    for (key, value) in &copy.config {
+async fn restore_histories(control: &Client, current: &Backup, backup: &Backup) {
+    for (key, value) in &backup.config {
         if key.starts_with(HISTORY_PREFIX)
-            && !now.config.contains_key(key)
-            && let Err(error) = control.put(&path(key), &json!({ "value": value })).await
+            && !current.config.contains_key(key)
+            && let Err(error) = control.put(&register_path(key), &json!({ "value": value })).await
         {
-            notice(&format!("{key} is not restored: {}", chain(&error)));
+            print_notice(&format!("{key} is not restored: {}", error_chain(&error)));
         }
     }
 }
 
-/// Refuses several values for a register where there can be only one.
-async fn refuse_conflicts(
+/// Rejects conflicting values for a register, unless the control plane uses the `ap` engine.
+async fn check_conflicts(
     control: &Client,
     changes: &Changes<'_>,
     file: &Path,
 ) -> Result<(), CommandError> {
-    let several = changes.written.iter().filter(|(_, values)| values.len() > 1);
-    let several: Vec<&str> = several.map(|(key, _)| *key).collect();
-    if several.is_empty() {
+    let conflicts = changes.written.iter().filter(|(_, values)| values.len() > 1);
+    let conflicts: Vec<&str> = conflicts.map(|(key, _)| *key).collect();
+    if conflicts.is_empty() {
         return Ok(());
     }
     let status: ReplicaStatus = control.get("/v1/status").await?;
     if status.consistency.config == Engine::Ap {
         return Ok(());
     }
-    let why = format!(
+    let reason = format!(
         "has several values for {}, and this control plane keeps one: move the right one from \
          `conflicts` to `config`",
-        some_of(&several)
+        format_truncated(&conflicts)
     );
-    Err(failed(file, &why))
+    Err(file_error(file, &reason))
 }
 
 /// The first names, and how many more there are.
-fn some_of(names: &[&str]) -> String {
-    let shown = names.get(..SHOWN).unwrap_or(names).join(", ");
-    match names.len().saturating_sub(SHOWN) {
+fn format_truncated(names: &[&str]) -> String {
+    let shown = names.get(..MAX_LISTED).unwrap_or(names).join(", ");
+    match names.len().saturating_sub(MAX_LISTED) {
         0 => shown,
         more => format!("{shown} and {more} more"),
     }
@@ -337,12 +340,12 @@ fn some_of(names: &[&str]) -> String {
 mod tests {
     use serde_json::json;
 
-    use super::{Backup, Changes, some_of};
+    use super::{Backup, Changes, format_truncated};
 
     fn backup(content: serde_json::Value) -> Backup {
         let mut whole = json!({"meridian_backup": 1, "at": "T", "drained": [], "config": {}});
         whole.as_object_mut().unwrap().extend(content.as_object().unwrap().clone());
-        Backup::read(&whole.to_string()).unwrap()
+        Backup::parse(&whole.to_string()).unwrap()
     }
 
     #[test]
@@ -357,7 +360,7 @@ mod tests {
             "removed": ["gone"], "drained": ["fra"], "undrained": ["iad"]});
         assert_eq!(json!(changes), want);
         assert!(Changes::between(&backup(json!({})), &copy).lost.is_empty(), "a new one");
-        assert!(Changes::between(&copy, &copy).are_none());
+        assert!(Changes::between(&copy, &copy).is_empty());
     }
 
     #[test]
@@ -373,14 +376,14 @@ mod tests {
             ("{\"meridian_backup\":1}", "missing field"),
         ];
         for (text, want) in rows {
-            let why = Backup::read(text).unwrap_err();
+            let why = Backup::parse(text).unwrap_err();
             assert!(why.starts_with(want), "{why}");
         }
     }
 
     #[test]
     fn messages_name_a_few() {
-        assert_eq!(some_of(&["a", "b"]), "a, b");
-        assert_eq!(some_of(&["a", "b", "c", "d", "e", "f", "g"]), "a, b, c, d, e and 2 more");
+        assert_eq!(format_truncated(&["a", "b"]), "a, b");
+        assert_eq!(format_truncated(&["a", "b", "c", "d", "e", "f", "g"]), "a, b, c, d, e and 2 more");
     }
 }

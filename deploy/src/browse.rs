@@ -1,8 +1,8 @@
 //! `meridian open`: shows the site in a browser.
 //!
 //! # Invariants
-//! - The key of the console and rehearsal marks are in no argument of a program: all users of the
-//!   machine can read those.
+//! - The console key and rehearsal marks are never passed as process arguments, which all users of
+//!   the machine can read.
 
 mod links;
 
@@ -25,39 +25,39 @@ use crate::cli::OpenArgs;
 use crate::cluster::Cluster;
 use crate::console;
 use crate::error::CommandError;
-use crate::output::{Format, notice, write_text};
+use crate::output::{Format, print_notice, write_text};
 use crate::run::runtime;
-use crate::running;
+use crate::discovery;
 use crate::traffic::text::{escape_text, write_escaped};
 
 const NO_BROWSER: &str = "no browser could be started here: open the address in yours";
 
 /// Prints the address of the site, and opens it if there is a browser.
-pub(crate) fn open(args: &OpenArgs) -> Result<(), CommandError> {
+pub(crate) fn run_open(args: &OpenArgs) -> Result<(), CommandError> {
     if let Some(page) = &args.outage {
         return open_rehearsal(page, args);
     }
     if args.single.edge.is_some() || args.target.control.is_some() || args.target.json {
         return Err(CommandError::Usage("--edge, --control and --json need --outage".to_owned()));
     }
-    let dir = running::folder(&args.target.dir)?;
+    let dir = discovery::find_dir(&args.target.dir)?;
     let cluster = Cluster::read(&dir)?;
     let address = if args.console {
         let text = "`up` runs no console for this cluster: `meridian console` starts one";
         let console = cluster.console.ok_or_else(|| CommandError::Failed(text.to_owned()))?;
         let key = read_secret(&console::key_file(&dir));
-        console::link(&console.url, &key.map_err(CommandError::Failed)?)
+        console::login_link(&console.url, &key.map_err(CommandError::Failed)?)
     } else {
         find_site_address(cluster, args.https)? + "/"
     };
     write_text(&address)?;
     let is_opened = if args.console {
-        starts_browser_by(&console::page_file(&dir), &address)
+        start_via_redirect(&console::page_file(&dir), &address)
     } else {
-        starts_browser(OsStr::new(&address))
+        start_browser(OsStr::new(&address))
     };
     if !is_opened {
-        notice(NO_BROWSER);
+        print_notice(NO_BROWSER);
     }
     Ok(())
 }
@@ -65,11 +65,11 @@ pub(crate) fn open(args: &OpenArgs) -> Result<(), CommandError> {
 /// With `--json`, which is for scripts, it starts no browser.
 fn open_rehearsal(page: &str, args: &OpenArgs) -> Result<(), CommandError> {
     let links = runtime(1)?.block_on(start_rehearsal(page, args))?;
-    write_escaped(&links, Format::of(args.target.json), |links| escape_text(&links.url))?;
+    write_escaped(&links, Format::from_flag(args.target.json), |links| escape_text(&links.url))?;
     if args.target.json {
         return Ok(());
     }
-    notice(&format!(
+    print_notice(&format!(
         "A browser that opens this link sees the site as if its origin were down, until {}.\n\
          Other visitors are not affected. To stop earlier, open {}",
         timestamp::format_seconds(Duration::from_secs(links.rehearsal.expires)),
@@ -77,24 +77,25 @@ fn open_rehearsal(page: &str, args: &OpenArgs) -> Result<(), CommandError> {
     ));
     let create_file = || NamedTempFile::with_suffix(".html").ok()?.into_temp_path().keep().ok();
     let file = links.dir.as_deref().map(console::page_file).or_else(create_file);
-    if !file.is_some_and(|file| starts_browser_by(&file, &links.url)) {
-        notice(NO_BROWSER);
+    if !file.is_some_and(|file| start_via_redirect(&file, &links.url)) {
+        print_notice(NO_BROWSER);
     }
     Ok(())
 }
 
-fn starts_browser(target: &OsStr) -> bool {
+fn start_browser(target: &OsStr) -> bool {
     let quiet = Stdio::null;
     let mut opener = Command::new(platform::URL_OPENER);
     let opened = opener.arg(target).stdin(quiet()).stdout(quiet()).stderr(quiet()).status();
     opened.is_ok_and(|status| status.success())
 }
 
-/// The same by a page in `file`. It stays, as the browser may read it later.
-fn starts_browser_by(file: &Path, address: &str) -> bool {
+/// Starts a browser through a redirect page in `file`. The file is kept, because the browser may
+/// read it later.
+fn start_via_redirect(file: &Path, address: &str) -> bool {
     let target = std::path::absolute(file);
     let is_opened = target.is_ok_and(|target| {
-        write_page(&target, address).is_ok() && starts_browser(target.as_os_str())
+        write_redirect_page(&target, address).is_ok() && start_browser(target.as_os_str())
     });
     if !is_opened {
         fs::remove_file(file).ok(); // perhaps it was not written
@@ -102,8 +103,8 @@ fn starts_browser_by(file: &Path, address: &str) -> bool {
     is_opened
 }
 
-/// Writes a page that leads to `address`, and that only its owner can read.
-fn write_page(file: &Path, address: &str) -> io::Result<()> {
+/// Writes a page that redirects to `address`, and that only its owner can read.
+fn write_redirect_page(file: &Path, address: &str) -> io::Result<()> {
     let mut page =
         OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(file)?;
     let address = escape(address);
@@ -118,17 +119,17 @@ mod tests {
     use std::fs;
     use std::os::unix::fs::PermissionsExt;
 
-    use super::write_page;
+    use super::write_redirect_page;
 
     #[test]
     fn only_its_owner_can_read_the_page_with_the_key() {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("console.html");
-        write_page(&file, "http://127.0.0.1:8100/#0123456789abcdef").unwrap();
+        write_redirect_page(&file, "http://127.0.0.1:8100/#0123456789abcdef").unwrap();
         assert_eq!(fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
         let page = fs::read_to_string(&file).unwrap();
         assert!(page.contains("url=http://127.0.0.1:8100/#0123456789abcdef\""), "{page}");
-        write_page(&file, "http://a/?\"><b>&copy").unwrap();
+        write_redirect_page(&file, "http://a/?\"><b>&copy").unwrap();
         assert!(fs::read_to_string(&file).unwrap().contains("?&quot;&gt;&lt;b&gt;&amp;copy\">"));
     }
 }

@@ -24,17 +24,17 @@ use crate::error::CommandError;
 use crate::output::{Format, write_result};
 use crate::run::edge::list_acme_warnings;
 use crate::run::runtime;
-use crate::service_manager::local;
+use crate::service_manager::local_url;
 
 /// The result for all files.
 #[derive(Debug, Serialize)]
-struct Checked {
+struct CheckReport {
     ok: bool,
     files: Vec<CheckedFile>,
     /// The violations of each file, then those between files.
-    violations: Vec<Found>,
+    violations: Vec<Finding>,
     /// Settings that load, but may not do what is expected.
-    warnings: Vec<Found>,
+    warnings: Vec<Finding>,
 }
 
 #[derive(Debug, Serialize)]
@@ -46,7 +46,7 @@ struct CheckedFile {
 }
 
 #[derive(Debug, Serialize)]
-struct Found {
+struct Finding {
     file: String,
     key: String,
     value: Option<String>,
@@ -57,25 +57,25 @@ struct Found {
 }
 
 /// Checks each file, and all of them together.
-pub(crate) fn check(args: &CheckArgs) -> Result<(), CommandError> {
+pub(crate) fn run_check(args: &CheckArgs) -> Result<(), CommandError> {
     if args.ready {
-        return args.files.iter().try_for_each(|file| ready(file));
+        return args.files.iter().try_for_each(|file| check_ready(file));
     }
     let checked = check_files(&args.files, !args.skip_files);
-    write_result(&checked, Format::of(args.json), text)?;
+    write_result(&checked, Format::from_flag(args.json), format_report)?;
     let files = checked.files.iter().filter(|file| file.role.is_none()).count();
-    if checked.ok { Ok(()) } else { Err(CommandError::Checked { files, of: checked.files.len() }) }
+    if checked.ok { Ok(()) } else { Err(CommandError::InvalidFiles { files, total: checked.files.len() }) }
 }
 
-/// Asks the node with this configuration whether it is ready, at its health endpoint.
-fn ready(file: &Path) -> Result<(), CommandError> {
+/// Queries the health endpoint of the node with this configuration, and fails unless it is ready.
+fn check_ready(file: &Path) -> Result<(), CommandError> {
     let listener = match load_any(file)? {
         AnyRole::Edge(edge) => edge.admin,
         AnyRole::Origin(origin) => origin.admin,
         AnyRole::Control(control) => control.listen,
         AnyRole::Front(front) => front.admin,
     };
-    let client = Client::new(&local(listener), None)?;
+    let client = Client::new(&local_url(listener), None)?;
     let (status, detail) = runtime(1)?.block_on(client.probe("/readyz"))?;
     if status.is_success() {
         return Ok(());
@@ -83,12 +83,12 @@ fn ready(file: &Path) -> Result<(), CommandError> {
     Err(CommandError::Failed(format!("{} is not ready: {status}: {detail}", file.display())))
 }
 
-/// `reads_named`: also reads the files that the configurations name.
-fn check_files(paths: &[PathBuf], reads_named: bool) -> Checked {
+/// With `read_referenced`, also reads the files that the configurations refer to.
+fn check_files(paths: &[PathBuf], read_referenced: bool) -> CheckReport {
     let mut files = Vec::new();
     let mut violations = Vec::new();
     let mut warnings = Vec::new();
-    let mut good: Vec<(String, AnyRole)> = Vec::new();
+    let mut valid: Vec<(String, AnyRole)> = Vec::new();
     for path in paths {
         let file = path.display().to_string();
         if is_site(path) {
@@ -103,14 +103,14 @@ fn check_files(paths: &[PathBuf], reads_named: bool) -> Checked {
                 name,
             });
             match site {
-                Ok(site) => warnings.extend(found_in(&site.warnings(&at))),
-                Err(found) => violations.extend(found_in(&found)),
+                Ok(site) => warnings.extend(to_findings(&site.warnings(&at))),
+                Err(found) => violations.extend(to_findings(&found)),
             }
             continue;
         }
         let checked = load_any_with_sources(path).and_then(|(role, sources)| {
-            if reads_named {
-                certificates(path, &role, &sources)?;
+            if read_referenced {
+                check_certificates(path, &role, &sources)?;
                 check_start(&file, &role)?;
             }
             if let AnyRole::Edge(edge) = &role {
@@ -120,26 +120,26 @@ fn check_files(paths: &[PathBuf], reads_named: bool) -> Checked {
                     .iter()
                     .enumerate()
                     .flat_map(|(index, site)| check_roots(site, &at.index(index)));
-                Violations::check_empty(found.map(|one| sources.relocate(one)).collect())?;
+                Violations::check_empty(found.map(|violation| sources.relocate(violation)).collect())?;
             }
             Ok((role, sources))
         });
         match checked {
             Ok((role, sources)) => {
                 files.push(checked_file(path, Some(&role)));
-                warnings.extend(found_in(&collect_warnings(&file, &role, &sources)));
-                good.push((file, role));
+                warnings.extend(to_findings(&collect_warnings(&file, &role, &sources)));
+                valid.push((file, role));
             }
             Err(found) => {
                 files.push(checked_file(path, None));
-                violations.extend(found_in(&found));
+                violations.extend(to_findings(&found));
             }
         }
     }
-    if let Err(found) = check_cluster(&good) {
-        violations.extend(found_in(&found));
+    if let Err(found) = check_cluster(&valid) {
+        violations.extend(to_findings(&found));
     }
-    Checked { ok: violations.is_empty(), files, violations, warnings }
+    CheckReport { ok: violations.is_empty(), files, violations, warnings }
 }
 
 fn collect_warnings(file: &str, role: &AnyRole, sources: &Sources) -> Vec<Violation> {
@@ -153,35 +153,35 @@ fn collect_warnings(file: &str, role: &AnyRole, sources: &Sources) -> Vec<Violat
 
 /// Checks the CA certificates within a site.
 fn check_roots(site: &Site, at: &KeyPath<'_>) -> Vec<Violation> {
-    let broken = site.upstream.iter().enumerate().filter_map(|(index, upstream)| {
+    let invalid = site.upstream.iter().enumerate().filter_map(|(index, upstream)| {
         let error = roots::from_pem(upstream.tls.as_ref()?.roots_pem.as_ref()?.as_bytes()).err()?;
         Some(at.key("upstream").index(index).key("tls").error(format!("roots: {error}")))
     });
-    let of_clients = site.client_certificates.as_ref().and_then(|table| {
+    let client_roots = site.client_certificates.as_ref().and_then(|table| {
         let error = ClientRoots::from_pem(table.roots_pem.as_ref()?).err()?;
         Some(at.key("client_certificates").error(format!("roots: {error}")))
     });
-    broken.chain(of_clients).collect()
+    invalid.chain(client_roots).collect()
 }
 
 /// Checks the files of certificates as the node will read them.
-fn certificates(path: &Path, role: &AnyRole, sources: &Sources) -> Result<(), Violations> {
+fn check_certificates(path: &Path, role: &AnyRole, sources: &Sources) -> Result<(), Violations> {
     let files = match role {
         AnyRole::Edge(edge) => edge.certificate.as_slice(),
         AnyRole::Front(front) => front.certificate.as_slice(),
         AnyRole::Origin(_) | AnyRole::Control(_) => &[],
     };
     let (file, now) = (path.display().to_string(), sys::wall());
-    let here = KeyPath::root(&file).key("certificate");
-    let broken = files.iter().enumerate().filter_map(|(index, CertificateFiles { chain, key })| {
+    let key_path = KeyPath::root(&file).key("certificate");
+    let invalid = files.iter().enumerate().filter_map(|(index, CertificateFiles { chain, key })| {
         let usable = Certificate::from_files(chain, key);
         let usable = usable.and_then(|certificate| {
             let in_chain = |error| TlsError::File { path: chain.clone(), source: Box::new(error) };
             certificate.check_validity(now).map_err(in_chain)
         });
-        Some(sources.relocate(here.index(index).error(usable.err()?.to_string())))
+        Some(sources.relocate(key_path.index(index).error(usable.err()?.to_string())))
     });
-    Violations::check_empty(broken.collect())
+    Violations::check_empty(invalid.collect())
 }
 
 fn checked_file(path: &Path, role: Option<&AnyRole>) -> CheckedFile {
@@ -194,10 +194,10 @@ fn checked_file(path: &Path, role: Option<&AnyRole>) -> CheckedFile {
     CheckedFile { file: path.to_owned(), role: role.map(AnyRole::role), name }
 }
 
-fn found_in<'v>(
+fn to_findings<'v>(
     violations: impl IntoIterator<Item = &'v Violation>,
-) -> impl Iterator<Item = Found> {
-    violations.into_iter().map(|violation| Found {
+) -> impl Iterator<Item = Finding> {
+    violations.into_iter().map(|violation| Finding {
         file: violation.file.clone(),
         key: violation.key.clone(),
         value: violation.value.clone(),
@@ -207,7 +207,7 @@ fn found_in<'v>(
     })
 }
 
-fn text(checked: &Checked) -> String {
+fn format_report(checked: &CheckReport) -> String {
     let mut lines: Vec<String> = Vec::new();
     for file in &checked.files {
         if let (Some(role), Some(name)) = (file.role, &file.name) {
@@ -228,7 +228,7 @@ mod tests {
     use meridian_control_node::sys;
     use meridian_control_tls::authority::{Authority, Scope};
 
-    use super::{check_files, text};
+    use super::{check_files, format_report};
 
     const ORIGIN: &str = "name = \"origin-1\"\nregion = \"fra\"\nlisten = \"127.0.0.1:8083\"\n\
                           admin = \"127.0.0.1:8084\"\n[content]\nsample = true\n";
@@ -246,7 +246,7 @@ mod tests {
         let bad = file("bad.toml", &ORIGIN.replace("8083", "99999").replace("region", "regoin"));
 
         let alone = check_files(std::slice::from_ref(&good), true);
-        assert!(alone.ok && text(&alone).ends_with("origin origin-1, ok"), "{}", text(&alone));
+        assert!(alone.ok && format_report(&alone).ends_with("origin origin-1, ok"), "{}", format_report(&alone));
 
         let all = check_files(&[good, twice, bad], true);
         assert!(!all.ok);
@@ -299,7 +299,7 @@ mod tests {
         fs::write(&edge, main).unwrap();
         fs::write(&included, site).unwrap();
         for (reads_named, key) in [(false, "site[0].origins[1]"), (true, "certificate[0]")] {
-            let found = text(&check_files(std::slice::from_ref(&edge), reads_named));
+            let found = format_report(&check_files(std::slice::from_ref(&edge), reads_named));
             assert!(found.contains(&format!("{}: {key}", included.display())), "{found}");
         }
     }
@@ -308,9 +308,9 @@ mod tests {
     fn a_missing_file_is_a_violation() {
         let checked = check_files(&["/no/such/file.toml".into()], true);
         assert!(
-            text(&checked).contains("/no/such/file.toml: cannot be read"),
+            format_report(&checked).contains("/no/such/file.toml: cannot be read"),
             "{}",
-            text(&checked)
+            format_report(&checked)
         );
     }
 }

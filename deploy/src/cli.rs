@@ -45,7 +45,7 @@ use meridian_config::units::{ByteSize, HumanDuration, Region};
 use crate::cli::access::{PasswordArgs, SignArgs};
 use crate::cli::backup::{BackupArgs, RestoreArgs};
 use crate::cli::config::ConfigArgs;
-use crate::cli::console::{ConsoleArgs, ConsoleAt};
+use crate::cli::console::{ConsoleArgs, ConsoleListen};
 use crate::cli::demo::DemoArgs;
 use crate::cli::function::FunctionArgs;
 use crate::cli::identity::IdentityArgs;
@@ -243,7 +243,7 @@ pub(crate) struct UpArgs {
     /// Listen address of the web console, or off. From other machines it requires the key in the
     /// printed link [default: 127.0.0.1]
     #[arg(long, value_name = "ADDRESS|off")]
-    pub(crate) console: Option<ConsoleAt>,
+    pub(crate) console: Option<ConsoleListen>,
     /// Directory for data, logs and cluster.json
     #[arg(long, env = "MERIDIAN_DIR", default_value = DEFAULT_DIR)]
     pub(crate) dir: PathBuf,

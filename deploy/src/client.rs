@@ -1,11 +1,11 @@
 //! The API client as commands use it: with URLs, failover between replicas, and errors for people.
 //!
 //! Each call opens a new connection, since a command makes only a few calls. With `https`, the node must show a
-//! certificate of the cluster: see [`AUTHORITY`].
+//! certificate of the cluster: see [`CA_VARIABLE`].
 //!
 //! # Invariants
 //! - A call has a time limit, by default [`CALL_TIMEOUT`], and one for the size of the answer, by
-//!   default [`LARGEST_ANSWER`].
+//!   default [`MAX_RESPONSE_SIZE`].
 
 use std::env;
 use std::path::Path;
@@ -30,54 +30,55 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use crate::client::base::Base;
+use crate::client::base_address::BaseAddress;
 use crate::client::error::ClientError;
 
-pub(crate) mod base;
+pub(crate) mod base_address;
 pub(crate) mod command_trace;
 pub(crate) mod error;
 
-/// Time limit of a call, including the connection: longer than the nodes' own limits.
+/// Timeout of a call, including connecting; longer than the nodes' own timeouts.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The largest answer: metrics of many sites, explanations of long tables.
-const LARGEST_ANSWER: usize = 16 << 20;
+/// Large enough for the metrics of many sites, and for long explanations.
+const MAX_RESPONSE_SIZE: usize = 16 << 20;
 
 /// The environment variable with the path of the cluster's `ca.pem`, for `https` URLs of nodes.
-const AUTHORITY: &str = "MERIDIAN_AUTHORITY";
+const CA_VARIABLE: &str = "MERIDIAN_AUTHORITY";
 
 /// The CA in the directory of the cluster that this command uses. It takes precedence.
-pub(crate) static TARGET_AUTHORITY: OnceLock<ClusterCa> = OnceLock::new();
+pub(crate) static TARGET_CA: OnceLock<ClusterCa> = OnceLock::new();
 
-/// What `https` URLs of nodes have to prove, if the environment names an authority.
-pub(crate) fn authority() -> Result<Option<ClusterCa>, String> {
-    if let Some(trusted) = TARGET_AUTHORITY.get() {
-        return Ok(Some(trusted.clone()));
+/// The CA that verifies nodes with `https` URLs, if the cluster directory or the environment
+/// provides one.
+pub(crate) fn load_cluster_ca() -> Result<Option<ClusterCa>, String> {
+    if let Some(ca) = TARGET_CA.get() {
+        return Ok(Some(ca.clone()));
     }
-    let read = env::var_os(AUTHORITY).map(|file| ClusterCa::read(file.as_ref()));
-    read.transpose().map_err(|error| format!("{AUTHORITY}: {error}"))
+    let read = env::var_os(CA_VARIABLE).map(|file| ClusterCa::read(file.as_ref()));
+    read.transpose().map_err(|error| format!("{CA_VARIABLE}: {error}"))
 }
 
 /// Makes repeated requests take effect only once.
 const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
 
-/// A client for one listener, or for the first of several that answers.
+/// A client for one listener, or for the first of several that responds.
 #[derive(Debug, Clone)]
 pub(crate) struct Client {
-    base: Base,
+    base: BaseAddress,
     /// Listeners to try next, in this order.
-    others: Vec<Base>,
+    fallbacks: Vec<BaseAddress>,
     token: Option<String>,
     /// Sent only after a 401, so that nodes which need no token never see it.
     challenge_token: Option<String>,
-    /// What the node has to be, if its URL is `https`.
+    /// The role that the node's certificate must have, if its URL is `https`.
     role: NodeRole,
-    /// Set if its URL is `https` and it is no node: what it has to prove.
-    site: Option<Connector>,
-    /// The cluster CA, in place of that in [`AUTHORITY`].
-    trusted: Option<ClusterCa>,
-    limit: Duration,
-    largest: usize,
+    /// The TLS connector for an `https` server that is not a cluster node.
+    site_tls: Option<Connector>,
+    /// The cluster CA, in place of that in [`CA_VARIABLE`].
+    ca: Option<ClusterCa>,
+    timeout: Duration,
+    max_size: usize,
 }
 
 /// A request, before it is addressed to one of the listeners.
@@ -110,78 +111,78 @@ impl Client {
     pub(crate) fn new(url: &str, token: Option<String>) -> Result<Self, ClientError> {
         Ok(Self {
             base: parse_base(url)?,
-            others: Vec::new(),
+            fallbacks: Vec::new(),
             token,
             challenge_token: None,
             role: NodeRole::Control,
-            site: None,
-            trusted: None,
-            limit: CALL_TIMEOUT,
-            largest: LARGEST_ANSWER,
+            site_tls: None,
+            ca: None,
+            timeout: CALL_TIMEOUT,
+            max_size: MAX_RESPONSE_SIZE,
         })
     }
 
-    /// The same for an edge.
-    pub(crate) fn of_edge(url: &str, token: Option<String>) -> Result<Self, ClientError> {
+    /// Like `new`, for an edge.
+    pub(crate) fn for_edge(url: &str, token: Option<String>) -> Result<Self, ClientError> {
         Ok(Self { role: NodeRole::Edge, ..Self::new(url, token)? })
     }
 
-    /// A client for a web server that is no node. With `https` it proves itself by the authorities in the file
-    /// `ca`, or by those that this machine trusts.
-    pub(crate) fn of_site(url: &str, ca: Option<&Path>) -> Result<Self, ClientError> {
+    /// A client for a web server that is not a cluster node. With `https`, its certificate is
+    /// verified with the CAs in the file `ca`, or with those of the system.
+    pub(crate) fn for_site(url: &str, ca: Option<&Path>) -> Result<Self, ClientError> {
         let client = Self::new(url, None)?;
         if !client.base.is_https {
             return Ok(client);
         }
-        let host = client.base.dial.rsplit_once(':').map_or("", |(host, _port)| host);
+        let host = client.base.host_port.rsplit_once(':').map_or("", |(host, _port)| host);
         let roots = ca.map_or_else(roots::system_roots, roots::from_file);
-        let made = roots.and_then(|roots| for_origins(roots, None, false));
-        let made = made.and_then(|config| Connector::new(config, host));
-        let site = made.map_err(|error| client.refused(error.to_string()))?;
-        Ok(Self { site: Some(site), ..client })
+        let connector = roots.and_then(|roots| for_origins(roots, None, false));
+        let connector = connector.and_then(|config| Connector::new(config, host));
+        let site_tls = connector.map_err(|error| client.url_error(error.to_string()))?;
+        Ok(Self { site_tls: Some(site_tls), ..client })
     }
 
     pub(crate) fn is_https(&self) -> bool {
         self.base.is_https
     }
 
-    fn refused(&self, rule: String) -> ClientError {
+    fn url_error(&self, rule: String) -> ClientError {
         ClientError::Url { url: self.url(""), rule }
     }
 
     /// Adds another listener, which is used if the earlier ones are unreachable or have no quorum.
-    pub(crate) fn or(mut self, url: &str) -> Result<Self, ClientError> {
-        self.others.push(parse_base(url)?);
+    pub(crate) fn with_fallback(mut self, url: &str) -> Result<Self, ClientError> {
+        self.fallbacks.push(parse_base(url)?);
         Ok(self)
     }
 
     /// Repeats a request with `token` if the node answers 401.
     #[must_use]
-    pub(crate) fn when_challenged(self, token: Option<String>) -> Self {
+    pub(crate) fn with_challenge_token(self, token: Option<String>) -> Self {
         Self { challenge_token: token, ..self }
     }
 
     /// Sets the cluster CA for an `https` URL.
     #[must_use]
-    pub(crate) fn trusting(self, trusted: ClusterCa) -> Self {
-        Self { trusted: Some(trusted), ..self }
+    pub(crate) fn with_ca(self, ca: ClusterCa) -> Self {
+        Self { ca: Some(ca), ..self }
     }
 
-    /// Sets the time limit of each call.
+    /// Sets the timeout of each call.
     #[must_use]
-    pub(crate) fn within(self, limit: Duration) -> Self {
-        Self { limit, ..self }
+    pub(crate) fn with_timeout(self, timeout: Duration) -> Self {
+        Self { timeout, ..self }
     }
 
-    /// Sets the size limit of each answer, in bytes.
+    /// Sets the max size of each response, in bytes.
     #[must_use]
-    pub(crate) fn up_to(self, largest: usize) -> Self {
-        Self { largest, ..self }
+    pub(crate) fn with_max_size(self, max_size: usize) -> Self {
+        Self { max_size, ..self }
     }
 
     /// Sets the `Host` of the requests.
     #[must_use]
-    pub(crate) fn naming(mut self, host: &str) -> Self {
+    pub(crate) fn with_host(mut self, host: &str) -> Self {
         host.clone_into(&mut self.base.authority);
         self
     }
@@ -191,41 +192,41 @@ impl Client {
         self.fetch_json(Call::new(Method::GET, target)).await
     }
 
-    /// The same for the state of edges. Prefers the state of a quorum, and falls back to that of a
-    /// single replica, which is more useful to a person than none.
+    /// Like `get`, for the state of edges. Prefers a quorum read, and falls back to a local read
+    /// from one replica, which is more useful to the user than an error.
     pub(crate) async fn get_edge_state<T: DeserializeOwned>(
         &self,
         target: &str,
     ) -> Result<T, ClientError> {
         match self.get(target).await {
-            Err(error) if error.is_of_minority() => {
+            Err(error) if error.is_no_quorum() => {
                 self.fetch_json(Call::new(Method::GET, target).header(CONSISTENCY, "local")).await
             }
-            answer => answer,
+            response => response,
         }
     }
 
     /// `GET target`, as JSON, with its entity tag if it has one.
-    pub(crate) async fn get_tagged(
+    pub(crate) async fn get_with_etag(
         &self,
         target: &str,
     ) -> Result<(Value, Option<String>), ClientError> {
         let response = self.fetch(Call::new(Method::GET, target)).await?;
-        Ok((self.json(target, response.body())?, get_header(&response, ETAG)))
+        Ok((self.parse_json(target, response.body())?, get_header(&response, ETAG)))
     }
 
     /// `GET target`, as bytes.
-    pub(crate) async fn bytes(&self, target: &str) -> Result<Bytes, ClientError> {
+    pub(crate) async fn get_bytes(&self, target: &str) -> Result<Bytes, ClientError> {
         Ok(self.fetch(Call::new(Method::GET, target)).await?.into_body())
     }
 
-    /// `PUT target` with a JSON body; returns the answer, if it has a body.
+    /// `PUT target` with a JSON body; returns the response body, if there is one.
     pub(crate) async fn put(&self, target: &str, body: &Value) -> Result<Value, ClientError> {
         Ok(self.put_if(target, body, None).await?.0)
     }
 
     /// `PUT target` with a JSON body, if the current value has the entity tag `if_match`. Returns
-    /// the answer, if it has a body, and the new tag.
+    /// the response body, if there is one, and the new tag.
     pub(crate) async fn put_if(
         &self,
         target: &str,
@@ -234,7 +235,7 @@ impl Client {
     ) -> Result<(Value, Option<String>), ClientError> {
         let call = Call::new(Method::PUT, target).body(body.to_string()).header(IF_MATCH, if_match);
         let response = self.fetch(call).await?;
-        Ok((self.json(target, body_or_null(&response))?, get_header(&response, ETAG)))
+        Ok((self.parse_json(target, body_or_null(&response))?, get_header(&response, ETAG)))
     }
 
     /// `DELETE target`, if the current value has the entity tag `if_match`.
@@ -246,10 +247,10 @@ impl Client {
         self.fetch(Call::new(Method::DELETE, target).header(IF_MATCH, if_match)).await.map(drop)
     }
 
-    /// `DELETE target`; returns the answer.
+    /// `DELETE target`; returns the response body.
     pub(crate) async fn delete<T: DeserializeOwned>(&self, target: &str) -> Result<T, ClientError> {
         let response = self.fetch(Call::new(Method::DELETE, target)).await?;
-        self.json(target, body_or_null(&response))
+        self.parse_json(target, body_or_null(&response))
     }
 
     /// `POST target` with a JSON body.
@@ -259,12 +260,13 @@ impl Client {
         body: &impl Serialize,
     ) -> Result<T, ClientError> {
         let body =
-            serde_json::to_vec(body).map_err(|error| self.unusable(target, error.to_string()))?;
+            serde_json::to_vec(body).map_err(|error| self.body_error(target, error.to_string()))?;
         self.fetch_json(Call::new(Method::POST, target).body(body)).await
     }
 
-    /// `GET target` with the consistency `level`; returns the answer and its actual consistency.
-    pub(crate) async fn get_at(
+    /// `GET target` with the consistency `level`; returns the response body and its actual
+    /// consistency.
+    pub(crate) async fn get_at_level(
         &self,
         target: &str,
         level: &str,
@@ -272,11 +274,11 @@ impl Client {
         let response =
             self.fetch(Call::new(Method::GET, target).header(CONSISTENCY, level)).await?;
         let actual = get_header(&response, "meridian-consistency").unwrap_or_default();
-        Ok((self.json(target, response.body())?, actual))
+        Ok((self.parse_json(target, response.body())?, actual))
     }
 
     /// `POST target` with a JSON body and the durability `level`.
-    pub(crate) async fn post_at(
+    pub(crate) async fn post_at_level(
         &self,
         target: &str,
         body: Bytes,
@@ -307,26 +309,26 @@ impl Client {
         self.fetch_json(call.header(IDEMPOTENCY_KEY, key)).await
     }
 
-    /// `PUT target` with a part of a content; `range` is its position (RFC 9110 §14.5).
-    pub(crate) async fn put_piece(
+    /// `PUT target` with one chunk of a file; `range` is its position (RFC 9110 §14.5).
+    pub(crate) async fn put_range(
         &self,
         target: &str,
-        piece: Bytes,
+        chunk: Bytes,
         range: &str,
     ) -> Result<(), ClientError> {
-        let call = Call::new(Method::PUT, target).body(piece);
+        let call = Call::new(Method::PUT, target).body(chunk);
         self.fetch(call.header(CONTENT_RANGE, range)).await.map(drop)
     }
 
-    /// `PUT target` with a content that `fields` describe.
+    /// `PUT target` with a body that `headers` describe.
     pub(crate) async fn put_content(
         &self,
         target: &str,
         body: Bytes,
-        fields: &HeaderMap,
+        headers: &HeaderMap,
     ) -> Result<(), ClientError> {
         let call = Call::new(Method::PUT, target).body(body);
-        self.fetch(Call { content_headers: Some(fields), ..call }).await.map(drop)
+        self.fetch(Call { content_headers: Some(headers), ..call }).await.map(drop)
     }
 
     /// The `Cache-Status` of `GET target`.
@@ -343,18 +345,18 @@ impl Client {
 
     async fn fetch_json<T: DeserializeOwned>(&self, call: Call<'_>) -> Result<T, ClientError> {
         let target = call.target;
-        self.json(target, self.fetch(call).await?.body())
+        self.parse_json(target, self.fetch(call).await?.body())
     }
 
     /// Tries the listeners in order until one answers with a success. Stops at an error after which
     /// the request may have taken effect.
     async fn fetch(&self, call: Call<'_>) -> Result<Response<Bytes>, ClientError> {
         let mut result = self.fetch_from_base(&call).await;
-        for other in &self.others {
-            if !result.as_ref().is_err_and(|error| error.others_may_answer(&call.method)) {
+        for fallback in &self.fallbacks {
+            if !result.as_ref().is_err_and(|error| error.allows_failover(&call.method)) {
                 break;
             }
-            let client = Self { base: other.clone(), ..self.clone() };
+            let client = Self { base: fallback.clone(), ..self.clone() };
             result = client.fetch_from_base(&call).await;
         }
         result
@@ -367,21 +369,22 @@ impl Client {
             return Ok(response);
         }
         let ErrorBody { code, detail, violations } = ErrorBody::parse(response.body());
-        Err(ClientError::Refused { url: self.url(call.target), status, code, detail, violations })
+        Err(ClientError::Rejected { url: self.url(call.target), status, code, detail, violations })
     }
 
-    /// Sends a request of any kind with these fields and `Host`. An answer with an error is one, too.
+    /// Sends an arbitrary request with these headers and `Host`. Error statuses are returned as
+    /// responses.
     pub(crate) async fn exchange(
         &self,
         method: Method,
         target: &str,
-        fields: &HeaderMap,
+        extra: &HeaderMap,
         body: Bytes,
     ) -> Result<(StatusCode, HeaderMap, Bytes), ClientError> {
         let request = Request::builder().method(method).uri(target);
         let request = request.header(HOST, &self.base.authority).body(body);
-        let mut request = request.map_err(|error| self.invalid(target, &error))?;
-        request.headers_mut().extend(fields.clone());
+        let mut request = request.map_err(|error| self.invalid_target(target, &error))?;
+        request.headers_mut().extend(extra.clone());
         let (head, body) = self.send(target, request).await?.into_parts();
         Ok((head.status, head.headers, body))
     }
@@ -404,9 +407,9 @@ impl Client {
     ) -> Result<Response<Bytes>, ClientError> {
         let client = self.build_client()?;
         let method = request.method().clone();
-        let span = command_trace::request(&method, request.headers_mut());
-        let result = client.call(request, self.largest, sys::now() + self.limit).await;
-        let response = result.map_err(|error| self.failed(target, error))?;
+        let span = command_trace::start_request_span(&method, request.headers_mut());
+        let result = client.call(request, self.max_size, sys::now() + self.timeout).await;
+        let response = result.map_err(|error| self.map_call_error(target, error))?;
         if let Some(mut span) = span {
             span.record_status(response.status());
         }
@@ -415,38 +418,38 @@ impl Client {
 
     fn build_client(&self) -> Result<ApiClient, ClientError> {
         let address = self.base.address();
-        let trusted = match (&self.site, &self.trusted) {
-            (Some(site), _) => return Ok(ApiClient::with_connector(address, site.clone())),
-            (None, Some(trusted)) => trusted.clone(),
+        let ca = match (&self.site_tls, &self.ca) {
+            (Some(site_tls), _) => return Ok(ApiClient::with_connector(address, site_tls.clone())),
+            (None, Some(ca)) => ca.clone(),
             (None, None) if !self.base.is_https => return Ok(ApiClient::plain(address)),
-            (None, None) => authority().map_err(|rule| self.refused(rule))?.ok_or_else(|| {
-                self.refused(format!(
-                    "https requires the cluster CA: set {AUTHORITY} to the path of its ca.pem"
+            (None, None) => load_cluster_ca().map_err(|rule| self.url_error(rule))?.ok_or_else(|| {
+                self.url_error(format!(
+                    "https requires the cluster CA: set {CA_VARIABLE} to the path of its ca.pem"
                 ))
             })?,
         };
-        Ok(ApiClient::with_ca(address, trusted, self.role.server_name()))
+        Ok(ApiClient::with_ca(address, ca, self.role.server_name()))
     }
 
-    fn failed(&self, target: &str, error: CallError) -> ClientError {
+    fn map_call_error(&self, target: &str, error: CallError) -> ClientError {
         match error {
-            CallError::Connect(source) if self.site.is_some() => {
-                match source.get_ref().and_then(|why| why.downcast_ref::<HandshakeError>()) {
-                    Some(why) => {
-                        ClientError::Unproven { url: self.url(""), reason: why.to_string() }
+            CallError::Connect(source) if self.site_tls.is_some() => {
+                match source.get_ref().and_then(|cause| cause.downcast_ref::<HandshakeError>()) {
+                    Some(cause) => {
+                        ClientError::Tls { url: self.url(""), reason: cause.to_string() }
                     }
                     None => ClientError::Unreachable { url: self.url(""), source },
                 }
             }
             CallError::Connect(source) => ClientError::Unreachable { url: self.url(""), source },
             CallError::TimedOut { .. } => {
-                ClientError::Timeout { url: self.url(""), limit: self.limit }
+                ClientError::Timeout { url: self.url(""), limit: self.timeout }
             }
             CallError::Broken { source, .. } => {
-                ClientError::Broken { url: self.url(target), source }
+                ClientError::Protocol { url: self.url(target), source }
             }
             CallError::TooLarge { limit } => {
-                self.unusable(target, format!("longer than {limit} bytes"))
+                self.body_error(target, format!("longer than {limit} bytes"))
             }
         }
     }
@@ -472,19 +475,19 @@ impl Client {
         let body = call.body.clone();
         let is_json = call.content_headers.is_none() && !body.is_empty();
         let request = if is_json { builder.json_body(body) } else { builder.body(body) };
-        request.map_err(|error| self.invalid(call.target, &error))
+        request.map_err(|error| self.invalid_target(call.target, &error))
     }
 
-    fn invalid(&self, target: &str, error: &http::Error) -> ClientError {
+    fn invalid_target(&self, target: &str, error: &http::Error) -> ClientError {
         ClientError::Url { url: self.url(target), rule: format!("invalid request target: {error}") }
     }
 
-    fn json<T: DeserializeOwned>(&self, target: &str, body: &[u8]) -> Result<T, ClientError> {
-        serde_json::from_slice(body).map_err(|error| self.unusable(target, error.to_string()))
+    fn parse_json<T: DeserializeOwned>(&self, target: &str, body: &[u8]) -> Result<T, ClientError> {
+        serde_json::from_slice(body).map_err(|error| self.body_error(target, error.to_string()))
     }
 
-    fn unusable(&self, target: &str, reason: String) -> ClientError {
-        ClientError::Unusable { url: self.url(target), reason }
+    fn body_error(&self, target: &str, reason: String) -> ClientError {
+        ClientError::InvalidBody { url: self.url(target), reason }
     }
 
     fn url(&self, target: &str) -> String {
@@ -493,8 +496,8 @@ impl Client {
     }
 }
 
-fn parse_base(url: &str) -> Result<Base, ClientError> {
-    Base::parse(url).map_err(|rule| ClientError::Url { url: url.to_owned(), rule })
+fn parse_base(url: &str) -> Result<BaseAddress, ClientError> {
+    BaseAddress::parse(url).map_err(|rule| ClientError::Url { url: url.to_owned(), rule })
 }
 
 fn get_header(response: &Response<Bytes>, name: impl AsHeaderName) -> Option<String> {
@@ -506,7 +509,7 @@ fn body_or_null(response: &Response<Bytes>) -> &[u8] {
 }
 
 /// `text` encoded as a value in a query string (RFC 3986 §3.4).
-pub(crate) fn query_value(text: &str) -> String {
+pub(crate) fn encode_query(text: &str) -> String {
     let mut value = String::with_capacity(text.len());
     for byte in text.bytes() {
         if byte.is_ascii_alphanumeric() || b"-._~/:".contains(&byte) {
@@ -520,12 +523,12 @@ pub(crate) fn query_value(text: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::query_value;
+    use super::encode_query;
 
     #[test]
     fn encodes_query_values() {
         assert_eq!(
-            query_value("http://a:1/b c?d=1&e#f%20+"),
+            encode_query("http://a:1/b c?d=1&e#f%20+"),
             "http://a:1/b%20c%3Fd%3D1%26e%23f%2520%2B"
         );
     }

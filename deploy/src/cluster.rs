@@ -15,7 +15,7 @@ use meridian_config::shared::Location;
 use meridian_config::units::{NodeName, Region};
 use serde::{Deserialize, Serialize};
 
-/// Name of the file in the folder of a cluster.
+/// Name of the file in the directory of a cluster.
 pub(crate) const FILE: &str = "cluster.json";
 
 /// The format version that this program writes and reads.
@@ -30,16 +30,19 @@ pub(crate) struct Cluster {
     pub(crate) consistency: String,
     /// URL of the front door.
     pub(crate) front: String,
-    /// URL of its admin listener; none where an earlier version runs.
+    /// URL of its admin listener; absent if an earlier version wrote the file.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) front_admin: Option<String>,
-    /// The address that browsers open and stay on; none where an earlier version runs.
+    /// The URL at which browsers get the site without a redirect; absent if an earlier version
+    /// wrote the file.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) site: Option<String>,
-    /// The same over HTTPS, with a certificate for this machine; none if `up` could make none.
+    /// The HTTPS URL of the site, with a certificate for this machine; absent if `up` could not
+    /// create one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) https: Option<String>,
-    /// What the site shows unless a release was published: a folder, the sample, a web server.
+    /// What the site serves unless a release was published: a directory, the sample, or a web
+    /// server.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) content: Option<String>,
     /// The web console; none with `--console off`.
@@ -67,9 +70,9 @@ pub(crate) struct OriginEntry {
     pub(crate) region: Region,
     /// URL for edges.
     pub(crate) url: String,
-    /// Its admin listener; `null` for a foreign web server.
+    /// Its admin listener; `null` for an external web server.
     pub(crate) admin: Option<String>,
-    /// Its process; `null` for a foreign web server.
+    /// Its PID; `null` for an external web server.
     pub(crate) pid: Option<u32>,
 }
 
@@ -86,13 +89,13 @@ pub(crate) struct ControlEntry {
 pub(crate) struct EdgeEntry {
     pub(crate) name: NodeName,
     pub(crate) region: Region,
-    /// The city, for people.
+    /// The city, for display.
     pub(crate) city: String,
     /// Latitude and longitude in degrees.
     pub(crate) location: Location,
     /// URL for clients.
     pub(crate) url: String,
-    /// The same over HTTPS.
+    /// HTTPS URL for clients.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) https: Option<String>,
     /// URL of its admin listener.
@@ -103,18 +106,18 @@ pub(crate) struct EdgeEntry {
 /// Why no cluster is available.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ClusterError {
-    /// No `up` runs in the folder.
+    /// No `up` runs in the directory.
     #[error(
         "no cluster runs in {}: there is no {FILE}; start one with `meridian up`, or choose \
          another with --dir or --control", dir.display()
     )]
-    Absent { dir: PathBuf },
-    /// Several clusters run, but none in the default folder.
+    NotRunning { dir: PathBuf },
+    /// Several clusters run, but none in the default directory.
     #[error(
         "no cluster runs in this folder, but several elsewhere; choose one: {}",
-        choices(folders)
+        format_dir_options(dirs)
     )]
-    Several { folders: Vec<PathBuf> },
+    Ambiguous { dirs: Vec<PathBuf> },
     #[error("cannot read {}", file.display())]
     Unreadable { file: PathBuf, source: io::Error },
     #[error("{} is not a valid description of a cluster", file.display())]
@@ -134,16 +137,16 @@ pub(crate) enum ClusterError {
     NoControl { dir: PathBuf },
 }
 
-/// The options that select one of these folders.
-fn choices(folders: &[PathBuf]) -> String {
-    let options = folders.iter().map(|folder| format!("--dir {}", folder.display()));
+/// Formats the `--dir` options that select each of these directories.
+fn format_dir_options(dirs: &[PathBuf]) -> String {
+    let options = dirs.iter().map(|dir| format!("--dir {}", dir.display()));
     options.collect::<Vec<_>>().join(", or ")
 }
 
 impl ClusterError {
     /// Whether the command line caused the error.
     pub(crate) fn is_usage(&self) -> bool {
-        matches!(self, Self::ControlUrl { .. } | Self::Several { .. })
+        matches!(self, Self::ControlUrl { .. } | Self::Ambiguous { .. })
     }
 }
 
@@ -154,7 +157,7 @@ impl Cluster {
         let text = match fs::read_to_string(&file) {
             Ok(text) => text,
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                return Err(ClusterError::Absent { dir: dir.to_owned() });
+                return Err(ClusterError::NotRunning { dir: dir.to_owned() });
             }
             Err(source) => return Err(ClusterError::Unreadable { file, source }),
         };
@@ -203,7 +206,7 @@ mod tests {
     fn writes_only_the_file_that_it_reads() {
         let dir = tempfile::tempdir().unwrap();
         let cluster: Cluster = serde_json::from_str(CONTRACT).unwrap();
-        assert!(matches!(Cluster::read(dir.path()), Err(ClusterError::Absent { .. })));
+        assert!(matches!(Cluster::read(dir.path()), Err(ClusterError::NotRunning { .. })));
         cluster.write(dir.path()).unwrap();
         assert_eq!(Cluster::read(dir.path()).unwrap(), cluster);
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);

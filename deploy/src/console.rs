@@ -15,14 +15,14 @@ use meridian_control_node::tokens::read_secret;
 use tokio_util::sync::CancellationToken;
 
 use crate::cli::console::ConsoleArgs;
-use crate::client::authority;
-use crate::client::base::Base;
+use crate::client::load_cluster_ca;
+use crate::client::base_address::BaseAddress;
 use crate::cluster::{Cluster, ClusterError};
 use crate::error::CommandError;
-use crate::output::{notice, write_text};
-use crate::reachable::reachable;
-use crate::run::{Signals, follow_stdin, refuse_taken, runtime};
-use crate::running;
+use crate::output::{print_notice, write_text};
+use crate::reachable::reachable_addr;
+use crate::run::{Signals, on_stdin_closed, check_addr_free, runtime};
+use crate::discovery;
 use crate::target::{
     ADMIN_TOKEN_VARIABLE, READ_TOKEN_VARIABLE, TOKEN_VARIABLE, Target, find_replica,
 };
@@ -32,14 +32,14 @@ use crate::telemetry;
 const KEY_BYTES: usize = 16;
 
 /// Runs the console until a signal.
-pub(crate) fn console(args: &ConsoleArgs) -> Result<(), CommandError> {
-    let describe = describe(args)?;
+pub(crate) fn run_console(args: &ConsoleArgs) -> Result<(), CommandError> {
+    let describe = cluster_source(args)?;
     if !args.supervised {
-        let taken = format!("another process listens at {} already: choose --listen", args.listen);
-        refuse_taken(args.listen).map_err(|_taken| CommandError::Failed(taken))?;
+        let message = format!("another process listens at {} already: choose --listen", args.listen);
+        check_addr_free(args.listen).map_err(|_taken| CommandError::Failed(message))?;
     }
     let key = match &args.key_file {
-        Some(file) => key_in(file)
+        Some(file) => read_key(file)
             .map_err(|rule| CommandError::Usage(format!("--key-file {} {rule}", file.display())))?,
         None => new_key(),
     };
@@ -47,7 +47,7 @@ pub(crate) fn console(args: &ConsoleArgs) -> Result<(), CommandError> {
     let stop = CancellationToken::new();
     if args.supervised {
         let stop = stop.clone();
-        follow_stdin(move || stop.cancel());
+        on_stdin_closed(move || stop.cancel());
     }
     let settings = Settings {
         listen: args.listen,
@@ -55,11 +55,12 @@ pub(crate) fn console(args: &ConsoleArgs) -> Result<(), CommandError> {
         key: key.clone(),
         describe,
         web: args.web.clone(),
-        describe_at: Arc::new(shown),
-        left: args.supervised.then(|| args.dir.join("data/console.json")), // `up` starts it again
+        describe_at: Arc::new(describe_local),
+        left: args.supervised.then(|| args.dir.join("data/console.json")), // `up` restarts the console
         load: load_command(args),
-        // The nodes of `up` speak clear text with it: a variable for other clusters must not keep it from starting.
-        trusted: if args.supervised { None } else { authority().map_err(CommandError::Usage)? },
+        // The nodes of `up` use plain HTTP with the console, so a CA variable meant for other
+        // clusters must not prevent its start.
+        trusted: if args.supervised { None } else { load_cluster_ca().map_err(CommandError::Usage)? },
     };
     runtime(1)?.block_on(async {
         let mut signals =
@@ -67,35 +68,37 @@ pub(crate) fn console(args: &ConsoleArgs) -> Result<(), CommandError> {
         let failed = |source| CommandError::Node { node: "console".to_owned(), source };
         let bound = bind(settings).await.map_err(|error| failed(error.into()))?;
         if !args.supervised {
-            let url = format!("http://{}", reachable(bound.address()));
+            let url = format!("http://{}", reachable_addr(bound.address()));
             let text = match &args.key_file {
-                // It outlives this start, and the output may be a log.
+                // Do not print this key: it outlives the process, and the output may be logged.
                 Some(file) => format!("Open {url}/#KEY with the key in {}", file.display()),
-                None => format!("Open {}", link(&url, &key)),
+                None => format!("Open {}", login_link(&url, &key)),
             };
             write_text(&text)?;
         }
         let serving = bound.serve(stop.clone());
         tokio::pin!(serving);
-        tokio::select! { // both are cancel-safe; a second signal ends at once
+        tokio::select! { // both are cancel-safe; a second signal exits immediately
             () = &mut serving => return Ok(()),
-            _ = signals.next() => stop.cancel(),
+            _ = signals.recv() => stop.cancel(),
         }
         tokio::select! {
             () = serving => {}
-            _ = signals.next() => notice("stopped at once"),
+            _ = signals.recv() => print_notice("stopped at once"),
         }
         Ok(())
     })
 }
 
-/// The link that gives a browser the key. It does not reach the server, as it is after the `#`.
-pub(crate) fn link(url: &str, key: &str) -> String {
+/// The link that passes the key to a browser. The key is in the fragment, so it is not sent to the
+/// server.
+pub(crate) fn login_link(url: &str, key: &str) -> String {
     format!("{url}/#{key}")
 }
 
-/// The key in a file. It follows the `#` of a link, where the page has to tell it from the address of a page.
-fn key_in(file: &Path) -> Result<String, String> {
+/// Reads the key from a file. Its characters are restricted, because the page must distinguish it
+/// from a route in the URL fragment.
+fn read_key(file: &Path) -> Result<String, String> {
     let key = read_secret(file)?;
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
     if key.bytes().all(is_plain) {
@@ -110,19 +113,20 @@ pub(crate) fn new_key() -> String {
     hex::encode(&bytes)
 }
 
-/// What the console knows of the cluster.
-fn describe(args: &ConsoleArgs) -> Result<Describe, CommandError> {
+/// Returns the callback that describes the cluster to the console.
+fn cluster_source(args: &ConsoleArgs) -> Result<Describe, CommandError> {
     if args.supervised {
-        let dir = args.dir.clone(); // its description comes when all nodes are ready
-        return Ok(Arc::new(move || shown(&dir)));
+        let dir = args.dir.clone(); // `cluster.json` appears once all nodes are ready
+        return Ok(Arc::new(move || describe_local(&dir)));
     }
-    running_cluster(&args.dir, &args.control)
+    running_source(&args.dir, &args.control)
 }
 
-/// What is known of a cluster that runs: in the folder `dir`, or behind `controls`.
-pub(crate) fn running_cluster(dir: &Path, controls: &[String]) -> Result<Describe, CommandError> {
+/// Returns the callback that describes a running cluster: the one in the directory `dir`, or behind
+/// `controls`.
+pub(crate) fn running_source(dir: &Path, controls: &[String]) -> Result<Describe, CommandError> {
     if !controls.is_empty() {
-        let cluster = replicas(controls)?;
+        let cluster = describe_replicas(controls)?;
         return Ok(Arc::new(move || Some(cluster.clone())));
     }
     if let Some(dir) = find_replica(dir) {
@@ -130,12 +134,12 @@ pub(crate) fn running_cluster(dir: &Path, controls: &[String]) -> Result<Describ
         describe_replica(&dir)?;
         return Ok(Arc::new(move || describe_replica(&dir).ok()));
     }
-    let dir = running::folder(dir)?;
+    let dir = discovery::find_dir(dir)?;
     Cluster::read(&dir)?;
-    Ok(Arc::new(move || shown(&dir)))
+    Ok(Arc::new(move || describe_local(&dir)))
 }
 
-/// How the console runs a load test: by this program, for the same cluster.
+/// The command with which the console runs a load test: this binary, for the same cluster.
 fn load_command(args: &ConsoleArgs) -> LoadCommand {
     let program = meridian_control_node::sys::platform::find_program();
     let (option, cluster): (_, OsString) = match args.control.first() {
@@ -146,10 +150,10 @@ fn load_command(args: &ConsoleArgs) -> LoadCommand {
 }
 
 /// The cluster of these control replicas, which know the edges.
-fn replicas(urls: &[String]) -> Result<Shown, CommandError> {
+fn describe_replicas(urls: &[String]) -> Result<Shown, CommandError> {
     let mut nodes = Vec::new();
     for (url, number) in urls.iter().zip(1..) {
-        Base::parse(url).map_err(|rule| ClusterError::ControlUrl { url: url.clone(), rule })?;
+        BaseAddress::parse(url).map_err(|rule| ClusterError::ControlUrl { url: url.clone(), rule })?;
         let url = url.trim_end_matches('/').to_owned();
         nodes.push(Node {
             name: format!("control-{number}"),
@@ -167,18 +171,18 @@ fn replicas(urls: &[String]) -> Result<Shown, CommandError> {
 
 /// The cluster of the replica that `meridian init` or `meridian join` has set up in `dir`.
 fn describe_replica(dir: &Path) -> Result<Shown, CommandError> {
-    let target = Target::of_replica(dir)?;
+    let target = Target::from_replica(dir)?;
     let others = NodeDirectory::new(dir).read_replicas();
     let others = others.map_err(|error| CommandError::Failed(error.to_string()))?;
     let others = others.values().map(|address| format!("https://{address}"));
     let mut urls = vec![target.control_url.clone()];
     urls.extend(others.filter(|url| *url != target.control_url));
     let (edge_token, read_token) = (target.edge_token(), target.read_token());
-    Ok(Shown { edge_token, read_token, token: target.token, ..replicas(&urls)? })
+    Ok(Shown { edge_token, read_token, token: target.token, ..describe_replicas(&urls)? })
 }
 
 /// The cluster of the `up` in `dir`, if it is ready.
-fn shown(dir: &Path) -> Option<Shown> {
+fn describe_local(dir: &Path) -> Option<Shown> {
     let cluster = Cluster::read(dir).ok()?;
     let node = |name: &str, role, region: Option<&str>, url: &str, api: Option<&String>| Node {
         name: name.to_owned(),
@@ -188,21 +192,21 @@ fn shown(dir: &Path) -> Option<Shown> {
         api: api.cloned(),
     };
     let mut nodes = vec![node("front", Role::Front, None, &cluster.front, None)];
-    nodes.extend(cluster.controls.iter().map(|one| {
-        node(one.name.as_str(), Role::Control, Some(one.region.as_str()), &one.url, Some(&one.url))
+    nodes.extend(cluster.controls.iter().map(|entry| {
+        node(entry.name.as_str(), Role::Control, Some(entry.region.as_str()), &entry.url, Some(&entry.url))
     }));
-    nodes.extend(cluster.origins.iter().map(|one| {
-        let region = Some(one.region.as_str());
-        node(one.name.as_str(), Role::Origin, region, &one.url, one.admin.as_ref())
+    nodes.extend(cluster.origins.iter().map(|entry| {
+        let region = Some(entry.region.as_str());
+        node(entry.name.as_str(), Role::Origin, region, &entry.url, entry.admin.as_ref())
     }));
-    nodes.extend(cluster.edges.iter().map(|one| {
-        let region = Some(one.region.as_str());
-        node(one.name.as_str(), Role::Edge, region, &one.url, Some(&one.admin))
+    nodes.extend(cluster.edges.iter().map(|entry| {
+        let region = Some(entry.region.as_str());
+        node(entry.name.as_str(), Role::Edge, region, &entry.url, Some(&entry.admin))
     }));
     let token = read_secret(&cluster.token_file).ok();
     // In containers, edges have a token of their own in a file next to the other one.
-    let of_edges = read_secret(&cluster.token_file.with_file_name("admin-token")).ok();
-    let edge_token = of_edges.or_else(|| token.clone());
+    let admin_token = read_secret(&cluster.token_file.with_file_name("admin-token")).ok();
+    let edge_token = admin_token.or_else(|| token.clone());
     Some(Shown {
         read_token: env::var(READ_TOKEN_VARIABLE).ok().or_else(|| edge_token.clone()),
         edge_token,
@@ -219,7 +223,8 @@ pub(crate) fn key_file(dir: &Path) -> PathBuf {
     dir.join("console-key")
 }
 
-/// The page by which `meridian open` gives a browser a link with the key or a rehearsal mark.
+/// The redirect page through which `meridian open` passes a link with the key or a rehearsal mark
+/// to a browser.
 pub(crate) fn page_file(dir: &Path) -> PathBuf {
     dir.join("console.html")
 }

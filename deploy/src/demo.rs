@@ -39,7 +39,7 @@ use crate::cli::demo::{DemoArgs, DemoName};
 use crate::demo::cluster::DemoCluster;
 use crate::demo::report::{Report, Verdict};
 use crate::error::CommandError;
-use crate::output::{Format, notice, write_file, write_result, write_text};
+use crate::output::{Format, print_notice, write_file, write_result, write_text};
 use crate::run::{Signals, runtime};
 use crate::table::Table;
 
@@ -56,8 +56,8 @@ pub(crate) fn demo(args: &DemoArgs) -> Result<(), CommandError> {
         return runtime(WORKERS)?.block_on(own_site::run(url, args));
     }
     meridian_control_node::open_files::raise_limit(); // each client needs a connection
-    let format = Format::of(args.json);
-    let mut report = Report::new(name.word(), args.seconds.get(), format);
+    let format = Format::from_flag(args.json);
+    let mut report = Report::new(name.as_str(), args.seconds.get(), format);
     report.about = describe(name);
     report.broken = args.broken;
     runtime(WORKERS)?.block_on(run(name, args, &mut report))?;
@@ -70,11 +70,11 @@ pub(crate) fn demo(args: &DemoArgs) -> Result<(), CommandError> {
 }
 
 async fn run(name: DemoName, args: &DemoArgs, report: &mut Report) -> Result<(), CommandError> {
-    let mut signals = Signals::new(|| notice("SIGHUP ignored"))?;
+    let mut signals = Signals::new(|| print_notice("SIGHUP ignored"))?;
     let running = args.dir.as_deref().map(DemoCluster::attach).transpose()?;
     let result = tokio::select! { // dropping the future stops the clients and the demo's own cluster
         result = dispatch(name, running.as_ref(), report) => result,
-        signal = signals.next() => Err(CommandError::Failed(format!("{signal}: ended early"))),
+        signal = signals.recv() => Err(CommandError::Failed(format!("{signal}: ended early"))),
     };
     let restored = match &running {
         Some(cluster) => cluster.restore().await,
@@ -107,9 +107,9 @@ async fn dispatch(
 
 /// All demos with a short description.
 fn format_list() -> String {
-    let mut table = Table::default().words("demo").words("what happens");
+    let mut table = Table::default().text_col("demo").text_col("what happens");
     for name in DemoName::value_variants() {
-        table.row([name.word().to_owned(), describe(*name)]);
+        table.add_row([name.as_str().to_owned(), describe(*name)]);
     }
     format!("{table}\nRun one with `meridian demo NAME`.\n")
 }
@@ -122,9 +122,9 @@ fn describe(name: DemoName) -> String {
 
 fn format_checks(report: &Report) -> String {
     let mut table =
-        Table::default().words("verdict").words("claim").numbers("measured").words("limit");
+        Table::default().text_col("verdict").text_col("claim").num_col("measured").text_col("limit");
     for check in &report.verdicts {
-        table.row([
+        table.add_row([
             check.verdict.text().to_owned(),
             check.claim.clone(),
             check.measured.clone(),

@@ -26,12 +26,12 @@ pub(crate) enum CommandError {
     #[error("{0}")]
     Configuration(#[from] Violations),
     /// Invalid files whose violations are already printed.
-    #[error("{}", unusable(*files, *of))]
-    Checked {
+    #[error("{}", invalid_files_message(*files, *total))]
+    InvalidFiles {
         /// Number of invalid files.
         files: usize,
-        /// Number of all files.
-        of: usize,
+        /// Total number of files.
+        total: usize,
     },
     /// The local CDN could not start, or failed.
     #[error(transparent)]
@@ -39,7 +39,7 @@ pub(crate) enum CommandError {
     /// The cluster for the command was not found.
     #[error(transparent)]
     Cluster(#[from] ClusterError),
-    /// A node answered with an error, or not at all.
+    /// A node responded with an error, or not at all.
     #[error(transparent)]
     Client(#[from] ClientError),
     /// The load generator could not run.
@@ -50,15 +50,15 @@ pub(crate) enum CommandError {
     Node { node: String, source: Box<dyn Error + Send + Sync> },
     /// A node did not stop in time.
     #[error("{node} did not stop within {seconds} s and was killed")]
-    Overdue { node: String, seconds: u64 },
-    /// Some nodes have done it, but not all. The printed result names them.
+    StopTimeout { node: String, seconds: u64 },
+    /// The command failed, possibly on only some nodes, which the printed result names.
     #[error("{0}")]
     Failed(String),
     /// A system call that every command needs has failed.
-    #[error("cannot {what}")]
+    #[error("cannot {action}")]
     System {
         /// The attempted action.
-        what: &'static str,
+        action: &'static str,
         /// The system error.
         source: io::Error,
     },
@@ -66,11 +66,11 @@ pub(crate) enum CommandError {
     Output(#[source] io::Error),
 }
 
-fn unusable(files: usize, of: usize) -> String {
-    match (files, of) {
+fn invalid_files_message(files: usize, total: usize) -> String {
+    match (files, total) {
         (0, _) => "the files contradict each other".to_owned(),
         (1, 1) => "the file is invalid".to_owned(),
-        (files, of) => format!("{files} of {of} files are invalid"),
+        (files, total) => format!("{files} of {total} files are invalid"),
     }
 }
 
@@ -82,13 +82,13 @@ impl CommandError {
             Self::Cluster(error) if error.is_usage() => 2,
             Self::Up(error) if error.is_usage() => 2,
             Self::Load(LoadError::Options { .. }) => 2,
-            Self::Configuration(_) | Self::Checked { .. } => 78, // EX_CONFIG of sysexits(3)
+            Self::Configuration(_) | Self::InvalidFiles { .. } => 78, // EX_CONFIG of sysexits(3)
             Self::Up(_)
             | Self::Cluster(_)
             | Self::Client(_)
             | Self::Load(_)
             | Self::Node { .. }
-            | Self::Overdue { .. }
+            | Self::StopTimeout { .. }
             | Self::Failed(_)
             | Self::System { .. }
             | Self::Output(_) => 1,
@@ -103,7 +103,7 @@ impl CommandError {
 }
 
 /// An error and its causes on one line. Omits a cause that the previous message already contains.
-pub(crate) fn chain(error: &dyn Error) -> String {
+pub(crate) fn error_chain(error: &dyn Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();
     while let Some(error) = cause {
@@ -120,15 +120,15 @@ pub(crate) fn chain(error: &dyn Error) -> String {
 mod tests {
     use std::io;
 
-    use super::{CommandError, chain};
+    use super::{CommandError, error_chain};
 
     #[test]
     fn omits_repeated_causes() {
         let error = CommandError::System {
-            what: "start a runtime",
+            action: "start a runtime",
             source: io::Error::other("no threads left"),
         };
-        assert_eq!(chain(&error), "cannot start a runtime: no threads left");
+        assert_eq!(error_chain(&error), "cannot start a runtime: no threads left");
     }
 
     #[test]

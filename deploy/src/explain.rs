@@ -1,8 +1,8 @@
-//! `meridian explain`: shows what edges have stored for a URL, and how they will answer the next
+//! `meridian explain`: shows what edges have cached for a URL, and how they will handle the next
 //! request.
 //!
-//! JSON output contains the unchanged answers of the edges, including fields that this version does
-//! not know.
+//! JSON output contains the unchanged responses of the edges, including fields that this version
+//! does not know.
 
 use meridian_config::shared::Scope;
 use meridian_control_wire::explain::{
@@ -13,121 +13,121 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use crate::cli::ExplainArgs;
-use crate::client::query_value;
-use crate::error::{CommandError, chain};
-use crate::function::names::short;
-use crate::output::{Format, notice, write_result};
+use crate::client::encode_query;
+use crate::error::{CommandError, error_chain};
+use crate::function::names::short_name;
+use crate::output::{Format, print_notice, write_result};
 use crate::run::runtime;
 use crate::target::Target;
 use crate::target::single_edge::SingleEdge;
-use crate::typed;
+use crate::url_input;
 
-/// Asks the edges and prints their answers.
+/// Queries the edges and prints their responses.
 pub(crate) fn explain(args: &ExplainArgs) -> Result<(), CommandError> {
-    if let Some(field) = args.headers.iter().find(|field| !field.contains(':')) {
-        let text = format!("--header {field:?}: must be \"Name: value\"");
+    if let Some(header) = args.headers.iter().find(|header| !header.contains(':')) {
+        let text = format!("--header {header:?}: must be \"Name: value\"");
         return Err(CommandError::Usage(text));
     }
-    let url = typed::url(&args.url).map_err(CommandError::Usage)?;
-    if typed::is_prefix(&args.url) {
-        notice("explain shows one URL: * is not a wildcard here");
+    let url = url_input::parse_url(&args.url).map_err(CommandError::Usage)?;
+    if url_input::is_prefix(&args.url) {
+        print_notice("explain shows one URL: * is not a wildcard here");
     }
     let headers: String =
-        args.headers.iter().map(|field| format!("&header={}", query_value(field))).collect();
-    let question = format!("/v1/explain?url={}{headers}", query_value(&url));
-    let (answers, silent) = runtime(1)?.block_on(query_edges(args, &question))?;
-    write_result(&answers, Format::of(args.target.json), |answers| {
-        answers.iter().map(text).collect::<Vec<_>>().join("\n")
+        args.headers.iter().map(|header| format!("&header={}", encode_query(header))).collect();
+    let path = format!("/v1/explain?url={}{headers}", encode_query(&url));
+    let (responses, failed) = runtime(1)?.block_on(query_edges(args, &path))?;
+    write_result(&responses, Format::from_flag(args.target.json), |responses| {
+        responses.iter().map(format_response).collect::<Vec<_>>().join("\n")
     })?;
-    match silent {
+    match failed {
         0 => Ok(()),
         1 => Err(CommandError::Failed("one edge gave no answer".to_owned())),
         more => Err(CommandError::Failed(format!("{more} edges gave no answer"))),
     }
 }
 
-/// The answers to `question`, and the number of edges that gave none.
+/// The responses to `path`, and the number of edges that did not respond.
 async fn query_edges(
     args: &ExplainArgs,
-    question: &str,
+    path: &str,
 ) -> Result<(Vec<Value>, usize), CommandError> {
     if let Some(edge) = SingleEdge::find(args.single.edge.as_deref(), &args.target).await? {
         if args.region.is_some() {
             return Err(edge.refuse("--region"));
         }
-        let answer: Value = edge.connect(Scope::Read).await?.get(question).await?;
-        edge.check_name(answer.get("edge").and_then(Value::as_str).unwrap_or_default())?;
-        return Ok((vec![answer], 0));
+        let response: Value = edge.connect(Scope::Read).await?.get(path).await?;
+        edge.check_name(response.get("edge").and_then(Value::as_str).unwrap_or_default())?;
+        return Ok((vec![response], 0));
     }
     let target = Target::find(&args.target)?;
-    let (mut answers, mut silent) = (Vec::new(), 0);
+    let (mut responses, mut failed) = (Vec::new(), 0);
     for edge in target.edges_in(args.region.as_ref().map(|region| region.as_str())).await? {
-        match target.edge_reader(&edge)?.get(question).await {
-            Ok(answer) => answers.push(answer),
+        match target.edge_reader(&edge)?.get(path).await {
+            Ok(response) => responses.push(response),
             Err(error) => {
-                silent += 1;
-                notice(&format!("{}: {}", edge.name, chain(&error)));
+                failed += 1;
+                print_notice(&format!("{}: {}", edge.name, error_chain(&error)));
             }
         }
     }
-    Ok((answers, silent))
+    Ok((responses, failed))
 }
 
-/// The answer of one edge as text, or as JSON if this version cannot read it.
-fn text(answer: &Value) -> String {
-    match Explanation::deserialize(answer) {
-        Ok(explanation) => in_words(&explanation),
-        Err(_another_version) => format!("{answer:#}\n"),
+/// Formats one edge's response as text, or as JSON if this version cannot parse it.
+fn format_response(response: &Value) -> String {
+    match Explanation::deserialize(response) {
+        Ok(explanation) => format_explanation(&explanation),
+        Err(_another_version) => format!("{response:#}\n"),
     }
 }
 
-fn on_disk(disk: &DiskEntryInfo) -> String {
+fn format_disk(disk: &DiskEntryInfo) -> String {
     let DiskEntryInfo { segment, stamp, variants, age_seconds, in_memory } = disk;
-    let place = if *in_memory {
+    let location = if *in_memory {
         "also on disk"
     } else {
         "not in memory: the next request loads it from disk"
     };
-    format!("{place}; variants: {variants}, age {age_seconds} s, segment {segment}, stamp {stamp}")
+    format!("{location}; variants: {variants}, age {age_seconds} s, segment {segment}, stamp {stamp}")
 }
 
-pub(crate) fn in_words(explanation: &Explanation) -> String {
+pub(crate) fn format_explanation(explanation: &Explanation) -> String {
     let mut lines = vec![
         format!("{}  {}", explanation.edge, explanation.url),
-        format!("  next    {}", next(&explanation.next)),
+        format!("  next    {}", format_next(&explanation.next)),
         format!("  site    {}", explanation.site),
-        format!("  key     {}", visible(&explanation.key)),
+        format!("  key     {}", show_separators(&explanation.key)),
     ];
-    let to = explanation.redirected_to.as_ref().map(|to| format!("  sent to {}", visible(to)));
+    let to = explanation.redirected_to.as_ref().map(|to| format!("  sent to {}", show_separators(to)));
     lines.extend(to);
     let path = explanation.rewritten_to.as_ref();
-    lines.extend(path.map(|path| format!("  path    {}, by a rule", visible(path))));
-    lines.extend(explanation.rules.iter().map(|rule| format!("  rule    {}", matching(rule))));
-    lines.extend(explanation.function.as_ref().map(|one| format!("  function {}", function(one))));
+    lines.extend(path.map(|path| format!("  path    {}, by a rule", show_separators(path))));
+    lines.extend(explanation.rules.iter().map(|rule| format!("  rule    {}", format_rule(rule))));
+    lines.extend(explanation.function.as_ref().map(|item| format!("  function {}", format_function(item))));
     if explanation.stored.is_empty() {
         lines.push("  cached  nothing".to_owned());
     }
     for stored in &explanation.stored {
-        lines.push(format!("  cached  {}", variant(stored)));
+        lines.push(format!("  cached  {}", format_variant(stored)));
         let details = [
             stored.cache_control.as_ref().map(|value| format!("Cache-Control: {value}")),
             stored.etag.as_ref().map(|value| format!("ETag: {value}")),
             stored.withdrawn.then(|| "withdrawn: not served until the origin confirms it".into()),
-            Some(arithmetic(stored)),
-            stale(stored),
-            stored.rules.as_ref().map(under),
+            Some(format_age(stored)),
+            format_stale(stored),
+            stored.rules.as_ref().map(format_applied_rules),
             (!stored.vary.is_empty()).then(|| format!("Vary: {}", stored.vary)),
-            (!stored.tags.is_empty()).then(|| format!("tags: {}", listed(&stored.tags))),
+            (!stored.tags.is_empty()).then(|| format!("tags: {}", format_tags(&stored.tags))),
         ];
-        let refused = stored.refused_tags.iter().map(not_a_tag);
-        let details = details.into_iter().flatten().chain(refused).chain(purges(stored));
+        let rejected = stored.refused_tags.iter().map(format_invalid_tag);
+        let details = details.into_iter().flatten().chain(rejected).chain(format_purges(stored));
         lines.extend(details.map(|detail| format!("          {detail}")));
     }
-    lines.extend(explanation.not_stored.as_ref().map(|why| {
-        let words = unstored(&why.reason);
-        format!("  last    a response {} s ago was not cached: {words}", why.seconds_ago)
+    lines.extend(explanation.not_stored.as_ref().map(|uncached| {
+        let description = describe_uncached(&uncached.reason);
+        format!("  last    a response {} s ago was not cached: {description}", uncached.seconds_ago)
     }));
-    lines.extend(explanation.disk.as_ref().map(|disk| format!("  disk    {}", on_disk(disk))));
+    lines.extend(explanation.disk.as_ref().map(|disk| format!("  disk    {}", format_disk(disk))));
     if explanation.kept_apart {
         lines.push(
             "  apart   recent responses were not shareable: fetches are not collapsed".into(),
@@ -141,44 +141,44 @@ pub(crate) fn in_words(explanation: &Explanation) -> String {
             origin.address,
             origin.in_flight,
             origin.waiting,
-            breaker(&origin.breaker)
+            format_breaker(&origin.breaker)
         ));
     }
-    lines.push(format!("  purges  {}", applied(&explanation.purges)));
+    lines.push(format!("  purges  {}", format_purge_state(&explanation.purges)));
     lines.push(String::new());
     lines.join("\n")
 }
 
 /// Tags separated by spaces; tags that contain spaces are quoted.
-fn listed(tags: &[String]) -> String {
+fn format_tags(tags: &[String]) -> String {
     let quoted = |tag: &String| {
         if tag.contains(char::is_whitespace) { format!("\"{tag}\"") } else { tag.clone() }
     };
     tags.iter().map(quoted).collect::<Vec<_>>().join(" ")
 }
 
-fn not_a_tag(refused: &RejectedTag) -> String {
-    format!("not a tag: {:?}: {}", refused.value, refused.detail)
+fn format_invalid_tag(rejected: &RejectedTag) -> String {
+    format!("not a tag: {:?}: {}", rejected.value, rejected.detail)
 }
 
 /// The state of an origin's breaker, unless it is closed automatically.
-fn breaker(breaker: &ExplainedBreaker) -> String {
+fn format_breaker(breaker: &ExplainedBreaker) -> String {
     match (breaker.state.as_str(), breaker.set.as_str(), breaker.enabled) {
         ("closed", "auto", _) => String::new(),
         (state, "auto", true) => {
-            let why = breaker.reason.as_ref().map(|reason| format!(" ({reason})"));
+            let cause = breaker.reason.as_ref().map(|reason| format!(" ({reason})"));
             let until =
                 breaker.probes_in_seconds.map(|time| format!(", next attempt in {time:.1} s"));
-            let (why, until) = (why.unwrap_or_default(), until.unwrap_or_default());
-            format!(", its breaker is {state}{why}{until}")
+            let (cause, until) = (cause.unwrap_or_default(), until.unwrap_or_default());
+            format!(", its breaker is {state}{cause}{until}")
         }
         (state, "auto", false) => format!(", its breaker is {state}, which this site ignores"),
         (state, _, _) => format!(", its breaker is forced {state}"),
     }
 }
 
-/// The calculation of RFC 9111 §4.2.3.
-fn arithmetic(stored: &StoredVariant) -> String {
+/// Formats the age calculation of RFC 9111 §4.2.3.
+fn format_age(stored: &StoredVariant) -> String {
     let clock = match stored.clock_behind_seconds {
         0 => String::new(),
         behind => format!(", but the clock of its origin is {behind} s behind"),
@@ -193,21 +193,21 @@ fn arithmetic(stored: &StoredVariant) -> String {
 }
 
 /// How long it may be served stale, for each reason.
-fn stale(stored: &StoredVariant) -> Option<String> {
-    let occasions = [
+fn format_stale(stored: &StoredVariant) -> Option<String> {
+    let windows = [
         ("during revalidation", stored.stale_while_revalidate_ends_in_seconds),
         ("on errors", stored.stale_if_error_ends_in_seconds),
         ("if no origin is reachable", stored.stale_if_disconnected_ends_in_seconds),
         ("as a last resort", stored.last_resort_ends_in_seconds),
     ];
     let ttl = u64::try_from(stored.ttl_seconds).unwrap_or(0);
-    let parts = occasions.iter().filter(|(_, ends)| *ends > ttl);
+    let parts = windows.iter().filter(|(_, ends)| *ends > ttl);
     let parts: Vec<_> = parts.map(|(when, ends)| format!("{when} for {ends} s more")).collect();
     (!parts.is_empty()).then(|| format!("may be served stale {}", parts.join(", ")))
 }
 
-/// The token in the `detail` of `Cache-Status`, as text.
-fn unstored(reason: &str) -> &str {
+/// Describes the reason token from the `detail` of `Cache-Status`.
+fn describe_uncached(reason: &str) -> &str {
     match reason {
         "max-body" => "larger than cache.max_body",
         "no-room" => "no memory for it at the time (cache.in_flight, memory.limit)",
@@ -230,9 +230,9 @@ fn unstored(reason: &str) -> &str {
     }
 }
 
-fn function(function: &ExplainedFunction) -> String {
+fn format_function(function: &ExplainedFunction) -> String {
     let version =
-        function.version.as_ref().map_or("whose code has not arrived yet", |name| short(name));
+        function.version.as_ref().map_or("whose code has not arrived yet", |name| short_name(name));
     let fetched = match function.fetched.as_deref() {
         None => "no recent request of this URL".to_owned(),
         Some([]) => "answered the last request itself".to_owned(),
@@ -241,42 +241,42 @@ fn function(function: &ExplainedFunction) -> String {
     format!("{version}: {fetched}")
 }
 
-fn matching(rule: &MatchingRule) -> String {
-    let asks = if rule.asks_response { ", if the response matches" } else { "" };
-    format!("{}: {}{asks}", rule.name, rule.does.join("; "))
+fn format_rule(rule: &MatchingRule) -> String {
+    let condition = if rule.asks_response { ", if the response matches" } else { "" };
+    format!("{}: {}{condition}", rule.name, rule.does.join("; "))
 }
 
-fn under(rules: &AppliedRules) -> String {
+fn format_applied_rules(rules: &AppliedRules) -> String {
     let changed = if rules.current { "" } else { ", by the rules at that time" };
     format!("rules: {}{changed}", rules.names.join(", "))
 }
 
-/// The purge that affected a stored response, or the selectors that would purge it.
-fn purges(stored: &StoredVariant) -> Vec<String> {
+/// The purge that affected a cached response, or the selectors that would purge it.
+fn format_purges(stored: &StoredVariant) -> Vec<String> {
     let removed = stored.selectors.iter().filter_map(|matching| {
-        let (purge, does) = match matching.effect.as_deref()? {
+        let (purge, action) = match matching.effect.as_deref()? {
             "purged" => (matching.hard.as_ref()?, "purged by"),
             "outdated" => (matching.soft.as_ref()?, "softly purged by"),
             _ => return None,
         };
         let id = purge.id.as_ref().map(|id| format!(" ({id})")).unwrap_or_default();
         Some(format!(
-            "{does} {}{id}, purge {} of the edge: fetched after purge {}",
-            word(&matching.selector),
+            "{action} {}{id}, purge {} of the edge: fetched after purge {}",
+            format_selector(&matching.selector),
             purge.epoch,
             stored.stamp
         ))
     });
     let mut parts: Vec<String> = removed.collect();
     if stored.standing == "current" && !stored.selectors.is_empty() {
-        let all: Vec<_> = stored.selectors.iter().map(|one| word(&one.selector)).collect();
+        let all: Vec<_> = stored.selectors.iter().map(|item| format_selector(&item.selector)).collect();
         parts.push(format!("would be purged by {}, or a prefix of its path", all.join(", ")));
     }
     parts
 }
 
 /// Formats `{"tag":"news"}` as `tag:news`.
-fn word(selector: &Value) -> String {
+fn format_selector(selector: &Value) -> String {
     let only = selector.as_object().and_then(|selector| selector.iter().next());
     match only {
         Some((kind, Value::String(text))) => format!("{kind}:{text}"),
@@ -285,22 +285,22 @@ fn word(selector: &Value) -> String {
     }
 }
 
-fn applied(purges: &ExplainedPurges) -> String {
-    let known = match purges.staleness_seconds {
+fn format_purge_state(purges: &ExplainedPurges) -> String {
+    let freshness = match purges.staleness_seconds {
         Some(seconds) => {
             format!("includes all that were acknowledged more than {seconds:.1} s ago")
         }
         None => "completeness unknown: no contact with the control plane".to_owned(),
     };
-    format!("{} applied; {known}", purges.epoch)
+    format!("{} applied; {freshness}", purges.epoch)
 }
 
 /// Makes the control characters visible that separate the parts of a key.
-fn visible(key: &str) -> String {
+fn show_separators(key: &str) -> String {
     key.chars().map(|c| if c.is_control() { '|' } else { c }).collect()
 }
 
-fn next(next: &NextRequest) -> String {
+fn format_next(next: &NextRequest) -> String {
     let mut text = match (&next.fwd, next.decision.as_str()) {
         (Some(fwd), "forward") => format!("forwarded: {fwd}"),
         (_, decision) => decision.to_owned(),
@@ -310,14 +310,14 @@ fn next(next: &NextRequest) -> String {
         (next.refreshes, "served stale, and refreshed in the background"),
         (next.stale_may_stand_in, "a stale response may replace an error"),
     ];
-    for (_, words) in more.iter().filter(|(holds, _)| *holds) {
+    for (_, description) in more.iter().filter(|(applies, _)| *applies) {
         text.push_str("; ");
-        text.push_str(words);
+        text.push_str(description);
     }
     text
 }
 
-fn variant(stored: &StoredVariant) -> String {
+fn format_variant(stored: &StoredVariant) -> String {
     let state = match stored.ttl_seconds {
         ttl if ttl > 0 => format!("fresh for {ttl} s"),
         ttl => format!("stale for {} s", ttl.saturating_neg()),
@@ -341,7 +341,7 @@ mod tests {
     };
     use serde_json::json;
 
-    use super::{in_words, text};
+    use super::{format_explanation, format_response};
 
     /// The answer of an edge with one stored response.
     fn stored(stored: StoredVariant) -> Explanation {
@@ -371,7 +371,7 @@ mod tests {
         let key = "default\u{1}http\u{1}/a".to_owned();
         let mut answer = json!(Explanation { key, next, ..stored(variant) });
         answer["later"] = json!(1); // a field of a later version
-        let text = text(&answer);
+        let text = format_response(&answer);
         assert!(
             text.contains("forwarded: stale; revalidates the cached response; a stale"),
             "{text}"
@@ -384,7 +384,7 @@ mod tests {
     fn names_clocks_that_are_behind() {
         let is_named = |clock_behind_seconds| {
             let variant = StoredVariant { clock_behind_seconds, ..StoredVariant::default() };
-            in_words(&stored(variant)).contains("the clock of its origin is 900 s behind")
+            format_explanation(&stored(variant)).contains("the clock of its origin is 900 s behind")
         };
         assert!(is_named(900) && !is_named(0));
     }
@@ -396,7 +396,7 @@ mod tests {
             reason: "control-character".to_owned(),
             detail: "why".to_owned(),
         };
-        let text = in_words(&stored(StoredVariant {
+        let text = format_explanation(&stored(StoredVariant {
             tags: vec!["été".to_owned(), "new arrivals".to_owned()],
             refused_tags: vec![refused],
             ..StoredVariant::default()
@@ -435,7 +435,7 @@ mod tests {
             ("current", None, "would be purged by all, tag:news, or a prefix of its path"),
         ];
         for (standing, effect, want) in rows {
-            let text = in_words(&answer(standing, effect));
+            let text = format_explanation(&answer(standing, effect));
             assert!(text.contains(want), "{text}");
             assert!(
                 text.contains("8 applied; includes all that were acknowledged more than 0.3 s"),
@@ -452,7 +452,7 @@ mod tests {
             does: does.iter().map(|&one| one.to_owned()).collect(),
         };
         let old = AppliedRules { names: vec!["old".to_owned()], current: false };
-        let text = in_words(&Explanation {
+        let text = format_explanation(&Explanation {
             rules: vec![rule("img", false, &["bypass", "x"]), rule("404", true, &["y"])],
             ..stored(StoredVariant { rules: Some(old), ..StoredVariant::default() })
         });
@@ -463,7 +463,7 @@ mod tests {
 
     #[test]
     fn prints_unknown_answers_as_json() {
-        assert!(text(&json!({"stored": "none"})).contains("\"none\""));
-        assert!(in_words(&Explanation::default()).contains("cached  nothing"));
+        assert!(format_response(&json!({"stored": "none"})).contains("\"none\""));
+        assert!(format_explanation(&Explanation::default()).contains("cached  nothing"));
     }
 }

@@ -1,18 +1,19 @@
-//! `meridian function`: the code that handles the requests of a site.
+//! `meridian function`: tests, deploys and rolls back the edge function of a site.
 //!
-//! [`module`] the file with the code · [`trial`] one request without a cluster · [`versions`] those that a site has
-//! had, by their [`names`] · [`switch`] which one it uses · [`rollout`] what the edges say of it · [`logs`] what it
-//! says itself
+//! [`module`] the source file · [`local_run`] runs one request locally · [`versions`] the version
+//! history of a site · [`names`] short version names · [`site_function`] changes the active version
+//! · [`rollout`] waits for the edges · [`logs`] the function's log
 //!
 //! # Invariants
-//! - The code is in the control plane before a site names it, and stays there while a site may return to it.
+//! - The code is in the control plane before a site refers to it, and stays there while a site can
+//!   roll back to it.
 
 mod logs;
 pub(crate) mod module;
 pub(crate) mod names;
 mod rollout;
-mod switch;
-mod trial;
+mod site_function;
+mod local_run;
 mod versions;
 
 use crate::cli::function::{
@@ -20,33 +21,33 @@ use crate::cli::function::{
 };
 use crate::error::CommandError;
 use crate::function::module::Module;
-use crate::function::rollout::{Rollout, views};
-use crate::function::switch::{Change, Switch};
-use crate::function::versions::{Versions, table};
+use crate::function::rollout::{Rollout, fetch_views};
+use crate::function::site_function::{Change, SiteFunction};
+use crate::function::versions::{Versions, format_versions};
 use crate::output::{Format, write_result};
 use crate::run::runtime;
 use crate::target::Target;
 
 /// Runs the command.
-pub(crate) fn function(args: &FunctionArgs) -> Result<(), CommandError> {
+pub(crate) fn run_function(args: &FunctionArgs) -> Result<(), CommandError> {
     match &args.command {
-        FunctionCommand::Test(args) => trial::trial(args),
-        FunctionCommand::Deploy(args) => deploy(args),
-        FunctionCommand::List(args) => list(args),
-        FunctionCommand::Rollback(args) => rollback(args),
-        FunctionCommand::Logs(args) => logs::logs(args),
+        FunctionCommand::Test(args) => local_run::run_test(args),
+        FunctionCommand::Deploy(args) => deploy_function(args),
+        FunctionCommand::List(args) => list_versions(args),
+        FunctionCommand::Rollback(args) => roll_back(args),
+        FunctionCommand::Logs(args) => logs::print_logs(args),
     }
 }
 
-fn deploy(args: &FunctionDeployArgs) -> Result<(), CommandError> {
+fn deploy_function(args: &FunctionDeployArgs) -> Result<(), CommandError> {
     let module = Module::read(&args.file)?;
-    let env = module::values(&args.env)?;
+    let env = module::parse_env(&args.env)?;
     let target = Target::find(&args.rollout.target)?;
-    let rolled = runtime(1)?.block_on(async {
+    let outcome = runtime(1)?.block_on(async {
         module.check().await?;
-        let switch = Switch::open(&target, &args.site).await?;
+        let site = SiteFunction::fetch(&target, &args.site).await?;
         let is_canary = !args.region.is_empty() || args.share.is_some();
-        if is_canary && switch.code().is_none() {
+        if is_canary && site.code().is_none() {
             let text = format!(
                 "site {} has no deployed function yet: deploy one for all clients first, without --region and \
                  --share",
@@ -56,9 +57,9 @@ fn deploy(args: &FunctionDeployArgs) -> Result<(), CommandError> {
         }
         let code = module.publish(&target.control).await?;
         let mut versions = Versions::read(&target.control, &args.site).await?;
-        // Without a list, the version before could not be returned to.
-        versions.begin_with(switch.code());
-        versions.add(&code.name, &module.file, code.parts);
+        // Records the active version first, so that a rollback can return to it.
+        versions.record_active(site.code());
+        versions.push_front(&code.name, &module.file, code.parts);
         let dropped = versions.write(&target.control, &args.site).await?;
         let change = Change {
             code: &code.name,
@@ -68,39 +69,39 @@ fn deploy(args: &FunctionDeployArgs) -> Result<(), CommandError> {
             fetch_origins: &args.fetch_origins,
             on_error: args.on_error,
         };
-        switch.to(&change).await?;
-        versions::forget(&target.control, dropped).await?;
+        site.apply(&change).await?;
+        versions::remove_unused(&target.control, dropped).await?;
         let rollout = Rollout { target: &target, site: &args.site, code: &code.name, args: &args.rollout };
         rollout.wait(&args.region).await
     })?;
-    write_result(&rolled, Format::of(args.rollout.target.json), rollout::text)?;
-    rollout::judge(&rolled)
+    write_result(&outcome, Format::from_flag(args.rollout.target.json), rollout::format_result)?;
+    rollout::check_result(&outcome)
 }
 
-fn list(args: &FunctionListArgs) -> Result<(), CommandError> {
+fn list_versions(args: &FunctionListArgs) -> Result<(), CommandError> {
     let target = Target::find(&args.target)?;
-    let known = runtime(1)?.block_on(async {
-        let switch = Switch::open(&target, &args.site).await?;
+    let stats = runtime(1)?.block_on(async {
+        let site = SiteFunction::fetch(&target, &args.site).await?;
         let versions = Versions::read(&target.control, &args.site).await?;
-        let views = views(&target, &args.site).await?;
-        Ok::<_, CommandError>(versions.described(&switch, &views))
+        let views = fetch_views(&target, &args.site).await?;
+        Ok::<_, CommandError>(versions.into_stats(&site, &views))
     })?;
-    write_result(&known, Format::of(args.target.json), |known| table(&args.site, known))
+    write_result(&stats, Format::from_flag(args.target.json), |stats| format_versions(&args.site, stats))
 }
 
-fn rollback(args: &FunctionRollbackArgs) -> Result<(), CommandError> {
+fn roll_back(args: &FunctionRollbackArgs) -> Result<(), CommandError> {
     let target = Target::find(&args.rollout.target)?;
-    let rolled = runtime(1)?.block_on(async {
-        let switch = Switch::open(&target, &args.site).await?;
+    let outcome = runtime(1)?.block_on(async {
+        let site = SiteFunction::fetch(&target, &args.site).await?;
         let mut versions = Versions::read(&target.control, &args.site).await?;
-        let chosen = versions.chosen(&args.wanted).map_err(CommandError::Usage)?.clone();
-        versions.add(&chosen.code, &chosen.file, chosen.parts);
+        let chosen = versions.find(&args.wanted).map_err(CommandError::Usage)?.clone();
+        versions.push_front(&chosen.code, &chosen.file, chosen.parts);
         versions.write(&target.control, &args.site).await?;
-        switch.to(&Change::all_to(&chosen.code)).await?;
+        site.apply(&Change::for_all_clients(&chosen.code)).await?;
         let rollout =
             Rollout { target: &target, site: &args.site, code: &chosen.code, args: &args.rollout };
         rollout.wait(&[]).await
     })?;
-    write_result(&rolled, Format::of(args.rollout.target.json), rollout::text)?;
-    rollout::judge(&rolled)
+    write_result(&outcome, Format::from_flag(args.rollout.target.json), rollout::format_result)?;
+    rollout::check_result(&outcome)
 }

@@ -34,26 +34,26 @@ use serde::Serialize;
 use tokio_util::sync::CancellationToken;
 
 use crate::cli::load::{
-    ForeignArgs, ForeignTarget, LoadArgs, LoadCommand, LoadObjectsArgs, LoadPlanArgs, LoadRunArgs,
-    MixArgs, PaceArgs, region_shares,
+    ExternalArgs, ExternalTarget, LoadArgs, LoadCommand, LoadObjectsArgs, LoadPlanArgs, LoadRunArgs,
+    MixArgs, PaceArgs, parse_region_shares,
 };
 use crate::client::Client;
 use crate::error::CommandError;
 use crate::load::paths::{HostPaths, discover_paths, read_sitemap};
-use crate::output::{Format, notice, warn_of_debug_build, write_file, write_result, write_text};
-use crate::run::{Signals, follow_stdin, runtime};
+use crate::output::{Format, print_notice, warn_of_debug_build, write_file, write_result, write_text};
+use crate::run::{Signals, on_stdin_closed, runtime};
 use crate::target::{EdgeAddress, Target};
 
 /// Runs the command.
-pub(crate) fn load(args: LoadArgs) -> Result<(), CommandError> {
+pub(crate) fn run_load(args: LoadArgs) -> Result<(), CommandError> {
     match args.command {
-        None => ask(&args.run),
-        Some(LoadCommand::Run(run)) => ask(&run),
+        None => run_test(&args.run),
+        Some(LoadCommand::Run(run)) => run_test(&run),
         Some(LoadCommand::Objects(objects)) => write_objects(&objects),
         Some(LoadCommand::Plan(args)) => print_plan(&args),
         Some(LoadCommand::Compare(args)) => {
             let comparison = compare(&read_report(&args.before)?, &read_report(&args.after)?);
-            write_result(&comparison, Format::of(args.json), compare::render)
+            write_result(&comparison, Format::from_flag(args.json), compare::render)
         }
     }
 }
@@ -77,31 +77,31 @@ fn write_objects(args: &LoadObjectsArgs) -> Result<(), CommandError> {
 /// Runs a prediction and prints it.
 fn print_plan(args: &LoadPlanArgs) -> Result<(), CommandError> {
     let render = if args.lists_policies() { plan_text::render } else { plan_text::render_forecast };
-    show(&plan::build_plan(args)?, args.json, render, plan_page::page, args.report.as_deref())
+    print_report(&plan::build_plan(args)?, args.json, render, plan_page::page, args.report.as_deref())
 }
 
 /// Prints the result before writing the page: a failed write must not lose the result of a long
 /// run.
-fn show<T: Serialize>(
-    found: &T,
+fn print_report<T: Serialize>(
+    report: &T,
     is_json: bool,
     text: fn(&T) -> String,
     page: fn(&T) -> String,
     file: Option<&Path>,
 ) -> Result<(), CommandError> {
-    let written = write_result(found, Format::of(is_json), text);
-    file.map_or(Ok(()), |file| write_file(file, &page(found)))?;
+    let written = write_result(report, Format::from_flag(is_json), text);
+    file.map_or(Ok(()), |file| write_file(file, &page(report)))?;
     written
 }
 
-/// Limit of a report: it grows with regions and edges, not with requests.
-const LARGEST_REPORT: u64 = 64 << 20;
+/// Max size of a report. It grows with regions and edges, not with requests.
+const MAX_REPORT_SIZE: u64 = 64 << 20;
 
 /// Reads a report of an earlier run; `-` is standard input.
 fn read_report(file: &Path) -> Result<Report, CommandError> {
     let is_piped = file == Path::new("-");
     let text =
-        if is_piped { read_all_text(io::stdin(), LARGEST_REPORT) } else { read_text_file(file, LARGEST_REPORT) };
+        if is_piped { read_all_text(io::stdin(), MAX_REPORT_SIZE) } else { read_text_file(file, MAX_REPORT_SIZE) };
     let text = text.map_err(|rule| CommandError::Failed(format!("{}: {rule}", file.display())))?;
     serde_json::from_str(&text).map_err(|error| {
         let file = file.display();
@@ -110,42 +110,42 @@ fn read_report(file: &Path) -> Result<Report, CommandError> {
 }
 
 /// Runs the load and prints the report.
-fn ask(args: &LoadRunArgs) -> Result<(), CommandError> {
+fn run_test(args: &LoadRunArgs) -> Result<(), CommandError> {
     open_files::raise_limit(); // each client needs a connection
     let workers = args.threads.or_else(|| thread::available_parallelism().ok());
     let report = runtime(workers.map_or(1, NonZeroUsize::get))?.block_on(async {
-        let options = options(args).await?;
+        let options = build_options(args).await?;
         if !args.steps {
             warn_of_debug_build(); // the console shows this stream as the cause of a failure
         }
-        let mut signals = Signals::new(|| notice("SIGHUP ignored"))?;
+        let mut signals = Signals::new(|| print_notice("SIGHUP ignored"))?;
         let stop = CancellationToken::new();
-        let (bar, steps) = (Bar::new(), Steps::default());
+        let (bar, steps) = (BarProgress::new(), JsonProgress::default());
         let progress: &dyn Progress = if args.steps { &steps } else { &bar };
         if args.steps {
             let stop = stop.clone();
-            follow_stdin(move || stop.cancel());
+            on_stdin_closed(move || stop.cancel());
         }
         let mut running = Box::pin(run(options, progress, stop.clone()));
         let report = tokio::select! { // the load run continues after a signal, until it has stopped
             report = &mut running => report,
-            _ = signals.next() => {
+            _ = signals.recv() => {
                 stop.cancel(); // the report covers the requests so far
                 tokio::select! {
                     report = running => report,
-                    _ = signals.next() => process::exit(1),
+                    _ = signals.recv() => process::exit(1),
                 }
             }
         };
         bar.0.finish_and_clear();
         Ok::<_, CommandError>(report?)
     })?;
-    show(&report, args.target.json, render, report::page::page, args.report.as_deref())?;
-    judge(&report)
+    print_report(&report, args.target.json, render, report::page::page, args.report.as_deref())?;
+    check_report(&report)
 }
 
 /// A run without any successful response is a failure.
-fn judge(report: &Report) -> Result<(), CommandError> {
+fn check_report(report: &Report) -> Result<(), CommandError> {
     if report.total.requests > 0 && report.total.served == 0 {
         let text = format!("none of {} requests succeeded", report.total.requests);
         return Err(CommandError::Failed(text));
@@ -153,12 +153,12 @@ fn judge(report: &Report) -> Result<(), CommandError> {
     Ok(())
 }
 
-async fn options(args: &LoadRunArgs) -> Result<Options, CommandError> {
-    let foreign = &args.foreign;
-    let is_foreign = !foreign.target.is_empty();
+async fn build_options(args: &LoadRunArgs) -> Result<Options, CommandError> {
+    let external = &args.foreign;
+    let is_foreign = !external.target.is_empty();
     let (regions, origins, listing, admins) = if is_foreign {
-        let (mut regions, mut origins) = (targets(&foreign.target)?, foreign.origin_stats.clone());
-        if let Some(ca) = &foreign.ca {
+        let (mut regions, mut origins) = (external_regions(&external.target)?, external.origin_stats.clone());
+        if let Some(ca) = &external.ca {
             let edges = regions.iter_mut().flat_map(|region| &mut region.edges);
             let edges = edges.map(|edge| &mut edge.url);
             for server in edges.chain(origins.as_mut().map(|origin| &mut origin.server)) {
@@ -170,27 +170,27 @@ async fn options(args: &LoadRunArgs) -> Result<Options, CommandError> {
         let target = Target::find(&args.target)?;
         let origins = target.cluster.iter().flat_map(|cluster| &cluster.origins);
         let origins = origins.filter_map(|origin| origin.admin.as_deref());
-        let origins: Vec<Endpoint> = origins.map(endpoint).collect::<Result<_, _>>()?;
+        let origins: Vec<Endpoint> = origins.map(parse_endpoint).collect::<Result<_, _>>()?;
         let token = target.read_token();
         let edges = target.edges_in(None).await?;
         let admins = edges.iter().map(|edge| target.edge_reader(edge)).collect::<Result<_, _>>()?;
-        let regions = regions(edges, args.regions.as_deref(), token.as_deref())?;
+        let regions = select_regions(edges, args.regions.as_deref(), token.as_deref())?;
         let listing = origins.first().cloned();
         (regions, origins.into_iter().map(Counts::of_origin).collect(), listing, admins)
     };
-    let shares = args.regions.as_deref().map(region_shares).transpose();
+    let shares = args.regions.as_deref().map(parse_region_shares).transpose();
     let (workload, host) = build_workload(args, listing.as_ref(), &admins, &regions).await?;
     Ok(Options {
         regions,
         workload,
         origins,
         is_foreign,
-        stores: stores(foreign),
-        host: foreign.host.clone().or(host),
-        mix: mix(&args.mix),
+        stores: cache_model(external),
+        host: external.host.clone().or(host),
+        mix: build_mix(&args.mix),
         requests: args.requests,
         warm_up: args.warm_up,
-        pace: pace(&args.pace),
+        pace: build_pace(&args.pace),
         connections: args.connections,
         protocol: args.http2.map_or(Protocol::Http1, |streams| Protocol::Http2 { streams }),
         shares: shares
@@ -201,27 +201,27 @@ async fn options(args: &LoadRunArgs) -> Result<Options, CommandError> {
     })
 }
 
-/// The memory and policy of the stores, unless the cluster itself reports them.
-fn stores(args: &ForeignArgs) -> Option<Stores> {
+/// The cache size and eviction policy to simulate, unless the cluster itself reports them.
+fn cache_model(args: &ExternalArgs) -> Option<Stores> {
     let is_foreign = !args.target.is_empty();
     if !is_foreign && args.store.is_none() && args.policy.is_none() && args.disk.is_none() {
         return None;
     }
-    let usual = if is_foreign { Policy::Lru } else { Stores::EDGE_POLICY };
+    let default = if is_foreign { Policy::Lru } else { Stores::EDGE_POLICY };
     Some(Stores {
-        policy: args.policy.unwrap_or(usual),
+        policy: args.policy.unwrap_or(default),
         memory: args.store.map(ByteSize::get),
         overhead: if is_foreign { 0 } else { Stores::EDGE_OVERHEAD },
         disk: args.disk.map(ByteSize::get),
     })
 }
 
-fn mix(args: &MixArgs) -> Mix {
+fn build_mix(args: &MixArgs) -> Mix {
     let MixArgs { once, scan, private, missing, flash_crowd } = *args;
     Mix { once, scan, private, missing, flash_crowd }
 }
 
-fn pace(args: &PaceArgs) -> Pace {
+fn build_pace(args: &PaceArgs) -> Pace {
     let day = args.day.map(HumanDuration::get);
     match (args.rate, args.speed) {
         (Some(per_second), _) => Pace::Rate { per_second, day },
@@ -232,19 +232,20 @@ fn pace(args: &PaceArgs) -> Pace {
     }
 }
 
-/// Other caches as edges: those of the regions in their arguments, or of a single region.
-fn targets(targets: &[ForeignTarget]) -> Result<Vec<RegionTarget>, CommandError> {
-    let bad = |rule: String| CommandError::Failed(format!("invalid name of a target: {rule}"));
+/// Treats external caches as edges, in the regions that their arguments name, or else in a single
+/// region.
+fn external_regions(targets: &[ExternalTarget]) -> Result<Vec<RegionTarget>, CommandError> {
+    let invalid = |rule: String| CommandError::Failed(format!("invalid name of a target: {rule}"));
     let mut regions = Vec::new();
     for (target, number) in targets.iter().zip(1..) {
-        let name = format!("target-{number}").parse().map_err(bad)?;
-        let region = target.region.clone().map_or_else(|| "target".parse().map_err(bad), Ok)?;
-        add(&mut regions, region, EdgeTarget { name, url: target.url.clone(), admin: None });
+        let name = format!("target-{number}").parse().map_err(invalid)?;
+        let region = target.region.clone().map_or_else(|| "target".parse().map_err(invalid), Ok)?;
+        add_edge(&mut regions, region, EdgeTarget { name, url: target.url.clone(), admin: None });
     }
     Ok(regions)
 }
 
-fn add(regions: &mut Vec<RegionTarget>, name: Region, edge: EdgeTarget) {
+fn add_edge(regions: &mut Vec<RegionTarget>, name: Region, edge: EdgeTarget) {
     match regions.iter_mut().find(|region| region.name == name) {
         Some(region) => region.edges.push(edge),
         None => regions.push(RegionTarget { name, edges: vec![edge] }),
@@ -252,27 +253,27 @@ fn add(regions: &mut Vec<RegionTarget>, name: Region, edge: EdgeTarget) {
 }
 
 /// The regions to use, with their edges.
-fn regions(
+fn select_regions(
     edges: Vec<EdgeAddress>,
-    named: Option<&str>,
+    wanted: Option<&str>,
     token: Option<&str>,
 ) -> Result<Vec<RegionTarget>, CommandError> {
-    let named: Option<Vec<&str>> = named
+    let wanted: Option<Vec<&str>> = wanted
         .map(|text| text.split(',').map(|part| part.split('=').next().unwrap_or(part)).collect());
     let mut regions: Vec<RegionTarget> = Vec::new();
     for edge in edges {
-        if named.as_ref().is_some_and(|named| !named.contains(&edge.region.as_str())) {
+        if wanted.as_ref().is_some_and(|wanted| !wanted.contains(&edge.region.as_str())) {
             continue;
         }
         let target = EdgeTarget {
             name: edge.name,
-            url: endpoint(&edge.url)?,
-            admin: Some(endpoint(&edge.admin)?.when_challenged(token)),
+            url: parse_endpoint(&edge.url)?,
+            admin: Some(parse_endpoint(&edge.admin)?.when_challenged(token)),
         };
-        add(&mut regions, edge.region, target);
+        add_edge(&mut regions, edge.region, target);
     }
     let is_known = |name: &&str| regions.iter().any(|region| region.name.as_str() == *name);
-    let unknown = named.iter().flatten().find(|name| !is_known(name));
+    let unknown = wanted.iter().flatten().find(|name| !is_known(name));
     match unknown {
         Some(name) => Err(CommandError::Usage(format!("--regions: no edge in {name:?}"))),
         None => Ok(regions),
@@ -299,8 +300,8 @@ async fn build_workload(
     let (objects, host) = match (args.objects, &args.paths, &args.sitemap, origin) {
         (Some(count), ..) => (Objects::Numbered { count, sizes: args.sizes.clone() }, None),
         (_, Some(file), ..) => (Objects::Listed(read_paths(file)?), None),
-        (_, _, Some(place), _) => with_host(read_sitemap(args, place).await?),
-        (.., Some(origin)) => (Objects::Listed(listed(origin).await?), None),
+        (_, _, Some(source), _) => with_host(read_sitemap(args, source).await?),
+        (.., Some(origin)) => (Objects::Listed(fetch_listing(origin).await?), None),
         (None, None, None, None) => {
             let edge = regions.iter().flat_map(|region| &region.edges).next();
             let edge = edge.ok_or_else(|| CommandError::Failed("there is no edge".to_owned()))?;
@@ -311,22 +312,22 @@ async fn build_workload(
 }
 
 /// The paths that the origin lists.
-async fn listed(origin: &Endpoint) -> Result<Vec<Listed>, CommandError> {
+async fn fetch_listing(origin: &Endpoint) -> Result<Vec<Listed>, CommandError> {
     let list = list_origin(origin).await.inspect_err(|_error| {
-        notice("use --paths, --objects or --trace instead");
+        print_notice("use --paths, --objects or --trace instead");
     })?;
-    notice(&format!("requesting the {} objects that the origin lists", list.len()));
+    print_notice(&format!("requesting the {} objects that the origin lists", list.len()));
     Ok(list)
 }
 
-fn endpoint(url: &str) -> Result<Endpoint, CommandError> {
+fn parse_endpoint(url: &str) -> Result<Endpoint, CommandError> {
     url.parse().map_err(|rule| CommandError::Load(LoadError::Options { rule }))
 }
 
 /// A progress bar on standard error, if that is a terminal.
-struct Bar(ProgressBar);
+struct BarProgress(ProgressBar);
 
-impl Bar {
+impl BarProgress {
     fn new() -> Self {
         let bar = ProgressBar::with_draw_target(None, ProgressDrawTarget::stderr());
         let style = "{bar:40} {percent:>3} %  {human_pos} of {human_len}  {per_sec}  {msg}";
@@ -337,7 +338,7 @@ impl Bar {
     }
 }
 
-impl Progress for Bar {
+impl Progress for BarProgress {
     fn advance(&self, done: u64, failed: u64, total: u64) {
         self.0.set_length(total);
         self.0.set_position(done);
@@ -349,7 +350,7 @@ impl Progress for Bar {
 
 /// Writes each second as a line of JSON to standard error.
 #[derive(Default)]
-struct Steps(Mutex<(u64, u64)>);
+struct JsonProgress(Mutex<(u64, u64)>);
 
 /// One of these lines.
 #[derive(Serialize)]
@@ -359,22 +360,22 @@ struct StepLine<'s> {
     step: &'s Step,
 }
 
-impl Progress for Steps {
+impl Progress for JsonProgress {
     fn advance(&self, done: u64, _failed: u64, total: u64) {
         *self.0.lock() = (done, total);
     }
 
     fn step(&self, step: &Step) {
-        let (sent, of) = *self.0.lock();
-        if let Ok(line) = serde_json::to_string(&StepLine { sent, of, step }) {
-            notice(&line);
+        let (sent, total) = *self.0.lock();
+        if let Ok(line) = serde_json::to_string(&StepLine { sent, of: total, step }) {
+            print_notice(&line);
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{regions, targets};
+    use super::{select_regions, external_regions};
     use crate::target::EdgeAddress;
 
     fn edge(name: &str, region: &str) -> EdgeAddress {
@@ -401,26 +402,26 @@ mod tests {
     fn targets_may_have_a_region() {
         let summary = |texts: &[&str]| {
             let all: Vec<_> = texts.iter().map(|text| text.parse().unwrap()).collect();
-            let regions = targets(&all).unwrap();
+            let regions = external_regions(&all).unwrap();
             let summary = regions.iter().map(|r| format!("{}:{}", r.name, r.edges.len()));
             summary.collect::<Vec<_>>().join(" ")
         };
         assert_eq!(summary(&["http://a:1", "http://b"]), "target:2");
         assert_eq!(summary(&["fra=http://a:1", "iad=http://b", "fra=http://c"]), "fra:2 iad:1");
-        assert!("f/a=http://a".parse::<crate::cli::load::ForeignTarget>().is_err());
+        assert!("f/a=http://a".parse::<crate::cli::load::ExternalTarget>().is_err());
     }
 
     #[test]
     fn selects_edges_by_region() {
         let edges = || vec![edge("fra-1", "fra"), edge("iad-1", "iad"), edge("fra-2", "fra")];
         let summary = |named| {
-            let regions = regions(edges(), named, None).unwrap();
+            let regions = select_regions(edges(), named, None).unwrap();
             let summary = regions.iter().map(|r| format!("{}:{}", r.name, r.edges.len()));
             summary.collect::<Vec<_>>().join(" ")
         };
         assert_eq!(summary(None), "fra:2 iad:1");
         assert_eq!(summary(Some("fra=2")), "fra:2");
-        let error = regions(edges(), Some("fra,nrt"), None).unwrap_err();
+        let error = select_regions(edges(), Some("fra,nrt"), None).unwrap_err();
         assert!(error.to_string().contains("\"nrt\""), "{error}");
         assert_eq!(error.exit_code(), 2.into());
     }

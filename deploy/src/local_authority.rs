@@ -1,16 +1,16 @@
-//! The certificate authority of this account for `localhost`: `meridian up` serves HTTPS by it, and `meridian trust`
+//! This account's CA for `localhost`: `meridian up` serves HTTPS with it, and `meridian trust`
 //! makes browsers accept it.
 //!
 //! ```text
 //! ~/.local/share/meridian/ca/      or below XDG_DATA_HOME
 //!   ca.pem                         its certificate
 //!   ca.key                         its private key, readable only by its owner
-//!   replaced/NAME.pem              earlier certificates, which stores may still have
+//!   replaced/NAME.pem              earlier certificates, which trust stores may still have
 //! ```
 //!
 //! # Invariants
-//! - It counts for `localhost`, names below it and loopback addresses alone.
-//! - A certificate is there only with its key: the key is written first.
+//! - The CA is valid only for `localhost`, its subdomains and loopback addresses.
+//! - A certificate never exists without its key: the key is written first.
 
 use std::env;
 use std::fs::{self, DirBuilder, File, Permissions};
@@ -25,35 +25,35 @@ use meridian_control_tls::certificate::read_secret;
 use meridian_control_tls::error::TlsError;
 use meridian_control_tls::local_ca::{CA_CERT_FILE, CA_KEY_FILE};
 
-/// Earlier certificates.
-const REPLACED: &str = "replaced";
-/// An authority with less time left gives way to a new one: an `up` may run for months.
-const RENEWED: Duration = Duration::from_secs(365 * 86_400);
+/// The subdirectory for earlier certificates.
+const REPLACED_DIR: &str = "replaced";
+/// A CA with less validity left is replaced, because an `up` may run for months.
+const RENEW_BEFORE: Duration = Duration::from_secs(365 * 86_400);
 
-/// The folder of an authority.
+/// The directory of the local CA.
 #[derive(Debug, Clone)]
-pub(crate) struct Folder(PathBuf);
+pub(crate) struct CaDir(PathBuf);
 
-/// An authority as others know it.
+/// The public part of a local CA.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct LocalAuthority {
-    /// Its name, which no other one has.
+    /// Its unique name.
     pub(crate) name: String,
     /// The file with its certificate.
     pub(crate) file: PathBuf,
 }
 
-/// Why there is no authority.
+/// Why the local CA is unavailable.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum LocalAuthorityError {
     #[error("this account has no home folder: set HOME or XDG_DATA_HOME")]
     NoHome,
     #[error("cannot {verb} {}: {source}", path.display())]
     File { verb: &'static str, path: PathBuf, source: io::Error },
-    #[error("{}: {source}; remove this folder to create a new CA", folder.display())]
-    Unusable { folder: PathBuf, source: TlsError },
+    #[error("{}: {source}; remove this folder to create a new CA", dir.display())]
+    Unusable { dir: PathBuf, source: TlsError },
     #[error(transparent)]
-    Make(#[from] TlsError),
+    Create(#[from] TlsError),
 }
 
 impl LocalAuthorityError {
@@ -63,11 +63,11 @@ impl LocalAuthorityError {
     }
 }
 
-impl Folder {
-    /// The folder of this account, which may not exist yet.
-    pub(crate) fn of_account() -> Result<Self, LocalAuthorityError> {
+impl CaDir {
+    /// The CA directory of this account, which may not exist yet.
+    pub(crate) fn for_user() -> Result<Self, LocalAuthorityError> {
         let data = env::var_os("XDG_DATA_HOME").map(PathBuf::from);
-        let data = data.filter(|data| data.is_absolute()); // others count as not set
+        let data = data.filter(|data| data.is_absolute()); // XDG: a relative path is ignored
         let home = || Some(env::home_dir()?.join(".local/share")).filter(|data| data.is_absolute());
         let data = data.or_else(home).ok_or(LocalAuthorityError::NoHome)?;
         Ok(Self(data.join("meridian/ca")))
@@ -77,43 +77,44 @@ impl Folder {
         &self.0
     }
 
-    /// The authority, which is made if there is none, or if it expires within a year.
+    /// Returns the CA, after creating one if there is none or it expires within a year.
     pub(crate) fn ensure(&self, now: Duration) -> Result<LocalAuthority, LocalAuthorityError> {
-        let folder = &self.0;
+        let dir = &self.0;
         let mut builder = DirBuilder::new();
-        let made = builder.recursive(true).mode(0o700).create(folder);
-        made.and_then(|()| fs::set_permissions(folder, Permissions::from_mode(0o700)))
-            .map_err(LocalAuthorityError::file("create", folder))?;
-        // Two programs must not make it at the same time. Some file systems have no locks.
-        let lock = File::open(folder).map_err(LocalAuthorityError::file("open", folder))?;
+        let created = builder.recursive(true).mode(0o700).create(dir);
+        created.and_then(|()| fs::set_permissions(dir, Permissions::from_mode(0o700)))
+            .map_err(LocalAuthorityError::file("create", dir))?;
+        // Keeps two processes from creating the CA concurrently. Best effort: some file systems
+        // have no locks.
+        let lock = File::open(dir).map_err(LocalAuthorityError::file("open", dir))?;
         drop(lock.lock());
-        let file = folder.join(CA_CERT_FILE);
-        if let Some(known) = stated(&file).map_err(|error| self.unusable(error))? {
-            read_secret(&folder.join(CA_KEY_FILE)).map_err(|error| self.unusable(error))?;
-            if known.expires > now + RENEWED {
-                return Ok(LocalAuthority { name: known.name, file });
+        let file = dir.join(CA_CERT_FILE);
+        if let Some(info) = read_ca_info(&file).map_err(|error| self.unusable_error(error))? {
+            read_secret(&dir.join(CA_KEY_FILE)).map_err(|error| self.unusable_error(error))?;
+            if info.expires > now + RENEW_BEFORE {
+                return Ok(LocalAuthority { name: info.name, file });
             }
-            let kept = folder.join(REPLACED).join(format!("{}.pem", known.name));
-            let moved = fs::create_dir_all(folder.join(REPLACED));
+            let archived = dir.join(REPLACED_DIR).join(format!("{}.pem", info.name));
+            let moved = fs::create_dir_all(dir.join(REPLACED_DIR));
             moved
-                .and_then(|()| fs::rename(&file, &kept))
-                .map_err(LocalAuthorityError::file("write", &kept))?;
+                .and_then(|()| fs::rename(&file, &archived))
+                .map_err(LocalAuthorityError::file("write", &archived))?;
         }
         let name = format!("Meridian localhost {:08x}", rand::random::<u32>());
         let authority = Authority::new(&name, Scope::Loopback, now)?;
         for (name, mode, text) in
             [(CA_KEY_FILE, OWNER_ONLY, &authority.key), (CA_CERT_FILE, 0o644, &authority.certificate)]
         {
-            let path = folder.join(name);
+            let path = dir.join(name);
             write_atomically(&path, text.as_bytes(), mode)
                 .map_err(LocalAuthorityError::file("write", &path))?;
         }
         Ok(LocalAuthority { name, file })
     }
 
-    /// The authority and those that it has replaced, without making one.
-    pub(crate) fn all(&self) -> Result<Vec<LocalAuthority>, LocalAuthorityError> {
-        let replaced = self.0.join(REPLACED);
+    /// The current CA and its predecessors. Does not create one.
+    pub(crate) fn list_all(&self) -> Result<Vec<LocalAuthority>, LocalAuthorityError> {
+        let replaced = self.0.join(REPLACED_DIR);
         let entries = match fs::read_dir(&replaced) {
             Ok(entries) => entries.collect::<Result<Vec<_>, _>>(),
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
@@ -123,15 +124,15 @@ impl Folder {
         let files = entries.into_iter().map(|entry| entry.path());
         let mut all = Vec::new();
         for file in [self.0.join(CA_CERT_FILE)].into_iter().chain(files) {
-            let known = stated(&file).map_err(|error| self.unusable(error))?;
-            all.extend(known.map(|known| LocalAuthority { name: known.name, file }));
+            let info = read_ca_info(&file).map_err(|error| self.unusable_error(error))?;
+            all.extend(info.map(|info| LocalAuthority { name: info.name, file }));
         }
         Ok(all)
     }
 
-    /// Forgets the replaced ones: no store has them any more.
-    pub(crate) fn forget_replaced(&self) -> Result<(), LocalAuthorityError> {
-        let replaced = self.0.join(REPLACED);
+    /// Deletes the replaced certificates, once no trust store has them any more.
+    pub(crate) fn remove_replaced(&self) -> Result<(), LocalAuthorityError> {
+        let replaced = self.0.join(REPLACED_DIR);
         match fs::remove_dir_all(&replaced) {
             Err(error) if error.kind() != ErrorKind::NotFound => {
                 Err(LocalAuthorityError::file("remove", &replaced)(error))
@@ -140,13 +141,13 @@ impl Folder {
         }
     }
 
-    fn unusable(&self, source: TlsError) -> LocalAuthorityError {
-        LocalAuthorityError::Unusable { folder: self.0.clone(), source }
+    fn unusable_error(&self, source: TlsError) -> LocalAuthorityError {
+        LocalAuthorityError::Unusable { dir: self.0.clone(), source }
     }
 }
 
-/// What the certificate in `file` says; `None` if there is no such file.
-fn stated(file: &Path) -> Result<Option<CaInfo>, TlsError> {
+/// Reads the name and expiry of the certificate in `file`; `None` if there is no such file.
+fn read_ca_info(file: &Path) -> Result<Option<CaInfo>, TlsError> {
     match fs::read(file) {
         Ok(pem) => CaInfo::from_pem(&pem).map(Some),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
@@ -162,7 +163,7 @@ mod tests {
 
     use meridian_control_tls::local_ca::{CA_KEY_FILE, LocalCa};
 
-    use super::{Folder, REPLACED};
+    use super::{CaDir, REPLACED_DIR};
 
     const NOW: Duration = Duration::from_secs(1_800_000_000);
     const YEAR: Duration = Duration::from_secs(366 * 86_400);
@@ -170,8 +171,8 @@ mod tests {
     #[test]
     fn the_authority_stays_until_it_expires_soon() {
         let home = tempfile::tempdir().unwrap();
-        let folder = Folder(home.path().join("data/meridian/ca"));
-        assert!(folder.all().unwrap().is_empty());
+        let folder = CaDir(home.path().join("data/meridian/ca"));
+        assert!(folder.list_all().unwrap().is_empty());
         let first = folder.ensure(NOW).unwrap();
         let mode = |name| fs::metadata(folder.path().join(name)).unwrap().permissions().mode();
         assert_eq!((mode("") & 0o777, mode(CA_KEY_FILE) & 0o777), (0o700, 0o600));
@@ -180,17 +181,17 @@ mod tests {
 
         let second = folder.ensure(NOW + YEAR * 9).unwrap();
         assert_ne!(second.name, first.name);
-        let names: Vec<_> = folder.all().unwrap().into_iter().map(|known| known.name).collect();
+        let names: Vec<_> = folder.list_all().unwrap().into_iter().map(|known| known.name).collect();
         assert_eq!(names, [second.name, first.name], "stores may have the first one");
-        folder.forget_replaced().unwrap();
-        assert_eq!(folder.all().unwrap().len(), 1);
-        assert!(!folder.path().join(REPLACED).exists());
+        folder.remove_replaced().unwrap();
+        assert_eq!(folder.list_all().unwrap().len(), 1);
+        assert!(!folder.path().join(REPLACED_DIR).exists());
     }
 
     #[test]
     fn names_what_keeps_it_from_being_used() {
         let home = tempfile::tempdir().unwrap();
-        let folder = Folder(home.path().join("ca"));
+        let folder = CaDir(home.path().join("ca"));
         folder.ensure(NOW).unwrap();
         let said = || folder.ensure(NOW).unwrap_err().to_string();
         let key = folder.path().join(CA_KEY_FILE);
@@ -198,7 +199,7 @@ mod tests {
         assert!(said().contains("chmod 600"), "{}", said());
         fs::remove_file(key).unwrap();
         assert!(said().contains("remove this folder to create a new CA"), "{}", said());
-        let taken = Folder(home.path().join("file/ca"));
+        let taken = CaDir(home.path().join("file/ca"));
         fs::write(home.path().join("file"), "").unwrap();
         assert!(taken.ensure(NOW).unwrap_err().to_string().contains("cannot create"));
     }

@@ -2,14 +2,14 @@
 //!
 //! - [`cli`] arguments
 //! - [`up`] the local CDN, one child process per node · [`run`] one node in the foreground, with
-//!   signals and drain · [`fileless`] an edge without a file · [`telemetry`] its log
+//!   signals and drain · [`edge_flags`] an edge without a file · [`telemetry`] its log
 //!   · [`service_manager`] what systemd learns
 //! - [`install`] shell completions and man pages · [`manual`] `meridian help` and the embedded manual
 //! - [`status`], [`pacelc`], [`explain`], [`region`], [`purge`], [`publish`], [`seed`], [`site`], [`config`], [`function`],
 //!   [`backup`], [`net`], [`identity`] with [`identity::node_certificates`], [`check`], [`mod@load`], [`api`], [`browse`], [`console`], [`logs`],
 //!   [`stop`], [`traffic`] one command
-//!   each · [`target`] their cluster, or a [`target::single_edge`] · [`running`] where it runs · [`cluster`] its description ·
-//!   [`publish::serves`] what it serves · [`client`] HTTP · [`typed`] URLs as people type them · [`reachable`] the address
+//!   each · [`target`] their cluster, or a [`target::single_edge`] · [`discovery`] where it runs · [`cluster`] its description ·
+//!   [`publish::current`] what it serves · [`client`] HTTP · [`url_input`] URLs as people type them · [`reachable`] the address
 //!   of a listener for others
 //! - [`identity::join`] creates a cluster, and adds and removes its nodes
 //! - [`access`] signatures and hashes of passwords for site rules
@@ -33,7 +33,7 @@ mod console;
 mod demo;
 mod error;
 mod explain;
-mod fileless;
+mod edge_flags;
 mod function;
 mod identity;
 mod install;
@@ -51,7 +51,7 @@ mod reachable;
 mod region;
 mod replicas;
 mod run;
-mod running;
+mod discovery;
 #[cfg(test)]
 mod scripted;
 mod seed;
@@ -64,7 +64,7 @@ mod target;
 mod telemetry;
 mod traffic;
 mod trust;
-mod typed;
+mod url_input;
 mod up;
 
 use std::process::ExitCode;
@@ -76,36 +76,37 @@ use meridian_control_node::reload::Reloader;
 
 use crate::cli::node::EdgeArgs;
 use crate::cli::{Cli, Command};
-use crate::error::{CommandError, chain};
+use crate::error::{CommandError, error_chain};
 use crate::identity::join;
-use crate::output::{notice, write_text};
-use crate::run::reload::from_file;
+use crate::output::{print_notice, write_text};
+use crate::run::reload::load_config;
 
 /// Faster than glibc's.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
-    // Started often, by edges: it has no use for the other commands.
+    // Edges start workers often, so skip parsing the command line.
     if std::env::args_os().nth(1).is_some_and(|command| command == "function-worker") {
         return meridian_edge_function::worker::run();
     }
-    // Completing the help texts takes longer than most commands do.
+    // Builds the complete help texts only if parsing fails, since that takes longer than most
+    // commands.
     let cli = Cli::try_parse().unwrap_or_else(|_needs_help| {
-        let command = cli::help::command();
+        let command = cli::help::build_command();
         let arguments = cli::help::hoist_help(&command, std::env::args_os().collect());
         let matches = command.get_matches_from(arguments);
         Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit())
     });
-    match client::command_trace::recorded(cli.command, dispatch) {
+    match client::command_trace::run_traced(cli.command, dispatch) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) if error.is_closed_pipe() => ExitCode::SUCCESS,
         Err(error @ CommandError::Configuration(_)) => {
-            notice(&error.to_string()); // one line per violation, each with its file
+            print_notice(&error.to_string()); // one line per violation, each with its file
             error.exit_code()
         }
         Err(error) => {
-            notice(&format!("meridian: {}", chain(&error)));
+            print_notice(&format!("meridian: {}", error_chain(&error)));
             error.exit_code()
         }
     }
@@ -113,64 +114,64 @@ fn main() -> ExitCode {
 
 fn dispatch(command: Command) -> Result<(), CommandError> {
     match command {
-        Command::Up(args) => up::up(&args),
-        Command::Edge(args) => run::node(edge_config(&args)?, &args.process, run::edge::run_edge),
+        Command::Up(args) => up::run_up(&args),
+        Command::Edge(args) => run::run_node(edge_config(&args)?, &args.process, run::edge::run_edge),
         Command::Origin(args) => {
-            run::node(from_file(&args.config)?, &args.process, meridian_origin::run_reloading)
+            run::run_node(load_config(&args.config)?, &args.process, meridian_origin::run_reloading)
         }
         Command::Control(args) => {
-            run::node(from_file(&args.config)?, &args.process, meridian_control::run_reloading)
+            run::run_node(load_config(&args.config)?, &args.process, meridian_control::run_reloading)
         }
         Command::Front(args) => {
-            run::node(from_file(&args.config)?, &args.process, run::joined::run_front)
+            run::run_node(load_config(&args.config)?, &args.process, run::joined::run_front)
         }
-        Command::Hold(args) => run::hold(&args),
-        Command::Api(args) => api::api(&args),
-        Command::Status(args) => status::status(&args),
-        Command::Open(args) => browse::open(&args),
-        Command::Console(args) => console::console(&args),
+        Command::Hold(args) => run::run_hold(&args),
+        Command::Api(args) => api::print_openapi(&args),
+        Command::Status(args) => status::run_status(&args),
+        Command::Open(args) => browse::run_open(&args),
+        Command::Console(args) => console::run_console(&args),
         Command::Trust(args) => trust::trust(&args.stores),
         Command::Untrust(args) => trust::untrust(&args.stores),
-        Command::Logs(args) => logs::logs(&args),
+        Command::Logs(args) => logs::print_logs(&args),
         Command::Stop(args) => stop::stop(&args),
         Command::Explain(args) => explain::explain(&args),
         Command::Traffic(args) => traffic::run_traffic(&args),
         Command::Outage(args) => traffic::outage::run_outage(&args),
         Command::Sign(args) => access::sign(&args),
-        Command::Password(args) => access::password(&args),
-        Command::Region(args) => region::region(&args),
+        Command::Password(args) => access::hash_password(&args),
+        Command::Region(args) => region::run_region(&args),
         Command::Init(args) => join::init_cluster(&args),
         Command::Invite(args) => join::manage::invite_node(&args),
         Command::Join(args) => join::join_cluster(&args),
         Command::Node(args) => join::manage::manage_nodes(&args),
-        Command::Check(args) => check::check(&args),
-        Command::Reload(args) => config::reload::reload(&args),
-        Command::Upgrade(args) => config::upgrade::upgrade(&args),
-        Command::Load(args) => load::load(*args),
-        Command::Identity(args) => identity::identity(&args),
-        Command::Net(args) => net::net(&args),
+        Command::Check(args) => check::run_check(&args),
+        Command::Reload(args) => config::reload::run_reload(&args),
+        Command::Upgrade(args) => config::upgrade::run_upgrade(&args),
+        Command::Load(args) => load::run_load(*args),
+        Command::Identity(args) => identity::run_identity(&args),
+        Command::Net(args) => net::run_net(&args),
         Command::Publish(args) => publish::publish(&args),
         Command::Rollback(args) => publish::rollback(&args),
         Command::Purge(args) => purge::purge(&args),
         Command::Seed(args) => seed::seed(&args),
-        Command::Site(args) => site::site(&args),
-        Command::Config(args) => config::config(&args),
-        Command::Function(args) => function::function(&args),
+        Command::Site(args) => site::run_site(&args),
+        Command::Config(args) => config::run_config(&args),
+        Command::Function(args) => function::run_function(&args),
         Command::Backup(args) => backup::backup(&args),
         Command::Restore(args) => backup::restore(&args),
         Command::Demo(args) => demo::demo(&args),
-        Command::Completions(args) => install::completions(&args),
-        Command::Man(args) => install::man(&args),
+        Command::Completions(args) => install::print_completions(&args),
+        Command::Man(args) => install::write_man_pages(&args),
         Command::Help(args) => manual::print_help(&args),
         Command::Version => write_text(&format!("meridian {}", cli::VERSION)),
     }
 }
 
-/// From its file, or from the arguments alone.
+/// Loads the edge's configuration from its file, or builds it from the flags.
 fn edge_config(args: &EdgeArgs) -> Result<Arc<Reloader<Edge>>, CommandError> {
     match (&args.config, &args.site.origin, args.files.as_slice()) {
-        (Some(file), ..) => from_file(file),
-        (None, Some(origin), _) => Ok(Reloader::new(fileless::edge(origin, &args.site)?, None)),
-        (None, None, _) => fileless::load_site_files(args),
+        (Some(file), ..) => load_config(file),
+        (None, Some(origin), _) => Ok(Reloader::new(edge_flags::edge_for_origin(origin, &args.site)?, None)),
+        (None, None, _) => edge_flags::load_site_files(args),
     }
 }

@@ -17,7 +17,7 @@ mod tests;
 use clap::Command;
 use serde::Serialize;
 
-use crate::cli::help::command;
+use crate::cli::help::build_command;
 use crate::cli::manual::HelpArgs;
 use crate::error::CommandError;
 use crate::manual::keys::{Key, REFERENCE, find_keys, parse_keys};
@@ -52,11 +52,11 @@ struct Topic {
 pub(crate) fn print_help(args: &HelpArgs) -> Result<(), CommandError> {
     let help = look_up(MANUAL, &args.words.join(" "))?;
     let terminal = Terminal::detect(MANUAL, list_commands());
-    write_result(&help, Format::of(args.json), |help| render_help(help, &terminal))
+    write_result(&help, Format::from_flag(args.json), |help| render_help(help, &terminal))
 }
 
 fn list_commands() -> Vec<String> {
-    command().get_subcommands().map(|command| command.get_name().to_owned()).collect()
+    build_command().get_subcommands().map(|command| command.get_name().to_owned()).collect()
 }
 
 fn look_up(manual: Manual, query: &str) -> Result<Help, CommandError> {
@@ -101,33 +101,33 @@ fn look_up(manual: Manual, query: &str) -> Result<Help, CommandError> {
 
 /// The help of a command or subcommand; without words, that of the program.
 fn find_command(words: &[&str]) -> Option<Help> {
-    let mut root = command().bin_name("meridian");
+    let mut root = build_command().bin_name("meridian");
     root.build();
     let found = words.iter().try_fold(&mut root, Command::find_subcommand_mut)?;
     Some(Help::Command { command: words.join(" "), text: found.render_help().to_string() })
 }
 
-/// A whole page, or with an anchor one section and its subsections.
+/// An entire page or, with an anchor, one section and its subsections.
 fn select_section(page: &Page, anchor: &str) -> Result<Help, CommandError> {
     let topic = page.topic();
     let text = if anchor.is_empty() { Some(page.text) } else { page.find_section(anchor) };
     let text = text.ok_or_else(|| {
         let sections = page.split_sections().into_iter().filter(|section| section.level == 2);
-        let known: String =
-            sections.map(|one| format!("\n  meridian help {topic}#{}", one.anchor)).collect();
-        CommandError::Usage(format!("{topic} has no section {anchor:?}; its sections are:{known}"))
+        let listing: String =
+            sections.map(|item| format!("\n  meridian help {topic}#{}", item.anchor)).collect();
+        CommandError::Usage(format!("{topic} has no section {anchor:?}; its sections are:{listing}"))
     })?;
     Ok(Help::Page { topic, title: page.title(), markdown: strip_comments(text) })
 }
 
-/// The commands, topics and keys that are spelled most like `typed`.
-fn suggest_names(manual: Manual, keys: &[Key], typed: &str) -> Vec<String> {
+/// The commands, topics and keys that are spelled most like `query`.
+fn suggest_names(manual: Manual, keys: &[Key], query: &str) -> Vec<String> {
     let topics = manual.pages.iter().flat_map(|page| [page.stem(), page.topic()]);
     let key_names = keys.iter().flat_map(|key| [key.key, key.last_part()]);
     let names = list_commands().into_iter().chain(topics.chain(key_names).map(str::to_owned));
     let mut close: Vec<(usize, String)> = names
-        .map(|name| (strsim::damerau_levenshtein(&name, typed), name))
-        .filter(|(distance, _)| *distance <= (typed.len() / 3).min(3))
+        .map(|name| (strsim::damerau_levenshtein(&name, query), name))
+        .filter(|(distance, _)| *distance <= (query.len() / 3).min(3))
         .collect();
     close.sort();
     close.dedup();
@@ -155,7 +155,7 @@ fn render_topics(topics: &[Topic], terminal: &Terminal) -> String {
         "Read a page with `meridian help TOPIC`, or search with any other words.\n".to_owned();
     let find_directory =
         |topic: &Topic| topic.topic.split_once('/').map(|(directory, _)| directory);
-    for group in topics.chunk_by(|one, next| find_directory(one) == find_directory(next)) {
+    for group in topics.chunk_by(|item, next| find_directory(item) == find_directory(next)) {
         text.push('\n');
         if let Some(directory) = group.first().and_then(find_directory) {
             text += &format!("{directory}/\n");

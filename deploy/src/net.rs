@@ -19,14 +19,14 @@ use crate::error::CommandError;
 use crate::net::freeze::{list_frozen, signal_nodes};
 use crate::output::{Format, write_result};
 use crate::run::runtime;
-use crate::running;
+use crate::discovery;
 use crate::table::Table;
 
 /// The path of the links API.
-const LINKS: &str = "/v1/links";
+const LINKS_PATH: &str = "/v1/links";
 
-/// Links that are listed without `--all`; the others are counted.
-const SHOWN: usize = 8;
+/// Max links listed without `--all`; the rest are only counted.
+const MAX_LISTED: usize = 8;
 
 /// The result of `show`, and of a change of links.
 #[derive(Serialize)]
@@ -37,13 +37,13 @@ struct Report {
 }
 
 /// Shows or changes links and processes.
-pub(crate) fn net(args: &NetArgs) -> Result<(), CommandError> {
-    let dir = running::folder(&args.dir)?;
-    let cluster = running::cluster(&dir)?;
+pub(crate) fn run_net(args: &NetArgs) -> Result<(), CommandError> {
+    let dir = discovery::find_dir(&args.dir)?;
+    let cluster = discovery::find_cluster(&dir)?;
     let action = args.action.as_ref().unwrap_or(&NetAction::Show { all: false });
-    let signal = |word: &str, signal, state: &str| {
-        let names = signal_nodes(&dir, &cluster, word, signal)?;
-        write_result(&json!({ state: names }), Format::of(args.json), |_| list_nodes(state, &names))
+    let signal = |selector: &str, signal, state: &str| {
+        let names = signal_nodes(&dir, &cluster, selector, signal)?;
+        write_result(&json!({ state: names }), Format::from_flag(args.json), |_| format_nodes(state, &names))
     };
     match action {
         NetAction::Freeze { nodes } => return signal(nodes, Signal::STOP, "frozen"),
@@ -61,28 +61,28 @@ pub(crate) fn net(args: &NetArgs) -> Result<(), CommandError> {
     let token = fs::read_to_string(&cluster.token_file).ok();
     let client = Client::new(url, token.map(|token| token.trim().to_owned()))?;
     let links: Links = runtime(1)?.block_on(async {
-        match order(action) {
-            None => Ok(client.get(LINKS).await?),
-            Some(order) => client.post(LINKS, &order).await.map_err(refused),
+        match link_change(action) {
+            None => Ok(client.get(LINKS_PATH).await?),
+            Some(change) => client.post(LINKS_PATH, &change).await.map_err(map_api_error),
         }
     })?;
     let report = Report { links, frozen: list_frozen(&dir, &cluster) };
-    write_result(&report, Format::of(args.json), |Report { links, frozen }| {
+    write_result(&report, Format::from_flag(args.json), |Report { links, frozen }| {
         let links = match action {
-            NetAction::Show { all: true } => every(&links.links),
-            NetAction::Show { all: false } => unusual(&links.links),
-            _ => few(&Vec::from_iter(&links.links)),
+            NetAction::Show { all: true } => format_all(&links.links),
+            NetAction::Show { all: false } => format_faulty(&links.links),
+            _ => format_truncated(&Vec::from_iter(&links.links)),
         };
-        if frozen.is_empty() { links } else { links + &list_nodes("frozen", frozen) }
+        if frozen.is_empty() { links } else { links + &format_nodes("frozen", frozen) }
     })
 }
 
-fn list_nodes(state: &str, names: &[NodeName]) -> String {
+fn format_nodes(state: &str, names: &[NodeName]) -> String {
     format!("{state}: {}\n", names.iter().map(NodeName::as_str).collect::<Vec<_>>().join(", "))
 }
 
 /// The change of links from the command line, if any.
-fn order(action: &NetAction) -> Option<LinkChange> {
+fn link_change(action: &NetAction) -> Option<LinkChange> {
     let between = |action, ends: &Ends| LinkChange::between(action, &ends.a, &ends.b);
     let one_way = |ways: &WaysArg| ways.one_way;
     Some(match action {
@@ -119,9 +119,9 @@ fn order(action: &NetAction) -> Option<LinkChange> {
 }
 
 /// Invalid changes are usage errors.
-fn refused(error: ClientError) -> CommandError {
+fn map_api_error(error: ClientError) -> CommandError {
     match error {
-        ClientError::Refused { code: Some(code), detail, .. }
+        ClientError::Rejected { code: Some(code), detail, .. }
             if ["unknown_node", "no_link", "bad_request"].contains(&code.as_str()) =>
         {
             CommandError::Usage(detail)
@@ -130,52 +130,52 @@ fn refused(error: ClientError) -> CommandError {
     }
 }
 
-/// All links.
-fn every(links: &[LinkView]) -> String {
+/// Formats all links, with a legend.
+fn format_all(links: &[LinkView]) -> String {
     format!(
         "{}\nthere: bytes from `from`, which opens the connections. back: bytes to it. -: \
          unchanged.\n",
-        table(links)
+        link_table(links)
     )
 }
 
-/// The links that are cut, delayed or limited.
-fn unusual(links: &[LinkView]) -> String {
+/// Formats the links that are cut, delayed or limited.
+fn format_faulty(links: &[LinkView]) -> String {
     let changed = links.iter().filter(|link| !link.there.is_plain() || !link.back.is_plain());
     let changed = Vec::from_iter(changed);
     if changed.is_empty() {
         return format!("{} links, none of them cut, delayed or limited\n", links.len());
     }
-    format!("{} of {} links are changed:\n{}", changed.len(), links.len(), few(&changed))
+    format!("{} of {} links are changed:\n{}", changed.len(), links.len(), format_truncated(&changed))
 }
 
-/// The first links, and the number of the others.
-fn few(links: &[&LinkView]) -> String {
-    let shown = table(links.iter().copied().take(SHOWN));
-    match links.len().saturating_sub(SHOWN) {
+/// Formats the first links, and the number of the rest.
+fn format_truncated(links: &[&LinkView]) -> String {
+    let shown = link_table(links.iter().copied().take(MAX_LISTED));
+    match links.len().saturating_sub(MAX_LISTED) {
         0 => shown.to_string(),
         more => format!("{shown}and {more} more: meridian net show --all\n"),
     }
 }
 
-fn table<'l>(links: impl IntoIterator<Item = &'l LinkView>) -> Table {
+fn link_table<'l>(links: impl IntoIterator<Item = &'l LinkView>) -> Table {
     let mut table = Table::default()
-        .words("from")
-        .words("to")
-        .words("there")
-        .words("back")
-        .numbers("open")
-        .numbers("reset")
-        .numbers("bytes there")
-        .numbers("bytes back")
-        .numbers("lost");
+        .text_col("from")
+        .text_col("to")
+        .text_col("there")
+        .text_col("back")
+        .num_col("open")
+        .num_col("reset")
+        .num_col("bytes there")
+        .num_col("bytes back")
+        .num_col("lost");
     for link in links {
         let LinkView { connections, there, back, .. } = link;
-        table.row([
+        table.add_row([
             link.from.to_string(),
             link.to.to_string(),
-            behaviour(there),
-            behaviour(back),
+            format_faults(there),
+            format_faults(back),
             connections.open.to_string(),
             connections.reset.to_string(),
             there.bytes.to_string(),
@@ -186,18 +186,18 @@ fn table<'l>(links: impl IntoIterator<Item = &'l LinkView>) -> Table {
     table
 }
 
-/// The behaviour of one direction of a link, in a few words.
-fn behaviour(way: &WayView) -> String {
-    if way.is_plain() {
+/// Summarizes the faults in one direction of a link.
+fn format_faults(direction: &WayView) -> String {
+    if direction.is_plain() {
         return "-".to_owned();
     }
-    let delay = (!way.delay.get().is_zero()).then(|| format!("+{}", way.delay));
-    let jitter = (!way.jitter.get().is_zero()).then(|| format!("jitter {}", way.jitter));
-    let loss = (way.loss_percent > 0).then(|| format!("{}% loss", way.loss_percent));
-    let rate = way.rate.map(|rate| format!("{rate}/s"));
-    let slice = way.slice.map(|slice| format!("slices of {slice}"));
-    let words = [way.cut.then(|| "cut".to_owned()), delay, jitter, loss, rate, slice];
-    words.into_iter().flatten().collect::<Vec<_>>().join(", ")
+    let delay = (!direction.delay.get().is_zero()).then(|| format!("+{}", direction.delay));
+    let jitter = (!direction.jitter.get().is_zero()).then(|| format!("jitter {}", direction.jitter));
+    let loss = (direction.loss_percent > 0).then(|| format!("{}% loss", direction.loss_percent));
+    let rate = direction.rate.map(|rate| format!("{rate}/s"));
+    let slice = direction.slice.map(|slice| format!("slices of {slice}"));
+    let faults = [direction.cut.then(|| "cut".to_owned()), delay, jitter, loss, rate, slice];
+    faults.into_iter().flatten().collect::<Vec<_>>().join(", ")
 }
 
 #[cfg(test)]
@@ -207,13 +207,13 @@ mod tests {
     use meridian_links::order::{Action, LinkChange};
     use meridian_links::view::WayView;
 
-    use super::{behaviour, order};
+    use super::{format_faults, link_change};
     use crate::cli::{Cli, Command};
 
     fn ordered(line: &str) -> Option<LinkChange> {
         let words = ["meridian", "net"].into_iter().chain(line.split(' '));
         let Command::Net(args) = Cli::try_parse_from(words).unwrap().command else { panic!() };
-        order(args.action.as_ref().unwrap())
+        link_change(args.action.as_ref().unwrap())
     }
 
     #[test]
@@ -273,14 +273,14 @@ mod tests {
             lost_bytes: 0,
             held_bytes: 0,
         };
-        assert_eq!(behaviour(&plain), "-");
-        assert_eq!(behaviour(&WayView { cut: true, ..plain }), "cut");
+        assert_eq!(format_faults(&plain), "-");
+        assert_eq!(format_faults(&WayView { cut: true, ..plain }), "cut");
         let slow = WayView {
             delay: HumanDuration::millis(45),
             jitter: HumanDuration::millis(5),
             rate: Some(ByteSize::mib(1)),
             ..plain
         };
-        assert_eq!(behaviour(&slow), "+45ms, jitter 5ms, 1MiB/s");
+        assert_eq!(format_faults(&slow), "+45ms, jitter 5ms, 1MiB/s");
     }
 }

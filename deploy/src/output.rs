@@ -11,7 +11,7 @@ use crate::error::CommandError;
 /// The output format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Format {
-    /// Text for people.
+    /// Human-readable text.
     Text,
     /// JSON for programs.
     Json,
@@ -19,7 +19,7 @@ pub(crate) enum Format {
 
 impl Format {
     /// The format for the flag `--json`.
-    pub(crate) fn of(json_flag: bool) -> Self {
+    pub(crate) fn from_flag(json_flag: bool) -> Self {
         if json_flag { Self::Json } else { Self::Text }
     }
 }
@@ -50,17 +50,17 @@ pub(crate) fn write_text(text: &str) -> Result<(), CommandError> {
 /// Writes a report to a file.
 pub(crate) fn write_file(file: &Path, page: &str) -> Result<(), CommandError> {
     fs::write(file, page)
-        .map_err(|source| CommandError::System { what: "write the report", source })
+        .map_err(|source| CommandError::System { action: "write the report", source })
 }
 
 /// Prints a message to standard error. Ignores errors: there is no other place to report them.
-pub(crate) fn notice(text: &str) {
+pub(crate) fn print_notice(text: &str) {
     writeln!(io::stderr().lock(), "{text}").ok();
 }
 
-/// Tells the user of a debug build that its speed says nothing about Meridian's.
+/// Warns that a debug build is not representative of Meridian's performance.
 pub(crate) fn warn_of_debug_build() {
     if cfg!(debug_assertions) {
-        notice("This debug build is several times slower than `cargo run --release`.");
+        print_notice("This debug build is several times slower than `cargo run --release`.");
     }
 }

@@ -6,42 +6,42 @@ use meridian_control_wire::pacelc::{ConsistencyCosts, CostRow};
 use serde::Serialize;
 
 use crate::client::Client;
-use crate::error::{CommandError, chain};
+use crate::error::{CommandError, error_chain};
 use crate::numbers::{format_millis, format_percent};
 use crate::table::Table;
 use crate::target::Target;
 
 /// The metrics of all replicas.
 #[derive(Debug, Serialize)]
-pub(crate) struct Prices {
+pub(crate) struct PacelcReport {
     replicas: Vec<ConsistencyCosts>,
-    /// Replicas that did not answer, with the error.
+    /// Replicas that did not respond, with the error.
     notes: Vec<String>,
 }
 
-/// Asks every replica of `target`, each within `limit`.
-pub(crate) async fn prices(target: &Target, limit: Duration) -> Result<Prices, CommandError> {
+/// Queries every replica of `target`, with the timeout `timeout` for each.
+pub(crate) async fn fetch_report(target: &Target, timeout: Duration) -> Result<PacelcReport, CommandError> {
     let urls = match &target.cluster {
         Some(cluster) => cluster.controls.iter().map(|control| control.url.clone()).collect(),
         None => vec![target.control_url.clone()],
     };
     let (mut replicas, mut notes) = (Vec::new(), Vec::new());
     for url in urls {
-        match Client::new(&url, target.token.clone())?.within(limit).get("/v1/pacelc").await {
+        match Client::new(&url, target.token.clone())?.with_timeout(timeout).get("/v1/pacelc").await {
             Ok(costs) => replicas.push(costs),
-            Err(error) => notes.push(chain(&error)),
+            Err(error) => notes.push(error_chain(&error)),
         }
     }
     if replicas.is_empty() {
         let why = notes.join("; ");
         return Err(CommandError::Failed(format!("no control replica answers: {why}")));
     }
-    Ok(Prices { replicas, notes })
+    Ok(PacelcReport { replicas, notes })
 }
 
-/// The metrics as a table that groups equal operations.
-pub(crate) fn text(prices: &Prices) -> String {
-    let mut rows: Vec<(&CostRow, &str)> = prices
+/// Formats the metrics as a table, grouped by operation.
+pub(crate) fn format_report(report: &PacelcReport) -> String {
+    let mut rows: Vec<(&CostRow, &str)> = report
         .replicas
         .iter()
         .flat_map(|costs| costs.rows.iter().map(|row| (row, costs.replica.as_str())))
@@ -52,20 +52,20 @@ pub(crate) fn text(prices: &Prices) -> String {
     };
     rows.sort_by_cached_key(key);
     let mut table = Table::default()
-        .words("operation")
-        .words("engine")
-        .words("level")
-        .words("replicas")
-        .words("asked")
-        .numbers("requests")
-        .numbers("errors")
-        .numbers("p50")
-        .numbers("p99")
-        .numbers("staleness p50")
-        .numbers("p99");
+        .text_col("operation")
+        .text_col("engine")
+        .text_col("level")
+        .text_col("replicas")
+        .text_col("asked")
+        .num_col("requests")
+        .num_col("errors")
+        .num_col("p50")
+        .num_col("p99")
+        .num_col("staleness p50")
+        .num_col("p99");
     for (row, replica) in &rows {
         let stale = |ms: Option<f64>| ms.map_or_else(|| "unknown".to_owned(), format_millis);
-        table.row([
+        table.add_row([
             row.operation.clone(),
             row.engine.clone(),
             row.level.clone(),
@@ -84,7 +84,7 @@ pub(crate) fn text(prices: &Prices) -> String {
     } else {
         table.to_string()
     };
-    for note in &prices.notes {
+    for note in &report.notes {
         text.push_str(&format!("\nnote: {note}\n"));
     }
     text
@@ -94,7 +94,7 @@ pub(crate) fn text(prices: &Prices) -> String {
 mod tests {
     use meridian_control_wire::pacelc::ConsistencyCosts;
 
-    use super::{Prices, text};
+    use super::{PacelcReport, format_report};
 
     fn costs(replica: &str, rows: &str) -> ConsistencyCosts {
         let costs = format!(r#"{{"replica":"{replica}","condition":"healthy","rows":[{rows}]}}"#);
@@ -117,7 +117,7 @@ mod tests {
             costs("control-1", &first.join(",")),
             costs("control-2", &row("committed", "healthy", 0.125, "0.0")),
         ];
-        let shown = text(&Prices { replicas, notes: vec!["control-3 is away".to_owned()] });
+        let shown = format_report(&PacelcReport { replicas, notes: vec!["control-3 is away".to_owned()] });
         let lines: Vec<Vec<&str>> =
             shown.lines().map(|line| line.split_whitespace().collect()).collect();
         assert_eq!(lines[1][3..8], ["healthy", "control-1", "10", "0.0", "%"]);
@@ -131,7 +131,7 @@ mod tests {
     fn reports_missing_data() {
         let replicas = vec![costs("control-1", "")];
         assert!(
-            text(&Prices { replicas, notes: Vec::new() })
+            format_report(&PacelcReport { replicas, notes: Vec::new() })
                 .starts_with("the control plane has not received")
         );
     }

@@ -1,17 +1,18 @@
 //! `meridian publish` and `meridian rollback`: sites with versioned URLs, switched atomically.
 //!
-//! In order: [`folder`] the files · `meridian-origin-release` names and references · [`cargo`] the
-//! upload · [`origin`] one origin · [`rollout`] the switch, then the purge · [`verify`] the
-//! responses for clients · [`deltas`] from the previous release · [`result`] the output.
-//! [`serves`] names the current release.
+//! Steps: [`site_dir`] reads the files, `meridian-origin-release` versions their names and rewrites
+//! references, [`upload`] prepares the upload, [`origin`] sends it to one origin, [`rollout`]
+//! switches the origins and purges, [`verify`] checks what clients receive, [`deltas`] precomputes
+//! deltas from the previous release, and [`result`] formats the output. [`current`] describes the
+//! current release.
 
-mod cargo;
+mod upload;
 mod deltas;
-pub(crate) mod folder;
+pub(crate) mod site_dir;
 pub(crate) mod origin;
 mod result;
 mod rollout;
-pub(crate) mod serves;
+pub(crate) mod current;
 mod verify;
 
 use std::sync::Arc;
@@ -23,58 +24,58 @@ use meridian_origin_release::site::{Options, Release};
 
 use crate::cli::publish::{PublishArgs, RollbackArgs};
 use crate::error::CommandError;
-use crate::output::{Format, notice, write_result};
-use crate::publish::cargo::Cargo;
-use crate::publish::folder::Folder;
-use crate::publish::origin::{Known, Origin, Sent};
-use crate::publish::result::{Planned, Published, judge};
-use crate::publish::rollout::{FOLDER, Rolled, Rollout};
+use crate::output::{Format, print_notice, write_result};
+use crate::publish::upload::Upload;
+use crate::publish::site_dir::SiteDir;
+use crate::publish::origin::{ReleaseInfo, OriginClient, UploadStats};
+use crate::publish::result::{PublishPlan, PublishResult, check_rollout};
+use crate::publish::rollout::{OWN_CONTENT, RolloutResult, Rollout};
 use crate::run::runtime;
 
-/// Files left out that are named; the others are counted.
-const SHOWN: usize = 10;
+/// Max skipped files listed by name; the rest are only counted.
+const MAX_LISTED: usize = 10;
 
-/// Publishes a folder.
+/// Publishes a directory.
 pub(crate) fn publish(args: &PublishArgs) -> Result<(), CommandError> {
-    let (folder, release) = read(args)?;
-    for skipped in folder.skipped.iter().take(SHOWN) {
-        notice(&format!("not published: {skipped}"));
+    let (dir, release) = build_release(args)?;
+    for skipped in dir.skipped.iter().take(MAX_LISTED) {
+        print_notice(&format!("not published: {skipped}"));
     }
-    if let Some(more @ 1..) = folder.skipped.len().checked_sub(SHOWN) {
-        notice(&format!("and {more} more files"));
+    if let Some(more @ 1..) = dir.skipped.len().checked_sub(MAX_LISTED) {
+        print_notice(&format!("and {more} more files"));
     }
-    let cargo = Arc::new(Cargo::pack(&release, &folder));
-    let format = Format::of(args.rollout.target.json);
+    let upload = Arc::new(Upload::new(&release, &dir));
+    let format = Format::from_flag(args.rollout.target.json);
     if args.dry_run {
-        let planned = runtime(1)?.block_on(plan(args, &release, &cargo))?;
-        return write_result(&planned, format, result::planned);
+        let planned = runtime(1)?.block_on(plan_dry_run(args, &release, &upload))?;
+        return write_result(&planned, format, result::format_plan);
     }
     let rollout = Rollout::find(&args.rollout)?;
     let published = runtime(1)?.block_on(async {
-        let sent = send(&rollout, &cargo).await?;
-        let rolled = rollout.roll(Some(Arc::new(cargo.manifest.clone()))).await?;
+        let sent = upload_to_origins(&rollout, &upload).await?;
+        let outcome = rollout.activate(Some(Arc::new(upload.manifest.clone()))).await?;
         let deltas =
-            deltas::order_deltas(&rollout, rolled.before.as_deref(), &cargo.manifest).await;
-        Ok::<_, CommandError>(Published::new(&release, sent, rolled, deltas.unwrap_or_default()))
+            deltas::warm_deltas(&rollout, outcome.before.as_deref(), &upload.manifest).await;
+        Ok::<_, CommandError>(PublishResult::new(&release, sent, outcome, deltas.unwrap_or_default()))
     })?;
-    write_result(&published, format, result::published)?;
-    judge(&published.rolled, &args.rollout)
+    write_result(&published, format, result::format_published)?;
+    check_rollout(&published.rolled, &args.rollout)
 }
 
-/// Reads the folder and creates a release.
-fn read(args: &PublishArgs) -> Result<(Folder, Release), CommandError> {
+/// Reads the directory and builds a release from it.
+fn build_release(args: &PublishArgs) -> Result<(SiteDir, Release), CommandError> {
     let options = Options {
         integrity: args.integrity,
         keep: args.keep.clone(),
         hashed: args.immutable.clone(),
     };
-    let folder = Folder::read(&args.folder)?;
-    let release = release(&folder.site, &options);
-    Ok((folder, release))
+    let dir = SiteDir::read(&args.folder)?;
+    let release = release(&dir.site, &options);
+    Ok((dir, release))
 }
 
 /// Uploads the missing files to every origin.
-async fn send(rollout: &Rollout<'_>, cargo: &Arc<Cargo>) -> Result<Vec<Sent>, CommandError> {
+async fn upload_to_origins(rollout: &Rollout<'_>, upload: &Arc<Upload>) -> Result<Vec<UploadStats>, CommandError> {
     let deadline = rollout.deadline();
     let mut all = Vec::new();
     for origin in &rollout.origins {
@@ -83,72 +84,72 @@ async fn send(rollout: &Rollout<'_>, cargo: &Arc<Cargo>) -> Result<Vec<Sent>, Co
         if let Ok(style) = ProgressStyle::with_template(&style) {
             bar.set_style(style);
         }
-        all.push(origin.receive(cargo, &bar, deadline).await?);
+        all.push(origin.upload(upload, &bar, deadline).await?);
         bar.finish_and_clear();
     }
     Ok(all)
 }
 
-/// The effects of a publication; with fewer details if there is no cluster.
-async fn plan(
+/// Computes what publishing would change; with fewer details if there is no cluster.
+async fn plan_dry_run(
     args: &PublishArgs,
     release: &Release,
-    cargo: &Cargo,
-) -> Result<Planned, CommandError> {
+    upload: &Upload,
+) -> Result<PublishPlan, CommandError> {
     let current = match Rollout::find(&args.rollout) {
-        Ok(rollout) => current(&rollout.origins).await?,
+        Ok(rollout) => fetch_current(&rollout.origins).await?,
         Err(CommandError::Cluster(_)) => None,
         Err(error) => return Err(error),
     };
-    Ok(Planned::new(release, cargo, current.as_ref()))
+    Ok(PublishPlan::new(release, upload, current.as_ref()))
 }
 
 /// The release that the first origin serves, if any.
-async fn current(origins: &[Origin]) -> Result<Option<(String, Manifest)>, CommandError> {
+async fn fetch_current(origins: &[OriginClient]) -> Result<Option<(String, Manifest)>, CommandError> {
     let Some(origin) = origins.first() else { return Ok(None) };
-    let Some(release) = origin.listed().await?.current else { return Ok(None) };
-    let manifest = origin.manifest(&release).await?;
+    let Some(release) = origin.list_releases().await?.current else { return Ok(None) };
+    let manifest = origin.fetch_manifest(&release).await?;
     Ok(Some((release, manifest)))
 }
 
-/// Returns to an earlier release.
+/// Rolls back to an earlier release.
 pub(crate) fn rollback(args: &RollbackArgs) -> Result<(), CommandError> {
     let rollout = Rollout::find(&args.rollout)?;
-    let format = Format::of(args.rollout.target.json);
+    let format = Format::from_flag(args.rollout.target.json);
     let runtime = runtime(1)?;
     let first = rollout.origins.first();
     let first = first.ok_or_else(|| CommandError::Usage("there is no origin".to_owned()))?;
-    let listed = runtime.block_on(first.listed())?;
+    let listed = runtime.block_on(first.list_releases())?;
     let Some(wanted) = &args.release else {
-        return write_result(&listed.releases, format, |known| result::releases(known));
+        return write_result(&listed.releases, format, |info| result::format_releases(info));
     };
-    let rolled: Rolled = if wanted == FOLDER {
-        runtime.block_on(rollout.roll(None))?
+    let outcome: RolloutResult = if wanted == OWN_CONTENT {
+        runtime.block_on(rollout.activate(None))?
     } else {
-        let known = chosen(wanted, &listed.releases).map_err(CommandError::Usage)?;
+        let info = find_release(wanted, &listed.releases).map_err(CommandError::Usage)?;
         runtime.block_on(async {
-            let manifest = first.manifest(&known.release).await?;
-            rollout.roll(Some(Arc::new(manifest))).await
+            let manifest = first.fetch_manifest(&info.release).await?;
+            rollout.activate(Some(Arc::new(manifest))).await
         })?
     };
-    write_result(&rolled, format, result::rolled)?;
-    judge(&rolled, &args.rollout)
+    write_result(&outcome, format, result::format_rollout)?;
+    check_rollout(&outcome, &args.rollout)
 }
 
-/// Finds the release for `wanted`: `previous`, a name, or the start of one.
-fn chosen<'k>(wanted: &str, known: &'k [Known]) -> Result<&'k Known, String> {
+/// Finds the release for `wanted`: `previous`, a name, or a prefix of one.
+fn find_release<'k>(wanted: &str, info: &'k [ReleaseInfo]) -> Result<&'k ReleaseInfo, String> {
     if wanted == "previous" {
-        let before = known.iter().find(|known| known.state == "kept");
-        return before.ok_or_else(|| "there is no previous release".to_owned());
+        let previous = info.iter().find(|info| info.state == "kept");
+        return previous.ok_or_else(|| "there is no previous release".to_owned());
     }
-    let mut found = known.iter().filter(|known| known.release.starts_with(wanted));
+    let mut found = info.iter().filter(|info| info.release.starts_with(wanted));
     match (found.next(), found.next()) {
         (Some(one), None) => Ok(one),
         (Some(_), Some(_)) => {
             Err(format!("several releases start with {wanted}: use a longer name"))
         }
         (None, _) => {
-            let names = known.iter().map(|known| known.release.as_str()).chain([FOLDER]);
+            let names = info.iter().map(|info| info.release.as_str()).chain([OWN_CONTENT]);
             let names = Vec::from_iter(names).join(", ");
             Err(format!("there is no release {wanted}; there is {names}"))
         }
@@ -157,12 +158,12 @@ fn chosen<'k>(wanted: &str, known: &'k [Known]) -> Result<&'k Known, String> {
 
 #[cfg(test)]
 mod tests {
-    use super::chosen;
-    use crate::publish::origin::Known;
+    use super::find_release;
+    use crate::publish::origin::ReleaseInfo;
 
     #[test]
     fn finds_releases_by_unique_prefixes() {
-        let known = |release: &str, state: &str| Known {
+        let known = |release: &str, state: &str| ReleaseInfo {
             release: release.to_owned(),
             state: state.to_owned(),
             at: String::new(),
@@ -180,9 +181,9 @@ mod tests {
             ("x", None),
         ];
         for (wanted, want) in rows {
-            let found = chosen(wanted, &all).ok().map(|known| known.release.as_str());
+            let found = find_release(wanted, &all).ok().map(|known| known.release.as_str());
             assert_eq!(found, want, "{wanted}");
         }
-        assert!(chosen("previous", &all[..2]).is_err());
+        assert!(find_release("previous", &all[..2]).is_err());
     }
 }

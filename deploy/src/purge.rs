@@ -2,13 +2,14 @@
 //!
 //! # Invariants
 //! - All attempts have the same `Idempotency-Key`, so there is only one purge.
-//! - The command ends soon after its timeout, even if no node answers.
-//! - It succeeds only if the edges in `--wait` have applied the purge, and if there is any edge to wait for.
+//! - The command exits soon after its timeout, even if no node responds.
+//! - It succeeds only if the edges in `--wait` have applied the purge, and if there is any edge to
+//!   wait for.
 
 mod at_edge;
 mod count;
 mod history;
-pub(crate) mod words;
+pub(crate) mod format;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -25,79 +26,79 @@ use meridian_control_wire::wait::PurgeWait;
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
-use crate::cli::purge::{PurgeArgs, PurgeCommand, PurgeOrderArgs};
+use crate::cli::purge::{PurgeArgs, PurgeCommand, PurgeRequestArgs};
 use crate::client::Client;
 use crate::client::error::ClientError;
-use crate::error::{CommandError, chain};
-use crate::output::{Format, notice, write_result};
+use crate::error::{CommandError, error_chain};
+use crate::output::{Format, print_notice, write_result};
 use crate::purge::at_edge::purge_at_edge;
-use crate::purge::count::Count;
-use crate::purge::history::history;
-use crate::purge::words::list_within;
+use crate::purge::count::RemovalCounter;
+use crate::purge::history::print_history;
+use crate::purge::format::format_scoped;
 use crate::run::runtime;
 use crate::target::Target;
 use crate::target::single_edge::SingleEdge;
-use crate::typed;
+use crate::url_input;
 
-/// The longest time that the control plane may delay its answer to wait for edges. Longer waits are
-/// split, so that the command can show the progress.
-const HOLD: Duration = Duration::from_millis(250);
+/// How long the control plane may hold a request while it waits for edges. Longer waits are split,
+/// so that the command can show the progress.
+const MAX_SERVER_WAIT: Duration = Duration::from_millis(250);
 
-/// Additional time limit for the answer itself.
-const GRACE: Duration = Duration::from_secs(1);
+/// Additional time for the response itself.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Pause before the first retry; doubles up to [`LONGEST_PAUSE`].
-const FIRST_PAUSE: Duration = Duration::from_millis(25);
+/// Delay before the first retry; doubles up to [`MAX_BACKOFF`].
+const MIN_BACKOFF: Duration = Duration::from_millis(25);
 
-const LONGEST_PAUSE: Duration = Duration::from_millis(400);
+const MAX_BACKOFF: Duration = Duration::from_millis(400);
 
 /// Interval between progress requests.
-const LOOK: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 const NO_EDGE: &str = "the purge reached no edge: none is registered";
 
 /// Purges, or shows past purges.
 pub(crate) fn purge(args: &PurgeArgs) -> Result<(), CommandError> {
     match &args.command {
-        Some(PurgeCommand::History(args)) => history(args),
-        None => order(&args.order),
+        Some(PurgeCommand::History(args)) => print_history(args),
+        None => run_purge(&args.order),
     }
 }
 
-fn order(args: &PurgeOrderArgs) -> Result<(), CommandError> {
-    let (arguments, runtime) = (selectors(args)?, runtime(1)?);
+fn run_purge(args: &PurgeRequestArgs) -> Result<(), CommandError> {
+    let (arguments, runtime) = (parse_selectors(args)?, runtime(1)?);
     if let Some(edge) =
         runtime.block_on(SingleEdge::find(args.single.edge.as_deref(), &args.target))?
     {
         return runtime.block_on(purge_at_edge(&edge, args, &arguments));
     }
-    let order =
+    let request =
         PurgeSpec { site: args.site.clone(), ..PurgeSpec::new(arguments.concat(), args.soft) };
     let target = Target::find(&args.target)?;
     let key = args.idempotency_key.clone().unwrap_or_else(random_key);
-    // Only what every edge has applied can be counted.
-    let is_late = args.count && args.wait == PurgeWait::None;
-    let wait = if is_late { PurgeWait::Effective } else { args.wait.clone() };
+    // `--count` is only accurate once every edge has applied the purge.
+    let must_wait = args.count && args.wait == PurgeWait::None;
+    let wait = if must_wait { PurgeWait::Effective } else { args.wait.clone() };
     let outcome = runtime.block_on(async {
-        let count = if args.count { Some(Count::begin(&target).await?) } else { None };
-        let mut outcome = send(&target, &order, key, &wait, args.timeout.get()).await?;
+        let count = if args.count { Some(RemovalCounter::begin(&target).await?) } else { None };
+        let mut outcome = send_purge(&target, &request, key, &wait, args.timeout.get()).await?;
         if let Some(count) = count {
             outcome.removed = Some(count.end().await);
         }
         Ok::<_, CommandError>(outcome)
     })?;
-    write_result(&outcome, Format::of(args.target.json), |outcome| text(&order, outcome))?;
-    judge(&outcome, &args.timeout.to_string())
+    write_result(&outcome, Format::from_flag(args.target.json), |outcome| format_outcome(&request, outcome))?;
+    check_outcome(&outcome, &args.timeout.to_string())
 }
 
 /// Sends the purge until it is accepted, and waits for the edges in `wait`.
-pub(crate) async fn send(
+pub(crate) async fn send_purge(
     target: &Target,
-    order: &PurgeSpec,
+    request: &PurgeSpec,
     key: String,
     wait: &PurgeWait,
     timeout: Duration,
-) -> Result<Outcome, CommandError> {
+) -> Result<PurgeOutcome, CommandError> {
     let region = match wait {
         PurgeWait::Region(region) => {
             let edges = target.edges_in(Some(region.as_str())).await?;
@@ -105,27 +106,27 @@ pub(crate) async fn send(
         }
         PurgeWait::None | PurgeWait::Quorum | PurgeWait::Effective => BTreeSet::new(),
     };
-    let goal = Goal { wait: wait.clone(), region };
+    let goal = AckGoal { wait: wait.clone(), region };
     let deadline = Instant::now() + timeout;
-    Sent { control: &target.control, order, key, goal, deadline }.outcome().await
+    PendingPurge { control: &target.control, request, key, goal, deadline }.run().await
 }
 
 /// The selectors for each argument, with the same checks as in the control plane.
-fn selectors(args: &PurgeOrderArgs) -> Result<Vec<Vec<Selector>>, CommandError> {
+fn parse_selectors(args: &PurgeRequestArgs) -> Result<Vec<Vec<Selector>>, CommandError> {
     let all = args.all.then_some(Ok(vec![Selector::All]));
-    let urls = args.paths.iter().chain(&args.urls).map(|url| typed::urls(url));
-    let prefixes = args.prefixes.iter().map(|prefix| typed::prefixes(prefix));
-    let tags = args.tags.iter().map(|tag| Ok(vec![typed::tag(tag)?]));
+    let urls = args.paths.iter().chain(&args.urls).map(|url| url_input::url_selectors(url));
+    let prefixes = args.prefixes.iter().map(|prefix| url_input::prefix_selectors(prefix));
+    let tags = args.tags.iter().map(|tag| Ok(vec![url_input::tag_selector(tag)?]));
     let hosts = args.hosts.iter().cloned().map(|host| Ok(vec![Selector::host(host)?]));
     let selectors: Result<Vec<Vec<_>>, _> =
         all.into_iter().chain(urls).chain(prefixes).chain(tags).chain(hosts).collect();
     let arguments = selectors.map_err(CommandError::Usage)?;
     let selectors = arguments.concat();
-    let order = PurgeSpec { selectors, soft: args.soft, site: args.site.clone() };
-    order.check().map_err(CommandError::Usage)?;
+    let request = PurgeSpec { selectors, soft: args.soft, site: args.site.clone() };
+    request.check().map_err(CommandError::Usage)?;
     let patterns = args.paths.iter().chain(&args.urls).chain(&args.prefixes);
-    let widened = patterns.filter_map(|pattern| typed::describe_widening(pattern));
-    widened.chain(order.selectors.iter().filter_map(typed::doubt)).for_each(|text| notice(&text));
+    let widened = patterns.filter_map(|pattern| url_input::describe_widening(pattern));
+    widened.chain(request.selectors.iter().filter_map(url_input::selector_warning)).for_each(|text| print_notice(&text));
     Ok(arguments)
 }
 
@@ -136,73 +137,73 @@ pub(crate) fn random_key() -> String {
 
 /// The edges that must apply the purge.
 #[derive(Debug)]
-struct Goal {
+struct AckGoal {
     wait: PurgeWait,
     /// The edges of the region.
     region: BTreeSet<String>,
 }
 
-impl Goal {
+impl AckGoal {
     /// The edges that are still missing; none if the goal is reached.
-    fn missing(&self, edges: &Delivery) -> Vec<String> {
-        let late = || edges.pending.iter().map(ToString::to_string);
+    fn missing_edges(&self, edges: &Delivery) -> Vec<String> {
+        let pending = || edges.pending.iter().map(ToString::to_string);
         // An edge with an expired lease serves no purged response, but it has not applied the
         // purge.
-        let unapplied = || late().chain(edges.lapsed.iter().map(ToString::to_string));
+        let unapplied = || pending().chain(edges.lapsed.iter().map(ToString::to_string));
         match self.wait {
             PurgeWait::None => Vec::new(),
             PurgeWait::Quorum if edges.acked * 2 > edges.total => Vec::new(),
             PurgeWait::Quorum => unapplied().collect(),
             PurgeWait::Region(_) => unapplied().filter(|name| self.region.contains(name)).collect(),
-            PurgeWait::Effective => late().collect(),
+            PurgeWait::Effective => pending().collect(),
         }
     }
 }
 
 /// The result of a purge.
 #[derive(Debug, Serialize)]
-pub(crate) struct Outcome {
+pub(crate) struct PurgeOutcome {
     #[serde(flatten)]
     pub(crate) receipt: PurgeReceipt,
     /// The state of each edge, if the control plane reported it.
     delivery: Vec<EdgeDelivery>,
-    /// Edges that the control plane refuses, and that did not get it.
+    /// Edges that the control plane rejects, and that therefore missed the purge.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     refused: Vec<NodeName>,
     idempotency_key: String,
     wait: String,
     /// Edges that did not apply it in time.
     pub(crate) missing: Vec<String>,
-    /// Stored responses that left the edges, with `--count`.
+    /// Cached responses that the edges removed, with `--count`.
     #[serde(skip_serializing_if = "Option::is_none")]
     removed: Option<u64>,
 }
 
 /// A purge in progress.
-struct Sent<'a> {
+struct PendingPurge<'a> {
     control: &'a Client,
-    order: &'a PurgeSpec,
+    request: &'a PurgeSpec,
     key: String,
-    goal: Goal,
+    goal: AckGoal,
     deadline: Instant,
 }
 
-impl Sent<'_> {
-    async fn outcome(&self) -> Result<Outcome, CommandError> {
-        let mut receipt = self.accepted().await?;
-        let bar = bar(receipt.edges.total);
+impl PendingPurge<'_> {
+    async fn run(&self) -> Result<PurgeOutcome, CommandError> {
+        let mut receipt = self.submit().await?;
+        let bar = progress_bar(receipt.edges.total);
         let (mut delivery, mut refused) = (Vec::new(), Vec::new());
         loop {
             bar.set_position(u64::try_from(receipt.edges.acked).unwrap_or(u64::MAX));
-            // The progress may be available with the next request.
-            if let Ok(view) = self.view(&receipt.id).await {
+            // Errors are ignored: the next poll may succeed.
+            if let Ok(view) = self.fetch_progress(&receipt.id).await {
                 receipt.edges = view.edges;
                 (delivery, refused) = (view.delivery, view.refused);
             }
-            let missing = self.goal.missing(&receipt.edges);
-            if missing.is_empty() || self.left() < LOOK {
+            let missing = self.goal.missing_edges(&receipt.edges);
+            if missing.is_empty() || self.time_left() < POLL_INTERVAL {
                 bar.finish_and_clear();
-                return Ok(Outcome {
+                return Ok(PurgeOutcome {
                     receipt,
                     delivery,
                     refused,
@@ -212,56 +213,56 @@ impl Sent<'_> {
                     removed: None,
                 });
             }
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
-    fn left(&self) -> Duration {
+    fn time_left(&self) -> Duration {
         self.deadline.saturating_duration_since(Instant::now())
     }
 
-    /// Sends the purge until it is accepted or refused.
-    async fn accepted(&self) -> Result<PurgeReceipt, CommandError> {
-        let body = serde_json::to_vec(self.order)
+    /// Sends the purge until it is accepted or rejected.
+    async fn submit(&self) -> Result<PurgeReceipt, CommandError> {
+        let body = serde_json::to_vec(self.request)
             .map_err(|error| CommandError::Failed(error.to_string()))?;
         let body = Bytes::from(body);
-        let mut backoff = Backoff::new(FIRST_PAUSE, LONGEST_PAUSE);
-        let mut unsure = false;
+        let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF);
+        let mut is_uncertain = false;
         loop {
-            let hold = self.left().clamp(Duration::from_millis(1), HOLD);
+            let server_wait = self.time_left().clamp(Duration::from_millis(1), MAX_SERVER_WAIT);
             let target =
-                format!("/v1/purges?ack={}&timeout={}ms", self.goal.wait, hold.as_millis());
-            let control = self.control.clone().within(hold + GRACE);
+                format!("/v1/purges?ack={}&timeout={}ms", self.goal.wait, server_wait.as_millis());
+            let control = self.control.clone().with_timeout(server_wait + RESPONSE_TIMEOUT);
             let error = match control.post_once(&target, body.clone(), &self.key).await {
                 Ok(receipt) => return Ok(receipt),
                 Err(error) => error,
             };
-            unsure |= error.may_have_happened();
-            let pause = backoff.next_delay();
-            if !error.may_pass() || self.left() < pause {
-                return Err(if unsure { self.unknown(&error) } else { error.into() });
+            is_uncertain |= error.may_have_applied();
+            let backoff = backoff.next_delay();
+            if !error.is_retryable() || self.time_left() < backoff {
+                return Err(if is_uncertain { self.unknown_outcome(&error) } else { error.into() });
             }
-            sleep(pause.mul_f64(rand::random_range(0.5..1.0))).await;
+            sleep(backoff.mul_f64(rand::random_range(0.5..1.0))).await;
         }
     }
 
-    /// The purge may have been accepted or not.
-    fn unknown(&self, error: &ClientError) -> CommandError {
+    /// The error for a purge that may or may not have been accepted.
+    fn unknown_outcome(&self, error: &ClientError) -> CommandError {
         CommandError::Failed(format!(
             "the outcome of the purge is unknown: {}; repeat the command with --idempotency-key {} \
              to make sure, without purging twice",
-            chain(error),
+            error_chain(error),
             self.key
         ))
     }
 
-    async fn view(&self, id: &str) -> Result<PurgeView, ClientError> {
-        self.control.clone().within(GRACE).get(&format!("/v1/purges/{id}")).await
+    async fn fetch_progress(&self, id: &str) -> Result<PurgeView, ClientError> {
+        self.control.clone().with_timeout(RESPONSE_TIMEOUT).get(&format!("/v1/purges/{id}")).await
     }
 }
 
 /// A progress bar on standard error, if that is a terminal.
-fn bar(edges: usize) -> ProgressBar {
+fn progress_bar(edges: usize) -> ProgressBar {
     let length = u64::try_from(edges).unwrap_or(u64::MAX);
     let bar = ProgressBar::with_draw_target(Some(length), ProgressDrawTarget::stderr());
     if let Ok(style) = ProgressStyle::with_template("{bar:40} {pos} of {len} edges") {
@@ -270,34 +271,34 @@ fn bar(edges: usize) -> ProgressBar {
     bar
 }
 
-/// A line about the purge; others only about edges that have not applied it.
-fn text(order: &PurgeSpec, outcome: &Outcome) -> String {
+/// Formats a summary line, and further lines for edges that have not applied the purge.
+fn format_outcome(request: &PurgeSpec, outcome: &PurgeOutcome) -> String {
     let receipt = &outcome.receipt;
-    let verb = if order.soft { "softly purged" } else { "purged" };
+    let verb = if request.soft { "softly purged" } else { "purged" };
     let replayed = if receipt.replayed { " (already requested before; not repeated)" } else { "" };
     let edges = &receipt.edges;
     let mut lines = vec![format!(
         "{verb} {}{replayed}, at {} of {} edges{}",
-        list_within(&order.selectors, order.site.as_deref()),
+        format_scoped(&request.selectors, request.site.as_deref()),
         edges.acked,
         edges.total,
-        slowest(&outcome.delivery)
+        format_latency(&outcome.delivery)
     )];
     if let Some(count) = outcome.removed {
         let responses = if count == 1 { "response" } else { "responses" };
         lines.push(format!("removed {count} cached {responses} across all edges"));
     }
     if !edges.pending.is_empty() {
-        lines.push(format!("pending: {}", waited_for(&edges.pending, &outcome.delivery)));
+        lines.push(format!("pending: {}", format_pending(&edges.pending, &outcome.delivery)));
     }
     if !edges.lapsed.is_empty() {
         lines.push(format!(
             "lease expired, so not serving purged content: {}",
-            joined(&edges.lapsed)
+            join_names(&edges.lapsed)
         ));
     }
     if !outcome.refused.is_empty() {
-        let names = joined(&outcome.refused);
+        let names = join_names(&outcome.refused);
         lines.push(format!("not purged, because the control plane refuses them: {names}"));
     }
     if edges.total == 0 {
@@ -307,31 +308,31 @@ fn text(order: &PurgeSpec, outcome: &Outcome) -> String {
     lines.join("\n")
 }
 
-fn joined(names: &[NodeName]) -> String {
+fn join_names(names: &[NodeName]) -> String {
     names.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
 }
 
-/// Edges that have not applied it, and those without contact to the control plane.
-fn waited_for(pending: &[NodeName], delivery: &[EdgeDelivery]) -> String {
+/// Lists the pending edges, and marks those that are unreachable.
+fn format_pending(pending: &[NodeName], delivery: &[EdgeDelivery]) -> String {
     let unreachable = |name: &NodeName| {
-        let lost = |one: &EdgeDelivery| one.state == DeliveryState::Unreachable;
-        delivery.iter().any(|one| one.edge == *name && lost(one))
+        let lost = |entry: &EdgeDelivery| entry.state == DeliveryState::Unreachable;
+        delivery.iter().any(|entry| entry.edge == *name && lost(entry))
     };
-    let names_of = pending.iter().map(|name| {
+    let names = pending.iter().map(|name| {
         if unreachable(name) { format!("{name} (unreachable)") } else { name.to_string() }
     });
-    names_of.collect::<Vec<_>>().join(", ")
+    names.collect::<Vec<_>>().join(", ")
 }
 
-/// ` after 4.4 ms`: when the last of the edges that have applied it had done so.
-fn slowest(delivery: &[EdgeDelivery]) -> String {
+/// ` after 4.4 ms`: the latency of the slowest edge that has acknowledged the purge.
+fn format_latency(delivery: &[EdgeDelivery]) -> String {
     let acked = delivery.iter().filter(|edge| edge.state == DeliveryState::Acked);
     let latest = acked.filter_map(|edge| edge.latency_ms).max_by(f64::total_cmp);
     latest.map_or_else(String::new, |latest| format!(" after {latest:.1} ms"))
 }
 
 /// A missing acknowledgement is a failure, although the purge remains valid.
-fn judge(outcome: &Outcome, timeout: &str) -> Result<(), CommandError> {
+fn check_outcome(outcome: &PurgeOutcome, timeout: &str) -> Result<(), CommandError> {
     if outcome.receipt.edges.total == 0 && outcome.wait != PurgeWait::None.to_string() {
         return Err(CommandError::Failed(format!("{NO_EDGE}; see `meridian status`")));
     }
@@ -355,14 +356,14 @@ mod tests {
     use serde_json::{Value, json};
     use tokio::time::Instant;
 
-    use super::{Goal, Outcome, Sent, judge, text};
+    use super::{AckGoal, PurgeOutcome, PendingPurge, check_outcome, format_outcome};
     use crate::client::Client;
     use crate::error::CommandError;
     use crate::scripted::{Reaction, Scripted, ok};
 
-    fn goal(wait: &str) -> Goal {
+    fn goal(wait: &str) -> AckGoal {
         let region = ["fra-1".to_owned(), "fra-2".to_owned()].into();
-        Goal { wait: wait.parse().unwrap(), region }
+        AckGoal { wait: wait.parse().unwrap(), region }
     }
 
     fn edges(acked: usize, pending: &[&str], lapsed: &[&str]) -> Value {
@@ -395,15 +396,15 @@ mod tests {
         control: &Scripted,
         wait: &str,
         timeout: Duration,
-    ) -> Result<Outcome, CommandError> {
-        let sent = Sent {
+    ) -> Result<PurgeOutcome, CommandError> {
+        let sent = PendingPurge {
             control: &Client::new(control.url(), Some("the-token".to_owned())).unwrap(),
-            order: &tag(),
+            request: &tag(),
             key: "the-key".to_owned(),
             goal: goal(wait),
             deadline: Instant::now() + timeout,
         };
-        sent.outcome().await
+        sent.run().await
     }
 
     #[test]
@@ -421,7 +422,7 @@ mod tests {
         ];
         for (wait, edges, want) in rows {
             let delivery: Delivery = serde_json::from_value(edges.clone()).unwrap();
-            assert_eq!(goal(wait).missing(&delivery), want, "{wait}, {edges}");
+            assert_eq!(goal(wait).missing_edges(&delivery), want, "{wait}, {edges}");
         }
     }
 
@@ -478,7 +479,7 @@ mod tests {
         let reactions = [receipt(&one), view(&one), refused(503, "overloaded"), view(&all)];
         let control = Scripted::start(reactions).await;
         let outcome = send(&control, "effective", Duration::from_secs(10)).await.unwrap();
-        assert!(judge(&outcome, "10s").is_ok());
+        assert!(check_outcome(&outcome, "10s").is_ok());
         assert_eq!(control.requests().len(), 4, "{:?}", control.requests());
     }
 
@@ -487,10 +488,10 @@ mod tests {
         let one = edges(1, &["iad-1"], &[]);
         let control = Scripted::start([receipt(&one), view(&one)]).await;
         let outcome = send(&control, "effective", Duration::from_millis(150)).await.unwrap();
-        let error = judge(&outcome, "150ms").unwrap_err();
+        let error = check_outcome(&outcome, "150ms").unwrap_err();
         assert!(error.to_string().contains("iad-1"), "{error}");
         assert_eq!(error.exit_code(), 1.into());
-        let names_of = text(&tag(), &outcome);
+        let names_of = format_outcome(&tag(), &outcome);
         let want = "purged tag:a, at 1 of 2 edges after 3.2 ms\npending: iad-1\nid p1";
         assert_eq!(names_of, want);
     }

@@ -1,27 +1,27 @@
-//! Where others find a listener of this machine.
+//! The address at which other hosts reach a local listener.
 
 use std::net::{IpAddr, SocketAddr};
 
 use nix::ifaddrs::getifaddrs;
 use nix::net::if_::InterfaceFlags;
 
-/// The address to open for a listener: of one at all addresses, that of the first network interface, since
-/// `0.0.0.0` leads others nowhere. A machine without a network has its loopback address.
-pub(crate) fn reachable(listen: SocketAddr) -> SocketAddr {
+/// The address to advertise for a listener. Clients cannot connect to `0.0.0.0`, so a wildcard
+/// address is replaced by that of the first network interface, or by loopback if there is none.
+pub(crate) fn reachable_addr(listen: SocketAddr) -> SocketAddr {
     if !listen.ip().is_unspecified() {
         return listen;
     }
     let loopback: IpAddr = [127, 0, 0, 1].into();
-    let found = nearest(own_addresses(), listen.is_ipv6());
+    let found = pick_address(interface_addresses(), listen.is_ipv6());
     SocketAddr::new(found.unwrap_or(loopback), listen.port())
 }
 
-/// The addresses of interfaces that are connected, in the order of the system.
-fn own_addresses() -> Vec<IpAddr> {
-    let works = InterfaceFlags::IFF_UP | InterfaceFlags::IFF_RUNNING;
+/// The addresses of the interfaces that are up and running, in the system's order.
+fn interface_addresses() -> Vec<IpAddr> {
+    let required = InterfaceFlags::IFF_UP | InterfaceFlags::IFF_RUNNING;
     let interfaces = getifaddrs().into_iter().flatten();
-    let working = interfaces.filter(|interface| interface.flags.contains(works));
-    let addresses = working.filter_map(|interface| {
+    let active = interfaces.filter(|interface| interface.flags.contains(required));
+    let addresses = active.filter_map(|interface| {
         let address = interface.address?;
         let v4 = address.as_sockaddr_in().map(|address| IpAddr::V4(address.ip()));
         v4.or_else(|| address.as_sockaddr_in6().map(|address| IpAddr::V6(address.ip())))
@@ -29,12 +29,12 @@ fn own_addresses() -> Vec<IpAddr> {
     addresses.collect()
 }
 
-/// The first address that others can use: of IPv4 if there is one, which also reaches a listener at `::`.
-fn nearest(addresses: Vec<IpAddr>, takes_v6: bool) -> Option<IpAddr> {
+/// The first address that other hosts can use. Prefers IPv4, which also reaches a listener at `::`.
+fn pick_address(addresses: Vec<IpAddr>, allow_v6: bool) -> Option<IpAddr> {
     let is_usable = |address: &IpAddr| match address {
         IpAddr::V4(address) => !address.is_loopback() && !address.is_link_local(),
         IpAddr::V6(address) => {
-            takes_v6 && !address.is_loopback() && !address.is_unicast_link_local()
+            allow_v6 && !address.is_loopback() && !address.is_unicast_link_local()
         }
     };
     addresses.into_iter().filter(is_usable).min_by_key(IpAddr::is_ipv6)
@@ -42,7 +42,7 @@ fn nearest(addresses: Vec<IpAddr>, takes_v6: bool) -> Option<IpAddr> {
 
 #[cfg(test)]
 mod tests {
-    use super::{nearest, reachable};
+    use super::{pick_address, reachable_addr};
 
     #[test]
     fn others_are_told_an_address_of_a_network() {
@@ -55,10 +55,10 @@ mod tests {
         ];
         for (addresses, takes_v6, want) in rows {
             let parsed = addresses.iter().map(|address| address.parse().unwrap()).collect();
-            let got = nearest(parsed, takes_v6).map(|address| address.to_string());
+            let got = pick_address(parsed, takes_v6).map(|address| address.to_string());
             assert_eq!(got.as_deref(), want, "{addresses:?}");
         }
-        assert!(!reachable("0.0.0.0:81".parse().unwrap()).ip().is_unspecified());
-        assert_eq!(reachable("127.0.0.1:81".parse().unwrap()).to_string(), "127.0.0.1:81");
+        assert!(!reachable_addr("0.0.0.0:81".parse().unwrap()).ip().is_unspecified());
+        assert_eq!(reachable_addr("127.0.0.1:81".parse().unwrap()).to_string(), "127.0.0.1:81");
     }
 }

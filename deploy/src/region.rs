@@ -19,54 +19,54 @@ use tokio::time::{Instant, sleep};
 
 use crate::cli::{RegionAction, RegionArgs};
 use crate::error::CommandError;
-use crate::output::{Format, notice, write_result};
+use crate::output::{Format, print_notice, write_result};
 use crate::run::runtime;
-use crate::seed::patience::patiently;
+use crate::seed::retry::with_retries;
 use crate::target::{EdgeAddress, Target};
-use crate::up::orders::{RegionChange, ask};
+use crate::up::admin_socket::{RegionChange, send_request};
 
 /// Interval between status checks.
-const LOOK: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Time limit until the control plane knows edges that are ready.
-const KNOWN_WITHIN: Duration = Duration::from_secs(30);
+/// Timeout for ready edges to become healthy in the control plane.
+const REGISTER_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Time until front doors know of a drain, and clients that they sent before have made their
-/// requests.
-const SETTLES: Duration = Duration::from_secs(1);
+/// Time for front doors to learn of a drain, and for clients that they already redirected to send
+/// their requests.
+const DRAIN_DELAY: Duration = Duration::from_secs(1);
 
-/// Limit of responses that a new region fetches from the nearest one.
-const WARM: usize = 5_000;
+/// Max responses that a new region fetches from the nearest one.
+const MAX_WARM_URLS: usize = 5_000;
 
-/// The result of `add` or `remove`.
+/// The result of `add_region` or `remove_region`.
 #[derive(Debug, Serialize)]
-struct Changed {
+struct ChangeResult {
     region: String,
     edges: Vec<String>,
-    /// Number of responses that it has fetched at the start.
+    /// Number of responses cached by `--warm`.
     #[serde(skip_serializing_if = "Option::is_none")]
     seeded: Option<u64>,
 }
 
 /// Changes the region in the control plane, and in a running `up` if edges start or stop.
-pub(crate) fn region(args: &RegionArgs) -> Result<(), CommandError> {
+pub(crate) fn run_region(args: &RegionArgs) -> Result<(), CommandError> {
     let target = Target::find(&args.target)?;
-    let format = Format::of(args.target.json);
-    let intended = |intent, effect: &str| {
-        let answer = runtime(1)?.block_on(intend(&target, args, intent))?;
-        write_result(&answer, format, |_| format!("{} is {effect}", args.region))
+    let format = Format::from_flag(args.target.json);
+    let apply = |intent, effect: &str| {
+        let response = runtime(1)?.block_on(set_intent(&target, args, intent))?;
+        write_result(&response, format, |_| format!("{} is {effect}", args.region))
     };
     let Some(action) = args.action else {
-        let shown = runtime(1)?.block_on(state(&target, args.region.as_str()))?;
-        return write_result(&shown, format, described);
+        let view = runtime(1)?.block_on(fetch_region(&target, args.region.as_str()))?;
+        return write_result(&view, format, format_region);
     };
     match action {
-        RegionAction::Drain => intended(Intent::Drained, "drained: it gets no new clients"),
+        RegionAction::Drain => apply(Intent::Drained, "drained: it gets no new clients"),
         RegionAction::Undrain => {
-            intended(Intent::Active, "active: it gets clients again, if it is healthy")
+            apply(Intent::Active, "active: it gets clients again, if it is healthy")
         }
         RegionAction::Add => {
-            let changed = runtime(1)?.block_on(add(&target, args))?;
+            let changed = runtime(1)?.block_on(add_region(&target, args))?;
             write_result(&changed, format, |changed| {
                 let seeded = changed.seeded.map(|urls| format!(", with {urls} URLs cached"));
                 let (region, edges) = (&changed.region, changed.edges.join(", "));
@@ -74,7 +74,7 @@ pub(crate) fn region(args: &RegionArgs) -> Result<(), CommandError> {
             })
         }
         RegionAction::Remove => {
-            let changed = runtime(1)?.block_on(remove(&target, args))?;
+            let changed = runtime(1)?.block_on(remove_region(&target, args))?;
             write_result(&changed, format, |changed| {
                 format!("removed {}: {}", changed.region, changed.edges.join(", "))
             })
@@ -83,17 +83,17 @@ pub(crate) fn region(args: &RegionArgs) -> Result<(), CommandError> {
 }
 
 /// The region as the control plane sees it.
-async fn state(target: &Target, region: &str) -> Result<RegionView, CommandError> {
+async fn fetch_region(target: &Target, region: &str) -> Result<RegionView, CommandError> {
     let all: Regions = target.control.get_edge_state("/v1/regions").await?;
-    let known = Vec::from_iter(all.regions.iter().map(|one| one.region.to_string())).join(", ");
-    let found = all.regions.into_iter().find(|one| one.region.as_str() == region);
+    let names = Vec::from_iter(all.regions.iter().map(|view| view.region.to_string())).join(", ");
+    let found = all.regions.into_iter().find(|view| view.region.as_str() == region);
     found.ok_or_else(|| {
-        CommandError::Usage(format!("there is no region {region}; the regions are {known}"))
+        CommandError::Usage(format!("there is no region {region}; the regions are {names}"))
     })
 }
 
 /// `fra, Frankfurt: active, 2 of 2 edges healthy`.
-fn described(region: &RegionView) -> String {
+fn format_region(region: &RegionView) -> String {
     let city = if region.city.is_empty() { String::new() } else { format!(", {}", region.city) };
     let effect = match region.state {
         RegionState::Active | RegionState::Degraded => "",
@@ -106,19 +106,19 @@ fn described(region: &RegionView) -> String {
     )
 }
 
-async fn intend(
+async fn set_intent(
     target: &Target,
     args: &RegionArgs,
     intent: Intent,
 ) -> Result<RegionView, CommandError> {
     let path = format!("/v1/regions/{}/intent", args.region);
-    let order = json!(IntentRequest { state: intent });
-    let region = patiently(async || target.control.put(&path, &order).await).await?;
+    let request = json!(IntentRequest { state: intent });
+    let region = with_retries(async || target.control.put(&path, &request).await).await?;
     RegionView::deserialize(region).map_err(|error| CommandError::Failed(error.to_string()))
 }
 
-/// The folder of the `up` to change.
-fn here(target: &Target) -> Result<&Path, CommandError> {
+/// The directory of the `up` to change.
+fn local_dir(target: &Target) -> Result<&Path, CommandError> {
     if target.cluster.is_some() {
         return Ok(&target.dir);
     }
@@ -127,75 +127,75 @@ fn here(target: &Target) -> Result<&Path, CommandError> {
     Err(CommandError::Usage(text.to_owned()))
 }
 
-async fn ordered(dir: &Path, order: RegionChange) -> Result<Vec<String>, CommandError> {
+async fn request_change(dir: &Path, request: RegionChange) -> Result<Vec<String>, CommandError> {
     let dir = dir.to_owned();
-    let ended = tokio::task::spawn_blocking(move || ask(&dir, &order)).await;
-    let answer = ended.map_err(|error| CommandError::Failed(error.to_string()))?;
-    let answer = answer
+    let joined = tokio::task::spawn_blocking(move || send_request(&dir, &request)).await;
+    let response = joined.map_err(|error| CommandError::Failed(error.to_string()))?;
+    let response = response
         .map_err(|error| CommandError::Failed(format!("cannot reach the running `up`: {error}")))?;
-    answer.map_err(CommandError::Failed)
+    response.map_err(CommandError::Failed)
 }
 
-async fn add(target: &Target, args: &RegionArgs) -> Result<Changed, CommandError> {
-    let dir = here(target)?;
+async fn add_region(target: &Target, args: &RegionArgs) -> Result<ChangeResult, CommandError> {
+    let dir = local_dir(target)?;
     if find_place(args.region.as_str()).is_none() {
         let text = format!("{} is not a known region", args.region);
         return Err(CommandError::Usage(text));
     }
-    let before = target.edges().await?;
-    if before.iter().any(|edge| edge.region == args.region) {
+    let existing = target.edges().await?;
+    if existing.iter().any(|edge| edge.region == args.region) {
         return Err(CommandError::Usage(format!("region {} already has edges", args.region)));
     }
-    intend(target, args, Intent::Drained).await?;
-    let order = RegionChange::Add { region: args.region.clone(), edges: args.edges.get() };
+    set_intent(target, args, Intent::Drained).await?;
+    let request = RegionChange::Add { region: args.region.clone(), edges: args.edges.get() };
     let added = async {
-        let edges = ordered(dir, order).await?;
-        known(target, &edges).await?;
+        let edges = request_change(dir, request).await?;
+        wait_healthy(target, &edges).await?;
         Ok::<_, CommandError>(edges)
     };
     let edges = match added.await {
         Ok(edges) => edges,
         Err(error) => {
             // Cleans up after a failure: removes the edges and the drain.
-            drop(ordered(dir, RegionChange::Remove { region: args.region.clone() }).await);
-            drop(intend(target, args, Intent::Active).await);
+            drop(request_change(dir, RegionChange::Remove { region: args.region.clone() }).await);
+            drop(set_intent(target, args, Intent::Active).await);
             return Err(error);
         }
     };
-    let seeded = if args.warm { Some(warm(target, args, &before).await?) } else { None };
-    intend(target, args, Intent::Active).await?;
-    Ok(Changed { region: args.region.to_string(), edges, seeded })
+    let seeded = if args.warm { Some(warm_region(target, args, &existing).await?) } else { None };
+    set_intent(target, args, Intent::Active).await?;
+    Ok(ChangeResult { region: args.region.to_string(), edges, seeded })
 }
 
-/// Waits until the control plane knows the edges.
-async fn known(target: &Target, names: &[String]) -> Result<(), CommandError> {
-    let end = Instant::now() + KNOWN_WITHIN;
+/// Waits until the control plane lists the edges as healthy.
+async fn wait_healthy(target: &Target, names: &[String]) -> Result<(), CommandError> {
+    let deadline = Instant::now() + REGISTER_TIMEOUT;
     loop {
-        let known: Edges = target.control.get_edge_state("/v1/edges").await?;
+        let registry: Edges = target.control.get_edge_state("/v1/edges").await?;
         let healthy = |name: &String| {
-            let mut edges = known.edges.iter();
+            let mut edges = registry.edges.iter();
             edges.any(|edge| edge.name.as_str() == name && edge.state == EdgeState::Healthy)
         };
         if names.iter().all(healthy) {
             return Ok(());
         }
-        if Instant::now() > end {
+        if Instant::now() > deadline {
             let text = "the edges run, but the control plane does not receive their heartbeats; \
                         the region stays drained";
             return Err(CommandError::Failed(text.to_owned()));
         }
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
-/// Lets the new edges fetch what the nearest region has stored. Returns the number of URLs.
-async fn warm(
+/// Seeds the new edges with what the nearest region has cached. Returns the number of URLs.
+async fn warm_region(
     target: &Target,
     args: &RegionArgs,
-    before: &[EdgeAddress],
+    existing: &[EdgeAddress],
 ) -> Result<u64, CommandError> {
-    let far = |edge: &EdgeAddress| round_trip(args.region.as_str(), edge.region.as_str());
-    let nearest = before.iter().min_by(|a, b| match (far(a), far(b)) {
+    let rtt = |edge: &EdgeAddress| round_trip(args.region.as_str(), edge.region.as_str());
+    let nearest = existing.iter().min_by(|a, b| match (rtt(a), rtt(b)) {
         (Some(a), Some(b)) => a.cmp(&b),
         (Some(_), None) => Ordering::Less,
         (None, Some(_)) => Ordering::Greater,
@@ -203,21 +203,21 @@ async fn warm(
     });
     let Some(nearest) = nearest else { return Ok(0) };
     let stored: Vec<SeedUrl> =
-        target.edge_reader(nearest)?.get(&format!("/v1/stored?most={WARM}")).await?;
+        target.edge_reader(nearest)?.get(&format!("/v1/stored?most={MAX_WARM_URLS}")).await?;
     if stored.is_empty() {
-        notice(&format!("{} has no cached responses: {} starts empty", nearest.name, args.region));
+        print_notice(&format!("{} has no cached responses: {} starts empty", nearest.name, args.region));
         return Ok(0);
     }
     let urls = stored.len();
-    let order = SeedOrder { urls: stored, regions: vec![args.region.clone()], pin_until: None };
-    let mut view: SeedView = target.control.post("/v1/seeds", &order).await?;
+    let request = SeedOrder { urls: stored, regions: vec![args.region.clone()], pin_until: None };
+    let mut view: SeedView = target.control.post("/v1/seeds", &request).await?;
     while view.state == SeedState::Running {
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
         let path = format!("/v1/seeds/{}", view.id);
-        view = patiently(async || target.control.get(&path).await).await?;
+        view = with_retries(async || target.control.get(&path).await).await?;
     }
     if view.state != SeedState::Done {
-        notice(&format!(
+        print_notice(&format!(
             "not all of {urls} URLs could be fetched: meridian seed --show {}",
             view.id
         ));
@@ -225,25 +225,25 @@ async fn warm(
     Ok(view.edges.iter().map(|edge| edge.stored).min().unwrap_or(0))
 }
 
-async fn remove(target: &Target, args: &RegionArgs) -> Result<Changed, CommandError> {
-    let dir = here(target)?;
+async fn remove_region(target: &Target, args: &RegionArgs) -> Result<ChangeResult, CommandError> {
+    let dir = local_dir(target)?;
     target.edges_in(Some(args.region.as_str())).await?;
-    intend(target, args, Intent::Drained).await?;
-    sleep(SETTLES).await;
-    let edges = match ordered(dir, RegionChange::Remove { region: args.region.clone() }).await {
+    set_intent(target, args, Intent::Drained).await?;
+    sleep(DRAIN_DELAY).await;
+    let edges = match request_change(dir, RegionChange::Remove { region: args.region.clone() }).await {
         Ok(edges) => edges,
         Err(error) => {
-            intend(target, args, Intent::Active).await?;
+            set_intent(target, args, Intent::Active).await?;
             return Err(error);
         }
     };
     for edge in &edges {
         match target.control.delete::<Value>(&format!("/v1/edges/{edge}")).await {
             Ok(_) => {}
-            Err(error) if error.is_missing() => {} // it has unregistered itself
+            Err(error) if error.is_not_found() => {} // it has unregistered itself
             Err(error) => return Err(error.into()),
         }
     }
-    intend(target, args, Intent::Active).await?;
-    Ok(Changed { region: args.region.to_string(), edges, seeded: None })
+    set_intent(target, args, Intent::Active).await?;
+    Ok(ChangeResult { region: args.region.to_string(), edges, seeded: None })
 }

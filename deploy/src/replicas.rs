@@ -6,36 +6,36 @@ use crate::table::Table;
 
 pub(crate) struct Replica<'s> {
     pub(crate) name: &'s str,
-    /// `None`: it did not answer.
+    /// `None` if the replica did not respond.
     pub(crate) status: Option<&'s ReplicaStatus>,
 }
 
 /// The replicas, and how far each is behind the newest one.
-pub(crate) fn table(replicas: &[Replica<'_>]) -> String {
+pub(crate) fn format_replicas(replicas: &[Replica<'_>]) -> String {
     if replicas.is_empty() {
         return String::new();
     }
-    let applied = replicas.iter().filter_map(|one| Some(one.status?.positions.applied));
-    let furthest = applied.max().unwrap_or_default();
+    let applied = replicas.iter().filter_map(|replica| Some(replica.status?.positions.applied));
+    let max_applied = applied.max().unwrap_or_default();
     let mut table = Table::default()
-        .words("replica")
-        .words("raft role")
-        .words("follows")
-        .numbers("term")
-        .numbers("applied")
-        .numbers("behind");
+        .text_col("replica")
+        .text_col("raft role")
+        .text_col("follows")
+        .num_col("term")
+        .num_col("applied")
+        .num_col("behind");
     for Replica { name, status } in replicas {
         let number = |read: &dyn Fn(&ReplicaStatus) -> u64| {
             status.map_or_else(|| "-".to_owned(), |status| read(status).to_string())
         };
         let leader = status.and_then(|status| status.leader.as_ref());
-        table.row([
+        table.add_row([
             (*name).to_owned(),
             status.map_or("unknown", |status| status.role.as_str()).to_owned(),
             leader.map_or_else(|| "-".to_owned(), ToString::to_string),
             number(&|status| status.term),
             number(&|status| status.positions.applied),
-            number(&|status| furthest.saturating_sub(status.positions.applied)),
+            number(&|status| max_applied.saturating_sub(status.positions.applied)),
         ]);
     }
     format!("\n{table}")
@@ -45,7 +45,7 @@ pub(crate) fn table(replicas: &[Replica<'_>]) -> String {
 mod tests {
     use meridian_control_wire::replica_status::{LogPositions, ReplicaStatus};
 
-    use super::{Replica, table};
+    use super::{Replica, format_replicas};
 
     /// The answer of a single replica.
     const ANSWER: &str = r#"{"name":"control-1","region":"fra","version":"0.1.0","role":"leader",
@@ -67,7 +67,7 @@ mod tests {
         let row = |name, status| Replica { name, status };
         let rows =
             [row("control-1", Some(&leader)), row("control-2", Some(&follower)), row("c-3", None)];
-        let lines: Vec<Vec<String>> = table(&rows)
+        let lines: Vec<Vec<String>> = format_replicas(&rows)
             .lines()
             .skip(2)
             .map(|line| line.split_whitespace().map(str::to_owned).collect())
@@ -75,6 +75,6 @@ mod tests {
         assert_eq!(lines[0], ["control-1", "leader", "control-1", "3", "7", "0"]);
         assert_eq!(lines[1], ["control-2", "follower", "control-1", "3", "5", "2"]);
         assert_eq!(lines[2], ["c-3", "unknown", "-", "-", "-", "-"]);
-        assert_eq!(table(&[]), "");
+        assert_eq!(format_replicas(&[]), "");
     }
 }

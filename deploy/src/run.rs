@@ -1,8 +1,8 @@
 //! Runs one node in the foreground: start, signals, drain.
 //!
 //! # Invariants
-//! - The process always ends: a limited time after the first stop signal, or at once after the
-//!   second.
+//! - The process always exits: within a limited time after the first stop signal, or immediately
+//!   after the second.
 
 pub(crate) mod edge;
 pub(crate) mod joined;
@@ -37,44 +37,46 @@ use tokio_util::sync::CancellationToken;
 
 use crate::cli::node::{HoldArgs, ProcessArgs};
 use crate::error::CommandError;
-use crate::run::traces::Recorded;
-use crate::run::upgrade::{Predecessor, Upgrades};
-use crate::service_manager::inform;
+use crate::run::traces::TracedRole;
+use crate::run::upgrade::{Predecessor, Upgrader};
+use crate::service_manager::notify_loop;
 use crate::telemetry;
 
 pub(crate) use crate::run::runtime::runtime;
 
 pub(crate) mod traces;
 
-/// Time for the cleanup of a role after `drain_timeout`. An edge leaves two seconds of it to its disk.
-const GRACE: Duration = Duration::from_secs(3);
+/// Time for a role's cleanup after `drain_timeout`. An edge reserves two seconds of it for its disk
+/// cache.
+const CLEANUP_GRACE: Duration = Duration::from_secs(3);
 
 /// Time for blocking tasks (files, DNS) at the very end.
 const BLOCKING_GRACE: Duration = Duration::from_millis(500);
 
-/// The settings of a process in the configuration of every role.
-pub(crate) trait Node: Role + Clone + Send + 'static {
-    /// What its health listener answers when a service manager may go on.
-    const READY: &'static str;
+/// The process-level settings that the configuration of every role has.
+pub(crate) trait NodeConfig: Role + Clone + Send + 'static {
+    /// The path on the health listener that succeeds once a service manager may consider the node
+    /// started.
+    const READY_PATH: &'static str;
     /// Threads of its runtime; an edge has additional threads for requests.
     fn workers(&self) -> usize;
     fn name(&self) -> &NodeName;
     fn listen(&self) -> SocketAddr;
-    /// Where it answers whether it is ready.
-    fn health(&self) -> SocketAddr;
-    /// The addresses that it opens itself.
-    fn own_addresses(&self) -> Vec<SocketAddr>;
+    /// The address of the health endpoints.
+    fn health_addr(&self) -> SocketAddr;
+    /// The addresses that the node binds itself.
+    fn listen_addrs(&self) -> Vec<SocketAddr>;
     fn log(&self) -> &Log;
-    /// Time limit for running requests after the stop signal.
+    /// Timeout for in-flight requests after the stop signal.
     fn drain_timeout(&self) -> Duration;
-    /// Whether a changed file counts without a signal.
+    /// Whether a changed file is reloaded without a signal.
     fn watch(&self) -> bool;
 }
 
 macro_rules! node {
     ($role:ty, $limits:ident, $health:ident, $ready:literal, $workers:expr, $own:expr) => {
-        impl Node for $role {
-            const READY: &'static str = $ready;
+        impl NodeConfig for $role {
+            const READY_PATH: &'static str = $ready;
             fn workers(&self) -> usize {
                 let workers: fn(&Self) -> usize = $workers;
                 workers(self)
@@ -85,10 +87,10 @@ macro_rules! node {
             fn listen(&self) -> SocketAddr {
                 self.listen
             }
-            fn health(&self) -> SocketAddr {
+            fn health_addr(&self) -> SocketAddr {
                 self.$health
             }
-            fn own_addresses(&self) -> Vec<SocketAddr> {
+            fn listen_addrs(&self) -> Vec<SocketAddr> {
                 let own: fn(&Self) -> Vec<SocketAddr> = $own;
                 own(self)
             }
@@ -110,8 +112,9 @@ node!(Edge, accept, admin, "/readyz", |_| 2, |edge| {
     [edge.listen, edge.admin].into_iter().chain(tls).collect()
 });
 node!(Origin, limits, admin, "/readyz", |_| 2, |origin| vec![origin.listen, origin.admin]);
-// A purge passes through a dozen tasks: on a single thread none of them has to wake another thread. The first replica
-// that starts is not ready before others have: a service manager would end it.
+// One thread: a purge passes through a dozen tasks, and none of them has to wake another thread.
+// `/healthz`: the first replica is not ready until others have started, so a service manager would
+// kill it.
 node!(Control, limits, listen, "/healthz", |_| 1, |control| vec![control.listen]);
 node!(
     Front,
@@ -128,71 +131,71 @@ node!(
     }
 );
 
-/// Runs the node with the configuration of `reloads` by the `run` function of its role, until a signal.
-pub(crate) fn node<C, F, E>(
-    reloads: Arc<Reloader<C>>,
+/// Runs a node until a stop signal. `run` is the entry point of its role.
+pub(crate) fn run_node<C, F, E>(
+    reloader: Arc<Reloader<C>>,
     args: &ProcessArgs,
     run: impl FnOnce(Arc<Reloader<C>>, CancellationToken) -> F,
 ) -> Result<(), CommandError>
 where
-    C: Node + Recorded,
+    C: NodeConfig + TracedRole,
     F: Future<Output = Result<(), E>>,
     E: Error + Send + Sync + 'static,
 {
     open_files::raise_limit();
-    let config = reloads.running();
-    let read = reload::read(&reloads); // before all that takes time: a change meanwhile counts, too
-    let before = Predecessor::find()?;
+    let config = reloader.running();
+    let fingerprint = reload::fingerprint_blocking(&reloader); // before any slow step, so that a change during startup is detected
+    let predecessor = Predecessor::find()?;
     if !args.supervised && !args.take_over {
-        let own = config.own_addresses().into_iter();
-        own.filter(|own| handover::listeners_at(*own) == 0).try_for_each(refuse_taken)?;
+        let addr = config.listen_addrs().into_iter();
+        addr.filter(|addr| handover::listeners_at(*addr) == 0).try_for_each(check_addr_free)?;
     }
     telemetry::log_functions(args.supervised);
     telemetry::init(config.log());
-    reloads.set_process_hook(|config| telemetry::set_level(config.log()));
+    reloader.set_process_hook(|config| telemetry::set_level(config.log()));
     let name = config.name().to_string();
-    traces::start(&config, &name)?;
-    let limit = config.drain_timeout() + GRACE;
+    traces::start_tracing(&config, &name)?;
+    let stop_timeout = config.drain_timeout() + CLEANUP_GRACE;
     tracing::info!(role = C::NAME, node = name, listen = %config.listen(), "starting");
 
     let stop = CancellationToken::new();
     if args.supervised {
         let stop = stop.clone();
-        follow_stdin(move || stop.cancel());
+        on_stdin_closed(move || stop.cancel());
     }
-    let (health, runtime) = (config.health(), runtime(config.workers())?);
+    let (health, runtime) = (config.health_addr(), runtime(config.workers())?);
     let outcome = runtime.block_on(async {
-        let asked = Arc::new(Notify::new());
-        let hung_up = Arc::clone(&asked);
-        let signals = Signals::new(move || hung_up.notify_one())?;
-        let upgrades = Upgrades::of::<C>(args, before)?;
-        let running = run(Arc::clone(&reloads), stop.clone());
+        let reload_signal = Arc::new(Notify::new());
+        let on_sighup = Arc::clone(&reload_signal);
+        let signals = Signals::new(move || on_sighup.notify_one())?;
+        let upgrades = Upgrader::new::<C>(args, predecessor)?;
+        let running = run(Arc::clone(&reloader), stop.clone());
         tokio::select! { // the other futures are not needed any more
-            biased; // a process that takes over has to hear so before this one ends
+            biased; // a successor must be notified before this process exits
             never = upgrades.serve(&stop) => match never {},
             outcome = running => {
                 outcome.map_err(|source| CommandError::Node { node: name, source: source.into() })
             }
-            () = overdue(&stop, limit) => {
-                Err(CommandError::Overdue { node: name, seconds: limit.as_secs() })
+            () = drain_deadline(&stop, stop_timeout) => {
+                Err(CommandError::StopTimeout { node: name, seconds: stop_timeout.as_secs() })
             }
-            () = drain_on_signal(signals, &stop) => process::exit(1), // second signal: stop at once
-            never = inform(health, C::READY, &stop) => match never {},
-            never = reload::follow(reloads, read, asked, C::watch) => match never {},
+            () = drain_on_signal(signals, &stop) => process::exit(1), // second signal: exit immediately
+            never = notify_loop(health, C::READY_PATH, &stop) => match never {},
+            never = reload::reload_loop(reloader, fingerprint, reload_signal, C::watch) => match never {},
         }
     });
     runtime.shutdown_timeout(BLOCKING_GRACE);
-    meridian_control_node::traces::finish(traces::LAST);
+    meridian_control_node::traces::finish(traces::FLUSH_TIMEOUT);
     if outcome.is_ok() {
         tracing::info!("drained");
     }
     outcome
 }
 
-/// Rejects an address at which another process listens. Nodes could share it, but then each would get
-/// a part of the clients.
-pub(crate) fn refuse_taken(address: SocketAddr) -> Result<(), CommandError> {
-    // It does not listen: a TCP health check could succeed before the node serves.
+/// Fails if another process listens on `address`. Nodes could share it, but each would then get
+/// only some of the clients.
+pub(crate) fn check_addr_free(address: SocketAddr) -> Result<(), CommandError> {
+    // Bind without listening, or a TCP health check could succeed before the node serves.
     let bind = || {
         let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
         socket.set_reuse_address(true)?; // ignores the connections of an earlier process
@@ -210,37 +213,37 @@ pub(crate) fn refuse_taken(address: SocketAddr) -> Result<(), CommandError> {
 }
 
 /// Holds the listeners of front doors until a signal.
-pub(crate) fn hold(args: &HoldArgs) -> Result<(), CommandError> {
+pub(crate) fn run_hold(args: &HoldArgs) -> Result<(), CommandError> {
     telemetry::init(&Log::default());
     runtime(1)?.block_on(async {
         let mut signals =
             Signals::new(|| tracing::info!("SIGHUP ignored: there is no configuration"))?;
         tokio::select! { // nothing to drain: front doors own the sockets that they got
-            held = front::hold_sockets(&args.socket) => held.map_err(|source| {
+            result = front::hold_sockets(&args.socket) => result.map_err(|source| {
                 CommandError::Node { node: "hold".to_owned(), source: source.into() }
             }),
-            _ = signals.next() => Ok(()),
+            _ = signals.recv() => Ok(()),
         }
     })
 }
 
 /// Completes when the time for the drain and the cleanup is over.
-async fn overdue(stop: &CancellationToken, limit: Duration) {
+async fn drain_deadline(stop: &CancellationToken, stop_timeout: Duration) {
     stop.cancelled().await;
-    sleep(limit).await;
+    sleep(stop_timeout).await;
 }
 
 /// Starts the drain at the first signal; completes at the second.
 async fn drain_on_signal(mut signals: Signals, stop: &CancellationToken) {
-    let first = signals.next().await;
+    let first = signals.recv().await;
     tracing::info!(signal = first, "stop signal received; draining");
     stop.cancel();
-    signals.next().await;
+    signals.recv().await;
 }
 
-/// Calls `end` when standard input closes, because the parent process has ended or requests a stop.
+/// Calls `callback` when standard input closes, because the parent process has ended or requests a stop.
 /// Needs its own thread, since a read of standard input cannot be cancelled.
-pub(crate) fn follow_stdin(end: impl FnOnce() + Send + 'static) {
+pub(crate) fn on_stdin_closed(callback: impl FnOnce() + Send + 'static) {
     thread::spawn(move || {
         let mut input = io::stdin().lock();
         let mut bytes = [0; 64];
@@ -251,19 +254,19 @@ pub(crate) fn follow_stdin(end: impl FnOnce() + Send + 'static) {
                 Ok(0) | Err(_) => break,
             }
         }
-        end();
+        callback();
     });
 }
 
-/// The signals that stop a process. SIGHUP is not one, since daemons get it after changes of their
-/// files, unless it says that the terminal of the process was closed.
+/// The signals that stop a process. SIGHUP means reload to a daemon, so it only stops a process
+/// whose terminal was closed.
 pub(crate) struct Signals {
     interrupt: Signal,
     terminate: Signal,
     hang_up: Signal,
-    /// Whether the end of the terminal ends the process: not after `nohup`, and not for daemons.
+    /// Whether closing the terminal stops the process; false under `nohup` and for daemons.
     needs_terminal: bool,
-    /// Takes any other SIGHUP.
+    /// Handles any other SIGHUP.
     on_hang_up: Box<dyn Fn() + Send + Sync>,
 }
 
@@ -273,7 +276,7 @@ impl Signals {
         let needs_terminal = has_terminal() && !platform::ignores_hang_up();
         let listen = |kind| {
             signal(kind)
-                .map_err(|source| CommandError::System { what: "listen to signals", source })
+                .map_err(|source| CommandError::System { action: "listen to signals", source })
         };
         Ok(Self {
             interrupt: listen(SignalKind::interrupt())?,
@@ -285,7 +288,7 @@ impl Signals {
     }
 
     /// The name of the next signal that stops the process. Cancel-safe.
-    pub(crate) async fn next(&mut self) -> &'static str {
+    pub(crate) async fn recv(&mut self) -> &'static str {
         loop {
             tokio::select! {
                 _ = self.interrupt.recv() => return "SIGINT",
@@ -311,7 +314,7 @@ mod tests {
 
     use socket2::{Domain, Socket, Type};
 
-    use super::{Front, Node, refuse_taken, runtime};
+    use super::{Front, NodeConfig, check_addr_free, runtime};
 
     #[test]
     fn a_front_door_has_one_thread_per_configured_core() {
@@ -334,9 +337,9 @@ mod tests {
         socket.bind(&SocketAddr::from(([127, 0, 0, 1], 0)).into()).unwrap();
         let address = socket.local_addr().unwrap().as_socket().unwrap();
         #[cfg(target_os = "linux")]
-        assert!(refuse_taken(address).is_ok(), "reserved, but free");
+        assert!(check_addr_free(address).is_ok(), "reserved, but free");
         socket.listen(1).unwrap();
-        let error = refuse_taken(address).unwrap_err().to_string();
+        let error = check_addr_free(address).unwrap_err().to_string();
         assert!(error.contains(&address.to_string()) && error.contains("--take-over"), "{error}");
     }
 }

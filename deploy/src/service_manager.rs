@@ -1,7 +1,8 @@
-//! What a node tells the service manager that started it: systemd, or another one with its protocol.
+//! Notifies the service manager that started the node: systemd, or another one that supports
+//! `sd_notify`.
 //!
-//! A node that does not answer its own health check is silent, and the watchdog
-//! (`WatchdogSec`) restarts it.
+//! A node that fails its own health check sends no keep-alives, so the watchdog (`WatchdogSec`)
+//! restarts it.
 
 use std::convert::Infallible;
 use std::env;
@@ -18,44 +19,44 @@ use tokio_util::sync::CancellationToken;
 
 use crate::client::Client;
 
-/// Between two questions whether the node is ready.
-const SOON: Duration = Duration::from_millis(50);
+/// Interval between readiness checks.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Tells the service manager when the node whose health listener is at `health` answers `ready`, that it is alive, and
-/// when it stops. Never completes.
-pub(crate) async fn inform(
+/// Notifies the service manager when the path `ready_path` on the listener `health` succeeds, then
+/// sends watchdog keep-alives, and reports the stop. Never completes.
+pub(crate) async fn notify_loop(
     health: SocketAddr,
-    ready: &str,
+    ready_path: &str,
     stop: &CancellationToken,
 ) -> Infallible {
     if env::var_os("NOTIFY_SOCKET").is_some() {
-        handover::wait_for(Step::Accepting).await; // until then the process before speaks for the service
-        let health = local(health);
-        // The watchdog counts already if the service has been ready before.
-        let ready = if handover::has_predecessor() { "/healthz" } else { ready };
+        handover::wait_for(Step::Accepting).await; // until then, the old process notifies for the service
+        let health = local_url(health);
+        // After an upgrade the watchdog is already armed, so do not wait for full readiness.
+        let ready_path = if handover::has_predecessor() { "/healthz" } else { ready_path };
         tokio::select! {
-            never = while_running(&health, ready) => match never {},
+            never = report_health(&health, ready_path) => match never {},
             () = stop.cancelled() => {}
         }
         if !handover::is_replaced() {
-            tell(&[NotifyState::Stopping]);
+            notify(&[NotifyState::Stopping]);
         }
     }
     pending().await
 }
 
-/// From now on, the service is that process.
-pub(crate) fn follow(process: u32) {
-    tell(&[NotifyState::MainPid(process), NotifyState::Status("")]);
+/// Makes `pid` the main process of the service.
+pub(crate) fn set_main_pid(pid: u32) {
+    notify(&[NotifyState::MainPid(pid), NotifyState::Status("")]);
 }
 
-/// Shows `words` in the status of the service.
-pub(crate) fn explain(words: &str) {
-    tell(&[NotifyState::Status(words)]);
+/// Shows `status` in the status of the service.
+pub(crate) fn set_status(status: &str) {
+    notify(&[NotifyState::Status(status)]);
 }
 
-/// The address of a health listener for this machine itself.
-pub(crate) fn local(mut health: SocketAddr) -> String {
+/// The URL at which this machine reaches a listener; a wildcard address becomes loopback.
+pub(crate) fn local_url(mut health: SocketAddr) -> String {
     match health.ip() {
         IpAddr::V4(ip) if ip.is_unspecified() => health.set_ip(Ipv4Addr::LOCALHOST.into()),
         IpAddr::V6(ip) if ip.is_unspecified() => health.set_ip(Ipv6Addr::LOCALHOST.into()),
@@ -64,48 +65,48 @@ pub(crate) fn local(mut health: SocketAddr) -> String {
     format!("http://{health}")
 }
 
-async fn while_running(health: &str, ready: &str) -> Infallible {
+async fn report_health(health: &str, ready_path: &str) -> Infallible {
     let Ok(client) = Client::new(health, None) else { return pending().await };
-    while !is_well(&client, ready).await {
-        sleep(SOON).await;
+    while !is_healthy(&client, ready_path).await {
+        sleep(POLL_INTERVAL).await;
     }
     IS_READY.store(true, Ordering::Relaxed);
-    tell(&[NotifyState::Ready]);
-    let Some(patience) = sd_notify::watchdog_enabled() else {
+    notify(&[NotifyState::Ready]);
+    let Some(watchdog) = sd_notify::watchdog_enabled() else {
         return pending().await;
     };
-    let client = client.within(patience / 2);
+    let client = client.with_timeout(watchdog / 2);
     loop {
-        if is_well(&client, "/healthz").await {
-            tell(&[NotifyState::Watchdog]);
+        if is_healthy(&client, "/healthz").await {
+            notify(&[NotifyState::Watchdog]);
         }
-        sleep(patience / 4).await;
+        sleep(watchdog / 4).await;
     }
 }
 
-async fn is_well(client: &Client, path: &str) -> bool {
+async fn is_healthy(client: &Client, path: &str) -> bool {
     client.probe(path).await.is_ok_and(|(status, _)| status == StatusCode::OK)
 }
 
-/// Whether it knows that the node is ready: before that, it must not hear so from a reload.
+/// Whether readiness has been reported. Before that, a reload must not report it.
 static IS_READY: AtomicBool = AtomicBool::new(false);
 
-/// Tells the service manager that the node takes over its configuration, until [`reloaded`].
-pub(crate) fn reloading() {
+/// Reports that the node is reloading its configuration, until [`notify_reloaded`].
+pub(crate) fn notify_reloading() {
     if IS_READY.load(Ordering::Relaxed) {
         let since = NotifyState::monotonic_usec_now();
-        tell(&[Some(NotifyState::Reloading), since.ok()].into_iter().flatten().collect::<Vec<_>>());
+        notify(&[Some(NotifyState::Reloading), since.ok()].into_iter().flatten().collect::<Vec<_>>());
     }
 }
 
-/// The node has done that.
-pub(crate) fn reloaded() {
+/// Reports that the reload has finished.
+pub(crate) fn notify_reloaded() {
     if IS_READY.load(Ordering::Relaxed) {
-        tell(&[NotifyState::Ready]);
+        notify(&[NotifyState::Ready]);
     }
 }
 
-fn tell(state: &[NotifyState<'_>]) {
+fn notify(state: &[NotifyState<'_>]) {
     if let Err(error) = sd_notify::notify(state) {
         tracing::warn!(%error, "cannot reach the service manager");
     }
@@ -113,7 +114,7 @@ fn tell(state: &[NotifyState<'_>]) {
 
 #[cfg(test)]
 mod tests {
-    use super::local;
+    use super::local_url;
 
     #[test]
     fn asks_itself_on_loopback() {
@@ -123,7 +124,7 @@ mod tests {
             ("192.0.2.1:9081", "http://192.0.2.1:9081"),
         ];
         for (listen, want) in rows {
-            assert_eq!(local(listen.parse().unwrap()), want);
+            assert_eq!(local_url(listen.parse().unwrap()), want);
         }
     }
 }

@@ -24,19 +24,19 @@ use crate::cli::site::{
     SiteAddArgs, SiteArgs, SiteCommand, SiteNameArgs, SitePutArgs, SiteWriteArgs,
 };
 use crate::cli::target::TargetArgs;
-use crate::client::{Client, query_value};
-use crate::config::site::{KEY, check_origins, in_force};
-use crate::config::{current_in, path, seen, write};
+use crate::client::{Client, encode_query};
+use crate::config::site::{SITE_PREFIX, check_origins, fetch_edge_site};
+use crate::config::{fetch_value, register_path, fetch_ap_etag, write_register};
 use crate::error::CommandError;
 use crate::numbers::format_count;
-use crate::output::{Format, notice, write_result};
+use crate::output::{Format, print_notice, write_result};
 use crate::run::runtime;
 use crate::site::confirm::Confirmation;
 use crate::table::Table;
 use crate::target::Target;
 
 /// Runs the command.
-pub(crate) fn site(args: &SiteArgs) -> Result<(), CommandError> {
+pub(crate) fn run_site(args: &SiteArgs) -> Result<(), CommandError> {
     runtime(1)?.block_on(async {
         match &args.command {
             SiteCommand::Add(args) => add_site(args).await,
@@ -59,7 +59,7 @@ pub(crate) fn site(args: &SiteArgs) -> Result<(), CommandError> {
 }
 
 fn format_key(name: &SiteName) -> String {
-    format!("{KEY}{name}")
+    format!("{SITE_PREFIX}{name}")
 }
 
 async fn add_site(args: &SiteAddArgs) -> Result<(), CommandError> {
@@ -97,7 +97,7 @@ fn read_site(name: &SiteName, path: &Path) -> Result<Site, CommandError> {
         return Err(CommandError::Usage(text));
     }
     let site = Site { name: name.clone(), ..file.site };
-    site.warnings(&KeyPath::root(&path)).iter().for_each(|one| notice(&format!("warning: {one}")));
+    site.warnings(&KeyPath::root(&path)).iter().for_each(|warning| print_notice(&format!("warning: {warning}")));
     Ok(site)
 }
 
@@ -106,22 +106,22 @@ async fn write_site(
     target: &Target,
     site: &Site,
     args: &SiteWriteArgs,
-    purges: bool,
+    purge: bool,
 ) -> Result<(), CommandError> {
     let (key, value) = (format_key(&site.name), without_defaults(site));
     check_origins(target, &key, &value).await?;
-    let before = current_in(&target.control, &key).await?.map(|(before, _)| before);
+    let before = fetch_value(&target.control, &key).await?.map(|(before, _)| before);
     let confirmation = Confirmation::begin(target, &site.name).await?;
-    write(&target.control, &key, &value, seen(&target.control, &key).await?.as_deref()).await?;
+    write_register(&target.control, &key, &value, fetch_ap_etag(&target.control, &key).await?.as_deref()).await?;
     let edges = confirmation.wait(&value, args.timeout.get()).await?;
-    if purges {
+    if purge {
         purge_site(&target.control, site).await?;
     } else if before.is_some_and(|before| list_upstream_urls(&before) != list_upstream_urls(&value))
     {
-        notice("responses from the earlier upstreams stay cached; --purge removes them");
+        print_notice("responses from the earlier upstreams stay cached; --purge removes them");
     }
-    let result = json!({"site": site.name, "edges": edges, "purged": purges});
-    write_result(&result, Format::of(args.target.json), |_| {
+    let result = json!({"site": site.name, "edges": edges, "purged": purge});
+    write_result(&result, Format::from_flag(args.target.json), |_| {
         if edges.is_empty() {
             return format!("site {} is written; no edge has confirmed it", site.name);
         }
@@ -131,8 +131,8 @@ async fn write_site(
 
 /// Purges all responses of `site`, and waits for the edges.
 pub(crate) async fn purge_site(control: &Client, site: &Site) -> Result<(), CommandError> {
-    let order = json!({"selectors": [Selector::Host(pick_host(&site.hosts))]});
-    control.post::<Value>("/v1/purges?ack=effective&timeout=5s", &order).await?;
+    let request = json!({"selectors": [Selector::Host(pick_host(&site.hosts))]});
+    control.post::<Value>("/v1/purges?ack=effective&timeout=5s", &request).await?;
     Ok(())
 }
 
@@ -141,15 +141,16 @@ fn list_upstream_urls(site: &Value) -> Vec<&str> {
     upstreams.filter_map(|upstream| upstream.get("url")?.as_str()).collect()
 }
 
-/// The site of the control plane, or else that in the file of an edge, with the name of that edge.
+/// The site from the control plane or, failing that, from an edge's configuration file, with the
+/// name of that edge.
 async fn find_site(
     target: &Target,
     key: &str,
 ) -> Result<Option<(Value, Option<String>)>, CommandError> {
-    if let Some((site, _etag)) = current_in(&target.control, key).await? {
+    if let Some((site, _etag)) = fetch_value(&target.control, key).await? {
         return Ok(Some((site, None)));
     }
-    Ok(in_force(target, key, "").await?.map(|(edge, site)| (site, Some(edge))))
+    Ok(fetch_edge_site(target, key, "").await?.map(|(edge, site)| (site, Some(edge))))
 }
 
 async fn print_site(args: &SiteNameArgs) -> Result<(), CommandError> {
@@ -157,14 +158,14 @@ async fn print_site(args: &SiteNameArgs) -> Result<(), CommandError> {
     let (site, edge) =
         found.ok_or_else(|| CommandError::Failed(format!("there is no site {}", args.name)))?;
     if let Some(edge) = edge {
-        notice(&format!("from the configuration file of {edge}; `meridian site put` replaces it"));
+        print_notice(&format!("from the configuration file of {edge}; `meridian site put` replaces it"));
     }
     let site = expand_preset(&args.name, site);
     let text = format_site_file(&site).map_err(|error| CommandError::Failed(error.to_string()))?;
-    write_result(&site, Format::of(args.target.json), |_| text.trim_end().to_owned())
+    write_result(&site, Format::from_flag(args.target.json), |_| text.trim_end().to_owned())
 }
 
-/// `config put` and the API store a site as it is written.
+/// Expands the preset, because `config put` and the API store a site as written.
 fn expand_preset(name: &SiteName, stored: Value) -> Value {
     let expanded = stored.get("preset").and_then(|_| site_from_json(name.as_str(), &stored).ok());
     expanded.map_or(stored, |site| without_defaults(&site))
@@ -172,16 +173,16 @@ fn expand_preset(name: &SiteName, stored: Value) -> Value {
 
 async fn remove_site(args: &SiteNameArgs) -> Result<(), CommandError> {
     let (target, key, name) = (Target::find(&args.target)?, format_key(&args.name), &args.name);
-    let Some((_, etag)) = current_in(&target.control, &key).await? else {
-        return Err(CommandError::Failed(match in_force(&target, &key, "").await? {
+    let Some((_, etag)) = fetch_value(&target.control, &key).await? else {
+        return Err(CommandError::Failed(match fetch_edge_site(&target, &key, "").await? {
             Some((edge, _)) => {
                 format!("site {name} is in the configuration file of {edge}: remove it there")
             }
             None => format!("there is no site {name}"),
         }));
     };
-    target.control.delete_if(&path(&key), etag.as_deref()).await?; // edges purge a site that goes
-    write_result(&json!({"removed": name}), Format::of(args.target.json), |_| {
+    target.control.delete_if(&register_path(&key), etag.as_deref()).await?; // edges purge a removed site themselves
+    write_result(&json!({"removed": name}), Format::from_flag(args.target.json), |_| {
         format!("removed site {name}")
     })
 }
@@ -197,7 +198,7 @@ struct ListedSite {
 }
 
 impl ListedSite {
-    fn of(name: &str, site: &Value, source: &'static str) -> Self {
+    fn new(name: &str, site: &Value, source: &'static str) -> Self {
         let list = |keys: &[&str]| -> Vec<String> {
             let values = keys.iter().filter_map(|key| site.get(key));
             let entries = values.flat_map(|value| {
@@ -218,35 +219,35 @@ impl ListedSite {
 
 async fn list_sites(args: &TargetArgs) -> Result<(), CommandError> {
     let (target, mut sites) = (Target::find(args)?, BTreeMap::new());
-    let mut after = Some(KEY.to_owned());
-    while let Some(key) = after.take().filter(|key| key.starts_with(KEY)) {
+    let mut after = Some(SITE_PREFIX.to_owned());
+    while let Some(key) = after.take().filter(|key| key.starts_with(SITE_PREFIX)) {
         let page: Registers =
-            target.control.get(&format!("/v1/config?after={}", query_value(&key))).await?;
+            target.control.get(&format!("/v1/config?after={}", encode_query(&key))).await?;
         for register in &page.registers {
             let (key, value, source) = match register {
-                Register::Single(one) => (&one.key, &one.value, "control"),
-                Register::Conflict(several) => (&several.key, &Value::Null, "conflict"),
+                Register::Single(single) => (&single.key, &single.value, "control"),
+                Register::Conflict(conflict) => (&conflict.key, &Value::Null, "conflict"),
             };
             sites.extend(
-                key.strip_prefix(KEY)
-                    .map(|name| (name.to_owned(), ListedSite::of(name, value, source))),
+                key.strip_prefix(SITE_PREFIX)
+                    .map(|name| (name.to_owned(), ListedSite::new(name, value, source))),
             );
         }
         after = page.next;
     }
     for name in confirm::list_site_names(&target).await? {
         if !sites.contains_key(&name)
-            && let Some((_, site)) = in_force(&target, &format!("{KEY}{name}"), "").await?
+            && let Some((_, site)) = fetch_edge_site(&target, &format!("{SITE_PREFIX}{name}"), "").await?
         {
-            sites.insert(name.clone(), ListedSite::of(&name, &site, "file"));
+            sites.insert(name.clone(), ListedSite::new(&name, &site, "file"));
         }
     }
     let sites: Vec<ListedSite> = sites.into_values().collect();
-    write_result(&json!({ "sites": sites }), Format::of(args.json), |_| {
+    write_result(&json!({ "sites": sites }), Format::from_flag(args.json), |_| {
         let mut table =
-            Table::default().words("site").words("hosts").words("origins").words("from");
+            Table::default().text_col("site").text_col("hosts").text_col("origins").text_col("from");
         for ListedSite { name, hosts, origins, source } in &sites {
-            table.row([name.clone(), hosts.join(" "), origins.join(" "), (*source).to_owned()]);
+            table.add_row([name.clone(), hosts.join(" "), origins.join(" "), (*source).to_owned()]);
         }
         table.to_string()
     })

@@ -25,19 +25,19 @@ use crate::certificates;
 use crate::cli::StatusArgs;
 use crate::client::error::ClientError;
 use crate::cluster::Cluster;
-use crate::error::{CommandError, chain};
+use crate::error::{CommandError, error_chain};
 use crate::numbers::{format_percent, format_size};
 use crate::output::{Format, write_result};
 use crate::pacelc;
-use crate::publish::serves::serves;
+use crate::publish::current::describe_served;
 use crate::replicas::{self, Replica};
 use crate::run::runtime;
-use crate::service_manager::local;
+use crate::service_manager::local_url;
 use crate::status::memory::format_memory;
-use crate::status::nodes::{NODE_TIMEOUT, NodeStatus, Probe, Traffic, node, query_node};
+use crate::status::nodes::{NODE_TIMEOUT, NodeStatus, Probe, Traffic, new_status, query_node};
 use crate::status::origins::OriginView;
-use crate::status::problems::{Problem, collect, format_problems};
-use crate::status::watch::watch;
+use crate::status::problems::{Problem, collect_problems, format_problems};
+use crate::status::watch::watch_cluster;
 use crate::table::Table;
 use crate::target::Target;
 use crate::target::single_edge::SingleEdge;
@@ -45,57 +45,57 @@ use crate::target::single_edge::SingleEdge;
 /// The status of a cluster.
 #[derive(Debug, Default, Serialize)]
 struct Status {
-    /// The front door, if the cluster runs in a local folder.
+    /// The front door, if the cluster runs in a local directory.
     front: Option<String>,
     /// The address of the site over HTTPS.
     #[serde(skip_serializing_if = "Option::is_none")]
     https: Option<String>,
-    /// What the site shows: a folder, the sample, a web server or a release.
+    /// What the site serves: a directory, the sample, a web server or a release.
     #[serde(skip_serializing_if = "Option::is_none")]
     serves: Option<String>,
     /// `None` for a single edge.
     control: Option<String>,
     nodes: Vec<NodeStatus>,
-    /// Empty if the control plane did not answer.
+    /// Empty if the control plane did not respond.
     regions: Vec<RegionView>,
-    /// Missing information and disks that take nothing, with the reasons.
+    /// Missing information and disk caches that accept no writes, with the reasons.
     notes: Vec<String>,
     /// Everything that is wrong. `--check` fails unless it is empty.
     problems: Vec<Problem>,
 }
 
 /// Collects and prints the status.
-pub(crate) fn status(args: &StatusArgs) -> Result<(), CommandError> {
+pub(crate) fn run_status(args: &StatusArgs) -> Result<(), CommandError> {
     let runtime = runtime(1)?;
     let edge = args.node.as_deref().or(args.single.edge.as_deref());
     let edge = runtime.block_on(SingleEdge::find(edge, &args.target))?;
-    let (gathered, address) = match &edge {
+    let (result, address) = match &edge {
         Some(edge) if args.watch => return Err(edge.refuse("--watch")),
         Some(edge) if args.pacelc => return Err(edge.refuse("--pacelc")),
         Some(edge) if !args.front.is_empty() => return Err(edge.refuse("--front")),
-        Some(edge) => (runtime.block_on(gather_edge(edge)), edge.admin.clone()),
-        None if args.watch => return watch(&args.target),
+        Some(edge) => (runtime.block_on(collect_edge(edge)), edge.admin.clone()),
+        None if args.watch => return watch_cluster(&args.target),
         None => {
             let target = Target::find(&args.target)?;
             if args.pacelc {
-                let prices = runtime.block_on(pacelc::prices(&target, NODE_TIMEOUT))?;
-                return write_result(&prices, Format::of(args.target.json), pacelc::text);
+                let report = runtime.block_on(pacelc::fetch_report(&target, NODE_TIMEOUT))?;
+                return write_result(&report, Format::from_flag(args.target.json), pacelc::format_report);
             }
-            (runtime.block_on(gather(&target, &args.front)), target.control_url)
+            (runtime.block_on(collect_cluster(&target, &args.front)), target.control_url)
         }
     };
-    let status = match gathered {
-        // A monitor expects a list of problems, above all when nothing answers.
+    let status = match result {
+        // A monitor expects a list of problems, especially when no node responds.
         Err(CommandError::Client(error)) if args.check => {
-            let has_answered = matches!(error, ClientError::Refused { .. });
-            let code = if has_answered { STATUS_UNKNOWN } else { "node_down" };
-            let problems = vec![Problem::found(&address, code, &chain(&error))];
+            let has_responded = matches!(error, ClientError::Rejected { .. });
+            let code = if has_responded { STATUS_UNKNOWN } else { "node_down" };
+            let problems = vec![Problem::detected(&address, code, &error_chain(&error))];
             Status { control: edge.is_none().then_some(address), problems, ..Status::default() }
         }
-        gathered => gathered?,
+        result => result?,
     };
-    let written = write_result(&status, Format::of(args.target.json), |all| text(all, args.all));
-    // Before `written`: a closed pipe counts as success.
+    let written = write_result(&status, Format::from_flag(args.target.json), |all| format_status(all, args.all));
+    // Checked before `written`, because a closed pipe is treated as success.
     match status.problems.len() {
         1 if args.check => Err(CommandError::Failed("found 1 problem".to_owned())),
         count @ 2.. if args.check => Err(CommandError::Failed(format!("found {count} problems"))),
@@ -103,56 +103,56 @@ pub(crate) fn status(args: &StatusArgs) -> Result<(), CommandError> {
     }
 }
 
-async fn gather_edge(edge: &SingleEdge) -> Result<Status, CommandError> {
+async fn collect_edge(edge: &SingleEdge) -> Result<Status, CommandError> {
     let client = edge.connect(Scope::Read).await?;
     let status: EdgeStatus = client.get("/v1/status").await?;
     edge.check_name(&status.name)?;
     let config = edge.config.as_deref();
-    let url = config.map(|own| own.public_url.clone().unwrap_or_else(|| local(own.listen)));
-    let region = config.map(|own| own.region.as_str());
-    let mut one = node(&status.name, "edge", region, url.as_deref().unwrap_or(&edge.admin));
-    one.admin = Some(edge.admin.clone());
-    one.check_health(&client, "/readyz").await;
-    let others = status.control.is_some().then(|| {
+    let url = config.map(|file| file.public_url.clone().unwrap_or_else(|| local_url(file.listen)));
+    let region = config.map(|file| file.region.as_str());
+    let mut entry = new_status(&status.name, "edge", region, url.as_deref().unwrap_or(&edge.admin));
+    entry.admin = Some(edge.admin.clone());
+    entry.check_health(&client, "/readyz").await;
+    let hint = status.control.is_some().then(|| {
         format!("this is one edge of a cluster; for all nodes, use {}", edge.suggest_control())
     });
-    one.record_edge(status);
-    let notes = others.into_iter().chain(one.note.clone()).collect();
-    let nodes = vec![one];
-    Ok(Status { problems: collect(&nodes, None, false), nodes, notes, ..Status::default() })
+    entry.record_edge(status);
+    let notes = hint.into_iter().chain(entry.note.clone()).collect();
+    let nodes = vec![entry];
+    Ok(Status { problems: collect_problems(&nodes, None, false), nodes, notes, ..Status::default() })
 }
 
-async fn gather(target: &Target, fronts: &[String]) -> Result<Status, CommandError> {
-    let control = target.control.clone().within(NODE_TIMEOUT);
+async fn collect_cluster(target: &Target, fronts: &[String]) -> Result<Status, CommandError> {
+    let control = target.control.clone().with_timeout(NODE_TIMEOUT);
     let mut notes = Vec::new();
     let mut serving = None;
     let fronts = fronts
         .iter()
-        .map(|url| NodeStatus { admin: Some(url.clone()), ..node(url, "front", None, url) });
+        .map(|url| NodeStatus { admin: Some(url.clone()), ..new_status(url, "front", None, url) });
     let (nodes, edges, regions) = if let Some(cluster) = &target.cluster {
-        serving = serves(cluster).await;
+        serving = describe_served(cluster).await;
         let (nodes, edges, regions) = tokio::join!(
-            query_nodes(target, described(cluster).into_iter().chain(fronts).collect()),
+            query_nodes(target, local_nodes(cluster).into_iter().chain(fronts).collect()),
             control.get_edge_state::<Edges>("/v1/edges"),
             control.get_edge_state::<Regions>("/v1/regions"),
         );
         let regions = regions.map(|regions| regions.regions).unwrap_or_else(|error| {
-            notes.push(format!("no information from the control plane: {}", chain(&error)));
+            notes.push(format!("no information from the control plane: {}", error_chain(&error)));
             Vec::new()
         });
         (nodes?, edges, regions)
     } else {
         let edges: Edges = control.get_edge_state("/v1/edges").await?;
         let regions: Regions = control.get_edge_state("/v1/regions").await?;
-        let nodes = fronts.chain(registered(&target.control_url, &edges.edges));
+        let nodes = fronts.chain(registered_nodes(&target.control_url, &edges.edges));
         let nodes = query_nodes(target, nodes.collect()).await?;
         (nodes, Ok(edges), regions.regions)
     };
     let is_remote = target.cluster.is_none();
-    let known = edges.as_ref().ok().map(|edges| edges.edges.as_slice());
-    let mut problems = collect(&nodes, known, is_remote);
+    let registry = edges.as_ref().ok().map(|edges| edges.edges.as_slice());
+    let mut problems = collect_problems(&nodes, registry, is_remote);
     let edges = edges.unwrap_or_else(|error| {
-        problems.push(Problem::found("control", STATUS_UNKNOWN, &chain(&error)));
+        problems.push(Problem::detected("control", STATUS_UNKNOWN, &error_chain(&error)));
         Edges::default()
     });
     notes.extend(edges.refused.iter().map(|edge| {
@@ -161,7 +161,7 @@ async fn gather(target: &Target, fronts: &[String]) -> Result<Status, CommandErr
         )
     }));
     for edge in edges.edges.iter().filter(|edge| edge.intent == Intent::Drained) {
-        if regions.iter().any(|one| one.region == edge.region && one.intent == Intent::Active) {
+        if regions.iter().any(|view| view.region == edge.region && view.intent == Intent::Active) {
             notes.push(format!("{0} is drained: meridian node undrain {0}", edge.name));
         }
     }
@@ -172,7 +172,7 @@ async fn gather(target: &Target, fronts: &[String]) -> Result<Status, CommandErr
         notes.push(note.to_owned());
     }
     let front = target.cluster.as_ref().map(|cluster| cluster.front.clone());
-    let nodes = nodes.into_iter().map(|node| judged(node, &edges.edges)).collect();
+    let nodes = nodes.into_iter().map(|node| with_control_state(node, &edges.edges)).collect();
     Ok(Status {
         front,
         https: target.cluster.as_ref().and_then(|cluster| cluster.https.clone()),
@@ -186,41 +186,41 @@ async fn gather(target: &Target, fronts: &[String]) -> Result<Status, CommandErr
 }
 
 /// All nodes of a local cluster.
-fn described(cluster: &Cluster) -> Vec<NodeStatus> {
+fn local_nodes(cluster: &Cluster) -> Vec<NodeStatus> {
     let front = NodeStatus {
         https: cluster.https.clone(),
         admin: cluster.front_admin.clone(),
-        ..node("front", "front", None, &cluster.front)
+        ..new_status("front", "front", None, &cluster.front)
     };
     let controls = cluster.controls.iter().map(|control| NodeStatus {
         pid: control.pid,
-        ..node(control.name.as_str(), "control", Some(control.region.as_str()), &control.url)
+        ..new_status(control.name.as_str(), "control", Some(control.region.as_str()), &control.url)
     });
     let origins = cluster.origins.iter().map(|origin| NodeStatus {
         admin: origin.admin.clone(),
         pid: origin.pid,
-        ..node(origin.name.as_str(), "origin", Some(origin.region.as_str()), &origin.url)
+        ..new_status(origin.name.as_str(), "origin", Some(origin.region.as_str()), &origin.url)
     });
     let edges = cluster.edges.iter().map(|edge| NodeStatus {
         https: edge.https.clone(),
         admin: Some(edge.admin.clone()),
         pid: edge.pid,
-        ..node(edge.name.as_str(), "edge", Some(edge.region.as_str()), &edge.url)
+        ..new_status(edge.name.as_str(), "edge", Some(edge.region.as_str()), &edge.url)
     });
     std::iter::once(front).chain(controls).chain(origins).chain(edges).collect()
 }
 
 /// All nodes that a control replica knows, starting with itself.
-fn registered(control: &str, edges: &[EdgeView]) -> Vec<NodeStatus> {
+fn registered_nodes(control: &str, edges: &[EdgeView]) -> Vec<NodeStatus> {
     let edges = edges.iter().map(|edge| NodeStatus {
         admin: Some(edge.admin.to_string()),
-        ..node(edge.name.as_str(), "edge", Some(edge.region.as_str()), edge.url.as_str())
+        ..new_status(edge.name.as_str(), "edge", Some(edge.region.as_str()), edge.url.as_str())
     });
-    std::iter::once(node("control", "control", None, control)).chain(edges).collect()
+    std::iter::once(new_status("control", "control", None, control)).chain(edges).collect()
 }
 
 /// Adds the control plane's state of the node.
-fn judged(node: NodeStatus, edges: &[EdgeView]) -> NodeStatus {
+fn with_control_state(node: NodeStatus, edges: &[EdgeView]) -> NodeStatus {
     let view = edges.iter().find(|edge| edge.name.as_str() == node.name);
     NodeStatus { state: view.map(|view| view.state.as_str()), ..node }
 }
@@ -231,31 +231,31 @@ async fn query_nodes(
     nodes: Vec<NodeStatus>,
 ) -> Result<Vec<NodeStatus>, CommandError> {
     let mut queries = JoinSet::new();
-    for (at, node) in nodes.into_iter().enumerate() {
+    for (index, node) in nodes.into_iter().enumerate() {
         let token = match node.role {
             "edge" => target.read_token(),
             "front" => target.read_token().or_else(|| target.token.clone()),
             _ => target.token.clone(),
         };
-        queries.spawn(async move { (at, query_node(node, token).await) });
+        queries.spawn(async move { (index, query_node(node, token).await) });
     }
-    let mut answered = BTreeMap::new();
+    let mut results = BTreeMap::new();
     while let Some(joined) = queries.join_next().await {
-        let (at, node) = joined.map_err(|error| CommandError::Failed(error.to_string()))?;
-        answered.insert(at, node);
+        let (index, node) = joined.map_err(|error| CommandError::Failed(error.to_string()))?;
+        results.insert(index, node);
     }
-    Ok(answered.into_values().collect())
+    Ok(results.into_values().collect())
 }
 
-/// The nodes, and what is unusual; or everything.
-fn text(status: &Status, all: bool) -> String {
+/// Formats the nodes and anything abnormal; with `all`, everything.
+fn format_status(status: &Status, all: bool) -> String {
     let replicas: Vec<_> = status
         .nodes
         .iter()
         .filter(|node| all && node.role == "control")
         .map(|node| Replica { name: &node.name, status: node.replica.as_ref() })
         .collect();
-    let replicas = replicas::table(&replicas);
+    let replicas = replicas::format_replicas(&replicas);
     let serves = status.serves.as_ref().map(|serves| format!("serves {serves}\n\n"));
     let notes: String = status.notes.iter().map(|note| format!("\nnote: {note}")).collect();
     let expiries = status.nodes.iter();
@@ -264,93 +264,93 @@ fn text(status: &Status, all: bool) -> String {
     format!(
         "{}{}{}{replicas}{}{}{}{}{}{notes}{}",
         serves.unwrap_or_default(),
-        nodes(&status.nodes, all),
-        https(&status.nodes),
+        node_table(&status.nodes, all),
+        format_https(&status.nodes),
         format_memory(&status.nodes, all),
-        breakers(&status.nodes, all),
-        certificates::table(ordered(&status.nodes), all),
-        certificates::of_nodes(expiries, sys::wall(), all),
-        regions(&status.regions, all),
+        format_breakers(&status.nodes, all),
+        certificates::format_acme(acme_certificates(&status.nodes), all),
+        certificates::format_node_expiry(expiries, sys::wall(), all),
+        format_regions(&status.regions, all),
         format_problems(&status.problems)
     )
 }
 
-/// The certificates, as the first replica that has the seal tells them.
-fn ordered(nodes: &[NodeStatus]) -> &[CertificateStatus] {
+/// The certificates, as reported by the first replica that has the encryption key.
+fn acme_certificates(nodes: &[NodeStatus]) -> &[CertificateStatus] {
     let replicas = nodes.iter().filter_map(|node| node.replica.as_ref());
-    let mut known = replicas.map(|replica| replica.certificates.as_slice());
-    known.find(|certificates| !certificates.is_empty()).unwrap_or_default()
+    let mut lists = replicas.map(|replica| replica.certificates.as_slice());
+    lists.find(|certificates| !certificates.is_empty()).unwrap_or_default()
 }
 
-fn nodes(nodes: &[NodeStatus], all: bool) -> Table {
+fn node_table(nodes: &[NodeStatus], all: bool) -> Table {
     let mut table = Table::default()
-        .words("node")
-        .words("role")
-        .words("region")
-        .words("url")
-        .words("health")
-        .numbers("requests")
-        .numbers("hit ratio")
-        .numbers("cached");
+        .text_col("node")
+        .text_col("role")
+        .text_col("region")
+        .text_col("url")
+        .text_col("health")
+        .num_col("requests")
+        .num_col("hit ratio")
+        .num_col("cached");
     if all {
-        table = table.numbers("of").numbers("with 1/2, 2, 4 times the memory");
+        table = table.num_col("of").num_col("with 1/2, 2, 4 times the memory");
     }
-    let has_disk = all && nodes.iter().any(|node| disk(node).is_some());
+    let has_disk = all && nodes.iter().any(|node| disk_status(node).is_some());
     if has_disk {
-        table = table.numbers("on disk").numbers("of").numbers("with 1/2, 2, 4 times the disk");
+        table = table.num_col("on disk").num_col("of").num_col("with 1/2, 2, 4 times the disk");
     }
     for node in nodes {
         let traffic = node.traffic.as_ref();
-        let of = |write: fn(&Traffic) -> String| traffic.map(write).unwrap_or_default();
+        let cell = |write: fn(&Traffic) -> String| traffic.map(write).unwrap_or_default();
         let ratio = |traffic: &Traffic| traffic.hit_ratio.map_or(String::new(), format_percent);
         let cells = [
             node.name.clone(),
             node.role.to_owned(),
             node.region.clone().unwrap_or_else(|| "-".to_owned()),
             node.url.clone(),
-            health(node),
-            of(|traffic| traffic.requests.to_string()),
-            of(ratio),
-            of(|traffic| format_size(traffic.store_bytes)),
+            format_health(node),
+            cell(|traffic| traffic.requests.to_string()),
+            cell(ratio),
+            cell(|traffic| format_size(traffic.store_bytes)),
         ];
         let more = [
-            of(|t| ByteSize::bytes(t.store_capacity_bytes).to_string()),
-            of(|t| estimate(&t.estimated_hit_ratio)),
+            cell(|t| ByteSize::bytes(t.store_capacity_bytes).to_string()),
+            cell(|t| format_estimates(&t.estimated_hit_ratio)),
         ];
-        let disk = disk(node);
+        let disk = disk_status(node);
         let disk = [
-            disk.map(on_disk).unwrap_or_default(),
+            disk.map(format_disk).unwrap_or_default(),
             disk.map(|disk| ByteSize::bytes(disk.capacity_bytes).to_string()).unwrap_or_default(),
-            of(|t| estimate(&t.estimated_hit_ratio_by_disk)),
+            cell(|t| format_estimates(&t.estimated_hit_ratio_by_disk)),
         ];
         let more = more.into_iter().filter(|_| all).chain(disk.into_iter().filter(|_| has_disk));
-        table.row(cells.into_iter().chain(more));
+        table.add_row(cells.into_iter().chain(more));
     }
     table
 }
 
 /// The addresses for HTTPS on one line, if there are any.
-fn https(nodes: &[NodeStatus]) -> String {
-    let at = |node: &NodeStatus| Some(format!("{} {}", node.name, node.https.as_ref()?));
-    let all = nodes.iter().filter_map(at).collect::<Vec<_>>().join(", ");
+fn format_https(nodes: &[NodeStatus]) -> String {
+    let entry = |node: &NodeStatus| Some(format!("{} {}", node.name, node.https.as_ref()?));
+    let all = nodes.iter().filter_map(entry).collect::<Vec<_>>().join(", ");
     if all.is_empty() { all } else { format!("\nhttps: {all}\n") }
 }
 
-/// The regions that do not get clients as usual, or all.
-fn regions(regions: &[RegionView], all: bool) -> String {
+/// Formats the regions that are not active and fully healthy; with `all`, every region.
+fn format_regions(regions: &[RegionView], all: bool) -> String {
     let mut table = Table::default()
-        .words("region")
-        .words("city")
-        .words("state")
-        .words("intent")
-        .words("healthy edges");
-    let is_usual = |region: &RegionView| {
+        .text_col("region")
+        .text_col("city")
+        .text_col("state")
+        .text_col("intent")
+        .text_col("healthy edges");
+    let is_healthy = |region: &RegionView| {
         region.state.as_str() == "active" && region.edges.healthy == region.edges.total
     };
     let mut rows = 0;
-    for region in regions.iter().filter(|region| all || !is_usual(region)) {
+    for region in regions.iter().filter(|region| all || !is_healthy(region)) {
         rows += 1;
-        table.row([
+        table.add_row([
             region.region.to_string(),
             region.city.clone(),
             region.state.as_str().to_owned(),
@@ -361,25 +361,26 @@ fn regions(regions: &[RegionView], all: bool) -> String {
     if rows == 0 { String::new() } else { format!("\n{table}") }
 }
 
-/// The state of each edge's origins and the requests to them, where a breaker is not closed, or all.
-fn breakers(nodes: &[NodeStatus], all: bool) -> String {
+/// Formats the origins of each edge that are down or whose breaker is not closed; with `all`, every
+/// origin.
+fn format_breakers(nodes: &[NodeStatus], all: bool) -> String {
     let mut table = Table::default()
-        .words("edge")
-        .words("origin")
-        .words("breaker")
-        .words("alive")
-        .numbers("in flight")
-        .numbers("asked")
-        .numbers("attempts per request")
-        .numbers("refused");
+        .text_col("edge")
+        .text_col("origin")
+        .text_col("breaker")
+        .text_col("alive")
+        .num_col("in flight")
+        .num_col("asked")
+        .num_col("attempts per request")
+        .num_col("refused");
     let views = nodes.iter().flat_map(|node| node.origins.iter().map(move |view| (node, view)));
     let mut rows = 0;
-    for (node, view) in views.filter(|(_, view)| all || !is_usual(view)) {
+    for (node, view) in views.filter(|(_, view)| all || !is_unrestricted(view)) {
         rows += 1;
-        table.row([
+        table.add_row([
             node.name.clone(),
             view.origin.clone(),
-            breaker(view),
+            format_breaker(view),
             if view.up { "yes" } else { "no" }.to_owned(),
             view.in_flight.to_string(),
             view.asked.to_string(),
@@ -391,12 +392,12 @@ fn breakers(nodes: &[NodeStatus], all: bool) -> String {
 }
 
 /// Whether the origin gets requests without restrictions.
-fn is_usual(view: &OriginView) -> bool {
-    view.up && breaker(view) == "closed"
+fn is_unrestricted(view: &OriginView) -> bool {
+    view.up && format_breaker(view) == "closed"
 }
 
 /// The state of the breaker, with the reason unless it is closed automatically.
-fn breaker(view: &OriginView) -> String {
+fn format_breaker(view: &OriginView) -> String {
     match (view.breaker.as_str(), view.reason.as_deref()) {
         (state, Some("operator")) => format!("{state} (operator)"),
         (state @ ("open" | "half-open"), Some(reason)) => format!("{state} ({reason})"),
@@ -405,19 +406,19 @@ fn breaker(view: &OriginView) -> String {
 }
 
 /// The health from the node, and from the control plane if it differs.
-fn health(node: &NodeStatus) -> String {
+fn format_health(node: &NodeStatus) -> String {
     match (node.health.as_str(), node.state) {
         ("ready", Some("unhealthy")) => "ready (control: unhealthy)".to_owned(),
         (health, _) => health.to_owned(),
     }
 }
 
-fn disk(node: &NodeStatus) -> Option<&DiskStatus> {
+fn disk_status(node: &NodeStatus) -> Option<&DiskStatus> {
     node.traffic.as_ref()?.disk.as_ref()
 }
 
-/// How much it holds, or why that is not known yet or any more.
-fn on_disk(disk: &DiskStatus) -> String {
+/// The used size of the disk cache, or its state and the reason if it is not on.
+fn format_disk(disk: &DiskStatus) -> String {
     match (disk.state.as_str(), &disk.reason) {
         ("on", _) => format_size(disk.bytes),
         (state, None) => state.to_owned(),
@@ -425,11 +426,11 @@ fn on_disk(disk: &DiskStatus) -> String {
     }
 }
 
-/// The hit ratios for other sizes, which are the keys.
-fn estimate(ratios: &BTreeMap<String, f64>) -> String {
-    let of = |times: &str| ratios.get(times).map(|ratio| ratio * 100.0);
-    let known = of("0.5").zip(of("2")).zip(of("4"));
-    known.map_or_else(String::new, |((half, twice), four_times)| {
+/// Formats the estimated hit ratios; the keys are multiples of the current size.
+fn format_estimates(ratios: &BTreeMap<String, f64>) -> String {
+    let percent = |times: &str| ratios.get(times).map(|ratio| ratio * 100.0);
+    let values = percent("0.5").zip(percent("2")).zip(percent("4"));
+    values.map_or_else(String::new, |((half, twice), four_times)| {
         format!("{half:.1}, {twice:.1}, {four_times:.1} %")
     })
 }

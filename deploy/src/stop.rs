@@ -10,42 +10,41 @@ use rustix::process::{Pid, Signal, kill_process};
 use crate::cli::DirArgs;
 use crate::error::CommandError;
 use crate::output::write_text;
-use crate::running;
+use crate::discovery;
 
-/// Time limit for the drain of all nodes.
-const PATIENCE: Duration = Duration::from_secs(30);
+/// Timeout for all nodes to drain.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Pause between two looks.
-const LOOK: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Drains and stops all nodes, and returns when they have ended.
+/// Drains and stops all nodes, and returns when they have exited.
 pub(crate) fn stop(args: &DirArgs) -> Result<(), CommandError> {
-    // A folder whose cluster has ended already does not mean another one.
-    let dir = if args.dir.exists() { args.dir.clone() } else { running::folder(&args.dir)? };
-    let lock = dir.join(running::LOCK);
-    let runs = || File::open(&lock).is_ok_and(|file| is_locked(&file));
+    // If the directory exists but its cluster has stopped, do not stop another cluster instead.
+    let dir = if args.dir.exists() { args.dir.clone() } else { discovery::find_dir(&args.dir)? };
+    let lock = dir.join(discovery::LOCK_FILE);
+    let is_running = || File::open(&lock).is_ok_and(|file| is_locked(&file));
     let Some(pid) = find_up(&dir) else {
         return Err(CommandError::Failed(format!("no `meridian up` runs in {}", dir.display())));
     };
     kill_process(pid, Signal::TERM).map_err(|error| CommandError::System {
-        what: "stop `meridian up`",
+        action: "stop `meridian up`",
         source: error.into(),
     })?;
-    let end = Instant::now() + PATIENCE;
-    while runs() {
-        if Instant::now() > end {
-            let text = format!("{} still runs after {} s", dir.display(), PATIENCE.as_secs());
+    let deadline = Instant::now() + DRAIN_TIMEOUT;
+    while is_running() {
+        if Instant::now() > deadline {
+            let text = format!("{} still runs after {} s", dir.display(), DRAIN_TIMEOUT.as_secs());
             return Err(CommandError::Failed(text));
         }
-        sleep(LOOK);
+        sleep(POLL_INTERVAL);
     }
     write_text(&format!("stopped the cluster in {}", dir.display()))
 }
 
-/// The `up` that runs in `dir`. The id is only valid while its process holds the lock.
+/// The PID of the `up` that runs in `dir`. It is only valid while that process holds the lock.
 pub(crate) fn find_up(dir: &Path) -> Option<Pid> {
-    let lock = dir.join(running::LOCK);
-    File::open(&lock).is_ok_and(|file| is_locked(&file)).then(|| pid(&lock)).flatten()
+    let lock = dir.join(discovery::LOCK_FILE);
+    File::open(&lock).is_ok_and(|file| is_locked(&file)).then(|| read_pid(&lock)).flatten()
 }
 
 /// Whether another process has locked the file.
@@ -53,7 +52,7 @@ fn is_locked(file: &File) -> bool {
     matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock))
 }
 
-/// The process in the lock file.
-fn pid(lock: &Path) -> Option<Pid> {
+/// Reads the PID from the lock file.
+fn read_pid(lock: &Path) -> Option<Pid> {
     Pid::from_raw(fs::read_to_string(lock).ok()?.trim().parse().ok()?)
 }

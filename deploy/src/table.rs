@@ -13,24 +13,24 @@ pub(crate) struct Table {
 }
 
 impl Table {
-    /// A left-aligned column.
+    /// Adds a left-aligned column.
     #[must_use]
-    pub(crate) fn words(mut self, title: &str) -> Self {
+    pub(crate) fn text_col(mut self, title: &str) -> Self {
         self.titles.push(title.to_owned());
         self.columns.push(Align::Left);
         self
     }
 
-    /// A right-aligned column.
+    /// Adds a right-aligned column.
     #[must_use]
-    pub(crate) fn numbers(mut self, title: &str) -> Self {
+    pub(crate) fn num_col(mut self, title: &str) -> Self {
         self.titles.push(title.to_owned());
         self.columns.push(Align::Right);
         self
     }
 
     /// Adds a row; missing cells at its end are empty.
-    pub(crate) fn row(&mut self, cells: impl IntoIterator<Item = String>) {
+    pub(crate) fn add_row(&mut self, cells: impl IntoIterator<Item = String>) {
         self.rows.push(cells.into_iter().collect());
     }
 }
@@ -48,9 +48,9 @@ mod tests {
 
     #[test]
     fn aligns_columns_by_characters() {
-        let mut table = Table::default().words("city").numbers("n").words("end");
-        table.row(["São Paulo".to_owned(), "7".to_owned(), "x".to_owned()]);
-        table.row(["Rome".to_owned(), "12345".to_owned()]);
+        let mut table = Table::default().text_col("city").num_col("n").text_col("end");
+        table.add_row(["São Paulo".to_owned(), "7".to_owned(), "x".to_owned()]);
+        table.add_row(["Rome".to_owned(), "12345".to_owned()]);
         let want = "city           n  end\nSão Paulo      7  x\nRome       12345\n";
         assert_eq!(table.to_string(), want);
     }

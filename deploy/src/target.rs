@@ -1,4 +1,5 @@
-//! The cluster for a command: one in a local folder, or one behind a control replica.
+//! The cluster that a command operates on: one in a local directory, or one behind a control
+//! replica.
 
 pub(crate) mod single_edge;
 
@@ -15,17 +16,18 @@ use meridian_control_wire::Edges;
 use meridian_control_wire::join::JoinRole;
 
 use crate::cli::target::{DEFAULT_DIR, TargetArgs};
-use crate::client::base::Base;
+use crate::client::base_address::BaseAddress;
 use crate::client::error::ClientError;
-use crate::client::{Client, TARGET_AUTHORITY};
+use crate::client::{Client, TARGET_CA};
 use crate::cluster::{self, Cluster, ClusterError};
 use crate::error::CommandError;
-use crate::running;
+use crate::discovery;
 
 /// The environment variable with the token for `--control`.
 pub(crate) const TOKEN_VARIABLE: &str = "MERIDIAN_TOKEN";
 
-/// The environment variable with a token of scope `read`. Unlike the other one, it is safe to show to edges.
+/// The environment variable with a token of scope `read`. Unlike `TOKEN_VARIABLE`, it is safe to
+/// send to edges.
 pub(crate) const READ_TOKEN_VARIABLE: &str = "MERIDIAN_READ_TOKEN";
 
 /// The environment variable with the token for the admin listeners of edges, for `--control`.
@@ -33,9 +35,9 @@ pub(crate) const ADMIN_TOKEN_VARIABLE: &str = "MERIDIAN_ADMIN_TOKEN";
 
 #[derive(Debug)]
 pub(crate) struct Target {
-    /// Its description, if it runs in a local folder.
+    /// Its `cluster.json`, if it runs in a local directory.
     pub(crate) cluster: Option<Cluster>,
-    /// Its folder, if it has one.
+    /// Its directory, if it has one.
     pub(crate) dir: PathBuf,
     /// A client for its control replicas.
     pub(crate) control: Client,
@@ -60,11 +62,11 @@ impl Target {
     /// Finds the cluster for `args`.
     pub(crate) fn find(args: &TargetArgs) -> Result<Self, CommandError> {
         if let Some(url) = &args.control {
-            let base = Base::parse(url)
+            let base = BaseAddress::parse(url)
                 .map_err(|rule| ClusterError::ControlUrl { url: url.clone(), rule })?;
-            let own =
-                || Cluster::read(&args.dir).ok().and_then(|cluster| own_token(&cluster, &base));
-            let token = env::var(TOKEN_VARIABLE).ok().or_else(own);
+            let local_token =
+                || Cluster::read(&args.dir).ok().and_then(|cluster| token_for_replica(&cluster, &base));
+            let token = env::var(TOKEN_VARIABLE).ok().or_else(local_token);
             let token = token.or_else(|| env::var(READ_TOKEN_VARIABLE).ok());
             let control = Client::new(url, token.clone())?;
             let dir = args.dir.clone();
@@ -78,42 +80,42 @@ impl Target {
             });
         }
         if let Some(dir) = find_replica(&args.dir) {
-            return Self::of_replica(dir);
+            return Self::from_replica(dir);
         }
-        let dir = running::folder(&args.dir)?;
-        Self::of(Cluster::read(&dir)?, dir)
+        let dir = discovery::find_dir(&args.dir)?;
+        Self::from_cluster(Cluster::read(&dir)?, dir)
     }
 
     /// The cluster of the replica in `dir`, which is tried first.
-    pub(crate) fn of_replica(dir: &Path) -> Result<Self, CommandError> {
+    pub(crate) fn from_replica(dir: &Path) -> Result<Self, CommandError> {
         let (directory, dir) = (NodeDirectory::new(dir), dir.to_owned());
         let failed = |error: &dyn std::error::Error| CommandError::Failed(error.to_string());
         let trusted = ClusterCa::read(&directory.secret("ca.pem")).map_err(|error| failed(&error))?;
-        TARGET_AUTHORITY.get_or_init(|| trusted);
+        TARGET_CA.get_or_init(|| trusted);
         let config: Control = load(&directory.config(JoinRole::Control))?;
-        let Some(own) = config.peers.get(&config.name) else {
+        let Some(address) = config.peers.get(&config.name) else {
             return Err(ClusterError::NoControl { dir }.into());
         };
         let (control_url, token) =
-            (format!("https://{own}"), read_secret(&directory.secret("token")).ok());
+            (format!("https://{address}"), read_secret(&directory.secret("token")).ok());
         let mut control = Client::new(&control_url, token.clone())?;
         let replicas = directory.read_replicas().map_err(|error| failed(&error))?;
-        for other in replicas.values().filter(|other| *other != own) {
-            control = control.or(&format!("https://{other}"))?;
+        for other in replicas.values().filter(|other| *other != address) {
+            control = control.with_fallback(&format!("https://{other}"))?;
         }
         Ok(Self { cluster: None, dir, control, control_url, token, replica: Some(directory) })
     }
 
     /// The cluster that runs in `dir`.
-    pub(crate) fn of(cluster: Cluster, dir: PathBuf) -> Result<Self, CommandError> {
+    pub(crate) fn from_cluster(cluster: Cluster, dir: PathBuf) -> Result<Self, CommandError> {
         let [first, others @ ..] = cluster.controls.as_slice() else {
             return Err(ClusterError::NoControl { dir }.into());
         };
         let url = first.url.clone();
-        // Reading may work without the token; a replica refuses everything else.
-        let token = token_of(&cluster);
+        // Reads may work without the token; a replica rejects everything else.
+        let token = cluster_token(&cluster);
         let control = Client::new(&url, token.clone())?;
-        let control = others.iter().try_fold(control, |control, other| control.or(&other.url))?;
+        let control = others.iter().try_fold(control, |control, other| control.with_fallback(&other.url))?;
         Ok(Self { cluster: Some(cluster), dir, control, control_url: url, token, replica: None })
     }
 
@@ -123,14 +125,14 @@ impl Target {
         if let Some(replica) = &self.replica {
             return read_secret(&replica.secret("admin-token")).ok();
         }
-        let own = match &self.cluster {
+        let token = match &self.cluster {
             Some(cluster) => read_secret(&cluster.token_file.with_file_name("admin-token")).ok(),
             None => env::var(ADMIN_TOKEN_VARIABLE).ok(),
         };
-        own.or_else(|| self.token.clone())
+        token.or_else(|| self.token.clone())
     }
 
-    /// Like [`Self::edge_token`], for checks that a command can do without. With `--control`, edges name their own
+    /// Like [`Self::edge_token`], for optional checks. With `--control`, edges register their own
     /// addresses, so this is never the operator's token.
     pub(crate) fn find_admin_token(&self) -> Option<String> {
         if self.cluster.is_some() || self.replica.is_some() {
@@ -139,20 +141,20 @@ impl Target {
         env::var(ADMIN_TOKEN_VARIABLE).ok().or_else(|| self.read_token())
     }
 
-    /// The token for edges with `require_read_token`. Without a description of the cluster, edges name their own
-    /// addresses, and do not get the operator's token.
+    /// The token for edges with `require_read_token`. Without a `cluster.json`, edge addresses are
+    /// self-reported, so edges do not get the operator's token.
     pub(crate) fn read_token(&self) -> Option<String> {
-        let of_cluster = || self.cluster.as_ref().and_then(|_| self.edge_token());
-        let of_replica = || read_secret(&self.replica.as_ref()?.secret("read-token")).ok();
-        env::var(READ_TOKEN_VARIABLE).ok().or_else(of_cluster).or_else(of_replica)
+        let from_cluster = || self.cluster.as_ref().and_then(|_| self.edge_token());
+        let from_replica = || read_secret(&self.replica.as_ref()?.secret("read-token")).ok();
+        env::var(READ_TOKEN_VARIABLE).ok().or_else(from_cluster).or_else(from_replica)
     }
 
     /// A client for reads at the admin listener of an edge.
     pub(crate) fn edge_reader(&self, edge: &EdgeAddress) -> Result<Client, ClientError> {
-        Ok(Client::of_edge(&edge.admin, None)?.when_challenged(self.read_token()))
+        Ok(Client::for_edge(&edge.admin, None)?.with_challenge_token(self.read_token()))
     }
 
-    /// The edges of the cluster: from its description, or else from the control plane.
+    /// The edges of the cluster: from `cluster.json`, or else from the control plane.
     pub(crate) async fn edges(&self) -> Result<Vec<EdgeAddress>, CommandError> {
         if let Some(cluster) = &self.cluster {
             let edges = cluster.edges.iter().map(|edge| EdgeAddress {
@@ -179,8 +181,8 @@ impl Target {
         region: Option<&str>,
     ) -> Result<Vec<EdgeAddress>, CommandError> {
         let all = self.edges().await?;
-        let mut known: Vec<String> = all.iter().map(|edge| edge.region.to_string()).collect();
-        known.dedup();
+        let mut regions: Vec<String> = all.iter().map(|edge| edge.region.to_string()).collect();
+        regions.dedup();
         let wanted =
             |edge: &EdgeAddress| region.is_none_or(|region| edge.region.as_str() == region);
         let found: Vec<EdgeAddress> = all.into_iter().filter(wanted).collect();
@@ -188,8 +190,8 @@ impl Target {
             (false, _) => Ok(found),
             (true, None) => Err(CommandError::Failed("the cluster has no edge".to_owned())),
             (true, Some(region)) => {
-                let known = known.join(", ");
-                let text = format!("no edge in region {region}; the regions are {known}");
+                let regions = regions.join(", ");
+                let text = format!("no edge in region {region}; the regions are {regions}");
                 Err(CommandError::Usage(text))
             }
         }
@@ -204,14 +206,14 @@ pub(crate) fn find_replica(dir: &Path) -> Option<&Path> {
     candidates.find(|dir| NodeDirectory::new(dir).secret("join-key").exists())
 }
 
-fn token_of(cluster: &Cluster) -> Option<String> {
+fn cluster_token(cluster: &Cluster) -> Option<String> {
     read_secret(&cluster.token_file).ok()
 }
 
 /// The token of `cluster`, if `url` is one of its replicas: no other listener may see it.
-fn own_token(cluster: &Cluster, url: &Base) -> Option<String> {
-    let address = |base: &Base| base.address().replace("localhost:", "127.0.0.1:");
-    let replicas = cluster.controls.iter().filter_map(|replica| Base::parse(&replica.url).ok());
-    let mut own = replicas.filter(|replica| address(replica) == address(url));
-    own.next().and_then(|_replica| token_of(cluster))
+fn token_for_replica(cluster: &Cluster, url: &BaseAddress) -> Option<String> {
+    let address = |base: &BaseAddress| base.address().replace("localhost:", "127.0.0.1:");
+    let replicas = cluster.controls.iter().filter_map(|replica| BaseAddress::parse(&replica.url).ok());
+    let mut matching = replicas.filter(|replica| address(replica) == address(url));
+    matching.next().and_then(|_replica| cluster_token(cluster))
 }

@@ -2,7 +2,7 @@
 //!
 //! `2026-01-31T12:00:00.000000Z WARN  meridian_edge::fetch: origin refused upstream=origin-1`
 //!
-//! [`Line`] formats a line and [`Parsed`] reads it again, so that `up` can select the important
+//! [`LineFormat`] formats a line and [`LogLine`] reads it again, so that `up` can select the important
 //! ones.
 //!
 //! # Invariants
@@ -40,23 +40,23 @@ pub(crate) const FUNCTION_TARGET: &str = "function";
 
 static LOGS_FUNCTIONS: AtomicBool = AtomicBool::new(false);
 
-/// What selects the events of this process.
+/// Handle for changing the log filter at run time.
 static FILTER: OnceLock<reload::Handle<Targets, Registry>> = OnceLock::new();
 
-/// Starts the log of this process. Panics are logged as errors.
+/// Initializes logging for this process. Panics are logged as errors.
 pub(crate) fn init(log: &Log) {
     let layer = tracing_subscriber::fmt::layer()
         .with_writer(std::io::stderr)
         .with_ansi(std::io::stderr().is_terminal())
         .log_internal_errors(false) // it would panic when standard error is closed
-        .event_format(Line);
-    let (filter, handle) = reload::Layer::new(filter(log));
+        .event_format(LineFormat);
+    let (filter, handle) = reload::Layer::new(build_filter(log));
     tracing_subscriber::registry().with(filter).with(layer).init();
     let _only_once = FILTER.set(handle);
     panic::set_hook(Box::new(|panic| {
         let at = panic.location().map(ToString::to_string).unwrap_or_default();
-        let what = panic.payload_as_str().unwrap_or("unknown panic");
-        tracing::error!(at, "panicked: {what}");
+        let message = panic.payload_as_str().unwrap_or("unknown panic");
+        tracing::error!(at, "panicked: {message}");
     }));
 }
 
@@ -67,13 +67,13 @@ pub(crate) fn log_functions(is_enabled: bool) {
 
 /// Changes what is logged from now on.
 pub(crate) fn set_level(log: &Log) {
-    if let Some(Err(error)) = FILTER.get().map(|handle| handle.reload(filter(log))) {
+    if let Some(Err(error)) = FILTER.get().map(|handle| handle.reload(build_filter(log))) {
         tracing::warn!(%error, "the previous log level stays active");
     }
 }
 
 /// Logs our own events from the configured level on, and only warnings of libraries.
-fn filter(log: &Log) -> Targets {
+fn build_filter(log: &Log) -> Targets {
     let level = match log.level {
         Level::Error => LevelFilter::ERROR,
         Level::Warn => LevelFilter::WARN,
@@ -93,9 +93,9 @@ fn filter(log: &Log) -> Targets {
 
 /// Writes one event as one line: time, level, target, message and fields, then the spans from the
 /// innermost to the outermost.
-struct Line;
+struct LineFormat;
 
-impl<S, N> FormatEvent<S, N> for Line
+impl<S, N> FormatEvent<S, N> for LineFormat
 where
     S: Subscriber + for<'s> LookupSpan<'s>,
     N: for<'w> FormatFields<'w> + 'static,
@@ -103,14 +103,14 @@ where
     fn format_event(
         &self,
         context: &FmtContext<'_, S, N>,
-        mut to: Writer<'_>,
+        mut writer: Writer<'_>,
         event: &Event<'_>,
     ) -> fmt::Result {
         let mut line = String::new();
         SystemTime.format_time(&mut Writer::new(&mut line))?;
         let meta = event.metadata();
         let level = meta.level().as_str();
-        let dim = to.has_ansi_escapes();
+        let dim = writer.has_ansi_escapes();
         line.push_str(&format!(" {level:<5} {}: ", meta.target()));
         let head = line.len();
         context.field_format().format_fields(Writer::new(&mut line), event)?;
@@ -124,15 +124,15 @@ where
         }
         let line: String = line.chars().map(|c| if c.is_control() { ' ' } else { c }).collect();
         match (dim, line.split_at_checked(head)) {
-            (true, Some((head, rest))) => writeln!(to, "\u{1b}[2m{head}\u{1b}[0m{rest}"),
-            _ => writeln!(to, "{line}"),
+            (true, Some((head, rest))) => writeln!(writer, "\u{1b}[2m{head}\u{1b}[0m{rest}"),
+            _ => writeln!(writer, "{line}"),
         }
     }
 }
 
 /// A parsed log line of a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Parsed<'l> {
+pub(crate) struct LogLine<'l> {
     /// `ERROR`, `WARN`, `INFO` or `DEBUG`.
     pub(crate) level: &'l str,
     /// The source: a module, or [`EVENT_TARGET`].
@@ -141,8 +141,8 @@ pub(crate) struct Parsed<'l> {
     pub(crate) text: &'l str,
 }
 
-impl<'l> Parsed<'l> {
-    /// Parses a line of [`Line`]; `None` for other output, such as that of a library.
+impl<'l> LogLine<'l> {
+    /// Parses a line of [`LineFormat`]; `None` for other output, such as that of a library.
     pub(crate) fn parse(line: &'l str) -> Option<Self> {
         let (time, rest) = line.split_once(' ')?;
         if !time.ends_with('Z') || !time.starts_with(|c: char| c.is_ascii_digit()) {
@@ -163,7 +163,7 @@ impl<'l> Parsed<'l> {
 
     /// Whether to show it to the operator. Warnings of libraries, for example about lost peers, are
     /// omitted: our own code reports them if they matter.
-    pub(crate) fn is_for_people(&self) -> bool {
+    pub(crate) fn is_important(&self) -> bool {
         match self.level {
             "ERROR" => true,
             "WARN" => self.target == EVENT_TARGET || self.target.starts_with("meridian"),
@@ -180,7 +180,7 @@ mod tests {
     use meridian_config::shared::{Level, Log};
     use tracing_subscriber::layer::SubscriberExt;
 
-    use super::{Line, Parsed, filter};
+    use super::{LineFormat, LogLine, build_filter};
 
     #[derive(Clone, Default)]
     struct Sink(Arc<Mutex<Vec<u8>>>);
@@ -202,8 +202,8 @@ mod tests {
         let layer = tracing_subscriber::fmt::layer()
             .with_writer(move || writer.clone())
             .with_ansi(false)
-            .event_format(Line);
-        let subscriber = tracing_subscriber::registry().with(filter(log)).with(layer);
+            .event_format(LineFormat);
+        let subscriber = tracing_subscriber::registry().with(build_filter(log)).with(layer);
         tracing::subscriber::with_default(subscriber, act);
         let bytes = sink.0.lock().unwrap().clone();
         String::from_utf8(bytes).unwrap()
@@ -217,17 +217,17 @@ mod tests {
             tracing::warn!(upstream = "origin-1", note = "two\nlines: really", "refused");
         });
         assert_eq!(text.matches('\n').count(), 1, "{text}");
-        let parsed = Parsed::parse(text.trim_end()).unwrap();
+        let parsed = LogLine::parse(text.trim_end()).unwrap();
         assert_eq!((parsed.level, parsed.target), ("WARN", module_path!()));
         assert!(parsed.text.starts_with("refused upstream=\"origin-1\""), "{text}");
         assert!(parsed.text.contains("in purge{tag=\"news\"}"), "{text}");
-        assert!(parsed.is_for_people());
+        assert!(parsed.is_important());
     }
 
     #[test]
     fn rejects_other_output() {
         for line in ["", "thread 'main' panicked at x", "2026 12Z WARN a: b", "Z WARN x: y"] {
-            assert_eq!(Parsed::parse(line), None, "{line:?}");
+            assert_eq!(LogLine::parse(line), None, "{line:?}");
         }
     }
 
@@ -251,7 +251,7 @@ mod tests {
         assert_eq!(seen(Level::Debug, true), "debug info event progress access trouble");
         assert_eq!(seen(Level::Error, false), "event progress");
         let text = logged(&Log::default(), act);
-        let progress = text.lines().filter_map(Parsed::parse).filter(Parsed::is_progress);
+        let progress = text.lines().filter_map(LogLine::parse).filter(LogLine::is_progress);
         assert_eq!(progress.map(|line| line.text).collect::<Vec<_>>(), ["progress"]);
     }
 }

@@ -1,9 +1,9 @@
-//! `meridian trust` and `meridian untrust`: whether browsers and other programs of this machine accept the HTTPS of
-//! `meridian up`.
+//! `meridian trust` and `meridian untrust`: add the local CA to the trust stores of this machine,
+//! or remove it, so that browsers and other programs accept the HTTPS of `meridian up`.
 //!
 //! # Invariants
-//! - Nothing changes before a person has read what will, and agreed, or said `--yes`.
-//! - `untrust` removes what `trust` added, also for authorities that were replaced since, and nothing else.
+//! - Nothing changes until the user has seen the plan and confirmed it, or has passed `--yes`.
+//! - `untrust` removes exactly what `trust` added, including CAs that have been replaced since.
 
 mod stores;
 
@@ -19,65 +19,66 @@ use rustix::process::geteuid;
 
 use crate::cli::trust::StoreArgs;
 use crate::error::CommandError;
-use crate::local_authority::{Folder, LocalAuthority, LocalAuthorityError};
-use crate::output::{notice, write_text};
-use crate::trust::stores::{CERTUTIL, Change, Places, Store};
+use crate::local_authority::{CaDir, LocalAuthority, LocalAuthorityError};
+use crate::output::{print_notice, write_text};
+use crate::trust::stores::{CERTUTIL, Change, SearchRoots, TrustStore};
 
-/// Adds the authority to all stores.
+/// Adds the local CA to all trust stores.
 pub(crate) fn trust(args: &StoreArgs) -> Result<(), CommandError> {
-    let folder = folder()?;
-    let authority = folder.ensure(sys::wall()).map_err(failed)?;
-    let places = places(args)?;
+    let dir = ca_dir()?;
+    let authority = dir.ensure(sys::wall()).map_err(ca_error)?;
+    let roots = search_roots(args)?;
     write_text(&format!(
         "{} issues certificates for localhost, its subdomains and loopback addresses, and is valid \
          for\nnothing else. Its private key is in {}, which only this account can read.\n",
         authority.name,
-        folder.path().display()
+        dir.path().display()
     ))?;
-    reaches_browsers(&places)?;
-    let plan = Plan::new(Change::Add, &places.stores(), &[authority]);
-    plan.carry_out(args.yes).map(drop)
+    check_certutil(&roots)?;
+    let plan = Plan::new(Change::Add, &roots.find_stores(), &[authority]);
+    plan.execute(args.yes).map(drop)
 }
 
-/// Removes the authority, and those that it has replaced, from all stores.
+/// Removes the local CA and its predecessors from all trust stores.
 pub(crate) fn untrust(args: &StoreArgs) -> Result<(), CommandError> {
-    let folder = folder()?;
-    let authorities = folder.all().map_err(failed)?;
-    let places = places(args)?;
-    let sees_all = reaches_browsers(&places)?;
-    let plan = Plan::new(Change::Remove, &places.stores(), &authorities);
-    if plan.carry_out(args.yes)? && sees_all {
-        folder.forget_replaced().map_err(failed)?;
+    let dir = ca_dir()?;
+    let authorities = dir.list_all().map_err(ca_error)?;
+    let roots = search_roots(args)?;
+    let has_certutil = check_certutil(&roots)?;
+    let plan = Plan::new(Change::Remove, &roots.find_stores(), &authorities);
+    if plan.execute(args.yes)? && has_certutil {
+        dir.remove_replaced().map_err(ca_error)?;
     }
     Ok(())
 }
 
-/// The folder of the authority that `up` uses.
-fn folder() -> Result<Folder, CommandError> {
-    let folder = Folder::of_account().map_err(failed)?;
-    let owner = fs::metadata(folder.path()).ok().map(|about| about.uid());
-    if is_misled(env::var_os("SUDO_USER").as_deref(), geteuid().as_raw(), owner) {
+/// The directory of the CA that `up` uses.
+fn ca_dir() -> Result<CaDir, CommandError> {
+    let dir = CaDir::for_user().map_err(ca_error)?;
+    let owner = fs::metadata(dir.path()).ok().map(|meta| meta.uid());
+    if is_wrong_account(env::var_os("SUDO_USER").as_deref(), geteuid().as_raw(), owner) {
         let text = "nothing was changed: sudo would do this for root, and not for your account; \
                     run it without sudo, and it prints the command for the system trust store, \
                     which needs root";
         return Err(CommandError::Usage(text.to_owned()));
     }
-    Ok(folder)
+    Ok(dir)
 }
 
-/// Whether `sudo` has made a person root, who has no authority: `up` uses that of the person. `owner` has the folder,
-/// if there is one.
-fn is_misled(person: Option<&OsStr>, account: u32, owner: Option<u32>) -> bool {
-    let by_sudo = account == 0 && person.is_some_and(|person| person != "root");
-    by_sudo && owner != Some(account)
+/// Whether `sudo` made the user root, and root does not own a CA directory: `up` uses the CA of the
+/// invoking user. `owner` is the UID that owns the directory, if it exists.
+fn is_wrong_account(sudo_user: Option<&OsStr>, euid: u32, owner: Option<u32>) -> bool {
+    let by_sudo = euid == 0 && sudo_user.is_some_and(|sudo_user| sudo_user != "root");
+    by_sudo && owner != Some(euid)
 }
 
-/// Whether there is the program for the stores of browsers. Says so if not.
-fn reaches_browsers(places: &Places) -> Result<bool, CommandError> {
-    if places.program(CERTUTIL).is_some() {
+/// Whether `certutil`, which edits the trust stores of browsers, is installed. Prints a hint if
+/// not.
+fn check_certutil(roots: &SearchRoots) -> Result<bool, CommandError> {
+    if roots.find_program(CERTUTIL).is_some() {
         return Ok(true);
     }
-    if places.find_keychain().is_some() {
+    if roots.find_keychain().is_some() {
         write_text("Firefox has its own trust store. For it, first run `brew install nss`.\n")?;
         return Ok(false);
     }
@@ -88,71 +89,71 @@ fn reaches_browsers(places: &Places) -> Result<bool, CommandError> {
     Ok(false)
 }
 
-fn places(args: &StoreArgs) -> Result<Places, CommandError> {
+fn search_roots(args: &StoreArgs) -> Result<SearchRoots, CommandError> {
     let home = env::home_dir().filter(|home| home.is_absolute());
-    let home = home.ok_or_else(|| failed(LocalAuthorityError::NoHome))?;
-    Ok(Places { root: args.root.clone(), home })
+    let home = home.ok_or_else(|| ca_error(LocalAuthorityError::NoHome))?;
+    Ok(SearchRoots { root: args.root.clone(), home })
 }
 
-fn failed(error: LocalAuthorityError) -> CommandError {
+fn ca_error(error: LocalAuthorityError) -> CommandError {
     CommandError::Failed(error.to_string())
 }
 
-/// What has to be done.
+/// The changes to make to the trust stores.
 #[derive(Debug)]
 struct Plan {
     change: Change,
-    /// By this account.
-    steps: Vec<(Store, LocalAuthority)>,
-    /// Commands for root.
-    by_root: Vec<String>,
+    /// Changes that this account can make.
+    steps: Vec<(TrustStore, LocalAuthority)>,
+    /// Commands that the user has to run as root.
+    root_commands: Vec<String>,
     has_stores: bool,
 }
 
 impl Plan {
-    /// Leaves out what is done already.
-    fn new(change: Change, stores: &[Store], authorities: &[LocalAuthority]) -> Self {
-        let (mut steps, mut by_root) = (Vec::new(), Vec::new());
+    /// Skips changes that are already in place.
+    fn new(change: Change, stores: &[TrustStore], authorities: &[LocalAuthority]) -> Self {
+        let (mut steps, mut root_commands) = (Vec::new(), Vec::new());
         for store in stores {
             for authority in authorities {
-                if store.has(authority) == (change == Change::Add) {
+                if store.contains(authority) == (change == Change::Add) {
                     continue;
                 }
-                match store.by_root(change, authority) {
-                    Some(command) => by_root.push(command),
+                match store.root_command(change, authority) {
+                    Some(command) => root_commands.push(command),
                     None => steps.push((store.clone(), authority.clone())),
                 }
             }
         }
-        Self { change, steps, by_root, has_stores: !stores.is_empty() }
+        Self { change, steps, root_commands, has_stores: !stores.is_empty() }
     }
 
-    /// Returns whether nothing is left to do, for root neither.
-    fn carry_out(&self, yes: bool) -> Result<bool, CommandError> {
-        write_text(&self.text())?;
+    /// Returns whether all changes are done, with none left for root.
+    fn execute(&self, yes: bool) -> Result<bool, CommandError> {
+        write_text(&self.describe())?;
         if self.steps.is_empty() {
-            return Ok(self.by_root.is_empty());
+            return Ok(self.root_commands.is_empty());
         }
-        if !yes && !agrees()? {
+        if !yes && !confirm()? {
             return Err(CommandError::Failed("nothing was changed".to_owned()));
         }
         let mut failures = Vec::new();
         for (store, authority) in &self.steps {
-            if let Err(why) = store.change(self.change, authority) {
-                failures.push(format!("{}: {why}", store.folder.display()));
+            if let Err(error) = store.apply(self.change, authority) {
+                failures.push(format!("{}: {error}", store.dir.display()));
             }
         }
         if !failures.is_empty() {
-            let (few, all) = (failures.len(), self.steps.len());
-            let text = format!("{few} of {all} changes failed: {}", failures.join("; "));
+            let (failed, total) = (failures.len(), self.steps.len());
+            let text = format!("{failed} of {total} changes failed: {}", failures.join("; "));
             return Err(CommandError::Failed(text));
         }
         write_text("Done. Restart open browsers for it to take effect.")?;
-        Ok(self.by_root.is_empty())
+        Ok(self.root_commands.is_empty())
     }
 
-    fn text(&self) -> String {
-        let (does, done) = match self.change {
+    fn describe(&self) -> String {
+        let (action, done) = match self.change {
             Change::Add if !self.has_stores => (
                 "",
                 "No trust store was found here. Give the file ca.pem in that folder to your \
@@ -161,23 +162,23 @@ impl Plan {
             Change::Add => ("adds it to", "Every trust store that was found has it."),
             Change::Remove => ("removes it from", "No trust store that was found has it."),
         };
-        if self.steps.is_empty() && self.by_root.is_empty() {
+        if self.steps.is_empty() && self.root_commands.is_empty() {
             return done.to_owned();
         }
         let mut text = String::new();
         if !self.steps.is_empty() {
-            let longest = self.steps.iter().map(|(store, _)| store.folder.as_os_str().len()).max();
-            let width = longest.unwrap_or_default();
-            text.push_str(&format!("This {does}\n"));
+            let max_len = self.steps.iter().map(|(store, _)| store.dir.as_os_str().len()).max();
+            let width = max_len.unwrap_or_default();
+            text.push_str(&format!("This {action}\n"));
             for (store, _) in &self.steps {
-                let (folder, readers) = (store.folder.display().to_string(), store.readers);
-                writeln!(text, "  {folder:width$}  for {readers}")
+                let (dir, used_by) = (store.dir.display().to_string(), store.used_by);
+                writeln!(text, "  {dir:width$}  for {used_by}")
                     .expect("writing to a String does not fail");
             }
         }
-        if !self.by_root.is_empty() {
+        if !self.root_commands.is_empty() {
             text.push_str("The system trust store needs root:\n");
-            for command in &self.by_root {
+            for command in &self.root_commands {
                 text.push_str(&format!("  {command}\n"));
             }
         }
@@ -185,17 +186,17 @@ impl Plan {
     }
 }
 
-/// Asks the person at the terminal.
-fn agrees() -> Result<bool, CommandError> {
+/// Asks for confirmation on the terminal.
+fn confirm() -> Result<bool, CommandError> {
     if !io::stdin().is_terminal() {
         let text = "nothing was changed: there is no terminal to confirm on; use --yes to skip the \
              confirmation";
         return Err(CommandError::Usage(text.to_owned()));
     }
-    notice("Continue? [y/N]");
+    print_notice("Continue? [y/N]");
     let mut answer = String::new();
     let read = io::stdin().read_line(&mut answer);
-    read.map_err(|source| CommandError::System { what: "read the answer", source })?;
+    read.map_err(|source| CommandError::System { action: "read the answer", source })?;
     Ok(is_yes(&answer))
 }
 
@@ -208,7 +209,7 @@ fn is_yes(answer: &str) -> bool {
 mod tests {
     use std::ffi::OsStr;
 
-    use super::{is_misled, is_yes};
+    use super::{is_wrong_account, is_yes};
 
     #[test]
     fn sudo_does_not_change_the_account() {
@@ -220,7 +221,7 @@ mod tests {
             (Some("ada"), 1_001, None, false),   // sudo -u
             (Some("root"), 0, None, false),
         ] {
-            let found = is_misled(person.map(OsStr::new), account, owner);
+            let found = is_wrong_account(person.map(OsStr::new), account, owner);
             assert_eq!(found, misled, "{person:?} {account} {owner:?}");
         }
     }

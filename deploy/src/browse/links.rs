@@ -12,14 +12,14 @@ use crate::cli::OpenArgs;
 use crate::client::Client;
 use crate::cluster::Cluster;
 use crate::error::CommandError;
-use crate::output::notice;
-use crate::traffic::edges::{describe_error, find_deployment, report_no_answer};
-use crate::typed;
+use crate::output::print_notice;
+use crate::traffic::edges::{describe_error, find_deployment, no_response_error};
+use crate::url_input;
 
 /// A rehearsal with its addresses at the site.
 #[derive(Debug, Serialize)]
 pub(super) struct Links {
-    /// Starts it in a browser.
+    /// The URL that starts the rehearsal in a browser.
     pub(super) url: String,
     pub(super) stop_url: String,
     #[serde(flatten)]
@@ -39,19 +39,19 @@ pub(super) fn find_site_address(cluster: Cluster, https: bool) -> Result<String,
 
 /// `page` is a URL, or a path at the local CDN.
 pub(super) async fn start_rehearsal(page: &str, args: &OpenArgs) -> Result<Links, CommandError> {
-    let refuse = |rule: &str| CommandError::Usage(format!("--outage {page:?}: {rule}"));
-    let url = typed::url(page).map_err(CommandError::Usage)?;
+    let invalid = |rule: &str| CommandError::Usage(format!("--outage {page:?}: {rule}"));
+    let url = url_input::parse_url(page).map_err(CommandError::Usage)?;
     let deployment = find_deployment(&args.single, &args.target).await?;
-    let (cluster, dir) = deployment.target.and_then(|one| Some((one.cluster?, one.dir))).unzip();
+    let (cluster, dir) = deployment.target.and_then(|target| Some((target.cluster?, target.dir))).unzip();
     let url = match (url.starts_with('/'), cluster) {
         (true, Some(cluster)) => find_site_address(cluster, args.https)? + &url,
-        (true, None) => return Err(refuse("name the site's URL, such as https://shop.example/")),
+        (true, None) => return Err(invalid("name the site's URL, such as https://shop.example/")),
         (false, _) if args.https && !url.starts_with("https://") => {
-            return Err(refuse("with --https, give a path or an https:// URL"));
+            return Err(invalid("with --https, give a path or an https:// URL"));
         }
         (false, _) => url,
     };
-    let site = find_base(&url).ok_or_else(|| refuse("must be a path or an HTTP(S) URL"))?;
+    let site = find_base(&url).ok_or_else(|| invalid("must be a path or an HTTP(S) URL"))?;
     let rehearsal = request_mark(&deployment.edges, &RehearsalRequest { url, seconds: None }).await?;
     let (url, stop_url) =
         (format!("{site}{}", rehearsal.path), format!("{site}{REHEARSAL_PATH}{STOP}"));
@@ -65,17 +65,17 @@ fn find_base(url: &str) -> Option<String> {
     Some(format!("{scheme}://{}", url.authority()?))
 }
 
-/// From the first edge that signs one.
+/// Returns the rehearsal mark from the first edge that signs one.
 async fn request_mark(
     edges: &[Edge<Client>],
-    order: &RehearsalRequest,
+    request: &RehearsalRequest,
 ) -> Result<Rehearsal, CommandError> {
     let mut failed = Vec::new();
     for Edge { name, api, .. } in edges {
-        match api.post::<Rehearsal>("/v1/rehearsals", order).await {
+        match api.post::<Rehearsal>("/v1/rehearsals", request).await {
             Ok(rehearsal) => {
                 if !rehearsal.is_shared && edges.len() > 1 {
-                    notice(&format!(
+                    print_notice(&format!(
                         "warning: only {name} shows the outage; the other edges need the same \
                          shield.secret_file"
                     ));
@@ -87,5 +87,5 @@ async fn request_mark(
             }
         }
     }
-    Err(report_no_answer(&failed))
+    Err(no_response_error(&failed))
 }

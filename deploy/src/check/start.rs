@@ -1,5 +1,6 @@
-//! What a node refuses when it starts, beyond its configuration file: the files that it names, and an open listener
-//! for operators. Nothing here writes a file or opens a socket.
+//! The checks that a node runs at startup beyond parsing its configuration: the files that it
+//! refers to, and admin listeners that are exposed without a token. Nothing here writes a file or
+//! opens a socket.
 
 use std::fmt::Display;
 use std::fs::File;
@@ -27,19 +28,19 @@ use crate::run::edge::check_sandbox;
 
 /// Checks everything that the node with this configuration reads before it listens.
 pub(super) fn check_start(file: &str, role: &AnyRole) -> Result<(), Violations> {
-    let mut check = StartCheck { root: KeyPath::root(file), found: Vec::new() };
+    let mut check = StartCheck { root: KeyPath::root(file), violations: Vec::new() };
     match role {
         AnyRole::Edge(edge) => check.check_edge(edge),
         AnyRole::Origin(origin) => check.check_origin(origin),
         AnyRole::Control(control) => check.check_control(control),
         AnyRole::Front(front) => check.check_front(front),
     }
-    Violations::check_empty(check.found)
+    Violations::check_empty(check.violations)
 }
 
 struct StartCheck<'f> {
     root: KeyPath<'f>,
-    found: Vec<Violation>,
+    violations: Vec<Violation>,
 }
 
 impl StartCheck<'_> {
@@ -48,7 +49,7 @@ impl StartCheck<'_> {
         if let Some(Err(error)) =
             identity.map(|identity| meridian_edge::check_files(edge, &identity))
         {
-            self.found.push(self.root.error(error.to_string()));
+            self.violations.push(self.root.error(error.to_string()));
         }
         if let Some(control) = &edge.control {
             self.read("control.token_file", Some(&control.token_file), read_secret);
@@ -65,8 +66,8 @@ impl StartCheck<'_> {
         let secret = edge.shield.as_ref().map(|shield| &shield.secret_file);
         self.read("shield.secret_file", secret, read_secret);
         if let Some(Destination::File(file)) = edge.access_log.as_ref().map(|log| &log.to) {
-            let folder = file.parent().filter(|folder| !folder.as_os_str().is_empty());
-            self.read("access_log.to", folder, Path::metadata);
+            let dir = file.parent().filter(|dir| !dir.as_os_str().is_empty());
+            self.read("access_log.to", dir, Path::metadata);
         }
         self.check_traces(&edge.telemetry);
     }
@@ -98,7 +99,7 @@ impl StartCheck<'_> {
         let file = account.map(|account| &account.hmac_key_file);
         self.read("acme.external_account.hmac_key_file", file, meridian_control::check_hmac_key);
         if let Err(error) = meridian_control::joins::check_files(control) {
-            self.found.push(self.root.error(error.to_string()));
+            self.violations.push(self.root.error(error.to_string()));
         }
         self.check_steering(&control.steering);
         self.check_traces(&control.telemetry);
@@ -135,7 +136,7 @@ impl StartCheck<'_> {
     fn require_token(&mut self, key: &str, address: SocketAddr, tokens: &[Token]) {
         if tokens.is_empty() && !address.ip().to_canonical().is_loopback() {
             let rule = "is not a loopback address, so the node needs a [[token]]";
-            self.found.push(self.root.key(key).invalid(&address, rule));
+            self.violations.push(self.root.key(key).invalid(&address, rule));
         }
     }
 
@@ -153,6 +154,6 @@ impl StartCheck<'_> {
 
     fn report<T>(&mut self, key: &str, result: Result<T, impl Display>) -> Option<T> {
         let at = key.split('.').fold(self.root.clone(), |at, name| at.key(name));
-        result.map_err(|error| self.found.push(at.error(error.to_string()))).ok()
+        result.map_err(|error| self.violations.push(at.error(error.to_string()))).ok()
     }
 }

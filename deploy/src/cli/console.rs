@@ -47,35 +47,35 @@ pub(crate) struct ConsoleArgs {
 
 /// `--console` of `meridian up`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum ConsoleAt {
-    /// There is none.
+pub(crate) enum ConsoleListen {
+    /// No console.
     Off,
-    /// At the next port of this address.
+    /// The next port in sequence on this address.
     Ip(IpAddr),
-    /// Exactly here.
+    /// Exactly this address and port.
     Socket(SocketAddr),
 }
 
-impl Default for ConsoleAt {
+impl Default for ConsoleListen {
     fn default() -> Self {
         Self::Ip(Ipv4Addr::LOCALHOST.into())
     }
 }
 
-impl FromStr for ConsoleAt {
+impl FromStr for ConsoleListen {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
         let text = text.trim().to_ascii_lowercase();
         let text = text.replace("localhost", "127.0.0.1");
         let port = || text.strip_prefix(':').unwrap_or(&text).parse().ok();
-        let of_port = |port: u16| Self::Socket(SocketAddr::from((Ipv4Addr::LOCALHOST, port)));
+        let from_port = |port: u16| Self::Socket(SocketAddr::from((Ipv4Addr::LOCALHOST, port)));
         let ip = || text.trim_matches(['[', ']']).parse().ok().map(Self::Ip);
         match text.as_str() {
             "off" => Ok(Self::Off),
             _ => ip()
                 .or_else(|| text.parse().ok().map(Self::Socket))
-                .or_else(|| port().map(of_port))
+                .or_else(|| port().map(from_port))
                 .ok_or_else(|| {
                     "must be an address such as 0.0.0.0 or 127.0.0.1:8100, or off".to_owned()
                 }),
@@ -85,7 +85,7 @@ impl FromStr for ConsoleAt {
 
 #[cfg(test)]
 mod tests {
-    use super::ConsoleAt;
+    use super::ConsoleListen;
 
     #[test]
     fn reads_addresses_as_people_type_them() {
@@ -107,7 +107,7 @@ mod tests {
             ("http://127.0.0.1:9000", None),
         ];
         for (text, want) in rows {
-            let read = text.parse::<ConsoleAt>().ok().map(|at| format!("{at:?}"));
+            let read = text.parse::<ConsoleListen>().ok().map(|at| format!("{at:?}"));
             assert_eq!(read.as_deref(), want, "{text:?}");
         }
     }

@@ -115,7 +115,7 @@ pub(crate) enum DemoName {
 
 impl DemoName {
     /// Its name on the command line.
-    pub(crate) fn word(self) -> &'static str {
+    pub(crate) fn as_str(self) -> &'static str {
         match self {
             Self::Outage => "outage",
             Self::SlowOrigin => "slow-origin",

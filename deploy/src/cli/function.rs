@@ -106,7 +106,7 @@ pub(crate) struct FunctionDeployArgs {
     #[arg(long, value_name = "REGIONS", value_delimiter = ',', value_parser = parse_region)]
     pub(crate) region: Vec<Region>,
     /// Deploy only to this share of clients, such as 5%; each client stays on one version
-    #[arg(long, value_name = "SHARE", value_parser = share)]
+    #[arg(long, value_name = "SHARE", value_parser = parse_share)]
     pub(crate) share: Option<Ratio>,
     /// Set env.NAME for the function and keep the other variables; repeatable
     #[arg(long = "env", value_name = "NAME=VALUE")]
@@ -144,7 +144,7 @@ pub(crate) enum OnErrorArg {
 
 impl OnErrorArg {
     /// The value in the configuration.
-    pub(crate) const fn word(self) -> &'static str {
+    pub(crate) const fn as_str(self) -> &'static str {
         match self {
             Self::Fail => "fail",
             Self::Pass => "pass",
@@ -190,12 +190,12 @@ pub(crate) struct FunctionLogsArgs {
 }
 
 /// `5%` or `0.05`.
-fn share(text: &str) -> Result<Ratio, String> {
-    let (number, whole) = match text.trim().strip_suffix('%') {
+fn parse_share(text: &str) -> Result<Ratio, String> {
+    let (number, scale) = match text.trim().strip_suffix('%') {
         Some(percent) => (percent.trim_end(), 100.0),
         None => (text.trim(), 1.0),
     };
-    let share = number.parse::<f64>().ok().map(|number| number / whole);
+    let share = number.parse::<f64>().ok().map(|number| number / scale);
     let share = share.filter(|share| *share > 0.0 && *share <= 1.0);
     share
         .map(Ratio::new)
@@ -204,17 +204,17 @@ fn share(text: &str) -> Result<Ratio, String> {
 
 #[cfg(test)]
 mod tests {
-    use super::share;
+    use super::parse_share;
 
     #[test]
     fn a_share_is_a_percentage_or_a_fraction() {
         for (text, want) in
             [("5%", Some(0.05)), ("0.05", Some(0.05)), (" 100 % ", Some(1.0)), ("1", Some(1.0))]
         {
-            assert_eq!(share(text).ok().map(|share| share.get()), want, "{text}");
+            assert_eq!(parse_share(text).ok().map(|share| share.get()), want, "{text}");
         }
         for text in ["5", "0", "0%", "-1%", "101%", "x", "%", "NaN"] {
-            assert!(share(text).is_err(), "{text}");
+            assert!(parse_share(text).is_err(), "{text}");
         }
     }
 }

@@ -11,11 +11,10 @@ use crate::cli::groups::{GROUPS, find_page};
 /// The beginning of the examples in the texts of the commands.
 const EXAMPLES: &str = "Examples:\n";
 
-/// Places in a line of the list.
-const IN_A_LINE: usize = 5;
+const PLACES_PER_LINE: usize = 5;
 
 /// The command line with its complete help.
-pub(crate) fn command() -> Command {
+pub(crate) fn build_command() -> Command {
     let root = Cli::command().mut_subcommands(move_examples_first).mut_subcommand("up", |up| {
         append_help(up, &format!("Region codes for --regions:\n{}", list_places().trim_end()))
     });
@@ -71,7 +70,7 @@ fn append_help(command: Command, paragraph: &str) -> Command {
 fn move_examples_first(command: Command) -> Command {
     let command = command.mut_subcommands(move_examples_first);
     let help = command.get_after_help().map(ToString::to_string).unwrap_or_default();
-    match (split(&help), command.get_name()) {
+    match (split_examples(&help), command.get_name()) {
         (Some((examples, rest)), _) => command.before_help(examples).after_help(rest),
         (None, name @ ("edge" | "origin" | "control" | "front")) => {
             let examples = format!("{EXAMPLES}  meridian {name} --config {name}.toml");
@@ -86,7 +85,7 @@ fn move_examples_first(command: Command) -> Command {
 }
 
 /// The paragraph with the examples, and the other ones.
-fn split(help: &str) -> Option<(String, String)> {
+fn split_examples(help: &str) -> Option<(String, String)> {
     let (before, after) = help.split_once(EXAMPLES)?;
     let (examples, after) = after.split_once("\n\n").unwrap_or((after, ""));
     let rest = format!("{before}{after}").trim_end().to_owned();
@@ -97,7 +96,7 @@ fn split(help: &str) -> Option<(String, String)> {
 fn list_places() -> String {
     let entries: Vec<String> =
         places().iter().map(|place| format!("{} {:<15}", place.code, place.city)).collect();
-    let lines = entries.chunks(IN_A_LINE).map(|line| format!("  {}", line.concat()));
+    let lines = entries.chunks(PLACES_PER_LINE).map(|line| format!("  {}", line.concat()));
     lines.map(|line| line.trim_end().to_owned() + "\n").collect()
 }
 
@@ -105,12 +104,12 @@ fn list_places() -> String {
 mod tests {
     use std::ffi::OsString;
 
-    use super::{command, hoist_help};
+    use super::{build_command, hoist_help};
     use crate::cli::groups::GROUPS;
 
     #[test]
     fn each_command_is_in_exactly_one_group() {
-        let root = command();
+        let root = build_command();
         let visible = root.get_subcommands().filter(|command| !command.is_hide_set());
         let mut defined: Vec<&str> = visible.map(clap::Command::get_name).collect();
         let mut grouped: Vec<&str> =
@@ -122,7 +121,7 @@ mod tests {
 
     #[test]
     fn the_main_help_begins_with_five_commands_for_newcomers() {
-        let help = command().render_help().to_string();
+        let help = build_command().render_help().to_string();
         let first = help.split("\n\n").nth(2).unwrap();
         let words: Vec<&str> =
             first.lines().filter_map(|line| line.split_whitespace().next()).collect();
@@ -140,13 +139,13 @@ mod tests {
         ];
         let split = |line: &str| line.split(' ').map(OsString::from).collect::<Vec<_>>();
         for (typed, want) in rows {
-            assert_eq!(hoist_help(&command(), split(typed)), split(want));
+            assert_eq!(hoist_help(&build_command(), split(typed)), split(want));
         }
     }
 
     #[test]
     fn each_command_begins_its_help_with_an_example() {
-        let mut all = command();
+        let mut all = build_command();
         all.build();
         for command in all.get_subcommands_mut() {
             let help = command.render_help().to_string();
@@ -157,7 +156,7 @@ mod tests {
 
     #[test]
     fn the_help_of_up_lists_the_places() {
-        let mut all = command();
+        let mut all = build_command();
         let help = all.find_subcommand_mut("up").unwrap().render_help().to_string();
         for place in ["fra Frankfurt", "syd Sydney", "gru "] {
             assert!(help.contains(place), "no {place} in {help}");

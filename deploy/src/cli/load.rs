@@ -124,7 +124,7 @@ pub(crate) struct LoadRunArgs {
     #[arg(long, hide = true)]
     pub(crate) steps: bool,
     #[command(flatten)]
-    pub(crate) foreign: ForeignArgs,
+    pub(crate) foreign: ExternalArgs,
     #[command(flatten)]
     pub(crate) target: TargetArgs,
 }
@@ -158,30 +158,30 @@ pub(crate) struct PaceArgs {
 #[command(next_help_heading = "Traffic mix (not with --trace)")]
 pub(crate) struct MixArgs {
     /// Requests for unique URLs that are never repeated
-    #[arg(long, value_name = "SHARE", value_parser = percentage, default_value = "0%")]
+    #[arg(long, value_name = "SHARE", value_parser = parse_percentage, default_value = "0%")]
     pub(crate) once: f64,
     /// Requests of a crawler that fetches all objects in order
-    #[arg(long, value_name = "SHARE", value_parser = percentage, default_value = "0%")]
+    #[arg(long, value_name = "SHARE", value_parser = parse_percentage, default_value = "0%")]
     pub(crate) scan: f64,
     /// Requests for the uncacheable /private/1 to /private/100 (`load objects --private`)
-    #[arg(long, value_name = "SHARE", value_parser = percentage, default_value = "0%")]
+    #[arg(long, value_name = "SHARE", value_parser = parse_percentage, default_value = "0%")]
     pub(crate) private: f64,
     /// Requests for /missing/1 to /missing/1000, which should return 404
-    #[arg(long, value_name = "SHARE", value_parser = percentage, default_value = "0%")]
+    #[arg(long, value_name = "SHARE", value_parser = parse_percentage, default_value = "0%")]
     pub(crate) missing: f64,
     /// Requests for one uncached object, during the middle fifth of the run
-    #[arg(long, value_name = "SHARE", value_parser = percentage, default_value = "0%")]
+    #[arg(long, value_name = "SHARE", value_parser = parse_percentage, default_value = "0%")]
     pub(crate) flash_crowd: f64,
 }
 
 /// Options for other caches than a Meridian cluster.
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Other caches")]
-pub(crate) struct ForeignArgs {
+pub(crate) struct ExternalArgs {
     /// Send requests to these URLs instead of a cluster: `http://127.0.0.1:8000`, or
     /// `fra=http://...` for the clients of a region
     #[arg(long, value_name = "URLS", value_delimiter = ',', conflicts_with = "control")]
-    pub(crate) target: Vec<ForeignTarget>,
+    pub(crate) target: Vec<ExternalTarget>,
     /// PEM file with the CAs to trust for https:// targets [default: the system's CAs]
     #[arg(long, value_name = "FILE", requires = "target")]
     pub(crate) ca: Option<PathBuf>,
@@ -204,14 +204,14 @@ pub(crate) struct ForeignArgs {
     pub(crate) policy: Option<Policy>,
 }
 
-/// Another cache, and the region of its clients.
+/// An external cache, and the region of its clients.
 #[derive(Debug, Clone)]
-pub(crate) struct ForeignTarget {
+pub(crate) struct ExternalTarget {
     pub(crate) region: Option<Region>,
     pub(crate) url: Endpoint,
 }
 
-impl FromStr for ForeignTarget {
+impl FromStr for ExternalTarget {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -219,9 +219,9 @@ impl FromStr for ForeignTarget {
             Some((region, url)) if !region.contains(':') => (Some(region), url),
             _ => (None, text),
         };
-        let named =
+        let parse_region =
             |name: &str| parse_region(name).map_err(|rule| format!("region {name:?} {rule}"));
-        Ok(Self { region: region.map(named).transpose()?, url: url.parse()? })
+        Ok(Self { region: region.map(parse_region).transpose()?, url: url.parse()? })
     }
 }
 
@@ -310,11 +310,11 @@ pub(crate) struct LoadPlanArgs {
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     pub(crate) policy: Vec<Policy>,
     /// Report the memory needed for this request hit ratio
-    #[arg(long, value_name = "SHARE", default_value = "90%", value_parser = percentage)]
+    #[arg(long, value_name = "SHARE", default_value = "90%", value_parser = parse_percentage)]
     pub(crate) hit_ratio: f64,
     /// Spread the clients over regions with one cache each: `fra,iad` or `fra=2,iad=1` [default:
     /// the regions in the trace, or a single cache]
-    #[arg(long, value_name = "REGIONS", value_parser = region_shares)]
+    #[arg(long, value_name = "REGIONS", value_parser = parse_region_shares)]
     pub(crate) regions: Option<Shares>,
     /// Add an origin shield with this much memory
     #[arg(long, value_name = "SIZE")]
@@ -329,7 +329,7 @@ pub(crate) struct LoadPlanArgs {
     #[arg(long, value_name = "SIZE", default_value = "0B")]
     pub(crate) overhead: ByteSize,
     /// Sample the objects if the trace has more requests than this
-    #[arg(long, value_name = "N", default_value_t = most_kept())]
+    #[arg(long, value_name = "N", default_value_t = default_max_requests())]
     pub(crate) most: NonZeroUsize,
     /// Also write an HTML page with plots of the curves
     #[arg(long, value_name = "FILE")]
@@ -352,12 +352,12 @@ fn parse_ttl(text: &str) -> Result<HumanDuration, String> {
     is_whole.then_some(ttl).ok_or_else(|| "max-age is a whole number of seconds".to_owned())
 }
 
-fn most_kept() -> NonZeroUsize {
+fn default_max_requests() -> NonZeroUsize {
     NonZeroUsize::new(KEPT).unwrap_or(NonZeroUsize::MIN)
 }
 
 /// `90%` or `0.9`.
-pub(super) fn percentage(text: &str) -> Result<f64, String> {
+pub(super) fn parse_percentage(text: &str) -> Result<f64, String> {
     let (number, unit) = text.strip_suffix('%').map_or((text, 1.0), |number| (number, 100.0));
     let share = number.trim().parse::<f64>().ok().map(|number| number / unit);
     let share = share.filter(|share| (0.0..=1.0).contains(share));
@@ -365,7 +365,7 @@ pub(super) fn percentage(text: &str) -> Result<f64, String> {
 }
 
 /// `fra,iad` or `fra=2,iad=1`: regions and their weights.
-pub(crate) fn region_shares(text: &str) -> Result<Shares, String> {
+pub(crate) fn parse_region_shares(text: &str) -> Result<Shares, String> {
     let shares: Vec<String> = text
         .split(',')
         .map(|part| if part.contains('=') { part.to_owned() } else { format!("{part}=1") })
@@ -377,7 +377,7 @@ pub(crate) fn region_shares(text: &str) -> Result<Shares, String> {
 mod tests {
     use clap::Parser;
 
-    use super::{LoadCommand, percentage, region_shares};
+    use super::{LoadCommand, parse_percentage, parse_region_shares};
     use crate::cli::{Cli, Command};
 
     #[test]
@@ -399,13 +399,13 @@ mod tests {
 
     #[test]
     fn weights_of_regions_are_optional() {
-        assert_eq!(region_shares("fra,iad=3").unwrap(), "fra=1,iad=3".parse().unwrap());
-        assert!(region_shares("").is_err() && region_shares("fra,fra").is_err());
+        assert_eq!(parse_region_shares("fra,iad=3").unwrap(), "fra=1,iad=3".parse().unwrap());
+        assert!(parse_region_shares("").is_err() && parse_region_shares("fra,fra").is_err());
     }
 
     #[test]
     fn a_share_is_a_percentage_or_a_number() {
-        assert_eq!((percentage("90%"), percentage("0.5")), (Ok(0.9), Ok(0.5)));
-        assert!(percentage("101%").is_err() && percentage("many").is_err());
+        assert_eq!((parse_percentage("90%"), parse_percentage("0.5")), (Ok(0.9), Ok(0.5)));
+        assert!(parse_percentage("101%").is_err() && parse_percentage("many").is_err());
     }
 }

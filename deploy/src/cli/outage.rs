@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::Args;
 use meridian_config::units::HumanDuration;
 
-use crate::cli::load::percentage;
+use crate::cli::load::parse_percentage;
 use crate::cli::traffic::TrafficSource;
 
 /// `meridian outage`.
@@ -38,7 +38,7 @@ pub(crate) struct OutageArgs {
     #[arg(long, value_name = "TIME")]
     pub(crate) after: Option<HumanDuration>,
     /// Exit with 1 if a region answers a smaller share, an edge is unreachable, or there are no URLs
-    #[arg(long, value_name = "SHARE", value_parser = percentage)]
+    #[arg(long, value_name = "SHARE", value_parser = parse_percentage)]
     pub(crate) min: Option<f64>,
     #[command(flatten)]
     pub(crate) source: TrafficSource,

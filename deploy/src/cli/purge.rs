@@ -18,7 +18,7 @@ pub(crate) struct PurgeArgs {
     #[command(subcommand)]
     pub(crate) command: Option<PurgeCommand>,
     #[command(flatten)]
-    pub(crate) order: PurgeOrderArgs,
+    pub(crate) order: PurgeRequestArgs,
 }
 
 /// The text after the options in `--help`.
@@ -61,9 +61,9 @@ pub(crate) enum PurgeCommand {
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct PurgeOrderArgs {
+pub(crate) struct PurgeRequestArgs {
     /// The same as --url
-    #[arg(value_name = "URL", value_parser = path)]
+    #[arg(value_name = "URL", value_parser = parse_path)]
     pub(crate) paths: Vec<String>,
     /// Purge a URL, or a path on the default site; with `*` or `.*`, the prefix before it
     #[arg(long = "url", value_name = "URL")]
@@ -105,7 +105,7 @@ pub(crate) struct PurgeOrderArgs {
 }
 
 /// A word without a slash or a dot is more likely a mistyped command.
-fn path(text: &str) -> Result<String, String> {
+fn parse_path(text: &str) -> Result<String, String> {
     if text.contains(['/', '.', '*']) {
         return Ok(text.to_owned());
     }

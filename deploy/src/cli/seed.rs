@@ -70,20 +70,20 @@ pub(crate) struct SeedArgs {
     #[arg(long)]
     pub(crate) no_wait: bool,
     /// Show the progress of an earlier seed; separate the IDs of a large one with commas
-    #[arg(long, value_name = "ID", conflicts_with_all = ORDERS)]
+    #[arg(long, value_name = "ID", conflicts_with_all = NEW_SEED_ARGS)]
     pub(crate) show: Option<String>,
     /// Cancel a seed; responses that are already cached are kept
-    #[arg(long, value_name = "ID", conflicts_with_all = ORDERS)]
+    #[arg(long, value_name = "ID", conflicts_with_all = NEW_SEED_ARGS)]
     pub(crate) cancel: Option<String>,
     /// List recent seeds
-    #[arg(long, conflicts_with_all = ORDERS)]
+    #[arg(long, conflicts_with_all = NEW_SEED_ARGS)]
     pub(crate) list: bool,
     #[command(flatten)]
     pub(crate) target: TargetArgs,
 }
 
 /// Arguments that only apply to new seeds.
-const ORDERS: [&str; 8] =
+const NEW_SEED_ARGS: [&str; 8] =
     ["urls", "manifest", "sitemap", "prefix", "push", "regions", "pin", "idempotency_key"];
 
 #[cfg(test)]

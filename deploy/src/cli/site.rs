@@ -9,7 +9,7 @@ use meridian_config::origin_url::{OriginRef, OriginUrl};
 use meridian_config::preset::Preset;
 use meridian_config::units::{HumanDuration, Region, SiteName};
 
-use crate::cli::load::percentage;
+use crate::cli::load::parse_percentage;
 use crate::cli::target::{SingleEdgeArgs, TargetArgs};
 
 /// `meridian site`.
@@ -190,7 +190,7 @@ pub(crate) struct SitePutArgs {
     #[arg(long, value_name = "DURATION", requires = "stages", conflicts_with = "purge")]
     pub(crate) hold: Option<HumanDuration>,
     /// By how much the share of 4xx, 5xx or origin requests may rise [default: 2%]
-    #[arg(long, value_name = "SHARE", requires = "stages", conflicts_with = "purge", value_parser = percentage)]
+    #[arg(long, value_name = "SHARE", requires = "stages", conflicts_with = "purge", value_parser = parse_percentage)]
     pub(crate) tolerate: Option<f64>,
     /// The min requests of each stage [default: 200]
     #[arg(long, value_name = "N", requires = "stages", conflicts_with = "purge")]

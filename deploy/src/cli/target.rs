@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 
-/// The folder of a cluster, unless another one is named.
+/// The default directory of a cluster.
 pub(crate) const DEFAULT_DIR: &str = ".meridian";
 
 /// The cluster and the output format.

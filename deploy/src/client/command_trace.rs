@@ -1,6 +1,7 @@
-//! The trace of a command that changes something, if the environment names a collector.
+//! Traces commands that change something, if the environment configures a collector.
 //!
-//! The variable `TRACEPARENT` makes the command a part of another trace, such as that of a deployment.
+//! The variable `TRACEPARENT` makes the command a part of another trace, such as that of a
+//! deployment.
 
 use std::env;
 use std::sync::OnceLock;
@@ -16,50 +17,50 @@ use crate::cli::config::ConfigCommand;
 use crate::cli::function::FunctionCommand;
 use crate::cli::{Command, VERSION};
 use crate::error::CommandError;
-use crate::output::notice;
-use crate::run::traces::LAST;
+use crate::output::print_notice;
+use crate::run::traces::FLUSH_TIMEOUT;
 
 /// The span of this command, if it is recorded.
-static COMMAND: OnceLock<TraceContext> = OnceLock::new();
+static COMMAND_SPAN: OnceLock<TraceContext> = OnceLock::new();
 
 /// Runs a command, and records it if it changes something.
-pub(crate) fn recorded(
+pub(crate) fn run_traced(
     command: Command,
     dispatch: impl FnOnce(Command) -> Result<(), CommandError>,
 ) -> Result<(), CommandError> {
-    let Some(name) = change(&command) else { return dispatch(command) };
+    let Some(name) = mutating_name(&command) else { return dispatch(command) };
     let process = ProcessInfo { service: "meridian", node: None, region: None, version: VERSION };
     if let Err(error) = traces::start(&Traces::default(), &process) {
-        notice(&format!("no trace is recorded: {error}"));
+        print_notice(&format!("no trace is recorded: {error}"));
     }
     let Some(tracer) = traces::tracer() else { return dispatch(command) };
     let parent = env::var("TRACEPARENT").ok();
     let parent = parent.and_then(|parent| TraceContext::parse(parent.trim().as_bytes()));
     if parent.is_some_and(|parent| !parent.is_sampled()) {
-        return dispatch(command); // that trace is not recorded
+        return dispatch(command); // the parent trace is not sampled
     }
     let mut span = tracer.start_internal_span(name, parent);
-    COMMAND.get_or_init(|| span.context());
+    COMMAND_SPAN.get_or_init(|| span.context());
     let outcome = dispatch(command);
     if outcome.is_err() {
-        span.record_error("failed"); // the message may have what the user typed
+        span.record_error("failed"); // not the error message, which may contain user input
     }
     drop(span);
-    if !traces::finish(LAST) {
-        notice("the trace of this command did not reach the collector");
+    if !traces::finish(FLUSH_TIMEOUT) {
+        print_notice("the trace of this command did not reach the collector");
     }
     outcome
 }
 
-/// Begins the span of a request that changes something, and names it in `fields`.
-pub(crate) fn request(method: &Method, fields: &mut HeaderMap) -> Option<Span> {
-    let command = COMMAND.get().filter(|_| *method != Method::GET)?;
-    write_headers(fields, *command, None);
-    traces::start_client_span(method, fields)
+/// Starts the span of a request that changes something, and adds its trace context to `headers`.
+pub(crate) fn start_request_span(method: &Method, headers: &mut HeaderMap) -> Option<Span> {
+    let command = COMMAND_SPAN.get().filter(|_| *method != Method::GET)?;
+    write_headers(headers, *command, None);
+    traces::start_client_span(method, headers)
 }
 
 /// The name of a command that changes something.
-fn change(command: &Command) -> Option<&'static str> {
+fn mutating_name(command: &Command) -> Option<&'static str> {
     match command {
         Command::Publish(args) if !args.dry_run => Some("meridian publish"),
         Command::Rollback(_) => Some("meridian rollback"),
@@ -86,7 +87,7 @@ fn change(command: &Command) -> Option<&'static str> {
 mod tests {
     use clap::Parser;
 
-    use super::change;
+    use super::mutating_name;
     use crate::cli::Cli;
 
     #[test]
@@ -101,7 +102,7 @@ mod tests {
         ];
         for (words, want) in rows {
             let words = ["meridian"].into_iter().chain(words.split(' '));
-            assert_eq!(change(&Cli::try_parse_from(words).unwrap().command), want);
+            assert_eq!(mutating_name(&Cli::try_parse_from(words).unwrap().command), want);
         }
     }
 }

@@ -22,35 +22,35 @@ pub(crate) enum ClientError {
         /// The system error.
         source: io::Error,
     },
-    /// There is no TLS with the server.
+    /// The TLS handshake failed.
     #[error("{url} cannot be used: {reason}")]
-    Unproven {
+    Tls {
         url: String,
-        /// Why not.
+        /// Why it failed.
         reason: String,
     },
-    /// The time limit was exceeded.
+    /// The call timed out.
     #[error("{url} did not answer within {limit:?}")]
     Timeout { url: String, limit: Duration },
     /// The response was incomplete or invalid.
     #[error("{url} sent an incomplete or invalid response")]
-    Broken {
+    Protocol {
         url: String,
         /// The HTTP error.
         source: hyper::Error,
     },
     /// The response is too long, or has an unexpected format.
     #[error("{url} sent an unusable response: {reason}")]
-    Unusable { url: String, reason: String },
-    /// The response is an error.
+    InvalidBody { url: String, reason: String },
+    /// The response has an error status.
     #[error("{url} answered {status}: {}{}{}",
-        with_code(detail, code.as_deref()), hint(*status), lines(violations))]
-    Refused {
+        with_code(detail, code.as_deref()), auth_hint(*status), format_violations(violations))]
+    Rejected {
         url: String,
         status: StatusCode,
         /// The code of the problem (RFC 9457), if it is one.
         code: Option<String>,
-        /// The message for people.
+        /// The human-readable message.
         detail: String,
         /// The violations, each with its key and value.
         violations: Vec<String>,
@@ -59,47 +59,48 @@ pub(crate) enum ClientError {
 
 impl ClientError {
     /// Whether a retry may succeed: the node was unreachable, or could not complete the request.
-    pub(crate) fn may_pass(&self) -> bool {
+    pub(crate) fn is_retryable(&self) -> bool {
         match self {
-            Self::Unreachable { .. } | Self::Timeout { .. } | Self::Broken { .. } => true,
-            Self::Refused { status, code, .. } => {
-                let passing = [
+            Self::Unreachable { .. } | Self::Timeout { .. } | Self::Protocol { .. } => true,
+            Self::Rejected { status, code, .. } => {
+                let transient = [
                     StatusCode::BAD_GATEWAY,
                     StatusCode::SERVICE_UNAVAILABLE,
                     StatusCode::GATEWAY_TIMEOUT,
                 ];
-                passing.contains(status) || code.as_deref() == Some("idempotency_in_flight")
+                transient.contains(status) || code.as_deref() == Some("idempotency_in_flight")
             }
-            Self::Url { .. } | Self::Unproven { .. } | Self::Unusable { .. } => false,
+            Self::Url { .. } | Self::Tls { .. } | Self::InvalidBody { .. } => false,
         }
     }
 
     /// Whether the requested resource does not exist.
-    pub(crate) fn is_missing(&self) -> bool {
-        matches!(self, Self::Refused { status: StatusCode::NOT_FOUND, .. })
+    pub(crate) fn is_not_found(&self) -> bool {
+        matches!(self, Self::Rejected { status: StatusCode::NOT_FOUND, .. })
     }
 
     /// Whether the replica has no quorum.
-    pub(super) fn is_of_minority(&self) -> bool {
-        matches!(self, Self::Refused { code: Some(code), .. } if code == "no_quorum")
+    pub(super) fn is_no_quorum(&self) -> bool {
+        matches!(self, Self::Rejected { code: Some(code), .. } if code == "no_quorum")
     }
 
-    /// Whether another replica may answer instead: this one has certainly changed nothing.
-    pub(super) fn others_may_answer(&self, method: &Method) -> bool {
+    /// Whether the request may be sent to another replica, because this one has certainly changed
+    /// nothing.
+    pub(super) fn allows_failover(&self, method: &Method) -> bool {
         match self {
-            Self::Unreachable { .. } | Self::Unproven { .. } => true,
-            Self::Timeout { .. } | Self::Broken { .. } => *method == Method::GET,
-            Self::Refused { .. } => self.is_of_minority(),
-            Self::Url { .. } | Self::Unusable { .. } => false,
+            Self::Unreachable { .. } | Self::Tls { .. } => true,
+            Self::Timeout { .. } | Self::Protocol { .. } => *method == Method::GET,
+            Self::Rejected { .. } => self.is_no_quorum(),
+            Self::Url { .. } | Self::InvalidBody { .. } => false,
         }
     }
 
     /// Whether the request may have taken effect despite the error.
-    pub(crate) fn may_have_happened(&self) -> bool {
+    pub(crate) fn may_have_applied(&self) -> bool {
         match self {
-            Self::Timeout { .. } | Self::Broken { .. } | Self::Unusable { .. } => true,
-            Self::Refused { status, .. } => status.is_server_error(),
-            Self::Url { .. } | Self::Unreachable { .. } | Self::Unproven { .. } => false,
+            Self::Timeout { .. } | Self::Protocol { .. } | Self::InvalidBody { .. } => true,
+            Self::Rejected { status, .. } => status.is_server_error(),
+            Self::Url { .. } | Self::Unreachable { .. } | Self::Tls { .. } => false,
         }
     }
 }
@@ -114,7 +115,7 @@ fn with_code(detail: &str, code: Option<&str>) -> String {
 }
 
 /// What to do if the token is missing or wrong.
-fn hint(status: StatusCode) -> &'static str {
+fn auth_hint(status: StatusCode) -> &'static str {
     if status == StatusCode::UNAUTHORIZED {
         "; put a token of this cluster into the environment variable MERIDIAN_TOKEN"
     } else {
@@ -122,6 +123,6 @@ fn hint(status: StatusCode) -> &'static str {
     }
 }
 
-fn lines(violations: &[String]) -> String {
+fn format_violations(violations: &[String]) -> String {
     violations.iter().map(|violation| format!("\n  {violation}")).collect()
 }

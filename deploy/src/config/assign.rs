@@ -5,19 +5,19 @@ use serde_json::{Map, Value};
 /// Sets one field of `object`. `a.b=1` sets a field inside `a`, and `null` removes the field.
 ///
 /// # Errors
-/// The rule that `text` breaks.
-pub(super) fn assign(object: &mut Value, text: &str) -> Result<(), String> {
+/// Why `text` is invalid.
+pub(super) fn assign_field(object: &mut Value, text: &str) -> Result<(), String> {
     let Some((names, value)) = text.split_once('=') else {
         return Err(format!("{text}: must be NAME=VALUE"));
     };
     let value = serde_json::from_str(value).unwrap_or_else(|_text| Value::from(value));
     let (outer, last) = names.rsplit_once('.').unwrap_or(("", names));
-    let mut inside = object;
+    let mut current = object;
     for name in outer.split('.').filter(|_| !outer.is_empty()) {
-        let fields = fields(inside, names)?;
-        inside = fields.entry(name).or_insert_with(|| Value::Object(Map::new()));
+        let fields = object_fields(current, names)?;
+        current = fields.entry(name).or_insert_with(|| Value::Object(Map::new()));
     }
-    let fields = fields(inside, names)?;
+    let fields = object_fields(current, names)?;
     if last.is_empty() {
         return Err(format!("{text}: must be NAME=VALUE"));
     }
@@ -30,7 +30,7 @@ pub(super) fn assign(object: &mut Value, text: &str) -> Result<(), String> {
 }
 
 /// The new value may be a secret, so the error has only the names.
-fn fields<'v>(value: &'v mut Value, names: &str) -> Result<&'v mut Map<String, Value>, String> {
+fn object_fields<'v>(value: &'v mut Value, names: &str) -> Result<&'v mut Map<String, Value>, String> {
     value.as_object_mut().ok_or_else(|| format!("{names}: the value to change is not an object"))
 }
 
@@ -38,7 +38,7 @@ fn fields<'v>(value: &'v mut Value, names: &str) -> Result<&'v mut Map<String, V
 mod tests {
     use serde_json::json;
 
-    use super::assign;
+    use super::assign_field;
 
     #[test]
     fn sets_one_field_and_keeps_the_others() {
@@ -51,11 +51,11 @@ mod tests {
         ];
         for (text, want) in rows {
             let mut site = json!({"origins": ["o"]});
-            assign(&mut site, text).unwrap();
+            assign_field(&mut site, text).unwrap();
             assert_eq!(site, want, "{text}");
         }
         for text in ["preserve_host", "=1", "origins.a=1", "a.=1"] {
-            assert!(assign(&mut json!({"origins": ["o"]}), text).is_err(), "{text}");
+            assert!(assign_field(&mut json!({"origins": ["o"]}), text).is_err(), "{text}");
         }
     }
 }

@@ -4,11 +4,11 @@ use crate::cli::config::ExampleRole;
 use crate::error::CommandError;
 use crate::output::write_text;
 
-pub(super) fn example(role: ExampleRole) -> Result<(), CommandError> {
-    write_text(text(role).trim_end())
+pub(super) fn print_example(role: ExampleRole) -> Result<(), CommandError> {
+    write_text(example_text(role).trim_end())
 }
 
-const fn text(role: ExampleRole) -> &'static str {
+const fn example_text(role: ExampleRole) -> &'static str {
     match role {
         ExampleRole::Edge => include_str!("../../../config/examples/edge.toml"),
         ExampleRole::Shield => include_str!("../../../config/examples/shield.toml"),
@@ -25,7 +25,7 @@ mod tests {
     use clap::ValueEnum;
     use meridian_config::load::parse_any;
 
-    use super::text;
+    use super::example_text;
     use crate::cli::config::ExampleRole;
 
     #[test]
@@ -37,7 +37,7 @@ mod tests {
                 ExampleRole::Control => "control",
                 ExampleRole::Front => "front",
             };
-            let found = parse_any(text(*role), Path::new("example.toml")).unwrap();
+            let found = parse_any(example_text(*role), Path::new("example.toml")).unwrap();
             assert_eq!(found.role(), want, "{role:?}");
         }
     }

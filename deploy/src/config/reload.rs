@@ -1,4 +1,4 @@
-//! `meridian reload`: has a running node take over its changed configuration file.
+//! `meridian reload`: makes a running node reload its configuration file.
 
 use std::env;
 use std::path::Path;
@@ -15,74 +15,74 @@ use crate::cluster::Cluster;
 use crate::error::CommandError;
 use crate::output::{Format, write_result};
 use crate::run::runtime;
-use crate::running;
-use crate::service_manager::local;
+use crate::discovery;
+use crate::service_manager::local_url;
 use crate::target::{TOKEN_VARIABLE, Target};
 
-/// Large tables of countries take seconds.
-const LONGEST: Duration = Duration::from_secs(60);
+/// Loading large GeoIP tables takes seconds.
+const RELOAD_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A node to ask.
-pub(super) struct Node {
+/// A node to send the request to.
+pub(super) struct NodeTarget {
     pub(super) name: String,
     pub(super) url: String,
     pub(super) token: Option<String>,
 }
 
-/// What a node has answered.
+/// The response of one node.
 #[derive(Debug, Serialize)]
-struct Reloaded {
+struct ReloadResult {
     node: String,
     #[serde(flatten)]
     receipt: ReloadReceipt,
 }
 
-pub(crate) fn reload(args: &ReloadArgs) -> Result<(), CommandError> {
+pub(crate) fn run_reload(args: &ReloadArgs) -> Result<(), CommandError> {
     let nodes = match &args.node {
-        Some(node) => vec![named(node)?],
-        None => of_cluster(&args.dir)?,
+        Some(node) => vec![resolve_node(node)?],
+        None => cluster_nodes(&args.dir)?,
     };
     let reloaded = runtime(1)?.block_on(async {
         let mut reloaded = Vec::new();
-        for Node { name, url, token } in nodes {
-            let client = Client::new(&url, token)?.within(LONGEST);
+        for NodeTarget { name, url, token } in nodes {
+            let client = Client::new(&url, token)?.with_timeout(RELOAD_TIMEOUT);
             let receipt = client.post("/v1/reload", &json!({})).await?;
-            reloaded.push(Reloaded { node: name, receipt });
+            reloaded.push(ReloadResult { node: name, receipt });
         }
         Ok::<_, CommandError>(reloaded)
     })?;
-    write_result(&reloaded, Format::of(args.json), |all| {
-        all.iter().map(described).collect::<Vec<_>>().join("\n")
+    write_result(&reloaded, Format::from_flag(args.json), |all| {
+        all.iter().map(format_result).collect::<Vec<_>>().join("\n")
     })
 }
 
 /// The node with this configuration file, or at this address.
-pub(super) fn named(node: &str) -> Result<Node, CommandError> {
+pub(super) fn resolve_node(node: &str) -> Result<NodeTarget, CommandError> {
     let token = env::var(TOKEN_VARIABLE).ok();
     let is_address = node.contains("://") || node.contains(':') && !Path::new(node).exists();
     if is_address {
         let url = if node.contains("://") { node.to_owned() } else { format!("http://{node}") };
-        return Ok(Node { name: node.to_owned(), url, token });
+        return Ok(NodeTarget { name: node.to_owned(), url, token });
     }
-    // All that is wrong with the file is said here, even if the node does not run.
+    // Validates the file here, so that errors are reported even if the node is not running.
     let (name, listener) = match load_any(Path::new(node))? {
         AnyRole::Edge(edge) => (edge.name, edge.admin),
         AnyRole::Origin(origin) => (origin.name, origin.admin),
         AnyRole::Control(control) => (control.name, control.listen),
         AnyRole::Front(front) => (front.name, front.admin),
     };
-    Ok(Node { name: name.to_string(), url: local(listener), token })
+    Ok(NodeTarget { name: name.to_string(), url: local_url(listener), token })
 }
 
-/// The replicas, origins and edges of the `up` in this folder.
-fn of_cluster(dir: &Path) -> Result<Vec<Node>, CommandError> {
-    let dir = running::folder(dir)?;
+/// The replicas, origins and edges of the `up` in this directory.
+fn cluster_nodes(dir: &Path) -> Result<Vec<NodeTarget>, CommandError> {
+    let dir = discovery::find_dir(dir)?;
     let cluster = Cluster::read(&dir)?;
-    let target = Target::of(cluster.clone(), dir)?;
-    let replicas = cluster.controls.into_iter().map(|one| (one.name, one.url));
-    let origins = cluster.origins.into_iter().filter_map(|one| Some((one.name, one.admin?)));
-    let edges = cluster.edges.into_iter().map(|one| (one.name, one.admin));
-    let nodes = replicas.chain(origins).chain(edges).map(|(name, url)| Node {
+    let target = Target::from_cluster(cluster.clone(), dir)?;
+    let replicas = cluster.controls.into_iter().map(|entry| (entry.name, entry.url));
+    let origins = cluster.origins.into_iter().filter_map(|entry| Some((entry.name, entry.admin?)));
+    let edges = cluster.edges.into_iter().map(|entry| (entry.name, entry.admin));
+    let nodes = replicas.chain(origins).chain(edges).map(|(name, url)| NodeTarget {
         name: name.to_string(),
         url,
         token: target.token.clone(),
@@ -90,7 +90,7 @@ fn of_cluster(dir: &Path) -> Result<Vec<Node>, CommandError> {
     Ok(nodes.collect())
 }
 
-fn described(Reloaded { node, receipt }: &Reloaded) -> String {
+fn format_result(ReloadResult { node, receipt }: &ReloadResult) -> String {
     let ReloadReceipt { applied, needs_restart } = receipt;
     let mut lines = match applied.as_slice() {
         [] if needs_restart.is_empty() => format!("{node}: nothing has changed"),
@@ -107,7 +107,7 @@ fn described(Reloaded { node, receipt }: &Reloaded) -> String {
 mod tests {
     use meridian_control_wire::reload::ReloadReceipt;
 
-    use super::{Reloaded, described, named};
+    use super::{ReloadResult, format_result, resolve_node};
 
     #[test]
     fn tells_addresses_from_files() {
@@ -117,9 +117,9 @@ mod tests {
             ("https://fra-1:9081", "https://fra-1:9081"),
         ];
         for (node, url) in rows {
-            assert_eq!(named(node).unwrap().url, url);
+            assert_eq!(resolve_node(node).unwrap().url, url);
         }
-        let missing = named("no-such-edge.toml").err().unwrap().to_string();
+        let missing = resolve_node("no-such-edge.toml").err().unwrap().to_string();
         assert!(missing.starts_with("no-such-edge.toml: "), "{missing}");
     }
 
@@ -128,7 +128,7 @@ mod tests {
         let said = |applied: &[&str], needs: &[&str]| {
             let all = |keys: &[&str]| keys.iter().map(ToString::to_string).collect();
             let receipt = ReloadReceipt { applied: all(applied), needs_restart: all(needs) };
-            described(&Reloaded { node: "e".to_owned(), receipt })
+            format_result(&ReloadResult { node: "e".to_owned(), receipt })
         };
         assert_eq!(said(&[], &[]), "e: nothing has changed");
         assert_eq!(said(&["site.a", "watch"], &[]), "e: changed site.a, watch");

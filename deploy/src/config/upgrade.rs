@@ -1,4 +1,4 @@
-//! `meridian upgrade`: has a new process take over from a running node.
+//! `meridian upgrade`: makes a running node hand over to a new process.
 
 use std::time::Duration;
 
@@ -8,35 +8,36 @@ use serde_json::json;
 
 use crate::cli::upgrade::UpgradeArgs;
 use crate::client::Client;
-use crate::config::reload::{Node, named};
+use crate::config::reload::{NodeTarget, resolve_node};
 use crate::error::CommandError;
 use crate::output::{Format, write_result};
 use crate::run::runtime;
 
-/// A node gives its new process a minute, and may first have to wait for the one before it.
-const LONGEST: Duration = Duration::from_secs(120);
+/// A node gives its new process a minute to start, and may first have to wait for its own
+/// predecessor to exit.
+const UPGRADE_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// What the node has answered.
+/// The response of the node.
 #[derive(Debug, Serialize)]
-struct Upgraded {
+struct UpgradeResult {
     node: String,
     #[serde(flatten)]
     receipt: UpgradeReceipt,
 }
 
-pub(crate) fn upgrade(args: &UpgradeArgs) -> Result<(), CommandError> {
-    let Node { name, url, token } = named(&args.node)?;
-    let answer = runtime(1)?.block_on(async {
-        Client::new(&url, token)?.within(LONGEST).post("/v1/upgrade", &json!({})).await
+pub(crate) fn run_upgrade(args: &UpgradeArgs) -> Result<(), CommandError> {
+    let NodeTarget { name, url, token } = resolve_node(&args.node)?;
+    let response = runtime(1)?.block_on(async {
+        Client::new(&url, token)?.with_timeout(UPGRADE_TIMEOUT).post("/v1/upgrade", &json!({})).await
     });
-    let receipt = match answer {
-        Err(error) if error.is_missing() => {
-            let why = "a control replica or an earlier version cannot be replaced while it runs";
-            return Err(CommandError::Failed(format!("{name}: {why}: restart it")));
+    let receipt = match response {
+        Err(error) if error.is_not_found() => {
+            let reason = "a control replica or an earlier version cannot be replaced while it runs";
+            return Err(CommandError::Failed(format!("{name}: {reason}: restart it")));
         }
-        answer => answer?,
+        response => response?,
     };
-    write_result(&Upgraded { node: name, receipt }, Format::of(args.json), |done| {
+    write_result(&UpgradeResult { node: name, receipt }, Format::from_flag(args.json), |done| {
         format!("{}: process {} has taken over", done.node, done.receipt.process)
     })
 }

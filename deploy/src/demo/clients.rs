@@ -36,8 +36,8 @@ pub(crate) struct ClientPool<T> {
 }
 
 impl<T: Send + 'static> ClientPool<T> {
-    /// Starts `clients` clients. `send` gets a number that grows by one for each request of a
-    /// client, and starts at the client's own.
+    /// Starts `clients` clients. `send` gets a sequence number that starts at the client's index
+    /// and increases by one with each request.
     pub(crate) fn start<V>(
         clients: usize,
         send: impl Fn(usize) -> V + Clone + Send + 'static,
@@ -67,7 +67,7 @@ impl<T: Send + 'static> ClientPool<T> {
         Self { clients: (0..clients).map(client).collect(), finished, stop }
     }
 
-    /// Lets them run for `time`, and longer if they have sent too few requests by then.
+    /// Runs the clients for `time`, and longer if they have sent too few requests by then.
     pub(crate) async fn run_for(&self, time: Duration) -> Result<(), CommandError> {
         let finished = || self.finished.load(Ordering::Relaxed);
         let target = finished() + MIN_REQUESTS * self.clients.len();
@@ -78,7 +78,7 @@ impl<T: Send + 'static> ClientPool<T> {
         Err(CommandError::Failed("the clients get no responses".to_owned()))
     }
 
-    /// Stops them, and returns all their requests.
+    /// Stops the clients, and returns the records of all their requests.
     pub(crate) async fn stop(self) -> Vec<RequestRecord<T>> {
         self.stop.cancel();
         self.clients.join_all().await.into_iter().flatten().collect()

@@ -29,7 +29,7 @@ use crate::demo::edge_stats::EdgeStats;
 use crate::demo::wait::{TIMEOUT, connect, repeat_until, retry, wait_until};
 use crate::error::CommandError;
 
-/// `up` itself gives up earlier, and says why.
+/// Longer than the timeout of `up` itself, which reports the cause.
 const START_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Settings of `[[origin]]` unless a demo has its own: a busy machine must not look like a failing
@@ -94,7 +94,7 @@ pub(crate) struct DemoCluster {
     pub(crate) info: Cluster,
     origin: Client,
     origin_url: String,
-    /// The token of all scopes.
+    /// The API token with all scopes.
     pub(crate) token: Option<String>,
     control: Client,
     links_api: Option<Client>,
@@ -159,11 +159,11 @@ impl DemoCluster {
         let cluster = Self::new(info, Some(private))?;
         // An edge may be ready before its first contact, and then drops what it has cached.
         for edge in &cluster.edges {
-            let follows = async || {
+            let is_synced = async || {
                 let status = edge.get::<EdgeStatus>("/v1/status").await.ok();
                 status.and_then(|status| status.control?.staleness_seconds).is_some()
             };
-            if !wait_until(follows).await {
+            if !wait_until(is_synced).await {
                 let text = format!("an edge has not reached the control plane within {TIMEOUT:?}");
                 return Err(CommandError::Failed(text));
             }
@@ -204,7 +204,7 @@ impl DemoCluster {
         let client = |url: &str| connect(url, token.clone());
         let control = client(&first.url)?;
         Ok(Self {
-            control: others.iter().try_fold(control, |control, other| control.or(&other.url))?,
+            control: others.iter().try_fold(control, |control, other| control.with_fallback(&other.url))?,
             origin: client(&origin_url)?,
             links_api: info.net.as_deref().map(client).transpose()?,
             edges: info.edges.iter().map(|edge| client(&edge.admin)).collect::<Result<_, _>>()?,
@@ -275,17 +275,17 @@ impl DemoCluster {
 
     /// Marks all cached responses as stale on every edge.
     pub(crate) async fn expire_all(&self) -> Result<(), CommandError> {
-        let order = PurgeSpec::new(vec![Selector::All], true);
-        self.purge_everywhere(&order).await.map(drop)
+        let request = PurgeSpec::new(vec![Selector::All], true);
+        self.purge_everywhere(&request).await.map(drop)
     }
 
     /// Purges, and waits until every edge has applied it.
     pub(crate) async fn purge_everywhere(
         &self,
-        order: &PurgeSpec,
+        request: &PurgeSpec,
     ) -> Result<PurgeReceipt, CommandError> {
         let is_everywhere = |edges: &Delivery| edges.acked == edges.total;
-        let receipt = self.purge(order, "effective", is_everywhere).await?;
+        let receipt = self.purge(request, "effective", is_everywhere).await?;
         if is_everywhere(&receipt.edges) {
             return Ok(receipt);
         }
@@ -296,17 +296,17 @@ impl DemoCluster {
     /// receipt `is_enough`. Returns the last receipt.
     pub(crate) async fn purge(
         &self,
-        order: &PurgeSpec,
+        request: &PurgeSpec,
         ack: &str,
         is_enough: impl Fn(&Delivery) -> bool,
     ) -> Result<PurgeReceipt, CommandError> {
-        let body = json!(order).to_string();
+        let body = json!(request).to_string();
         let key = random_key();
         let target = format!("/v1/purges?ack={ack}&timeout=1s");
         let send = async || self.control.post_once(&target, body.clone().into(), &key).await;
         let is_done = |result: &Result<PurgeReceipt, ClientError>| match result {
             Ok(receipt) => is_enough(&receipt.edges),
-            Err(error) => !error.may_pass(),
+            Err(error) => !error.is_retryable(),
         };
         Ok(repeat_until(send, is_done).await?)
     }
@@ -346,7 +346,7 @@ impl DemoCluster {
     /// Runs this program with other arguments and returns its JSON output.
     pub(crate) async fn run_command(&self, args: &[&str]) -> Result<Value, CommandError> {
         let program = env::current_exe()
-            .map_err(|source| CommandError::System { what: "find the program file", source })?;
+            .map_err(|source| CommandError::System { action: "find the program file", source })?;
         let output = tokio::process::Command::new(program)
             .args(args)
             .arg("--json")
@@ -355,7 +355,7 @@ impl DemoCluster {
             .kill_on_drop(true)
             .output()
             .await
-            .map_err(|source| CommandError::System { what: "start meridian", source })?;
+            .map_err(|source| CommandError::System { action: "start meridian", source })?;
         if !output.status.success() {
             let errors = String::from_utf8_lossy(&output.stderr).into_owned();
             return Err(CommandError::Failed(format!("meridian {}: {errors}", args.join(" "))));
@@ -384,7 +384,7 @@ fn parse_endpoint(url: &str) -> Result<Endpoint, CommandError> {
 }
 
 fn spawn_cluster(options: &ClusterOptions) -> Result<PrivateCluster, CommandError> {
-    let system = |what| move |source| CommandError::System { what, source };
+    let system = |action| move |source| CommandError::System { action, source };
     let workdir =
         Workdir::create(&env::temp_dir(), "meridian-demo-").map_err(system("make a folder"))?;
     let file = workdir.path().join("origin.toml");

@@ -18,7 +18,7 @@ const NEW_REGION: &str = "syd";
 /// Clients in Sydney, each with one request at a time.
 const CLIENTS: usize = 4;
 
-/// How long a removed region still answers clients that were sent there.
+/// How long a removed region still serves clients that were steered to it.
 const DRAIN: Duration = Duration::from_secs(1);
 
 /// The reason in a ranking for an edge whose heartbeats are late.
@@ -31,9 +31,9 @@ enum Route {
     Cold {
         is_hit: bool,
     },
-    /// To another one, because the heartbeats of the added edges were late.
+    /// To another region, because the heartbeats of the added edges were late.
     Failover,
-    Elsewhere,
+    OtherRegion,
 }
 
 pub(crate) async fn run(
@@ -61,7 +61,7 @@ pub(crate) async fn run(
     report.begin_phase("without", &text)?;
     let tokyo = connect_to_tokyo(&cluster)?;
     for path in &paths {
-        tokyo.bytes(path).await?; // slow clients would not reach every path in time
+        tokyo.get_bytes(path).await?; // slow clients would not reach every path in time
     }
     let clients = start_clients(&cluster, &paths)?;
     clients.run_for(observe_time).await?;
@@ -103,7 +103,7 @@ pub(crate) async fn run(
     let count = |route| during.clone().filter(|record| record.result == Some(route)).count() as f64;
     let total = format!("of {}", during.clone().count());
     let claim = "added: clients in Sydney sent to other regions";
-    report.check_amount(claim, count(Route::Elsewhere), &total, zero);
+    report.check_amount(claim, count(Route::OtherRegion), &total, zero);
     report.record_value(
         "added: failovers while heartbeats were late",
         count(Route::Failover),
@@ -134,7 +134,7 @@ async fn check_first_requests(
         let edge = connect(&edge.url, None)?;
         for path in paths {
             misses += u32::from(!edge.cache_status(path).await?.contains("; hit"));
-            mismatches += u32::from(edge.bytes(path).await? != tokyo.bytes(path).await?);
+            mismatches += u32::from(edge.get_bytes(path).await? != tokyo.get_bytes(path).await?);
         }
     }
     Ok((misses, mismatches))
@@ -177,5 +177,5 @@ async fn request_steered(control: &Client, path: &str) -> Result<Route, CommandE
     }
     let is_late =
         ranking.iter().any(|edge| edge.region.as_str() == NEW_REGION && edge.reason == UNHEALTHY);
-    Ok(if is_late { Route::Failover } else { Route::Elsewhere })
+    Ok(if is_late { Route::Failover } else { Route::OtherRegion })
 }

@@ -1,13 +1,13 @@
 //! The counters and gauges of all edges, summed up.
 //!
 //! # Invariants
-//! - An edge that does not answer is omitted; the number of edges that answered is included.
+//! - An edge that does not respond is omitted; the number of edges that responded is included.
 
 use std::ops::AddAssign;
 
 use meridian_control_wire::edge_status::{EdgeStatus, OriginStatus};
 
-/// Sums over the edges that answered.
+/// Sums over the edges that responded.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct EdgeStats {
     pub(crate) edges: u64,
@@ -18,14 +18,14 @@ pub(crate) struct EdgeStats {
     pub(crate) retries: u64,
     /// Attempts that were repeated because a pooled connection had closed.
     pub(crate) replays: u64,
-    /// Retries that the budget refused.
+    /// Retries that the budget denied.
     pub(crate) retries_denied: u64,
     /// Requests that half-open breakers let through.
     pub(crate) probes: u64,
     pub(crate) transitions: u64,
     /// Transitions to open that no probe caused.
     pub(crate) trips: u64,
-    /// Ramps that have ended.
+    /// Completed ramp-ups.
     pub(crate) ramps: u64,
     /// Requests that open breakers rejected.
     pub(crate) rejected: u64,
@@ -88,7 +88,7 @@ impl EdgeStats {
     }
 
     /// The worst state of any breaker.
-    pub(crate) fn breaker(&self) -> &'static str {
+    pub(crate) fn worst_breaker_state(&self) -> &'static str {
         let states = BREAKER_STATES.iter().zip(self.breakers);
         states.rev().find(|(_, count)| *count > 0).map_or("none", |(state, _)| state)
     }
@@ -169,7 +169,7 @@ mod tests {
     fn sums_edges_and_finds_the_worst_breaker() {
         let mut both = EdgeStats::from_status(&edge("open"));
         assert!(both.all_open() && !both.all_closed());
-        assert_eq!(both.breaker(), "open");
+        assert_eq!(both.worst_breaker_state(), "open");
         both += EdgeStats::from_status(&edge("closed"));
         assert!(!both.all_open() && !both.all_closed(), "one of each: {both:?}");
         assert_eq!((both.edges, both.attempts, both.requests, both.connections), (2, 14, 10, 6));
@@ -177,7 +177,7 @@ mod tests {
         assert_eq!((both.tasks, both.memory_mib), (8, Some(4)));
         assert!(EdgeStats::from_status(&edge("closed")).all_closed());
         assert_eq!(
-            EdgeStats::from_status(&EdgeStatus::default()).breaker(),
+            EdgeStats::from_status(&EdgeStatus::default()).worst_breaker_state(),
             "none",
             "an edge without an origin"
         );

@@ -14,7 +14,7 @@ use crate::error::CommandError;
 
 const FAILURES: u64 = 10;
 const PROBES: u64 = 2;
-/// Trips of an edge in one outage: the first two may each concern only one page.
+/// Max trips of an edge in one outage: the first two may each affect only one page.
 const MAX_TRIPS: u64 = 3;
 
 /// The timing of the failures and the breaker settings, all derived from half a period.
@@ -52,7 +52,7 @@ impl Schedule {
     }
 }
 
-/// How often a breaker probes at most in a time: cool-downs double up to their maximum, and jitter
+/// Max probe rounds of a breaker within `time`: cool-downs double up to their maximum, and jitter
 /// shortens each by up to a quarter.
 fn max_probe_rounds(mut cool_down: Duration, max: Duration, time: Duration) -> u64 {
     let mut elapsed = Duration::ZERO;
@@ -74,7 +74,7 @@ struct FlapStats {
     all: Phase,
     /// Outages in which the breakers let only probes through in the end.
     only_probing: u32,
-    /// Recoveries in which they admitted requests again.
+    /// Recoveries in which the breakers admitted requests again.
     resumed: u32,
     /// The highest rate of requests that the origin counted during an outage.
     max_rate_down: f64,
@@ -84,7 +84,7 @@ struct FlapStats {
     trips: u64,
     transitions: u64,
     probes: u64,
-    /// How often the breakers that tripped may have probed, by the real length of each outage.
+    /// Max probe rounds of the tripped breakers, given the actual length of each outage.
     probe_rounds: u64,
 }
 

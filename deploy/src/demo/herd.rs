@@ -1,5 +1,5 @@
-//! Hundreds of clients request one cold object at once, and again after it has expired: the origin
-//! gets one request per edge.
+//! Hundreds of clients request one cold object concurrently, and again after it has expired: the
+//! origin gets one request per edge.
 
 use std::time::Duration;
 
@@ -72,7 +72,7 @@ async fn send_burst(
 ) -> Result<Burst, CommandError> {
     let before = cluster.origin_requests().await?;
     let results = burst(&cluster.edge_endpoints()?, path, clients, Duration::ZERO, TIMEOUT).await?;
-    // Stale responses may have answered all clients before the revalidation reached the origin.
+    // All clients may have been served stale before the revalidation reached the origin.
     wait_until(async || cluster.edge_stats().await.in_flight == 0).await;
     Ok(Burst { results, origin_requests: cluster.origin_requests().await? - before })
 }

@@ -107,12 +107,12 @@ fn render_steps(steps: &[Step]) -> String {
 }
 
 fn build_plots(report: &Report) -> [Plot<'static>; 6] {
-    let even = |series: &[Series]| {
+    let linear_scale = |series: &[Series]| {
         let values =
             series.iter().flat_map(|(_, _, metric)| report.timeline.iter().filter_map(metric));
         Scale::even(values)
     };
-    let plot = |title, series: &[Series]| plot(report, title, series, even(series));
+    let plot = |title, series: &[Series]| plot(report, title, series, linear_scale(series));
     let times =
         LATENCIES.iter().flat_map(|(_, _, metric)| report.timeline.iter().filter_map(metric));
     let mut breaker = plot("Worst state of a breaker", &BREAKER);
@@ -134,7 +134,7 @@ fn build_plots(report: &Report) -> [Plot<'static>; 6] {
     ]
 }
 
-/// The same values without slopes between them: there is nothing between two states.
+/// Converts points to a step line: states are discrete, so they are not interpolated.
 fn to_staircase(points: &[(f64, Option<f64>)]) -> Vec<(f64, Option<f64>)> {
     let later = points.iter().skip(1);
     let step = |((at, before), (until, value)): (&(f64, Option<f64>), &(f64, _))| {
@@ -144,7 +144,7 @@ fn to_staircase(points: &[(f64, Option<f64>)]) -> Vec<(f64, Option<f64>)> {
 }
 
 /// A plot over time, with a marker for each phase.
-fn plot(report: &Report, title: &'static str, series: &[Series], up: Scale) -> Plot<'static> {
+fn plot(report: &Report, title: &'static str, series: &[Series], y_scale: Scale) -> Plot<'static> {
     let samples = &report.timeline;
     let ends =
         samples.iter().map(|sample| sample.at).chain(report.marks.iter().map(|step| step.at));
@@ -164,7 +164,7 @@ fn plot(report: &Report, title: &'static str, series: &[Series], up: Scale) -> P
         title,
         lines: series.iter().map(line).collect(),
         across: (Scale::Even(ends.fold(1.0, f64::max)), |at| format!("{} s", number(at))),
-        up: (up, number),
+        up: (y_scale, number),
         marks: report.marks.iter().map(|step| (step.at, step.phase.clone())).collect(),
         dot: None,
     }

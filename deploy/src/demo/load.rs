@@ -35,7 +35,7 @@ pub(crate) const CACHED_PATHS: usize = 40;
 /// One in five requests is for a path that is not cached.
 pub(crate) const UNIQUE_SHARE: f64 = 0.2;
 
-/// Max seconds of a wait for a state of the breakers: several cool-downs, and a ramp.
+/// Max seconds to wait for a breaker state: several cool-downs and a ramp-up.
 const MAX_SECONDS: u32 = 120;
 
 /// Min time between two measurements, also after a late one.
@@ -49,7 +49,7 @@ pub(crate) struct Paths {
 }
 
 impl Paths {
-    /// From the files of the origin: unique queries turn a few files into many URLs.
+    /// Builds the paths from the origin's files: unique queries turn a few files into many URLs.
     pub(crate) async fn discover(cluster: &DemoCluster) -> Result<Self, CommandError> {
         let listed = list_origin(&cluster.origin_admin()?).await?;
         let is_small = |listed: &&Listed| listed.size.is_none_or(|size| size <= MAX_FILE_SIZE);
@@ -164,14 +164,14 @@ impl<'a> Load<'a> {
         // Without a limit, a machine that is too slow for the rate would queue requests until they
         // time out. The timeouts of a running cluster keep more requests in flight.
         #[expect(clippy::cast_possible_truncation, reason = "rates are small whole numbers")]
-        let most_in_flight = if cluster.is_private() { 2 * rate as usize } else { 4_000 };
+        let max_in_flight = if cluster.is_private() { 2 * rate as usize } else { 4_000 };
         let arrivals = Arrivals {
             servers: cluster.edge_endpoints()?,
             stored: paths.cached.clone(),
             unique: paths.unique.clone(),
             unique_share,
             rate,
-            most_in_flight,
+            most_in_flight: max_in_flight,
             timeout,
             seed: 0, // new for each start
         };
@@ -206,7 +206,7 @@ impl<'a> Load<'a> {
             stored_p99_ms: traffic.stored.latency(0.99).map(milliseconds),
             unsent: traffic.unsent,
             attempts: stats.attempts.saturating_sub(self.last_stats.attempts),
-            breaker: stats.breaker().to_owned(),
+            breaker: stats.worst_breaker_state().to_owned(),
             in_flight: stats.in_flight,
             queue: stats.queue,
             connections: stats.connections,
@@ -262,7 +262,7 @@ impl<'a> Load<'a> {
             self.take_sample(report, &mut phase).await?;
             if phase.last_stats.all_closed() {
                 phase.traffic.add(&self.drain().await?);
-                // The last failures may have opened one again.
+                // The last failures may have reopened a breaker.
                 if self.cluster.edge_stats().await.all_closed() {
                     return Ok((phase, true));
                 }
@@ -275,7 +275,7 @@ impl<'a> Load<'a> {
     /// phase. Returns the results since the last second.
     pub(crate) async fn drain(&mut self) -> Result<Seen, CommandError> {
         self.generator.finish().await?;
-        // Fetches in the background; other clients of a running cluster may keep it busy.
+        // Waits for background fetches; other clients of a running cluster may keep it busy.
         wait_until(async || self.cluster.edge_stats().await.in_flight == 0).await;
         let traffic = self.recorder.take();
         self.generator = Generator::start(&self.arrivals, &self.recorder)?;

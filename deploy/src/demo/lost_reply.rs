@@ -15,7 +15,7 @@ use crate::demo::report::{Bound, Report};
 use crate::demo::wait::{TIMEOUT, connect};
 use crate::error::CommandError;
 
-/// Clients that place an order at once.
+/// Clients that place an order concurrently.
 const CLIENTS: usize = 100;
 
 const MAX_RETRY_DELAY: Duration = Duration::from_millis(600);
@@ -24,9 +24,9 @@ const ORDERS: &str = "/v1/orders";
 
 #[derive(Debug, Default)]
 struct OrderStats {
-    /// Responses with the number of the order.
+    /// Responses that contain an order id.
     responses: Vec<Value>,
-    /// By clients, not by edges.
+    /// Retries by clients, not by edges.
     retries: u32,
     /// Attempts at the origin.
     attempts: u64,
@@ -162,7 +162,7 @@ async fn order_with_retries(
         };
         match response {
             Ok(response) => return Ok((Some(response), retries)),
-            Err(error) if error.may_pass() => sleep(MAX_RETRY_DELAY.mul_f64(rand::random())).await,
+            Err(error) if error.is_retryable() => sleep(MAX_RETRY_DELAY.mul_f64(rand::random())).await,
             Err(error) => return Err(error),
         }
         retries += 1;

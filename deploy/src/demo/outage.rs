@@ -136,8 +136,8 @@ impl Results {
         report.check_count(claim, ramps, Bound::AtLeast(*edges as f64));
         // Each request for an uncached path, with retries, and one per cached path, edge and TTL.
         let unique = (recovery.traffic.unique.requests + after.traffic.unique.requests) as f64;
-        let stored = CACHED_PATHS as u64 * edges * (1 + elapsed.as_secs() / TTL.as_secs());
-        let max = Bound::AtMost(1.2 * unique + (stored + MAX_PROBES * edges) as f64);
+        let cached = CACHED_PATHS as u64 * edges * (1 + elapsed.as_secs() / TTL.as_secs());
+        let max = Bound::AtMost(1.2 * unique + (cached + MAX_PROBES * edges) as f64);
         let attempts = after.last_stats.attempts.saturating_sub(open.last_stats.attempts) as f64;
         report.check_count("recovery: attempts at the origin", attempts, max);
         let rate = peak_attempt_rate(recovery.samples.iter().chain(&after.samples));

@@ -26,28 +26,28 @@ use crate::demo::own_site::crawl::{Crawl, Fetcher, crawl_site};
 use crate::demo::own_site::report::{Report, Row};
 use crate::demo::own_site::target::Target;
 use crate::error::CommandError;
-use crate::output::{Format, notice, write_file, write_result};
+use crate::output::{Format, print_notice, write_file, write_result};
 
 const DEFAULT_REPORT: &str = "meridian-outage.html";
 const DAY: u64 = 86_400;
 const MAX_DURATION: HumanDuration = HumanDuration::secs(30 * DAY);
 
 pub(super) async fn run(url: &str, args: &DemoArgs) -> Result<(), CommandError> {
-    let own = &*args.own;
+    let site_args = &*args.own;
     let after = args.own.after;
-    if after.max(own.max_time) > MAX_DURATION {
+    if after.max(site_args.max_time) > MAX_DURATION {
         return Err(CommandError::Usage(format!(
             "--after and --max-time must be at most {MAX_DURATION}"
         )));
     }
-    let target = Target::new(url, own)?;
+    let target = Target::new(url, site_args)?;
     let mut cdn = Cdn::start(&target, None)?;
-    notice(&format!(
+    print_notice(&format!(
         "[warm] Requesting up to {} pages of {} and their assets through a local edge, at most {} per second.",
-        own.max_pages, target.server, own.rate
+        site_args.max_pages, target.server, site_args.rate
     ));
-    let crawl = crawl_site(&cdn, &target, own).await?;
-    notice(&format!(
+    let crawl = crawl_site(&cdn, &target, site_args).await?;
+    print_notice(&format!(
         "[cut] Cutting the edge's link to the site. Requesting all {} URLs at once, and with a cache that is {after} older.",
         crawl.resources.len()
     ));
@@ -57,18 +57,18 @@ pub(super) async fn run(url: &str, args: &DemoArgs) -> Result<(), CommandError> 
     let last_resort = HumanDuration::secs((after.get().as_secs() / DAY + 1) * DAY);
     let mut notes = crawl.notes;
     if rows.iter().any(Row::is_lost) {
-        notice(&format!(
+        print_notice(&format!(
             "[fix] Repeating this with last_resort = \"{last_resort}\" for the URLs that failed."
         ));
         let cdn = Cdn::start(&target, Some(last_resort))?;
-        notes.extend(measure_last_resort(cdn, &mut rows, crawl.interval, own).await?);
+        notes.extend(measure_last_resort(cdn, &mut rows, crawl.interval, site_args).await?);
     }
     report::mark_lost_assets(&mut rows, &crawl.resources);
     let report = Report::new(target.start.as_str(), after, last_resort, rows, notes);
-    write_result(&report, Format::of(args.json), render::format_text)?;
+    write_result(&report, Format::from_flag(args.json), render::format_text)?;
     let file = args.report.as_deref().unwrap_or(Path::new(DEFAULT_REPORT));
     write_file(file, &render::format_page(&report))?;
-    notice(&format!("The report with every URL is in {}", file.display()));
+    print_notice(&format!("The report with every URL is in {}", file.display()));
     Ok(())
 }
 
@@ -79,11 +79,11 @@ async fn measure_outage(
 ) -> Result<Vec<Row>, CommandError> {
     let paths: Vec<&str> = crawl.resources.iter().map(|resource| resource.path.as_str()).collect();
     cdn.cut_link().await?;
-    let at_once = cdn.observe_all(&paths).await?;
+    let initial = cdn.observe_all(&paths).await?;
     cdn.add_age(after).await?;
     let later = cdn.observe_all(&paths).await?;
-    let all = crawl.resources.iter().zip(at_once).zip(later);
-    Ok(all.map(|((resource, at_once), later)| Row::new(resource, &at_once, &later)).collect())
+    let all = crawl.resources.iter().zip(initial).zip(later);
+    Ok(all.map(|((resource, initial), later)| Row::new(resource, &initial, &later)).collect())
 }
 
 /// Fills in `with_last_resort` of the lost URLs. Returns a note if a limit left some of them out.

@@ -45,11 +45,11 @@ pub(crate) async fn run(
         columns.push(run_steps(if report.broken { "ap" } else { consistency }).await?);
     }
     let [cp, ap] = columns.as_slice() else { return Ok(()) };
-    let mut table = Table::default().words("").words("cp").words("ap");
+    let mut table = Table::default().text_col("").text_col("cp").text_col("ap");
     let cell =
         |(text, elapsed): &(String, Duration)| format!("{text}, {:.1} ms", milliseconds(*elapsed));
     for ((step, cp), ap) in STEPS.iter().zip(cp).zip(ap) {
-        table.row([(*step).to_owned(), cell(cp), cell(ap)]);
+        table.add_row([(*step).to_owned(), cell(cp), cell(ap)]);
     }
     report.print(&format!("\n{table}"))?;
     let count = |column: &StepResults, text: &str, range: std::ops::Range<usize>| {
@@ -111,7 +111,7 @@ async fn call_isolated(isolated: &Replica, tag: &str) -> StepResults {
     ]
 }
 
-/// The calls to another replica, at the same time: their duration shows when it works again.
+/// The concurrent calls to a connected replica: their duration shows when it is available again.
 async fn call_connected(
     other: &Replica,
     tag: &str,
@@ -129,7 +129,7 @@ fn summarize<T>(call: Timed<T>) -> (String, Duration) {
     (describe_result(&call.result), call.elapsed)
 }
 
-/// Waits until all replicas have the purge of `tag` or none has, and says which.
+/// Waits until all replicas have the purge of `tag` or none has, and describes the result.
 async fn describe_replication(replicas: &[Replica], tag: &str) -> Result<String, CommandError> {
     let has_tag =
         |purge: &Value| purge.pointer("/selectors/0/tag").and_then(Value::as_str) == Some(tag);

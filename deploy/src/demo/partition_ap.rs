@@ -78,7 +78,7 @@ pub(crate) async fn run(
 /// Reads the register's ETag and writes with `If-Match`.
 async fn replace_value(replica: &Replica, value: &Value) -> Timed<Value> {
     let call = async {
-        let found = replica.client.get_tagged(&register_path()).await.ok();
+        let found = replica.client.get_with_etag(&register_path()).await.ok();
         let tag = found.and_then(|(_, tag)| tag);
         let body = json!({ "value": value });
         Ok(replica.client.put_if(&register_path(), &body, tag.as_deref()).await?.0)
@@ -129,7 +129,7 @@ async fn check_isolated_writes(
     Ok(accepted == replicas.len())
 }
 
-/// Checks what each disconnected replica delivers, reports and refuses.
+/// Checks what each disconnected replica delivers, reports and rejects.
 async fn check_isolated_replicas(
     replicas: &[Replica],
     tag: &str,
@@ -137,7 +137,7 @@ async fn check_isolated_replicas(
 ) -> Result<(), CommandError> {
     let mut reached = 0.0;
     let mut reported = 0.0;
-    let mut refused = 0.0;
+    let mut rejected = 0.0;
     let mut under_replicated = 0.0;
     for replica in replicas {
         let client = &replica.client;
@@ -149,15 +149,15 @@ async fn check_isolated_replicas(
             async || client.post_once::<PurgeReceipt>(&target, purge_body(&key).into(), &key).await;
         let is_applied = |receipt: &PurgeReceipt| receipt.edges.acked > 0;
         let purged = repeat_until(send, |purged| purged.as_ref().is_ok_and(is_applied)).await?;
-        let (_, consistency) = retry(async || client.get_at(&register_path(), "one").await).await?;
+        let (_, consistency) = retry(async || client.get_at_level(&register_path(), "one").await).await?;
         let staleness = consistency.split("staleness=").nth(1).unwrap_or("not reported").to_owned();
         let read =
-            retry_until_decided(async || timed(client.get_at(&register_path(), "quorum")).await)
+            retry_until_decided(async || timed(client.get_at_level(&register_path(), "quorum")).await)
                 .await
                 .result;
         let quorum = purge_body(&format!("{key}-quorum"));
         let quorum_purge =
-            describe_result(&client.post_at("/v1/purges", quorum.into(), "quorum").await);
+            describe_result(&client.post_at_level("/v1/purges", quorum.into(), "quorum").await);
         report.print(&format!(
             "  {}: staleness {staleness}; quorum: read {}, purge {quorum_purge}",
             replica.name,
@@ -166,7 +166,7 @@ async fn check_isolated_replicas(
         let one = |yes: bool| f64::from(u8::from(yes));
         reached += one(is_applied(&purged));
         reported += one(staleness != "0s" && staleness != "not reported");
-        refused += one(describe_result(&read) == "503 no_quorum");
+        rejected += one(describe_result(&read) == "503 no_quorum");
         // With a slow disk, `limits.call_timeout` may end the wait for the copies first.
         under_replicated +=
             one(["504 durability_short", "504 outcome_unknown"].contains(&quorum_purge.as_str()));
@@ -181,7 +181,7 @@ async fn check_isolated_replicas(
         reported,
         expect_all(replicas),
     );
-    report.check_count("cut: refused quorum reads (no_quorum)", refused, expect_all(replicas));
+    report.check_count("cut: refused quorum reads (no_quorum)", rejected, expect_all(replicas));
     report.check_count(
         "cut: purges that report missing copies",
         under_replicated,
@@ -251,7 +251,7 @@ async fn check_convergence(
     if let Some(first) = replicas.first() {
         let target = format!("/v1/conflicts/{KEY}/resolve");
         match first.client.post::<Register>(&target, &json!({ "value": chosen })).await {
-            Err(error) if !error.may_have_happened() => return Err(error.into()),
+            Err(error) if !error.may_have_applied() => return Err(error.into()),
             _ => {} // the wait below shows whether it took effect
         }
     }

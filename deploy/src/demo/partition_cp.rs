@@ -1,4 +1,4 @@
-//! Partitions the control replicas: the minority refuses calls, the majority continues, and after
+//! Partitions the control replicas: the minority rejects calls, the majority continues, and after
 //! healing all have the same state.
 
 use std::time::Instant;
@@ -60,7 +60,7 @@ pub(crate) async fn run(
         cluster.cut(&minority.name, &other.name).await?;
     }
     let key = random_key();
-    // Both at once: the calls that the minority refuses take longer than an election.
+    // Run both concurrently: the calls that the minority rejects take longer than an election.
     let value = json!("by the majority");
     let (minority_results, written) = tokio::join!(
         MinorityResults::collect(minority, &key),
@@ -70,10 +70,10 @@ pub(crate) async fn run(
     let (_, elapsed) = written?;
     report.record_time("majority: from the cut until it accepts writes", Some(elapsed));
     check_majority(majority, &key, report).await?;
-    let again =
+    let second_write =
         retry_until_decided(async || write_register(minority, &json!("by the minority")).await)
             .await;
-    check_no_quorum(report, "minority: a second write is refused (no_quorum)", &again);
+    check_no_quorum(report, "minority: a second write is refused (no_quorum)", &second_write);
 
     report.begin_phase("healed", "All links work again.")?;
     let started = Instant::now();
@@ -92,7 +92,7 @@ async fn find_leader(replicas: &[Replica]) -> Option<String> {
     None
 }
 
-/// Each replica accepts a write. Returns how many of these writes all replicas returned at once.
+/// Writes to each replica. Returns how many of these writes all replicas returned immediately.
 async fn write_to_each(replicas: &[Replica], report: &Report) -> Result<f64, CommandError> {
     let mut agreed = 0.0;
     for writer in replicas {
@@ -132,7 +132,7 @@ impl MinorityResults {
         }
     }
 
-    /// The minority must refuse.
+    /// Checks that the minority rejected the calls.
     fn check(&self, minority: &Replica, report: &mut Report) -> Result<(), CommandError> {
         let Self { written, purged, read } = self;
         let slowest = written.elapsed.max(purged.elapsed).max(read.elapsed);
@@ -143,21 +143,21 @@ impl MinorityResults {
             describe_result(&purged.result),
             describe_result(&read.result)
         ))?;
-        // A former leader may have appended the change before it noticed the partition. Then the
-        // outcome is unknown, and it says so.
+        // A former leader may have appended the change before it noticed the partition. Then it
+        // reports an unknown outcome.
         let accepted = [NO_QUORUM, "504 outcome_unknown"];
-        let is_refused = |result: String| accepted.contains(&result.as_str());
+        let is_rejected = |result: String| accepted.contains(&result.as_str());
         let claim = "minority: a write is refused, or its outcome is unknown";
-        report.check(claim, is_refused(describe_result(&written.result)));
+        report.check(claim, is_rejected(describe_result(&written.result)));
         let claim = "minority: a purge is refused, or its outcome is unknown";
-        report.check(claim, is_refused(describe_result(&purged.result)));
+        report.check(claim, is_rejected(describe_result(&purged.result)));
         check_no_quorum(report, "minority: a linearizable read is refused (no_quorum)", read);
         report.record_time("minority: the slowest refusal", Some(slowest));
         Ok(())
     }
 }
 
-/// The majority accepts the same purge that the minority refused.
+/// Checks that the majority accepts the purge that the minority rejected.
 async fn check_majority(
     majority: &Replica,
     key: &str,

@@ -42,7 +42,7 @@ const STYLE: &str = "css/base.css";
 const THEME: &str = "css/theme.css";
 /// A page that does not change.
 const UNCHANGED_PAGE: &str = "terms.html";
-/// The original names whose content changes with it.
+/// The original paths whose content changes when `STYLE` does.
 const CHANGED: [&str; 4] = ["/about.html", "/css/app.css", "/css/base.css", "/index.html"];
 
 /// Clients per edge, each with one request at a time.
@@ -55,7 +55,7 @@ struct TestSite {
     edges: Vec<Client>,
     /// How long to observe clients after each step.
     observe_time: Duration,
-    /// Which edges a change waits for.
+    /// The `--wait` argument: which edges a change waits for.
     wait: &'static str,
 }
 
@@ -123,7 +123,7 @@ impl TestSite {
             DemoCluster::start(&ClusterOptions::new(report.regions(&["fra", "iad", "nrt"], 2)))
                 .await?;
         let dir = TempDir::with_prefix("meridian-site-")
-            .map_err(|source| CommandError::System { what: "make a folder", source })?;
+            .map_err(|source| CommandError::System { action: "make a folder", source })?;
         for (name, text) in SITE {
             write_file(dir.path(), name, text)?;
         }
@@ -142,13 +142,13 @@ impl TestSite {
 
     async fn hash_page(&self) -> Result<u64, CommandError> {
         let edge = self.edges.first().ok_or_else(|| CommandError::Failed("no edge".to_owned()))?;
-        Ok(hash(&edge.bytes("/").await?))
+        Ok(hash(&edge.get_bytes("/").await?))
     }
 
     /// Changes one file, publishes, and checks the purge.
     async fn publish_change(&self, report: &mut Report) -> Result<Change, CommandError> {
         for edge in &self.edges {
-            edge.bytes(&format!("/{UNCHANGED_PAGE}")).await?;
+            edge.get_bytes(&format!("/{UNCHANGED_PAGE}")).await?;
         }
         let outdated = self.hash_page().await?;
         let text = format!("One line of {STYLE} changes, and the site is published again.");
@@ -212,7 +212,7 @@ impl TestSite {
             if assets.contains_key(&path) {
                 continue;
             }
-            let bytes = edge.bytes(&path).await?;
+            let bytes = edge.get_bytes(&path).await?;
             queue.extend(loaded(&path, &String::from_utf8_lossy(&bytes)));
             assets.insert(path, bytes);
         }
@@ -225,7 +225,7 @@ impl TestSite {
         let mut missing = 0;
         for edge in &self.edges {
             for (path, bytes) in assets {
-                let is_same = edge.bytes(path).await.is_ok_and(|body| body == *bytes);
+                let is_same = edge.get_bytes(path).await.is_ok_and(|body| body == *bytes);
                 missing += u32::from(!is_same);
             }
         }
@@ -239,7 +239,7 @@ impl TestSite {
             let edge = edges.get(number % edges.len()).cloned();
             async move {
                 let edge = edge.ok_or_else(|| CommandError::Failed("no edge".to_owned()))?;
-                Ok(hash(&edge.bytes("/").await?))
+                Ok(hash(&edge.get_bytes("/").await?))
             }
         })
     }
@@ -256,7 +256,7 @@ fn write_file(dir: &Path, name: &str, text: &str) -> Result<(), CommandError> {
     let file = dir.join(name);
     let result =
         file.parent().map_or(Ok(()), fs::create_dir_all).and_then(|()| fs::write(file, text));
-    result.map_err(|source| CommandError::System { what: "write a site", source })
+    result.map_err(|source| CommandError::System { action: "write a site", source })
 }
 
 fn hash(bytes: &Bytes) -> u64 {

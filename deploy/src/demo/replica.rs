@@ -57,8 +57,8 @@ pub(crate) async fn timed<T>(call: impl Future<Output = Result<T, ClientError>>)
     Timed { result, elapsed: started.elapsed() }
 }
 
-/// Retries until success, and counts the time from `begun`: after a cut, the replicas may have to
-/// elect a leader first.
+/// Retries until success, and measures the time from `started`: after a cut, the replicas may have
+/// to elect a leader first.
 pub(crate) async fn retry_timed<T>(
     started: Instant,
     call: impl AsyncFn() -> Timed<T>,
@@ -72,8 +72,8 @@ pub(crate) async fn retry_timed<T>(
 pub(crate) async fn retry_until_decided<T>(call: impl AsyncFn() -> Timed<T>) -> Timed<T> {
     let is_decided = |timed: &Timed<T>| match &timed.result {
         Ok(_) => true,
-        Err(ClientError::Refused { code, .. }) => code.as_deref() != Some("outcome_unknown"),
-        Err(error) => !error.may_pass(),
+        Err(ClientError::Rejected { code, .. }) => code.as_deref() != Some("outcome_unknown"),
+        Err(error) => !error.is_retryable(),
     };
     repeat_until(async || call().await, is_decided).await
 }
@@ -88,7 +88,7 @@ pub(crate) async fn read_register(replica: &Replica) -> Timed<Value> {
         match replica.client.get(&register_path()).await {
             Ok(Register::Single(register)) => Ok(register.value),
             Ok(Register::Conflict(_)) => Ok(Value::Null),
-            Err(error) if error.is_missing() => Ok(Value::Null),
+            Err(error) if error.is_not_found() => Ok(Value::Null),
             Err(error) => Err(error),
         }
     };
@@ -102,15 +102,15 @@ pub(crate) async fn purge_tag(replica: &Replica, key: &str) -> Timed<PurgeReceip
 }
 
 pub(crate) fn purge_body(tag: &str) -> Vec<u8> {
-    let order = PurgeSpec::new(vec![Selector::Tag(tag.to_owned())], false);
-    serde_json::to_vec(&order).unwrap_or_default()
+    let request = PurgeSpec::new(vec![Selector::Tag(tag.to_owned())], false);
+    serde_json::to_vec(&request).unwrap_or_default()
 }
 
 /// `done`, or a short error such as `503 no_quorum`.
 pub(crate) fn describe_result<T>(result: &Result<T, ClientError>) -> String {
     match result {
         Ok(_) => "done".to_owned(),
-        Err(ClientError::Refused { status, code, .. }) => {
+        Err(ClientError::Rejected { status, code, .. }) => {
             format!("{} {}", status.as_u16(), code.as_deref().unwrap_or("without a code"))
         }
         Err(error) => error.to_string(),

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use serde::Serialize;
 
 use crate::error::CommandError;
-use crate::output::{Format, notice, write_text};
+use crate::output::{Format, print_notice, write_text};
 
 /// With phases of at least this many seconds, demos use more edges and more clients.
 const MIN_LONG_SECONDS: u32 = 8;
@@ -221,14 +221,14 @@ impl Report {
     }
 
     /// Records a value that depends on the machine, and so has no limit.
-    pub(crate) fn record_value(&mut self, what: &str, value: f64, unit: &str) {
-        self.add_check(Verdict::Measured, what, format_number(value, unit), String::new());
+    pub(crate) fn record_value(&mut self, label: &str, value: f64, unit: &str) {
+        self.add_check(Verdict::Measured, label, format_number(value, unit), String::new());
     }
 
-    pub(crate) fn record_time(&mut self, what: &str, elapsed: Option<Duration>) {
+    pub(crate) fn record_time(&mut self, label: &str, elapsed: Option<Duration>) {
         let measured =
             elapsed.map_or("none".to_owned(), |elapsed| format_number(milliseconds(elapsed), "ms"));
-        self.add_check(Verdict::Measured, what, measured, String::new());
+        self.add_check(Verdict::Measured, label, measured, String::new());
     }
 
     fn add_check(&mut self, verdict: Verdict, claim: &str, measured: String, limit: String) {
@@ -247,7 +247,7 @@ impl Report {
         match self.format {
             Format::Text => write_text(text),
             Format::Json => {
-                notice(text);
+                print_notice(text);
                 Ok(())
             }
         }

@@ -45,9 +45,9 @@ pub(crate) async fn run(
     let paths = Paths::discover(&cluster).await?;
     let edge = cluster.info.edges.first().cloned();
     let edge = edge.ok_or_else(|| CommandError::Failed("this cluster has no edge".to_owned()))?;
-    let kept_urls = build_urls(&paths, "stays")?;
+    let cached_urls = build_urls(&paths, "stays")?;
     let purged_urls = build_urls(&paths, "purged")?;
-    fill_cache(&cluster, &paths, &edge, &[&kept_urls[..], &purged_urls[..]].concat()).await?;
+    fill_cache(&cluster, &paths, &edge, &[&cached_urls[..], &purged_urls[..]].concat()).await?;
 
     report.begin_phase(
         "normal",
@@ -78,14 +78,14 @@ pub(crate) async fn run(
     })
     .await?;
     let downtime = killed.elapsed();
-    let kept_hits = count_hits(&edge, kept_urls.iter()).await?;
+    let cached_hits = count_hits(&edge, cached_urls.iter()).await?;
     let purged_hits = count_hits(&edge, purged_urls.iter()).await?;
     report.print(&format!(
         "  purged after {:.0} ms, back after {:.0} ms",
         milliseconds(purged.duration_since(killed)),
         milliseconds(downtime)
     ))?;
-    load.measure_for(report, 1).await?; // the second in which it was away
+    load.measure_for(report, 1).await?; // the second in which the edge was down
     load.drain().await?;
 
     report.begin_phase("back", &format!("{} restarts with its cache intact.", edge.name))?;
@@ -95,7 +95,7 @@ pub(crate) async fn run(
     let total = format!("of {URLS}");
     let zero = Bound::Exactly(0.0);
     let claim = "back: URLs whose old content answers the first request";
-    report.check_amount(claim, kept_hits as f64, &total, Bound::Exactly(URLS as f64));
+    report.check_amount(claim, cached_hits as f64, &total, Bound::Exactly(URLS as f64));
     report.check_amount(
         "back: purged URLs that are answered from the cache",
         purged_hits as f64,
@@ -145,7 +145,7 @@ async fn fill_cache(
     }
     let urls = (CACHED_PATHS + extra.len()) as u64;
     let is_written = |disk: &DiskStatus| disk.waiting_bytes == 0 && disk.urls >= urls;
-    wait_for_status(cluster, edge, |status, _asked| disk_matches(status, is_written)).await
+    wait_for_status(cluster, edge, |status, _queried_at| disk_matches(status, is_written)).await
 }
 
 /// Requests each path once.
@@ -195,22 +195,22 @@ fn disk_matches(status: &EdgeStatus, condition: impl Fn(&DiskStatus) -> bool) ->
 
 async fn purge(cluster: &DemoCluster, paths: &[PathAndQuery]) -> Result<(), CommandError> {
     let selectors = paths.iter().map(|path| Selector::Url(path.to_string())).collect();
-    let order = PurgeSpec::new(selectors, false);
+    let request = PurgeSpec::new(selectors, false);
     // Not "effective": the killed edge could not acknowledge it.
-    cluster.purge(&order, "none", |_| true).await.map(drop)
+    cluster.purge(&request, "none", |_| true).await.map(drop)
 }
 
-/// Ends the process at once, like a crash.
+/// Kills the process immediately, like a crash.
 fn kill(edge: &EdgeEntry) -> Result<(), CommandError> {
     let pid = edge.pid.and_then(|pid| i32::try_from(pid).ok()).and_then(Pid::from_raw);
     let pid = pid.ok_or_else(|| {
         CommandError::Usage(format!("{} is not a process of this machine", edge.name))
     })?;
     kill_process(pid, Signal::KILL)
-        .map_err(|error| CommandError::System { what: "kill an edge", source: error.into() })
+        .map_err(|error| CommandError::System { action: "kill an edge", source: error.into() })
 }
 
-/// Waits until `up` has started it again, and it is ready.
+/// Waits until `up` has restarted the edge, and it is ready.
 async fn wait_for_restart(cluster: &DemoCluster, killed: &EdgeEntry) -> Result<(), CommandError> {
     let is_new =
         |edge: &EdgeEntry| edge.name == killed.name && edge.pid.is_some() && edge.pid != killed.pid;

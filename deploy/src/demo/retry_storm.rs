@@ -1,5 +1,5 @@
-//! Everything fails: compares the attempts per miss without retry budget and breaker, with the
-//! budget, and with both.
+//! The origin fails every request: compares the attempts per miss without retry budget and breaker,
+//! with the budget, and with both.
 
 use std::time::{Duration, Instant};
 

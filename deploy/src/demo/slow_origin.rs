@@ -92,7 +92,7 @@ struct Results {
     normal: Phase,
     fast: BurstResult,
     spread: BurstResult,
-    at_once: BurstResult,
+    spike: BurstResult,
     has_closed: bool,
     after: Phase,
     /// The status of the edges when all clients have left.
@@ -151,7 +151,7 @@ pub(crate) async fn run(
         "slow, at once",
         &format!("The same again, but all {clients} clients come at once."),
     )?;
-    let at_once = burst.run(&mut load, report, Duration::ZERO).await?;
+    let spike = burst.run(&mut load, report, Duration::ZERO).await?;
     has_closed &= recover(&cluster, &mut load, report).await?;
 
     report.begin_phase("after", "Everything works again without a restart.")?;
@@ -167,7 +167,7 @@ pub(crate) async fn run(
         normal,
         fast,
         spread,
-        at_once,
+        spike,
         has_closed,
         after,
         idle,
@@ -248,33 +248,33 @@ impl Results {
     /// Prints the resources before, during and after the bursts.
     fn print(&self, report: &Report) -> Result<(), CommandError> {
         let mut table = Table::default()
-            .words("maximum per second")
-            .numbers("before")
-            .numbers("crowd")
-            .numbers("slow")
-            .numbers("slow, at once")
-            .numbers("after");
-        let [fast, spread, at_once] =
-            [&self.fast, &self.spread, &self.at_once].map(|burst| &burst.phase);
-        let phases = [&self.normal, fast, spread, at_once, &self.after];
+            .text_col("maximum per second")
+            .num_col("before")
+            .num_col("crowd")
+            .num_col("slow")
+            .num_col("slow, at once")
+            .num_col("after");
+        let [fast, spread, spike] =
+            [&self.fast, &self.spread, &self.spike].map(|burst| &burst.phase);
+        let phases = [&self.normal, fast, spread, spike, &self.after];
         for (name, metric) in RESOURCES {
-            let [before, fast, slow, at_once, after] =
+            let [before, fast, slow, spike, after] =
                 phases.map(|phase| phase.max(metric).to_string());
-            table.row([name.to_owned(), before, fast, slow, at_once, after]);
+            table.add_row([name.to_owned(), before, fast, slow, spike, after]);
         }
         let p99 = |phase: &Phase| {
             let p99 = phase.traffic.stored.latency(0.99);
             p99.map_or("-".to_owned(), |time| format!("{:.2}", milliseconds(time)))
         };
-        let [before, fast, slow, at_once, after] = phases.map(p99);
-        table.row(["p99 of cached paths, ms".to_owned(), before, fast, slow, at_once, after]);
+        let [before, fast, slow, spike, after] = phases.map(p99);
+        table.add_row(["p99 of cached paths, ms".to_owned(), before, fast, slow, spike, after]);
         report.print(&format!("\n{table}"))
     }
 
     fn check(&self, report: &mut Report) {
-        let Self { normal, spread, at_once, after, idle, .. } = self;
+        let Self { normal, spread, spike, after, idle, .. } = self;
         let zero = Bound::Exactly(0.0);
-        let errors = spread.phase.traffic.stored.errors + at_once.phase.traffic.stored.errors;
+        let errors = spread.phase.traffic.stored.errors + spike.phase.traffic.stored.errors;
         report.check_count("slow: errors on cached paths", errors as f64, zero);
         // The burst itself costs latency, so compare it with the burst at a fast origin.
         report.record_time("crowd: p99 of cached paths", Some(self.fast.p99()));
@@ -295,7 +295,7 @@ impl Results {
 
     /// Checks the requests for paths that are not cached.
     fn check_waits(&self, report: &mut Report) {
-        let results = self.spread.results.iter().chain(&self.at_once.results);
+        let results = self.spread.results.iter().chain(&self.spike.results);
         let zero = Bound::Exactly(0.0);
         let count =
             |status| results.clone().filter(|result| result.status == status).count() as f64;
@@ -305,24 +305,25 @@ impl Results {
         }
         report.record_time(
             "slow: the longest wait",
-            Some(self.spread.slowest().max(self.at_once.slowest())),
+            Some(self.spread.slowest().max(self.spike.slowest())),
         );
     }
 
-    /// One for each client of the burst, and for each background client that waits: as many as come
-    /// during the longest wait, for the origin or for a cached response on the busy machine.
+    /// Max client connections: one per client of the burst, and one per waiting background client.
+    /// The latter are those that arrive during the longest wait, for the origin or for a cached
+    /// response on the busy machine.
     fn max_connections(&self) -> f64 {
         let mut traffic = self.spread.phase.traffic.clone();
-        traffic.add(&self.at_once.phase.traffic);
-        let [origin, stored] = [&traffic.unique, &traffic.stored]
+        traffic.add(&self.spike.phase.traffic);
+        let [origin, cached] = [&traffic.unique, &traffic.stored]
             .map(|class| class.latency(1.0).unwrap_or_default().as_secs_f64());
         let origin = origin.max(self.limits.deadline.as_secs_f64());
-        let waiting = self.rate * (UNIQUE_SHARE * origin + (1.0 - UNIQUE_SHARE) * stored);
+        let waiting = self.rate * (UNIQUE_SHARE * origin + (1.0 - UNIQUE_SHARE) * cached);
         self.normal.max(|sample| sample.connections) + self.clients as f64 + MARGIN * waiting
     }
 
     fn check_resources(&self, report: &mut Report) {
-        let slow = [&self.spread.phase, &self.at_once.phase];
+        let slow = [&self.spread.phase, &self.spike.phase];
         let max = |metric: Metric| slow.iter().map(|phase| phase.max(metric)).fold(0.0, f64::max);
         let at_most = |bound: u64| Bound::AtMost((bound * self.edges) as f64);
         let connections = self.max_connections();

@@ -23,7 +23,7 @@ const DELAY: Duration = Duration::from_secs(1);
 /// The delay doubles up to this while the purge comes too late.
 const MAX_DELAY: Duration = Duration::from_secs(16);
 
-/// An edge from the view of a client.
+/// An edge as a client sees it.
 #[derive(Debug, Clone)]
 struct Edge {
     name: String,
@@ -56,7 +56,7 @@ pub(crate) async fn run(
     let edges = connect_edges(&cluster, path.as_str())?;
     let rounds: u32 = if report.is_long() { 3 } else { 1 };
     // Purges have no switch, so the broken variant purges the wrong URL.
-    let order = build_purge(if report.broken { "/another-page" } else { path.as_str() });
+    let request = build_purge(if report.broken { "/another-page" } else { path.as_str() });
     report.begin_phase(
         "in flight",
         &format!(
@@ -72,7 +72,7 @@ pub(crate) async fn run(
     while raced < rounds && delay <= MAX_DELAY {
         let slow = json!([{ "path": path.path(), "delay": format!("{}ms", delay.as_millis()) }]);
         cluster.set_faults(&slow).await?;
-        if purge_during_fetches(&cluster, &edges, &order, report).await? {
+        if purge_during_fetches(&cluster, &edges, &request, report).await? {
             raced += 1;
         } else {
             delay *= 2;
@@ -93,7 +93,7 @@ pub(crate) async fn run(
         &requests,
         zero,
     );
-    purge_with_isolated_edge(&cluster, &edges, &order, report).await
+    purge_with_isolated_edge(&cluster, &edges, &request, report).await
 }
 
 /// Lets every edge fetch its path, and sends `purge` meanwhile. Returns whether it took effect
@@ -138,11 +138,11 @@ async fn purge_during_fetches(
     Ok(was_in_time)
 }
 
-/// One edge does not receive a purge.
+/// Checks a purge that one disconnected edge does not receive.
 async fn purge_with_isolated_edge(
     cluster: &DemoCluster,
     edges: &[Edge],
-    order: &PurgeSpec,
+    request: &PurgeSpec,
     report: &mut Report,
 ) -> Result<(), CommandError> {
     let Some((isolated, others)) = edges.split_last() else { return Ok(()) };
@@ -160,7 +160,7 @@ async fn purge_with_isolated_edge(
     cluster.cut(&isolated.name, "control").await?;
     let is_at_others =
         |edges: &Delivery| list_missing(edges).iter().all(|name| *name == isolated.name);
-    let receipt = cluster.purge(order, "effective", is_at_others).await?;
+    let receipt = cluster.purge(request, "effective", is_at_others).await?;
     let missing = list_missing(&receipt.edges);
     let named = missing.len() == 1 && missing.contains(&isolated.name);
     let mut stale_hits = 0;

@@ -17,7 +17,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(40);
 
 /// A client with [`TIMEOUT`].
 pub(crate) fn connect(url: &str, token: Option<String>) -> Result<Client, ClientError> {
-    Ok(Client::new(url, token)?.within(TIMEOUT))
+    Ok(Client::new(url, token)?.with_timeout(TIMEOUT))
 }
 
 /// Repeats `attempt` until `is_done` accepts its result. Returns the last result.
@@ -37,5 +37,5 @@ pub(crate) async fn wait_until<F: Future<Output = bool>>(condition: impl FnMut()
 pub(crate) async fn retry<T, F: Future<Output = Result<T, ClientError>>>(
     call: impl FnMut() -> F,
 ) -> Result<T, ClientError> {
-    repeat_until(call, |result| !result.as_ref().is_err_and(ClientError::may_pass)).await
+    repeat_until(call, |result| !result.as_ref().is_err_and(ClientError::is_retryable)).await
 }

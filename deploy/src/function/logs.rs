@@ -8,16 +8,14 @@ use serde::Serialize;
 use tokio::time::sleep;
 
 use crate::cli::function::FunctionLogsArgs;
-use crate::client::{Client, query_value};
-use crate::error::{CommandError, chain};
-use crate::output::{Format, notice, write_result, write_text};
+use crate::client::{Client, encode_query};
+use crate::error::{CommandError, error_chain};
+use crate::output::{Format, print_notice, write_result, write_text};
 use crate::run::runtime;
 use crate::target::Target;
 
-/// Pause between two looks for new lines.
-const LOOK: Duration = Duration::from_millis(250);
-/// Time limit for the answer of an edge.
-const ASK: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+const EDGE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// An edge whose log is read.
 struct Source {
@@ -25,72 +23,72 @@ struct Source {
     client: Client,
     /// The number of its next line.
     next: u64,
-    is_silent: bool,
+    is_failing: bool,
 }
 
 #[derive(Debug, Serialize)]
-struct Line {
+struct EdgeLine {
     edge: String,
     #[serde(flatten)]
     line: FunctionLogLine,
 }
 
-pub(super) fn logs(args: &FunctionLogsArgs) -> Result<(), CommandError> {
+pub(super) fn print_logs(args: &FunctionLogsArgs) -> Result<(), CommandError> {
     let target = Target::find(&args.target)?;
     runtime(1)?.block_on(async {
         let mut sources = Vec::new();
         for edge in target.edges().await? {
-            let client = Client::of_edge(&edge.admin, target.edge_token())?.within(ASK);
-            sources.push(Source { edge: edge.name.to_string(), client, next: 0, is_silent: false });
+            let client = Client::for_edge(&edge.admin, target.edge_token())?.with_timeout(EDGE_TIMEOUT);
+            sources.push(Source { edge: edge.name.to_string(), client, next: 0, is_failing: false });
         }
-        let format = Format::of(args.target.json);
-        let lines = new_lines(&mut sources, &args.site).await;
-        if sources.iter().all(|source| source.is_silent) {
+        let format = Format::from_flag(args.target.json);
+        let lines = fetch_new_lines(&mut sources, &args.site).await;
+        if sources.iter().all(|source| source.is_failing) {
             return Err(CommandError::Failed("no edge has answered".to_owned()));
         }
         if !args.follow {
-            return write_result(&lines, format, |lines| lines.iter().map(text).collect());
+            return write_result(&lines, format, |lines| lines.iter().map(format_line).collect());
         }
         let mut lines = lines;
         loop {
             for line in &lines {
                 match format {
-                    Format::Text => write_text(&text(line))?,
+                    Format::Text => write_text(&format_line(line))?,
                     Format::Json => write_text(&serde_json::json!(line).to_string())?,
                 }
             }
-            sleep(LOOK).await;
-            lines = new_lines(&mut sources, &args.site).await;
+            sleep(POLL_INTERVAL).await;
+            lines = fetch_new_lines(&mut sources, &args.site).await;
         }
     })
 }
 
 /// The lines since the last call, by time.
-async fn new_lines(sources: &mut [Source], site: &str) -> Vec<Line> {
+async fn fetch_new_lines(sources: &mut [Source], site: &str) -> Vec<EdgeLine> {
     let mut lines = Vec::new();
     for source in sources {
-        let path = format!("/v1/functions/{}/log?from={}", query_value(site), source.next);
+        let path = format!("/v1/functions/{}/log?from={}", encode_query(site), source.next);
         match source.client.get::<FunctionLog>(&path).await {
             Ok(log) => {
-                let is_new = log.next < source.next; // the edge has started again: its lines begin anew
+                let has_restarted = log.next < source.next; // line numbers start over after a restart
                 let missed =
                     log.next.saturating_sub(source.next).saturating_sub(log.lines.len() as u64);
                 if missed > 0 {
-                    notice(&format!(
+                    print_notice(&format!(
                         "{}: {missed} earlier lines are no longer in its log",
                         source.edge
                     ));
                 }
-                source.next = if is_new { 0 } else { log.next };
-                source.is_silent = false;
+                source.next = if has_restarted { 0 } else { log.next };
+                source.is_failing = false;
                 let edge = &source.edge;
-                lines.extend(log.lines.into_iter().map(|line| Line { edge: edge.clone(), line }));
+                lines.extend(log.lines.into_iter().map(|line| EdgeLine { edge: edge.clone(), line }));
             }
             Err(error) => {
-                if !source.is_silent {
-                    notice(&format!("{}: {}", source.edge, chain(&error)));
+                if !source.is_failing {
+                    print_notice(&format!("{}: {}", source.edge, error_chain(&error)));
                 }
-                source.is_silent = true;
+                source.is_failing = true;
             }
         }
     }
@@ -98,12 +96,12 @@ async fn new_lines(sources: &mut [Source], site: &str) -> Vec<Line> {
     lines
 }
 
-/// One line of output for each: a script may log control characters.
-fn text(line: &Line) -> String {
+/// Formats one entry as one line, replacing any control characters that the script has logged.
+fn format_line(line: &EdgeLine) -> String {
     let at = timestamp::format_millis(Duration::from_millis(line.line.at_unix_ms));
-    let said: String =
+    let message: String =
         line.line.text.chars().map(|c| if c.is_control() { ' ' } else { c }).collect();
-    format!("{at}  {}  {}  {said}\n", line.edge, line.line.version)
+    format!("{at}  {}  {}  {message}\n", line.edge, line.line.version)
 }
 
 #[cfg(test)]
@@ -117,7 +115,7 @@ mod tests {
             version: "ab".to_owned(),
             text: "a\nb\u{1b}[2J".to_owned(),
         };
-        let text = text(&Line { edge: "fra-1".to_owned(), line });
+        let text = format_line(&EdgeLine { edge: "fra-1".to_owned(), line });
         assert_eq!(text, "1970-01-01T00:00:01.500Z  fra-1  ab  a b [2J\n");
     }
 }

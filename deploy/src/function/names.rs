@@ -1,19 +1,19 @@
-//! Versions as people name them.
+//! Short version names for display.
 
 use meridian_config::units::CodeName;
 
-/// Enough of a version's name for people: `sha256:` and the hash are much longer.
-pub(crate) fn short(name: &str) -> &str {
+/// Abbreviates a version name to the first 12 digits of its hash.
+pub(crate) fn short_name(name: &str) -> &str {
     let hash = name.split_once(':').map_or(name, |(_kind, hash)| hash);
     hash.get(..12).unwrap_or(hash)
 }
 
-/// The same for a name that was read.
-pub(super) fn short_of(name: &CodeName) -> &str {
-    short(name.as_str())
+/// Like `short_name`, for a parsed name.
+pub(super) fn short_code_name(name: &CodeName) -> &str {
+    short_name(name.as_str())
 }
 
 /// A version in messages.
-pub(super) fn in_words(name: &str) -> String {
-    format!("version {}", short(name))
+pub(super) fn format_version(name: &str) -> String {
+    format!("version {}", short_name(name))
 }

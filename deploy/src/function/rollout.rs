@@ -1,4 +1,4 @@
-//! What edges say of a function: whether they use a version, and why not.
+//! Polls the edges for whether they use a version of a function, and why not.
 
 use std::time::Duration;
 
@@ -9,18 +9,16 @@ use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
 use crate::cli::function::FunctionRolloutArgs;
-use crate::client::{Client, query_value};
-use crate::error::{CommandError, chain};
-use crate::function::names::in_words;
-use crate::output::notice;
+use crate::client::{Client, encode_query};
+use crate::error::{CommandError, error_chain};
+use crate::function::names::format_version;
+use crate::output::print_notice;
 use crate::target::{EdgeAddress, Target};
 
-/// Pause between two questions to the edges.
-const LOOK: Duration = Duration::from_millis(50);
-/// Time limit for the answer of an edge.
-const ASK: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+const EDGE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A version on its way to the edges.
+/// A version that is being rolled out to the edges.
 pub(super) struct Rollout<'r> {
     pub(super) target: &'r Target,
     pub(super) site: &'r str,
@@ -28,21 +26,21 @@ pub(super) struct Rollout<'r> {
     pub(super) args: &'r FunctionRolloutArgs,
 }
 
-/// How far it came.
+/// The progress of a rollout.
 #[derive(Debug, Serialize)]
-pub(super) struct Rolled {
+pub(super) struct RolloutResult {
     site: String,
     version: String,
     /// Edges that use it.
     edges: Vec<String>,
     /// Edges that do not, with the reason.
-    missing: Vec<Missing>,
+    missing: Vec<MissingEdge>,
     /// Number of edges that were waited for.
     wanted: usize,
 }
 
 #[derive(Debug, Serialize)]
-struct Missing {
+struct MissingEdge {
     edge: String,
     why: String,
     /// Waiting longer does not help.
@@ -50,34 +48,35 @@ struct Missing {
     is_final: bool,
 }
 
-fn path(site: &str) -> String {
-    format!("/v1/functions/{}", query_value(site))
+fn function_path(site: &str) -> String {
+    format!("/v1/functions/{}", encode_query(site))
 }
 
-async fn view(
+async fn fetch_view(
     target: &Target,
     edge: &EdgeAddress,
     site: &str,
 ) -> Result<FunctionView, CommandError> {
-    let client = Client::of_edge(&edge.admin, target.edge_token())?.within(ASK);
-    Ok(client.get(&path(site)).await?)
+    let client = Client::for_edge(&edge.admin, target.edge_token())?.with_timeout(EDGE_TIMEOUT);
+    Ok(client.get(&function_path(site)).await?)
 }
 
-/// What all edges say that answer.
-pub(super) async fn views(target: &Target, site: &str) -> Result<Vec<FunctionView>, CommandError> {
+/// The function status from all edges that respond.
+pub(super) async fn fetch_views(target: &Target, site: &str) -> Result<Vec<FunctionView>, CommandError> {
     let mut all = Vec::new();
     for edge in target.edges().await? {
-        match view(target, &edge, site).await {
+        match fetch_view(target, &edge, site).await {
             Ok(view) => all.push(view),
-            Err(error) => notice(&format!("{}: {}", edge.name, chain(&error))),
+            Err(error) => print_notice(&format!("{}: {}", edge.name, error_chain(&error))),
         }
     }
     Ok(all)
 }
 
 impl Rollout<'_> {
-    /// Waits for the edges, as far as the command wants it. `regions`: only their edges get the version.
-    pub(super) async fn wait(&self, regions: &[Region]) -> Result<Rolled, CommandError> {
+    /// Waits for the edges that `--wait` selects. If `regions` is not empty, only their edges get
+    /// the version.
+    pub(super) async fn wait(&self, regions: &[Region]) -> Result<RolloutResult, CommandError> {
         let mut edges = self.target.edges().await?;
         edges.retain(|edge| regions.is_empty() || regions.contains(&edge.region));
         if let PurgeWait::Region(region) = &self.args.wait {
@@ -90,76 +89,76 @@ impl Rollout<'_> {
         };
         let deadline = Instant::now() + self.args.timeout.get();
         loop {
-            let rolled = self.state(&edges, wanted).await;
-            let left = rolled.missing.iter().filter(|missing| !missing.is_final).count();
-            let is_decided = rolled.edges.len() >= wanted || rolled.edges.len() + left < wanted;
+            let result = self.poll_edges(&edges, wanted).await;
+            let pending = result.missing.iter().filter(|missing| !missing.is_final).count();
+            let is_decided = result.edges.len() >= wanted || result.edges.len() + pending < wanted;
             if is_decided || Instant::now() >= deadline {
-                return Ok(rolled);
+                return Ok(result);
             }
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
-    async fn state(&self, edges: &[EdgeAddress], wanted: usize) -> Rolled {
+    async fn poll_edges(&self, edges: &[EdgeAddress], wanted: usize) -> RolloutResult {
         let version = self.code.to_string();
         let (mut using, mut missing) = (Vec::new(), Vec::new());
         for edge in edges.iter().filter(|_| wanted > 0) {
             let name = edge.name.to_string();
-            match view(self.target, edge, self.site).await {
-                Ok(view) => match reason(&view, &version) {
+            match fetch_view(self.target, edge, self.site).await {
+                Ok(view) => match missing_reason(&view, &version) {
                     None => using.push(name),
-                    Some((why, is_final)) => missing.push(Missing { edge: name, why, is_final }),
+                    Some((why, is_final)) => missing.push(MissingEdge { edge: name, why, is_final }),
                 },
                 Err(error) => {
-                    missing.push(Missing { edge: name, why: chain(&error), is_final: false })
+                    missing.push(MissingEdge { edge: name, why: error_chain(&error), is_final: false })
                 }
             }
         }
-        Rolled { site: self.site.to_owned(), version, edges: using, missing, wanted }
+        RolloutResult { site: self.site.to_owned(), version, edges: using, missing, wanted }
     }
 }
 
 /// Why an edge does not use a version, and whether that is final. `None`: it does.
-fn reason(view: &FunctionView, version: &str) -> Option<(String, bool)> {
-    let is_there = |name: &String| name == version;
-    if view.version.as_ref().is_some_and(is_there) || view.canaries.iter().any(is_there) {
+fn missing_reason(view: &FunctionView, version: &str) -> Option<(String, bool)> {
+    let is_version = |name: &String| name == version;
+    if view.version.as_ref().is_some_and(is_version) || view.canaries.iter().any(is_version) {
         return None;
     }
-    let refused = view.refused.as_ref().filter(|refused| refused.version == version);
-    Some(match refused.and_then(|refused| refused.message.as_ref().map(|why| (refused, why))) {
-        Some((refused, why)) => {
-            let at = refused.line.map(|line| format!("{line}:{}: ", refused.column.unwrap_or(1)));
+    let rejected = view.refused.as_ref().filter(|rejected| rejected.version == version);
+    Some(match rejected.and_then(|rejected| rejected.message.as_ref().map(|why| (rejected, why))) {
+        Some((rejected, why)) => {
+            let at = rejected.line.map(|line| format!("{line}:{}: ", rejected.column.unwrap_or(1)));
             (format!("cannot load it: {}{why}", at.unwrap_or_default()), true)
         }
         None => ("does not have it yet".to_owned(), false),
     })
 }
 
-pub(super) fn text(rolled: &Rolled) -> String {
-    let version = in_words(&rolled.version);
-    let mut lines = vec![match (rolled.wanted, rolled.edges.len()) {
+pub(super) fn format_result(result: &RolloutResult) -> String {
+    let version = format_version(&result.version);
+    let mut lines = vec![match (result.wanted, result.edges.len()) {
         (0, _) => {
-            format!("{}: {version} is stored, and edges switch to it within a second", rolled.site)
+            format!("{}: {version} is stored, and edges switch to it within a second", result.site)
         }
-        (_, 1) => format!("{}: {version} is live at one edge", rolled.site),
-        (_, edges) => format!("{}: {version} is live at {edges} edges", rolled.site),
+        (_, 1) => format!("{}: {version} is live at one edge", result.site),
+        (_, edges) => format!("{}: {version} is live at {edges} edges", result.site),
     }];
     lines.extend(
-        rolled.missing.iter().map(|missing| format!("  {}: {}", missing.edge, missing.why)),
+        result.missing.iter().map(|missing| format!("  {}: {}", missing.edge, missing.why)),
     );
     lines.join("\n")
 }
 
 /// Fails if too few edges use the version.
-pub(super) fn judge(rolled: &Rolled) -> Result<(), CommandError> {
-    if rolled.edges.len() >= rolled.wanted {
+pub(super) fn check_result(result: &RolloutResult) -> Result<(), CommandError> {
+    if result.edges.len() >= result.wanted {
         return Ok(());
     }
     let text = format!(
         "{} of {} edges use {}; the others keep the last good configuration of the site",
-        rolled.edges.len(),
-        rolled.wanted,
-        in_words(&rolled.version)
+        result.edges.len(),
+        result.wanted,
+        format_version(&result.version)
     );
     Err(CommandError::Failed(text))
 }
@@ -194,7 +193,7 @@ mod tests {
         ];
         for (version, view, want) in rows {
             let want = want.map(|(why, is_final)| (why.to_owned(), is_final));
-            assert_eq!(reason(&view, version), want, "{version} {view:?}");
+            assert_eq!(missing_reason(&view, version), want, "{version} {view:?}");
         }
     }
 }

@@ -1,7 +1,8 @@
-//! The versions that the function of a site has had: the register `versions/SITE`, the last used first.
+//! The version history of a site's function: the register `versions/SITE`, most recently used
+//! first.
 //!
 //! # Invariants
-//! - Code is removed from the control plane only if no list has it and no site names it.
+//! - Code is removed from the control plane only if no history and no site refers to it.
 
 use std::collections::BTreeSet;
 
@@ -13,22 +14,22 @@ use meridian_control_wire::register::{Register, Registers};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::client::{Client, query_value};
-use crate::config::{current_in, write};
+use crate::client::{Client, encode_query};
+use crate::config::{fetch_value, write_register};
 use crate::error::CommandError;
 use crate::function::module::remove_code;
-use crate::function::names::short_of;
-use crate::function::switch::Switch;
+use crate::function::names::short_code_name;
+use crate::function::site_function::SiteFunction;
 use crate::table::Table;
 
-/// Versions that can be returned to.
+/// Max versions available for rollback.
 const MAX_VERSIONS: usize = 20;
-/// The parts of all versions of a site, about 16 MiB: each edge has them in memory. The two largest fit.
+/// Max parts across all versions of a site, about 16 MiB, because each edge keeps them in memory.
+/// Two versions of the max size fit.
 const MAX_PARTS: usize = 256;
-/// Prefix of the registers with lists.
-const LISTS: &str = "versions/";
+/// Prefix of the registers with version histories.
+const VERSIONS_PREFIX: &str = "versions/";
 
-/// See the module.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Versions {
     #[serde(default)]
@@ -38,7 +39,7 @@ pub(super) struct Versions {
     seen: Option<String>,
 }
 
-/// One of them.
+/// One deployed version.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(super) struct Version {
     pub(super) code: CodeName,
@@ -53,12 +54,12 @@ pub(super) struct Version {
 
 /// A version, for output.
 #[derive(Debug, Serialize)]
-pub(super) struct Described {
+pub(super) struct VersionStats {
     #[serde(flatten)]
     version: Version,
-    /// The clients that get it; `None`: none.
+    /// The clients that get it, if any.
     clients: Option<String>,
-    /// Sums over all edges that answered.
+    /// Summed over all edges that responded.
     answered: u64,
     failed: u64,
     cpu_seconds: f64,
@@ -66,34 +67,34 @@ pub(super) struct Described {
 
 impl Versions {
     pub(super) async fn read(control: &Client, site: &str) -> Result<Self, CommandError> {
-        let Some((value, seen)) = current_in(control, &format!("{LISTS}{site}")).await? else {
+        let Some((value, seen)) = fetch_value(control, &format!("{VERSIONS_PREFIX}{site}")).await? else {
             return Ok(Self::default());
         };
         let list = Self::deserialize(value).map_err(|error| {
             CommandError::Failed(format!(
-                "the configuration key {LISTS}{site} is not a list of versions: {error}"
+                "the configuration key {VERSIONS_PREFIX}{site} is not a list of versions: {error}"
             ))
         })?;
         Ok(Self { seen, ..list })
     }
 
-    /// Makes this version the last used one.
-    pub(super) fn add(&mut self, code: &CodeName, file: &str, parts: usize) {
-        self.versions.retain(|known| known.code != *code);
+    /// Makes this version the most recently used one.
+    pub(super) fn push_front(&mut self, code: &CodeName, file: &str, parts: usize) {
+        self.versions.retain(|version| version.code != *code);
         let at = timestamp::format_seconds(sys::wall());
         self.versions.insert(0, Version { code: code.clone(), file: file.to_owned(), at, parts });
     }
 
-    /// Adds the version that a site uses, if it was deployed otherwise.
-    pub(super) fn begin_with(&mut self, code: Option<CodeName>) {
+    /// Adds the site's active version, if it was deployed by other means.
+    pub(super) fn record_active(&mut self, code: Option<CodeName>) {
         if let Some(code) =
-            code.filter(|code| self.versions.iter().all(|known| known.code != *code))
+            code.filter(|code| self.versions.iter().all(|version| version.code != *code))
         {
-            self.add(&code, "-", 0);
+            self.push_front(&code, "-", 0);
         }
     }
 
-    fn count_kept(&self) -> usize {
+    fn count_retained(&self) -> usize {
         let mut parts = 0_usize;
         let fits = |version: &&Version| {
             parts = parts.saturating_add(version.parts);
@@ -102,25 +103,25 @@ impl Versions {
         self.versions.iter().take(MAX_VERSIONS).take_while(fits).count()
     }
 
-    /// Writes the list. Returns the versions that had no room.
+    /// Writes the history. Returns the versions that were dropped to stay within the limits.
     pub(super) async fn write(
         &mut self,
         control: &Client,
         site: &str,
     ) -> Result<Vec<CodeName>, CommandError> {
-        let dropped = self.versions.split_off(self.count_kept());
-        write(control, &format!("{LISTS}{site}"), &json!(self), self.seen.as_deref()).await?;
+        let dropped = self.versions.split_off(self.count_retained());
+        write_register(control, &format!("{VERSIONS_PREFIX}{site}"), &json!(self), self.seen.as_deref()).await?;
         Ok(dropped.into_iter().map(|version| version.code).collect())
     }
 
-    /// The version that `wanted` names: `previous`, or the beginning of a name.
-    pub(super) fn chosen(&self, wanted: &str) -> Result<&Version, String> {
+    /// The version that `wanted` names: `previous`, or a prefix of a name.
+    pub(super) fn find(&self, wanted: &str) -> Result<&Version, String> {
         if wanted == "previous" {
-            let before = self.versions.get(1);
-            return before.ok_or_else(|| "there is no previous version".to_owned());
+            let previous = self.versions.get(1);
+            return previous.ok_or_else(|| "there is no previous version".to_owned());
         }
-        let start = wanted.strip_prefix("sha256:").unwrap_or(wanted).to_ascii_lowercase();
-        let mut found = self.versions.iter().filter(|known| known.code.hash().starts_with(&start));
+        let prefix = wanted.strip_prefix("sha256:").unwrap_or(wanted).to_ascii_lowercase();
+        let mut found = self.versions.iter().filter(|version| version.code.hash().starts_with(&prefix));
         match (found.next(), found.next()) {
             (Some(one), None) => Ok(one),
             (Some(_), Some(_)) => {
@@ -128,7 +129,7 @@ impl Versions {
             }
             (None, _) if self.versions.is_empty() => Err("no version was deployed yet".to_owned()),
             (None, _) => {
-                let names = self.versions.iter().map(|known| short_of(&known.code));
+                let names = self.versions.iter().map(|version| short_code_name(&version.code));
                 Err(format!(
                     "there is no version {wanted}; there are {}",
                     Vec::from_iter(names).join(", ")
@@ -137,78 +138,78 @@ impl Versions {
         }
     }
 
-    /// All of them, with who gets them and what they have done.
-    pub(super) fn described(self, switch: &Switch<'_>, views: &[FunctionView]) -> Vec<Described> {
-        let one = |version: Version| {
+    /// All versions, with their clients and statistics.
+    pub(super) fn into_stats(self, site: &SiteFunction<'_>, views: &[FunctionView]) -> Vec<VersionStats> {
+        let to_stats = |version: Version| {
             let counts = views.iter().flat_map(|view| &view.versions);
             let counts: Vec<_> =
-                counts.filter(|known| known.version == version.code.as_str()).collect();
-            Described {
-                clients: switch.clients_of(&version.code),
-                answered: counts.iter().map(|known| known.answered).sum(),
-                failed: counts.iter().map(|known| known.failed).sum(),
-                cpu_seconds: counts.iter().map(|known| known.cpu_seconds).sum(),
+                counts.filter(|count| count.version == version.code.as_str()).collect();
+            VersionStats {
+                clients: site.describe_clients(&version.code),
+                answered: counts.iter().map(|count| count.answered).sum(),
+                failed: counts.iter().map(|count| count.failed).sum(),
+                cpu_seconds: counts.iter().map(|count| count.cpu_seconds).sum(),
                 version,
             }
         };
-        self.versions.into_iter().map(one).collect()
+        self.versions.into_iter().map(to_stats).collect()
     }
 }
 
-pub(super) fn table(site: &str, known: &[Described]) -> String {
-    if known.is_empty() {
+pub(super) fn format_versions(site: &str, stats: &[VersionStats]) -> String {
+    if stats.is_empty() {
         return format!("No version of a function was deployed to {site}.");
     }
     let mut table = Table::default()
-        .words("version")
-        .words("file")
-        .words("deployed")
-        .words("clients")
-        .numbers("answered")
-        .numbers("failed")
-        .numbers("ms each");
-    for one in known {
-        let requests = one.answered + one.failed;
+        .text_col("version")
+        .text_col("file")
+        .text_col("deployed")
+        .text_col("clients")
+        .num_col("answered")
+        .num_col("failed")
+        .num_col("ms each");
+    for row in stats {
+        let requests = row.answered + row.failed;
         #[expect(clippy::cast_precision_loss, reason = "for display")]
-        let each = if requests == 0 { 0.0 } else { one.cpu_seconds * 1e3 / requests as f64 };
-        table.row([
-            short_of(&one.version.code).to_owned(),
-            one.version.file.clone(),
-            one.version.at.clone(),
-            one.clients.clone().unwrap_or_else(|| "-".to_owned()),
-            one.answered.to_string(),
-            one.failed.to_string(),
-            format!("{each:.2}"),
+        let ms_per_request = if requests == 0 { 0.0 } else { row.cpu_seconds * 1e3 / requests as f64 };
+        table.add_row([
+            short_code_name(&row.version.code).to_owned(),
+            row.version.file.clone(),
+            row.version.at.clone(),
+            row.clients.clone().unwrap_or_else(|| "-".to_owned()),
+            row.answered.to_string(),
+            row.failed.to_string(),
+            format!("{ms_per_request:.2}"),
         ]);
     }
     table.to_string()
 }
 
-/// Removes code from the control plane that no site can return to.
-pub(super) async fn forget(control: &Client, dropped: Vec<CodeName>) -> Result<(), CommandError> {
+/// Removes code from the control plane that no site can roll back to.
+pub(super) async fn remove_unused(control: &Client, dropped: Vec<CodeName>) -> Result<(), CommandError> {
     if dropped.is_empty() {
         return Ok(());
     }
-    let used = used(control).await?;
+    let used = used_hashes(control).await?;
     for code in dropped.iter().filter(|code| !used.contains(code.hash())) {
         remove_code(control, code).await?;
     }
     Ok(())
 }
 
-/// The hashes in all lists and sites.
-async fn used(control: &Client) -> Result<BTreeSet<String>, CommandError> {
+/// The hashes in all histories and sites.
+async fn used_hashes(control: &Client) -> Result<BTreeSet<String>, CommandError> {
     let mut used = BTreeSet::new();
-    for prefix in ["site/", LISTS] {
+    for prefix in ["site/", VERSIONS_PREFIX] {
         let mut after = prefix.to_owned();
         loop {
-            let page = format!("/v1/config?after={}", query_value(&after));
+            let page = format!("/v1/config?after={}", encode_query(&after));
             let Registers { registers, next, .. } = control.get(&page).await?;
             let keys = registers.iter().map(|register| (register.key().key, register));
-            let here: Vec<_> = keys.take_while(|(key, _)| key.starts_with(prefix)).collect();
-            let is_whole = here.len() < registers.len();
-            here.iter().for_each(|(_, register)| add_hashes(register, &mut used));
-            match next.filter(|_| !is_whole) {
+            let matching: Vec<_> = keys.take_while(|(key, _)| key.starts_with(prefix)).collect();
+            let is_past_prefix = matching.len() < registers.len();
+            matching.iter().for_each(|(_, register)| add_hashes(register, &mut used));
+            match next.filter(|_| !is_past_prefix) {
                 Some(next) => after = next,
                 None => break,
             }
@@ -217,19 +218,19 @@ async fn used(control: &Client) -> Result<BTreeSet<String>, CommandError> {
     Ok(used)
 }
 
-/// Adds what may be the name of code in a register, in any of its values.
+/// Adds every string in a register that parses as a code name.
 fn add_hashes(register: &Register, used: &mut BTreeSet<String>) {
-    fn within(value: &Value, used: &mut BTreeSet<String>) {
+    fn visit(value: &Value, used: &mut BTreeSet<String>) {
         match value {
             Value::String(text) => {
                 used.extend(text.parse::<CodeName>().ok().map(|name| name.hash().to_owned()));
             }
-            Value::Array(all) => all.iter().for_each(|value| within(value, used)),
-            Value::Object(all) => all.values().for_each(|value| within(value, used)),
+            Value::Array(all) => all.iter().for_each(|value| visit(value, used)),
+            Value::Object(all) => all.values().for_each(|value| visit(value, used)),
             Value::Null | Value::Bool(_) | Value::Number(_) => {}
         }
     }
-    within(&json!(register), used);
+    visit(&json!(register), used);
 }
 
 #[cfg(test)]
@@ -242,7 +243,7 @@ mod tests {
 
     fn versions(all: &[u8]) -> Versions {
         let mut versions = Versions::default();
-        all.iter().rev().for_each(|n| versions.add(&name(*n), "a.js", 0));
+        all.iter().rev().for_each(|n| versions.push_front(&name(*n), "a.js", 0));
         versions
     }
 
@@ -250,25 +251,25 @@ mod tests {
     fn the_previous_version_is_the_one_used_before() {
         let mut versions = versions(&[0x22, 0x11]);
         let chosen = |versions: &Versions, wanted: &str| {
-            versions.chosen(wanted).ok().map(|one| one.code.clone())
+            versions.find(wanted).ok().map(|one| one.code.clone())
         };
         assert_eq!(chosen(&versions, "previous"), Some(name(0x11)));
-        versions.add(&name(0x11), "a.js", 0);
+        versions.push_front(&name(0x11), "a.js", 0);
         assert_eq!(chosen(&versions, "previous"), Some(name(0x22)), "back and forth");
         assert_eq!(chosen(&versions, "2"), Some(name(0x22)));
         assert_eq!(chosen(&versions, "sha256:1111"), Some(name(0x11)));
-        assert!(versions.chosen("3").unwrap_err().contains("there are 111111111111, 222222222222"));
-        versions.add(&name(0x12), "a.js", 0);
-        assert!(versions.chosen("1").unwrap_err().contains("several versions"));
-        assert!(self::versions(&[1]).chosen("previous").is_err());
+        assert!(versions.find("3").unwrap_err().contains("there are 111111111111, 222222222222"));
+        versions.push_front(&name(0x12), "a.js", 0);
+        assert!(versions.find("1").unwrap_err().contains("several versions"));
+        assert!(self::versions(&[1]).find("previous").is_err());
     }
 
     #[test]
     fn a_version_that_was_deployed_otherwise_is_kept() {
         let mut versions = versions(&[1]);
-        versions.begin_with(Some(name(1)));
-        versions.begin_with(Some(name(2)));
-        versions.begin_with(None);
+        versions.record_active(Some(name(1)));
+        versions.record_active(Some(name(2)));
+        versions.record_active(None);
         let all: Vec<_> = versions.versions.iter().map(|one| one.code.clone()).collect();
         assert_eq!(all, [name(2), name(1)]);
     }

@@ -33,12 +33,12 @@ use serde_json::json;
 
 use crate::cli::join::{InitArgs, JoinArgs, NewNodeArgs};
 use crate::client::Client;
-use crate::client::base::Base;
+use crate::client::base_address::BaseAddress;
 use crate::error::CommandError;
 use crate::identity::join::manage::retry_call;
-use crate::identity::join::node_config::{ACME_ROOTS, FIRST_REPLICA, Listeners, fail};
-use crate::identity::node_certificates::Folder;
-use crate::output::{Format, notice, write_result};
+use crate::identity::join::node_config::{ACME_ROOTS, FIRST_REPLICA, Listeners, to_failure};
+use crate::identity::node_certificates::CertDir;
+use crate::output::{Format, print_notice, write_result};
 use crate::run::runtime;
 
 const MAX_TOKEN_FILE: u64 = 4_096;
@@ -66,18 +66,18 @@ impl<'a> NewNode<'a> {
         };
         let file = self.directory.config(role);
         if role != self.role || !self.args.run || !self.directory.key().exists() {
-            return Err(fail(format!(
+            return Err(to_failure(format!(
                 "{} exists: choose another directory with --dir",
                 file.display()
             )));
         }
-        notice(&format!("{} exists: running it unchanged", file.display()));
+        print_notice(&format!("{} exists: running it unchanged", file.display()));
         Ok(true)
     }
 
     fn create_directory(&self) -> Result<(), CommandError> {
         let created = DirBuilder::new().recursive(true).mode(0o700).create(&self.path);
-        created.map_err(|error| fail(format!("cannot create {}: {error}", self.path.display())))
+        created.map_err(|error| to_failure(format!("cannot create {}: {error}", self.path.display())))
     }
 
     fn build_address(&self, host: &str) -> Result<Address, CommandError> {
@@ -101,26 +101,27 @@ impl<'a> NewNode<'a> {
 
     fn write_secret(&self, name: &str, text: &str) -> Result<(), CommandError> {
         if Path::new(name).file_name() != Some(name.as_ref()) {
-            return Err(fail(format!("{name:?} is not a file name")));
+            return Err(to_failure(format!("{name:?} is not a file name")));
         }
-        write_text(&self.directory.secret(name), text).map_err(fail)
+        write_text(&self.directory.secret(name), text).map_err(to_failure)
     }
 
     /// Writes the configuration, reports the result, and runs the node if that was requested.
     fn finish(&self, name: &str, config: &str) -> Result<(), CommandError> {
         let (file, role) = (self.directory.config(self.role), self.role.as_str());
-        write_text(&file, config).map_err(fail)?;
+        write_text(&file, config).map_err(to_failure)?;
         let file = file.display().to_string();
         let result = json!({"name": name, "role": role, "config": file});
-        write_result(&result, Format::of(self.args.json), |_| {
+        write_result(&result, Format::from_flag(self.args.json), |_| {
             format!("created {name}; it runs with: meridian {role} --config {file}")
         })?;
         if self.args.run { self.run() } else { Ok(()) }
     }
 
-    /// Becomes an ordinary node, so that a binary upgrade does not repeat this command.
+    /// Replaces this process with an ordinary node, so that a binary upgrade does not repeat this
+    /// command.
     fn run(&self) -> Result<(), CommandError> {
-        let failed = |source| CommandError::System { what: "start the node", source };
+        let failed = |source| CommandError::System { action: "start the node", source };
         let mut command = Command::new(env::current_exe().map_err(failed)?);
         command.args([self.role.as_str(), "--config"]).arg(self.directory.config(self.role));
         Err(failed(command.exec()))
@@ -133,19 +134,19 @@ pub(crate) fn init_cluster(args: &InitArgs) -> Result<(), CommandError> {
     if node.is_restart()? {
         return node.run();
     }
-    let config = node_config::render_first(args, &node.build_address(&args.address)?)?;
-    let roots = args.acme_roots.as_deref().map(read_text).transpose().map_err(fail)?;
+    let config = node_config::render_first_replica(args, &node.build_address(&args.address)?)?;
+    let roots = args.acme_roots.as_deref().map(read_text).transpose().map_err(to_failure)?;
     node.create_directory()?;
-    let authority = Folder::new(node.directory.secret("")).create()?;
+    let authority = CertDir::new(node.directory.secret("")).create_ca()?;
     for name in NODE_SECRETS.into_iter().chain(["token", "replica-secret", "join-key"]) {
         node.write_secret(name, &format!("{}\n", generate_secret()))?;
     }
     roots.iter().try_for_each(|roots| node.write_secret(ACME_ROOTS, roots))?;
-    let own = authority
+    let issued = authority
         .issue(&[FIRST_REPLICA, NodeRole::Control.name()], CERTIFICATE_LIFETIME, sys::wall())
-        .map_err(fail)?;
-    write_text(&node.directory.key(), &own.key).map_err(fail)?;
-    write_text(&node.directory.certificate(), &own.chain).map_err(fail)?;
+        .map_err(to_failure)?;
+    write_text(&node.directory.key(), &issued.key).map_err(to_failure)?;
+    write_text(&node.directory.certificate(), &issued.chain).map_err(to_failure)?;
     node.finish(FIRST_REPLICA, &config)
 }
 
@@ -157,7 +158,7 @@ struct Token {
 
 fn read_token(file: &Path) -> Result<Token, CommandError> {
     let invalid =
-        |why: String| CommandError::Usage(format!("--token-file {}: {why}", file.display()));
+        |reason: String| CommandError::Usage(format!("--token-file {}: {reason}", file.display()));
     let read = if file == Path::new("-") {
         read_all_text(io::stdin(), MAX_TOKEN_FILE).map_err(|error| error.to_string())
     } else {
@@ -174,7 +175,7 @@ fn read_token(file: &Path) -> Result<Token, CommandError> {
 
 /// Joins a cluster in the role of the token.
 pub(crate) fn join_cluster(args: &JoinArgs) -> Result<(), CommandError> {
-    let base = Base::parse(&args.url).ok().filter(Base::is_https);
+    let base = BaseAddress::parse(&args.url).ok().filter(BaseAddress::is_https);
     let base = base
         .ok_or_else(|| CommandError::Usage(format!("{}: must be https://host:port", args.url)))?;
     let token = read_token(&args.token_file)?;
@@ -188,37 +189,37 @@ pub(crate) fn join_cluster(args: &JoinArgs) -> Result<(), CommandError> {
         Some(host) => node.build_address(host)?,
         None => {
             let local = TcpStream::connect(base.address()).and_then(|stream| stream.local_addr());
-            node.build_address(&local.map_err(fail)?.ip().to_string())?
+            node.build_address(&local.map_err(to_failure)?.ip().to_string())?
         }
     };
     let directory = &node.directory;
     node.create_directory()?;
     node.write_secret("ca.pem", &authority)?;
     if !directory.renewal_secret().exists() {
-        write_text(&directory.key(), &new_key().map_err(fail)?.serialize_pem()).map_err(fail)?;
-        write_text(&directory.renewal_secret(), &generate_secret()).map_err(fail)?;
+        write_text(&directory.key(), &new_key().map_err(to_failure)?.serialize_pem()).map_err(to_failure)?;
+        write_text(&directory.renewal_secret(), &generate_secret()).map_err(to_failure)?;
     }
-    let request = JoinRequest { credentials: directory.read_credentials().map_err(fail)?, address };
-    let trusted = ClusterCa::read(&directory.secret("ca.pem")).map_err(fail)?;
-    let client = Client::new(&args.url, Some(token.text))?.trusting(trusted);
+    let request = JoinRequest { credentials: directory.read_credentials().map_err(to_failure)?, address };
+    let trusted = ClusterCa::read(&directory.secret("ca.pem")).map_err(to_failure)?;
+    let client = Client::new(&args.url, Some(token.text))?.with_ca(trusted);
     let joined: JoinResponse =
         runtime.block_on(retry_call(async || client.post("/v1/joins", &request).await))?;
     let config = node_config::render_joined(node.role, &joined, &request.address, &listeners)?;
     joined.secrets.iter().try_for_each(|(name, text)| node.write_secret(name, text))?;
-    write_text(&directory.certificate(), &joined.certificate).map_err(fail)?;
+    write_text(&directory.certificate(), &joined.certificate).map_err(to_failure)?;
     node.finish(joined.name.as_str(), &config)
 }
 
 /// The CA's certificate is public and the fingerprint authenticates it, so plain HTTP is enough.
-async fn fetch_authority(base: &Base, fingerprint: &str) -> Result<String, CommandError> {
+async fn fetch_authority(base: &BaseAddress, fingerprint: &str) -> Result<String, CommandError> {
     let client = Client::new(&format!("http://{}", base.address()), None)?;
-    let pem = retry_call(async || client.bytes("/v1/ca").await).await?;
+    let pem = retry_call(async || client.get_bytes("/v1/ca").await).await?;
     let found = hash_hex(&pem);
     if found != fingerprint {
-        return Err(fail(format!(
+        return Err(to_failure(format!(
             "the CA at {} has the fingerprint {found}, not the one in the token; the token was not sent",
             base.address()
         )));
     }
-    String::from_utf8(pem.into()).map_err(fail)
+    String::from_utf8(pem.into()).map_err(to_failure)
 }

@@ -1,9 +1,9 @@
-//! The authority of a cluster and the certificates of its nodes, in a folder.
+//! A directory with the CA of a cluster and the certificates of its nodes.
 //!
 //! # Invariants
-//! - Keys are readable only by their owner, from the moment at which their files exist.
-//! - A file is replaced as a whole, since nodes may be reading it.
-//! - An authority is never overwritten: all certificates would be worthless.
+//! - Key files are readable only by their owner, from their creation on.
+//! - Files are replaced atomically, since nodes may be reading them.
+//! - A CA is never overwritten: that would invalidate all certificates.
 
 use std::fs::{self, DirBuilder};
 use std::io;
@@ -22,8 +22,8 @@ use meridian_control_tls::error::TlsError;
 use meridian_control_tls::node_role::NodeRole;
 use serde::Serialize;
 
-/// The name of the authority's files; no node can have it.
-pub(crate) const AUTHORITY: &str = "ca";
+/// The file stem of the CA; no node can have this name.
+pub(crate) const CA_NAME: &str = "ca";
 
 pub(crate) const DAY: Duration = Duration::from_secs(86_400);
 
@@ -47,88 +47,88 @@ pub(crate) enum IssueError {
     Tls { path: PathBuf, source: TlsError },
 }
 
-/// A folder with an authority and the certificates that it has issued.
+/// A directory with a CA and the certificates that it has issued.
 #[derive(Debug)]
-pub(crate) struct Folder(PathBuf);
+pub(crate) struct CertDir(PathBuf);
 
 /// A certificate of a node.
 #[derive(Debug, Serialize)]
-pub(crate) struct Issued {
+pub(crate) struct NodeCert {
     pub(crate) name: NodeName,
     pub(crate) role: &'static str,
     pub(crate) certificate: PathBuf,
     pub(crate) key: PathBuf,
-    /// The last day on which it counts.
+    /// The last day of its validity.
     pub(crate) until: String,
-    /// For how long it was issued.
+    /// Its validity period.
     #[serde(skip)]
     lifetime: Duration,
 }
 
-impl Folder {
+impl CertDir {
     pub(crate) fn new(path: PathBuf) -> Self {
         Self(path)
     }
 
-    /// What the configuration of a node says of its files here.
+    /// The `[identity]` settings for a node whose files are in this directory.
     pub(crate) fn identity(&self, name: &str, strict: bool) -> Identity {
-        Identity { own: self.0.join(name), authority: self.authority().0, strict }
+        Identity { own: self.0.join(name), authority: self.ca_files().0, strict }
     }
 
-    /// The files of the authority: its certificate and its key.
-    pub(crate) fn authority(&self) -> (PathBuf, PathBuf) {
-        let file = |ending| self.0.join(format!("{AUTHORITY}.{ending}"));
+    /// The files of the CA: its certificate and its key.
+    pub(crate) fn ca_files(&self) -> (PathBuf, PathBuf) {
+        let file = |extension| self.0.join(format!("{CA_NAME}.{extension}"));
         (file("pem"), file("key"))
     }
 
-    /// Creates the folder and its authority.
-    pub(crate) fn create(&self) -> Result<Authority, IssueError> {
-        let made = DirBuilder::new().recursive(true).mode(0o700).create(&self.0);
-        made.map_err(file("create the folder", &self.0))?;
-        let (certificate, key) = self.authority();
+    /// Creates the directory and its CA.
+    pub(crate) fn create_ca(&self) -> Result<Authority, IssueError> {
+        let created = DirBuilder::new().recursive(true).mode(0o700).create(&self.0);
+        created.map_err(file_error("create the folder", &self.0))?;
+        let (certificate, key) = self.ca_files();
         if let Some(path) = [&certificate, &key].into_iter().find(|path| path.exists()) {
             return Err(IssueError::Exists { path: path.clone() });
         }
         let authority = Authority::new("Meridian cluster", Scope::Everything, sys::wall())
-            .map_err(tls(&certificate))?;
+            .map_err(tls_error(&certificate))?;
         write_atomically(&key, authority.key.as_bytes(), OWNER_ONLY)
-            .map_err(file("write", &key))?;
+            .map_err(file_error("write", &key))?;
         write_atomically(&certificate, authority.certificate.as_bytes(), 0o644)
-            .map_err(file("write", &certificate))?;
+            .map_err(file_error("write", &certificate))?;
         Ok(authority)
     }
 
-    /// The authority that was created here.
-    pub(crate) fn open(&self) -> Result<Authority, IssueError> {
-        let (certificate, key) = self.authority();
+    /// Loads the CA from this directory.
+    pub(crate) fn load_ca(&self) -> Result<Authority, IssueError> {
+        let (certificate, key) = self.ca_files();
         let read = |path: &Path| match fs::read(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 Err(IssueError::NoAuthority { dir: self.0.clone() })
             }
-            text => text.map_err(file("read", path)),
+            text => text.map_err(file_error("read", path)),
         };
-        Authority::from_pem(&read(&certificate)?, &read(&key)?).map_err(tls(&certificate))
+        Authority::from_pem(&read(&certificate)?, &read(&key)?).map_err(tls_error(&certificate))
     }
 
-    /// Creates the certificate of a node, in the place of an earlier one.
+    /// Issues the certificate of a node, replacing any earlier one.
     pub(crate) fn issue(
         &self,
         authority: &Authority,
         name: &NodeName,
         role: NodeRole,
         lifetime: Duration,
-    ) -> Result<Issued, IssueError> {
+    ) -> Result<NodeCert, IssueError> {
         self.issue_with(write_atomically, authority, name, role, lifetime)
     }
 
-    /// The same without waiting for the disk: after a power failure there may be none.
-    pub(crate) fn issue_for_run(
+    /// Like `issue`, but without fsync: the files may be lost in a power failure.
+    pub(crate) fn issue_unsynced(
         &self,
         authority: &Authority,
         name: &NodeName,
         role: NodeRole,
         lifetime: Duration,
-    ) -> Result<Issued, IssueError> {
+    ) -> Result<NodeCert, IssueError> {
         self.issue_with(write_without_sync, authority, name, role, lifetime)
     }
 
@@ -139,67 +139,67 @@ impl Folder {
         name: &NodeName,
         role: NodeRole,
         lifetime: Duration,
-    ) -> Result<Issued, IssueError> {
-        if name.as_str() == AUTHORITY {
+    ) -> Result<NodeCert, IssueError> {
+        if name.as_str() == CA_NAME {
             return Err(IssueError::Reserved { name: name.clone() });
         }
-        let own = self.identity(name.as_str(), false);
-        let (certificate, key) = (own.certificate_file(), own.key_file());
-        let made = authority.issue(&[name.as_str(), role.name()], lifetime, sys::wall());
-        let made = made.map_err(tls(&certificate))?;
-        write(&key, made.key.as_bytes(), OWNER_ONLY).map_err(file("write", &key))?;
-        write(&certificate, made.chain.as_bytes(), 0o644).map_err(file("write", &certificate))?;
+        let identity = self.identity(name.as_str(), false);
+        let (certificate, key) = (identity.certificate_file(), identity.key_file());
+        let created = authority.issue(&[name.as_str(), role.name()], lifetime, sys::wall());
+        let created = created.map_err(tls_error(&certificate))?;
+        write(&key, created.key.as_bytes(), OWNER_ONLY).map_err(file_error("write", &key))?;
+        write(&certificate, created.chain.as_bytes(), 0o644).map_err(file_error("write", &certificate))?;
         let until = timestamp::format_date(sys::wall() + lifetime);
-        Ok(Issued { name: name.clone(), role: role.as_str(), certificate, key, until, lifetime })
+        Ok(NodeCert { name: name.clone(), role: role.as_str(), certificate, key, until, lifetime })
     }
 
     /// All certificates of nodes here, by name. Their keys may have been moved to the nodes.
-    pub(crate) fn issued(&self) -> Result<Vec<(NodeRole, Issued)>, IssueError> {
+    pub(crate) fn list_issued(&self) -> Result<Vec<(NodeRole, NodeCert)>, IssueError> {
         let listed = fs::read_dir(&self.0).and_then(Iterator::collect::<io::Result<Vec<_>>>);
         let mut issued = Vec::new();
-        for entry in listed.map_err(file("list", &self.0))? {
+        for entry in listed.map_err(file_error("list", &self.0))? {
             let path = entry.path();
             let stem = path.file_stem().and_then(|stem| stem.to_str()).unwrap_or_default();
-            let is_certificate = path.extension().is_some_and(|ending| ending == "pem");
+            let is_certificate = path.extension().is_some_and(|extension| extension == "pem");
             let Ok(name) = stem.parse::<NodeName>() else { continue };
-            if !is_certificate || stem == AUTHORITY {
+            if !is_certificate || stem == CA_NAME {
                 continue;
             }
             let key = self.identity(stem, false).key_file();
-            let about = read_file(&path).and_then(|pem| parse_info(&parse_chain(&pem)?));
-            let about = about.map_err(tls(&path))?;
-            let Some(role) = NodeRole::from_names(&about.names) else { continue };
-            let (certificate, until) = (path, timestamp::format_date(about.not_after));
-            let lifetime = about.not_after.saturating_sub(about.not_before + BACKDATE).max(DAY);
-            let one = Issued { name, role: role.as_str(), certificate, key, until, lifetime };
-            issued.push((role, one));
+            let info = read_file(&path).and_then(|pem| parse_info(&parse_chain(&pem)?));
+            let info = info.map_err(tls_error(&path))?;
+            let Some(role) = NodeRole::from_names(&info.names) else { continue };
+            let (certificate, until) = (path, timestamp::format_date(info.not_after));
+            let lifetime = info.not_after.saturating_sub(info.not_before + BACKDATE).max(DAY);
+            let cert = NodeCert { name, role: role.as_str(), certificate, key, until, lifetime };
+            issued.push((role, cert));
         }
-        issued.sort_by(|(_, one), (_, other)| one.name.cmp(&other.name));
+        issued.sort_by(|(_, cert), (_, other)| cert.name.cmp(&other.name));
         Ok(issued)
     }
 
-    /// Replaces the certificates of `names`, or all. Each counts for as long as the one before.
-    pub(crate) fn renew(&self, names: &[NodeName]) -> Result<Vec<Issued>, IssueError> {
-        let (authority, issued) = (self.open()?, self.issued()?);
+    /// Renews the certificates of `names`, or all. Each keeps its validity period.
+    pub(crate) fn renew(&self, names: &[NodeName]) -> Result<Vec<NodeCert>, IssueError> {
+        let (authority, issued) = (self.load_ca()?, self.list_issued()?);
         let is_known = |name: &&NodeName| issued.iter().any(|(_, issued)| issued.name == **name);
         if let Some(name) = names.iter().find(|name| !is_known(name)) {
             return Err(IssueError::Unknown { name: name.clone(), dir: self.0.clone() });
         }
         let wanted = |name: &NodeName| names.is_empty() || names.contains(name);
         let wanted = issued.iter().filter(|(_, issued)| wanted(&issued.name));
-        let issue = |(role, known): &(NodeRole, Issued)| {
-            self.issue(&authority, &known.name, *role, known.lifetime)
+        let issue = |(role, old): &(NodeRole, NodeCert)| {
+            self.issue(&authority, &old.name, *role, old.lifetime)
         };
         wanted.map(issue).collect()
     }
 }
 
-fn file(verb: &'static str, path: &Path) -> impl Fn(io::Error) -> IssueError {
+fn file_error(verb: &'static str, path: &Path) -> impl Fn(io::Error) -> IssueError {
     let path = path.to_owned();
     move |source| IssueError::File { verb, path: path.clone(), source }
 }
 
-fn tls(path: &Path) -> impl Fn(TlsError) -> IssueError {
+fn tls_error(path: &Path) -> impl Fn(TlsError) -> IssueError {
     let path = path.to_owned();
     move |source| IssueError::Tls { path: path.clone(), source }
 }
@@ -215,11 +215,11 @@ mod tests {
     #[test]
     fn renewed_certificates_keep_name_role_and_lifetime() {
         let dir = tempfile::tempdir().unwrap();
-        let folder = Folder::new(dir.path().join("identity"));
+        let folder = CertDir::new(dir.path().join("identity"));
         let name = |text: &str| text.parse::<NodeName>().unwrap();
-        assert!(matches!(folder.open(), Err(IssueError::NoAuthority { .. })));
-        let authority = folder.create().unwrap();
-        assert!(matches!(folder.create(), Err(IssueError::Exists { .. })));
+        assert!(matches!(folder.load_ca(), Err(IssueError::NoAuthority { .. })));
+        let authority = folder.create_ca().unwrap();
+        assert!(matches!(folder.create_ca(), Err(IssueError::Exists { .. })));
         for (node, role) in [("fra-1", NodeRole::Edge), ("control-1", NodeRole::Control)] {
             folder.issue(&authority, &name(node), role, DAY * 700).unwrap();
         }
@@ -229,7 +229,7 @@ mod tests {
         fs::remove_file(folder.0.join("control-1.key")).unwrap(); // it was moved to its node
         assert_eq!(folder.renew(&[name("fra-1")]).unwrap().len(), 1);
         assert_eq!(folder.renew(&[]).unwrap().len(), 2);
-        let issued = folder.issued().unwrap();
+        let issued = folder.list_issued().unwrap();
         let issued: Vec<_> = issued.iter().map(|(_, one)| (one.name.as_str(), one.role)).collect();
         assert_eq!(issued, [("control-1", "control"), ("fra-1", "edge")]);
         let certificate = folder.identity("fra-1", false);

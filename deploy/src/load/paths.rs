@@ -11,8 +11,8 @@ use meridian_load::options::Listed;
 use crate::cli::load::LoadRunArgs;
 use crate::client::Client;
 use crate::client::error::ClientError;
-use crate::error::{CommandError, chain};
-use crate::output::notice;
+use crate::error::{CommandError, error_chain};
+use crate::output::print_notice;
 use crate::seed::sitemap;
 
 /// Where servers keep their sitemap: the convention, Yoast and Rank Math, WordPress.
@@ -23,7 +23,7 @@ const ROBOTS: &str = "/robots.txt";
 /// The paths of one host: a run sends one `Host`.
 #[derive(Debug)]
 pub(super) struct HostPaths {
-    /// `None`: the site answers for any host.
+    /// `None` if the site is served for any host.
     pub(super) host: Option<String>,
     pub(super) paths: Vec<Listed>,
 }
@@ -44,12 +44,12 @@ pub(super) async fn discover_paths(
         if let Some(found) = select_host(&urls, host, "that the edges have cached") {
             return Ok(found);
         }
-        let of_host = host.map(|host| format!(" for {host}")).unwrap_or_default();
-        tried.push(format!("the edges list no cached URL{of_host}"));
+        let for_host = host.map(|host| format!(" for {host}")).unwrap_or_default();
+        tried.push(format!("the edges list no cached URL{for_host}"));
     }
-    let mut cache = Client::of_site(cache_url, args.foreign.ca.as_deref())?;
+    let mut cache = Client::for_site(cache_url, args.foreign.ca.as_deref())?;
     if let Some(host) = host {
-        cache = cache.naming(host);
+        cache = cache.with_host(host);
     }
     for path in list_sitemap_paths(&cache).await {
         match sitemap::read_pages_at(&cache, &path).await {
@@ -64,22 +64,22 @@ pub(super) async fn discover_paths(
     )))
 }
 
-/// The pages of the sitemap at `place`: a file or a URL.
+/// The pages of the sitemap at `source`: a file or a URL.
 pub(super) async fn read_sitemap(
     args: &LoadRunArgs,
-    place: &str,
+    source: &str,
 ) -> Result<HostPaths, CommandError> {
-    let pages = sitemap::pages(place, args.foreign.ca.as_deref()).await?;
-    select_pages(&pages, args.foreign.host.as_deref(), place)
+    let pages = sitemap::read_pages(source, args.foreign.ca.as_deref()).await?;
+    select_pages(&pages, args.foreign.host.as_deref(), source)
 }
 
-/// Adds the edges that do not answer to `failures`.
+/// Adds the edges that do not respond to `failures`.
 async fn list_cached_urls(admins: &[Client], failures: &mut Vec<String>) -> Vec<Uri> {
     let mut urls = Vec::new();
     for admin in admins {
         match admin.get::<Vec<SeedUrl>>("/v1/stored").await {
             Ok(cached) => urls.extend(parse_urls(&cached)),
-            Err(error) => failures.push(chain(&error)),
+            Err(error) => failures.push(error_chain(&error)),
         }
     }
     urls
@@ -98,10 +98,10 @@ fn has_host(url: &Uri, host: &str) -> bool {
     names.into_iter().flatten().any(|name| name.eq_ignore_ascii_case(host))
 }
 
-/// The sitemaps that `robots.txt` names, then the usual ones. Only their paths count: a copy of a
-/// site often names the host of the original.
+/// The sitemaps that `robots.txt` names, then the conventional ones. Only their paths are used: a
+/// copy of a site often names the host of the original.
 async fn list_sitemap_paths(cache: &Client) -> Vec<String> {
-    let robots = cache.bytes(ROBOTS).await.unwrap_or_default();
+    let robots = cache.get_bytes(ROBOTS).await.unwrap_or_default();
     let mut paths = parse_robots(&String::from_utf8_lossy(&robots));
     paths.retain(|path| !SITEMAPS.contains(&path.as_str()));
     paths.extend(SITEMAPS.map(str::to_owned));
@@ -121,22 +121,22 @@ pub(crate) fn parse_robots(text: &str) -> Vec<String> {
 
 fn describe_failure(error: &CommandError) -> String {
     match error {
-        CommandError::Client(ClientError::Refused { status, .. }) => status.to_string(),
-        other => chain(other).trim_start_matches("--sitemap ").to_owned(),
+        CommandError::Client(ClientError::Rejected { status, .. }) => status.to_string(),
+        other => error_chain(other).trim_start_matches("--sitemap ").to_owned(),
     }
 }
 
 fn select_pages(
     pages: &[SeedUrl],
     host: Option<&str>,
-    place: &str,
+    sitemap: &str,
 ) -> Result<HostPaths, CommandError> {
-    select_host(&parse_urls(pages), host, &format!("in the sitemap {place}"))
-        .ok_or_else(|| CommandError::Usage(format!("the sitemap {place} lists no valid URL")))
+    select_host(&parse_urls(pages), host, &format!("in the sitemap {sitemap}"))
+        .ok_or_else(|| CommandError::Usage(format!("the sitemap {sitemap} lists no valid URL")))
 }
 
-/// Takes the URLs of the `wanted` host if there are any, or else of the host with the most, and tells
-/// the user. Sizes stay unknown, because those of generated pages change.
+/// Selects the URLs of the `wanted` host if there are any, or else of the host with the most URLs,
+/// and prints the choice. Sizes stay unknown, because those of generated pages change.
 fn select_host(urls: &[Uri], wanted: Option<&str>, source: &str) -> Option<HostPaths> {
     let is_wanted = |url: &Uri| wanted.is_some_and(|host| has_host(url, host));
     let has_wanted = urls.iter().any(is_wanted);
@@ -148,9 +148,9 @@ fn select_host(urls: &[Uri], wanted: Option<&str>, source: &str) -> Option<HostP
     let (host, paths) = by_host.iter().min_by_key(|(_, paths)| Reverse(paths.len()))?;
     let host = wanted.or(*host);
     let with_host = host.map(|host| format!(", with Host: {host}")).unwrap_or_default();
-    notice(&format!("requesting the {} URLs {source}{with_host}", paths.len()));
+    print_notice(&format!("requesting the {} URLs {source}{with_host}", paths.len()));
     if by_host.len() > 1 {
-        notice("URLs of other hosts are left out: choose a host with --host");
+        print_notice("URLs of other hosts are left out: choose a host with --host");
     }
     let paths = paths.iter().filter_map(|path| path.parse().ok());
     let paths = paths.map(|path| Listed { path, size: None }).collect();

@@ -24,7 +24,7 @@ pub(super) fn build_plan(args: &LoadPlanArgs) -> Result<Plan, CommandError> {
     let join = |lists: &[MemoryList]| -> Vec<Memory> {
         lists.iter().flat_map(|list| list.sizes.iter().copied()).collect()
     };
-    let found = plan(&Options {
+    let result = plan(&Options {
         traces: args.trace.clone(),
         policies: if needs_policies { args.policy.clone() } else { vec![Policy::Meridian] },
         memory: join(&args.memory),
@@ -40,9 +40,9 @@ pub(super) fn build_plan(args: &LoadPlanArgs) -> Result<Plan, CommandError> {
     })?;
     // `50,100` is a plausible list of object counts, but not of bytes.
     let ambiguity = args.memory.iter().chain(&args.disk).find_map(|list| list.ambiguity.clone());
-    match ambiguity.filter(|_| found.unit == Unit::Bytes) {
+    match ambiguity.filter(|_| result.unit == Unit::Bytes) {
         Some(cause) => Err(CommandError::Usage(cause)),
-        None => Ok(found),
+        None => Ok(result),
     }
 }
 

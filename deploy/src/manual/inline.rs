@@ -15,7 +15,7 @@ pub(super) fn render_inline(markdown: &str, describe_target: &dyn Fn(&str) -> St
         let after = &rest[first.len_utf8()..];
         if let Some((code, tail)) = split_code(rest) {
             let space = if code.len() > MAX_UNBROKEN { ' ' } else { NO_BREAK };
-            text.extend(code.chars().map(|sign| if sign == ' ' { space } else { sign }));
+            text.extend(code.chars().map(|c| if c == ' ' { space } else { c }));
             rest = tail;
         } else if let Some((label, _, tail)) = rest.strip_prefix('!').and_then(split_link) {
             text += &format!("[Image: {label}]");
@@ -27,7 +27,7 @@ pub(super) fn render_inline(markdown: &str, describe_target: &dyn Fn(&str) -> St
         } else if let Some((inner, tail)) = split_emphasis(rest, &text) {
             text += &render_inline(inner, describe_target);
             rest = tail;
-        } else if first == '\\' && after.starts_with(|sign: char| sign.is_ascii_punctuation()) {
+        } else if first == '\\' && after.starts_with(|c: char| c.is_ascii_punctuation()) {
             text += &after[..1];
             rest = &after[1..];
         } else {
@@ -51,8 +51,8 @@ fn split_link(text: &str) -> Option<(&str, &str, &str)> {
     let inner = text.strip_prefix('[')?;
     let mut depth = 1;
     // The label may contain brackets, as in [`[[origin]]`](origins.md).
-    let end = inner.find(|sign| {
-        depth += i32::from(sign == '[') - i32::from(sign == ']');
+    let end = inner.find(|c| {
+        depth += i32::from(c == '[') - i32::from(c == ']');
         depth == 0
     })?;
     let (label, tail) = inner.split_at(end);
@@ -64,6 +64,6 @@ fn split_link(text: &str) -> Option<(&str, &str, &str)> {
 fn split_emphasis<'t>(text: &'t str, before: &str) -> Option<(&'t str, &'t str)> {
     let mark = ["**", "*"].into_iter().find(|mark| text.starts_with(mark))?;
     let (inner, tail) = text[mark.len()..].split_once(mark)?;
-    let starts_word = before.chars().next_back().is_none_or(|sign| " (\"".contains(sign));
+    let starts_word = before.chars().next_back().is_none_or(|c| " (\"".contains(c));
     (starts_word && !inner.is_empty() && inner.trim() == inner).then_some((inner, tail))
 }

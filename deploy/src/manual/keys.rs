@@ -65,15 +65,15 @@ pub(super) fn parse_keys(reference: &Page) -> Vec<Key> {
 }
 
 /// The keys with this full name or, if there are none, those whose path ends with it.
-pub(super) fn find_keys(keys: &[Key], typed: &str) -> Vec<Key> {
-    let name = remove_brackets(typed);
+pub(super) fn find_keys(keys: &[Key], query: &str) -> Vec<Key> {
+    let name = remove_brackets(query);
     let suffix = format!(".{name}");
     let select = |is_match: &dyn Fn(&str) -> bool| -> Vec<&Key> {
         keys.iter().filter(|key| key.list_names().any(is_match)).collect()
     };
-    let mut matches = select(&|known| known == name);
+    let mut matches = select(&|candidate| candidate == name);
     if matches.is_empty() {
-        matches = select(&|known| known.ends_with(&suffix));
+        matches = select(&|candidate| candidate.ends_with(&suffix));
     }
     let mut merged: Vec<Key> = Vec::new();
     for key in matches {
@@ -89,8 +89,8 @@ pub(super) fn find_keys(keys: &[Key], typed: &str) -> Vec<Key> {
 }
 
 /// Accepts keys as files and error messages spell them: `[[site.rule]]`, `site[0].rule[2].ttl`.
-fn remove_brackets(typed: &str) -> String {
-    let parts = typed.trim_start_matches('[').split('.');
+fn remove_brackets(query: &str) -> String {
+    let parts = query.trim_start_matches('[').split('.');
     let names = parts.map(|part| part.split(['[', ']']).next().unwrap_or_default());
     names.collect::<Vec<_>>().join(".")
 }

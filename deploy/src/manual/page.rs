@@ -38,7 +38,7 @@ impl Manual {
     pub(super) fn find_page(self, name: &str) -> Option<&'static Page> {
         let name = name.strip_suffix(".md").unwrap_or(name);
         let is_named = |page: &&Page| {
-            [page.path, page.topic(), page.stem()].iter().any(|own| own.eq_ignore_ascii_case(name))
+            [page.path, page.topic(), page.stem()].iter().any(|alias| alias.eq_ignore_ascii_case(name))
         };
         self.pages.iter().find(is_named)
     }
@@ -124,7 +124,7 @@ pub(super) fn parse_heading(line: &str) -> Option<(usize, &str)> {
 
 /// The same anchor as on GitHub and on the static site.
 pub(super) fn make_anchor(heading: &str) -> String {
-    let kept = heading.chars().filter(|sign| sign.is_alphanumeric() || " -_".contains(*sign));
+    let kept = heading.chars().filter(|c| c.is_alphanumeric() || " -_".contains(*c));
     kept.collect::<String>().to_lowercase().replace(' ', "-")
 }
 

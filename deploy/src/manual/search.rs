@@ -118,17 +118,17 @@ fn is_match(word: &str, wanted: &str) -> bool {
     word == wanted || wanted.len() > 3 && word.starts_with(wanted)
 }
 
-/// The meaningful words of a text, in lower case and without endings.
+/// The meaningful words of a text, lowercased and stemmed.
 fn split_words(text: &str) -> Vec<String> {
     let stop_words: Vec<&str> = STOP_WORDS.split(' ').collect();
     let lowercase = text.to_lowercase();
-    let words = lowercase.split(|sign: char| !sign.is_alphanumeric());
+    let words = lowercase.split(|c: char| !c.is_alphanumeric());
     let words = words.filter(|word| !word.is_empty() && !stop_words.contains(word));
-    words.map(|word| strip_ending(word).to_owned()).collect()
+    words.map(|word| stem_word(word).to_owned()).collect()
 }
 
 /// Maps `purge`, `purges`, `purged` and `purging` to one word.
-fn strip_ending(word: &str) -> &str {
+fn stem_word(word: &str) -> &str {
     if word.ends_with("ss") || word == "https" {
         return word;
     }

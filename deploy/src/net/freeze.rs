@@ -1,7 +1,9 @@
-//! `meridian net freeze` and `thaw`: stops processes with SIGSTOP. Their sockets stay open, and accept connections.
+//! `meridian net freeze` and `thaw`: stops processes with SIGSTOP. Their sockets stay open, and
+//! accept connections.
 //!
 //! # Invariants
-//! - Only children of the running `up` get a signal: an id in an old `cluster.json` may belong to any process.
+//! - Only children of the running `up` are signalled: a PID in a stale `cluster.json` may belong to
+//!   any process.
 
 use std::path::Path;
 
@@ -21,11 +23,11 @@ struct Process {
     is_frozen: bool,
 }
 
-/// Sends `signal` to the nodes that `word` selects, and returns their names.
+/// Sends `signal` to the nodes that `selector` selects, and returns their names.
 pub(super) fn signal_nodes(
     dir: &Path,
     cluster: &Cluster,
-    word: &str,
+    selector: &str,
     signal: Signal,
 ) -> Result<Vec<NodeName>, CommandError> {
     let processes = list_processes(dir, cluster);
@@ -34,10 +36,10 @@ pub(super) fn signal_nodes(
     }
     let nodes: Vec<Node> = processes.iter().map(|process| process.node.clone()).collect();
     let names =
-        select_nodes(&nodes, word).map_err(|error| CommandError::Usage(error.to_string()))?;
+        select_nodes(&nodes, selector).map_err(|error| CommandError::Usage(error.to_string()))?;
     for process in processes.iter().filter(|process| names.contains(&process.node.name)) {
         kill_process(process.pid, signal).map_err(|error| CommandError::System {
-            what: "send a signal to a node",
+            action: "send a signal to a node",
             source: error.into(),
         })?;
     }
@@ -52,9 +54,9 @@ pub(super) fn list_frozen(dir: &Path, cluster: &Cluster) -> Vec<NodeName> {
 
 fn list_processes(dir: &Path, cluster: &Cluster) -> Vec<Process> {
     let Some(up) = find_up(dir) else { return Vec::new() };
-    let origins = cluster.origins.iter().map(|one| ("origin", &one.name, &one.region, one.pid));
-    let controls = cluster.controls.iter().map(|one| ("control", &one.name, &one.region, one.pid));
-    let edges = cluster.edges.iter().map(|one| ("edge", &one.name, &one.region, one.pid));
+    let origins = cluster.origins.iter().map(|entry| ("origin", &entry.name, &entry.region, entry.pid));
+    let controls = cluster.controls.iter().map(|entry| ("control", &entry.name, &entry.region, entry.pid));
+    let edges = cluster.edges.iter().map(|entry| ("edge", &entry.name, &entry.region, entry.pid));
     let processes = origins.chain(controls).chain(edges).filter_map(|(role, name, region, pid)| {
         let pid = Pid::from_raw(pid?.try_into().ok()?)?;
         let state = platform::read_process_state(pid)?;

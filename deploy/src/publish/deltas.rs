@@ -21,10 +21,10 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout_at};
 
 use crate::client::Client;
-use crate::output::notice;
+use crate::output::print_notice;
 use crate::publish::rollout::Rollout;
 
-/// Only the largest files; visitors order the deltas of the others.
+/// Only the largest files are warmed; deltas of the others are built on demand.
 const MAX_FILES: usize = 20;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -41,44 +41,45 @@ pub(crate) struct Delta {
 
 /// Two versions of a file.
 #[derive(Debug, Clone)]
-struct Pair {
+struct FilePair {
     old: String,
     old_sha256: String,
     new: String,
 }
 
-/// Orders the deltas from the release `before` at all edges. Returns those of the edge that made most.
-pub(crate) async fn order_deltas(
+/// Makes all edges build the deltas from the release `previous`. Returns those of the edge that
+/// built the most.
+pub(crate) async fn warm_deltas(
     rollout: &Rollout<'_>,
-    before: Option<&str>,
+    previous: Option<&str>,
     manifest: &Manifest,
 ) -> Option<Vec<Delta>> {
-    let pairs = list_pairs(&rollout.origins.first()?.manifest(before?).await.ok()?, manifest);
+    let pairs = list_pairs(&rollout.origins.first()?.fetch_manifest(previous?).await.ok()?, manifest);
     if pairs.is_empty() {
         return None;
     }
     let deadline = rollout.deadline();
     let mut tasks = JoinSet::new();
     for edge in rollout.target.edges().await.ok()? {
-        let Ok(mut client) = Client::of_site(&edge.url, None) else { continue };
+        let Ok(mut client) = Client::for_site(&edge.url, None) else { continue };
         if let Some(host) = &rollout.args.host {
-            client = client.naming(host);
+            client = client.with_host(host);
         }
         let pairs = pairs.clone();
         tasks.spawn(async move {
             let mut deltas = Vec::new();
-            // An edge that hangs costs the timeout of one request, not of one for each file.
+            // Probe first, so that a hung edge costs one request timeout instead of one per file.
             let probe = pairs.first().map_or("/", |pair| &pair.new);
             if fetch_headers(&client, Method::HEAD, probe, &HeaderMap::new()).await.is_none() {
-                notice(&format!(
+                print_notice(&format!(
                     "{}: could not fetch {probe}; its deltas are made on demand",
                     edge.name
                 ));
                 return deltas;
             }
             for pair in pairs {
-                let Ok(delta) = timeout_at(deadline, order_delta(&client, pair)).await else {
-                    notice(&format!(
+                let Ok(delta) = timeout_at(deadline, warm_delta(&client, pair)).await else {
+                    print_notice(&format!(
                         "{}: timeout; the remaining deltas are made on demand",
                         edge.name
                     ));
@@ -92,7 +93,7 @@ pub(crate) async fn order_deltas(
     tasks.join_all().await.into_iter().max_by_key(Vec::len)
 }
 
-fn list_pairs(before: &Manifest, after: &Manifest) -> Vec<Pair> {
+fn list_pairs(before: &Manifest, after: &Manifest) -> Vec<FilePair> {
     let old: BTreeMap<_, _> = list_assets(before, after)
         .filter_map(|file| Some((split_at_hash(file.0)?, file)))
         .collect();
@@ -100,7 +101,7 @@ fn list_pairs(before: &Manifest, after: &Manifest) -> Vec<Pair> {
     new.sort_by_key(|(_, entry)| Reverse(entry.size));
     let pairs = new.into_iter().filter_map(|(new, _)| {
         let (old, entry) = old.get(&split_at_hash(new)?)?;
-        Some(Pair { old: written(old), old_sha256: entry.sha256.clone(), new: written(new) })
+        Some(FilePair { old: written(old), old_sha256: entry.sha256.clone(), new: written(new) })
     });
     pairs.take(MAX_FILES).collect()
 }
@@ -117,7 +118,7 @@ fn list_assets<'m>(
     })
 }
 
-async fn order_delta(client: &Client, pair: Pair) -> Option<Delta> {
+async fn warm_delta(client: &Client, pair: FilePair) -> Option<Delta> {
     let mut plain = HeaderMap::new();
     plain.insert(ACCEPT_ENCODING, HeaderValue::from_static("gzip, br, zstd, dcz"));
     for path in [&pair.new, &pair.old] {

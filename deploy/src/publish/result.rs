@@ -7,45 +7,45 @@ use serde::Serialize;
 
 use crate::cli::publish::RolloutArgs;
 use crate::error::CommandError;
-use crate::publish::cargo::Cargo;
+use crate::publish::upload::Upload;
 use crate::publish::deltas::Delta;
-use crate::publish::origin::{Known, Sent};
-use crate::publish::rollout::{FOLDER, Rolled};
+use crate::publish::origin::{ReleaseInfo, UploadStats};
+use crate::publish::rollout::{OWN_CONTENT, RolloutResult};
 use crate::table::Table;
 
-/// Limit of lines per list in the text output. JSON contains all.
-const SHOWN: usize = 20;
+/// Max lines per list in the text output. JSON is not truncated.
+const MAX_LISTED: usize = 20;
 
 /// The result of a publication.
 #[derive(Debug, Serialize)]
-pub(crate) struct Published {
+pub(crate) struct PublishResult {
     #[serde(flatten)]
-    pub(crate) rolled: Rolled,
+    pub(crate) rolled: RolloutResult,
     /// Number of files.
     files: usize,
     /// Number of files that also have a versioned name.
     versioned: usize,
     /// Uploaded data per origin.
-    sent: Vec<Sent>,
+    sent: Vec<UploadStats>,
     deltas: Vec<Delta>,
     references: Report,
 }
 
-impl Published {
+impl PublishResult {
     pub(crate) fn new(
         release: &Release,
-        sent: Vec<Sent>,
-        rolled: Rolled,
+        sent: Vec<UploadStats>,
+        rolled: RolloutResult,
         deltas: Vec<Delta>,
     ) -> Self {
-        let (files, versioned) = counts(release);
+        let (files, versioned) = count_files(release);
         Self { rolled, files, versioned, sent, deltas, references: release.report.clone() }
     }
 }
 
-/// The effects of a publication that was not executed.
+/// What publishing would change, for `--dry-run`.
 #[derive(Debug, Serialize)]
-pub(crate) struct Planned {
+pub(crate) struct PublishPlan {
     release: String,
     /// The current release.
     current: Option<String>,
@@ -61,32 +61,32 @@ pub(crate) struct Planned {
     references: Report,
 }
 
-impl Planned {
+impl PublishPlan {
     pub(crate) fn new(
         release: &Release,
-        cargo: &Cargo,
+        upload: &Upload,
         current: Option<&(String, Manifest)>,
     ) -> Self {
-        let (files, versioned) = counts(release);
-        let none = Manifest::default();
-        let before = current.map_or(&none, |(_, manifest)| manifest);
-        let there = before.contents();
-        let new: Vec<u64> = cargo
+        let (files, versioned) = count_files(release);
+        let empty = Manifest::default();
+        let before = current.map_or(&empty, |(_, manifest)| manifest);
+        let existing = before.contents();
+        let new: Vec<u64> = upload
             .manifest
             .contents()
             .into_iter()
-            .filter(|(sha256, _)| !there.contains_key(sha256))
+            .filter(|(sha256, _)| !existing.contains_key(sha256))
             .map(|(_, size)| size)
             .collect();
         let versions = release.files.iter().filter(|(path, file)| **path != file.source);
         Self {
-            release: cargo.manifest.name(),
+            release: upload.manifest.name(),
             current: current.map(|(release, _)| release.clone()),
             files,
             versioned,
             new_contents: new.len(),
             new_bytes: new.iter().sum(),
-            changed: cargo.manifest.changes(before),
+            changed: upload.manifest.changes(before),
             names: versions.map(|(path, file)| (file.source.clone(), path.clone())).collect(),
             references: release.report.clone(),
         }
@@ -94,13 +94,13 @@ impl Planned {
 }
 
 /// The number of files, and of those with a versioned name.
-fn counts(release: &Release) -> (usize, usize) {
-    let own = release.files.iter().filter(|(path, file)| **path == file.source).count();
-    (own, release.files.len() - own)
+fn count_files(release: &Release) -> (usize, usize) {
+    let originals = release.files.iter().filter(|(path, file)| **path == file.source).count();
+    (originals, release.files.len() - originals)
 }
 
-pub(crate) fn published(published: &Published) -> String {
-    let Published { rolled: done, files, versioned, sent, deltas, references } = published;
+pub(crate) fn format_published(published: &PublishResult) -> String {
+    let PublishResult { rolled: done, files, versioned, sent, deltas, references } = published;
     let bytes: u64 = sent.iter().map(|sent| sent.bytes).sum();
     let left = match references.left.len() {
         0 => String::new(),
@@ -116,36 +116,36 @@ pub(crate) fn published(published: &Published) -> String {
     };
     format!(
         "{}{files} files, {versioned} of them with a versioned name; {bytes} bytes sent\n{saving}{left}",
-        rolled(done),
+        format_rollout(done),
     )
 }
 
-pub(crate) fn planned(planned: &Planned) -> String {
-    let mut names = Table::default().words("file").words("versioned name");
-    for (file, name) in planned.names.iter().take(SHOWN) {
-        names.row([file.clone(), name.clone()]);
+pub(crate) fn format_plan(plan: &PublishPlan) -> String {
+    let mut names = Table::default().text_col("file").text_col("versioned name");
+    for (file, name) in plan.names.iter().take(MAX_LISTED) {
+        names.add_row([file.clone(), name.clone()]);
     }
     format!(
         "release {}, instead of {}: nothing was sent\n\
          {} files, {} of them with a versioned name, {} references rewritten\n\
          {} new contents, {} bytes\n{}\n{names}{}{}",
-        planned.release,
-        planned.current.as_deref().unwrap_or("no release"),
-        planned.files,
-        planned.versioned,
-        planned.references.rewritten,
-        planned.new_contents,
-        planned.new_bytes,
-        listed("to purge", &planned.changed),
-        more(planned.names.len()),
-        left(&planned.references)
+        plan.release,
+        plan.current.as_deref().unwrap_or("no release"),
+        plan.files,
+        plan.versioned,
+        plan.references.rewritten,
+        plan.new_contents,
+        plan.new_bytes,
+        format_paths("to purge", &plan.changed),
+        format_omitted(plan.names.len()),
+        format_skipped(&plan.references)
     )
 }
 
-pub(crate) fn rolled(rolled: &Rolled) -> String {
+pub(crate) fn format_rollout(rolled: &RolloutResult) -> String {
     let before = rolled.before.as_deref().unwrap_or("no release");
     let mut text = match rolled.release.as_str() {
-        FOLDER => format!("the origin's own content is served again; before: {before}\n"),
+        OWN_CONTENT => format!("the origin's own content is served again; before: {before}\n"),
         release => format!("release {release} is active; before: {before}\n"),
     };
     text.push_str(&match &rolled.purge {
@@ -153,7 +153,7 @@ pub(crate) fn rolled(rolled: &Rolled) -> String {
         Some(purge) => {
             let edges = &purge.receipt.edges;
             let what = match rolled.changed.len() {
-                0 => "everything".to_owned(), // the content has no list of changes
+                0 => "everything".to_owned(), // the origin's own content has no list of changes
                 paths => format!("{paths} paths"),
             };
             format!("purged {what} at {} of {} edges\n", edges.acked, edges.total)
@@ -167,57 +167,57 @@ pub(crate) fn rolled(rolled: &Rolled) -> String {
     text
 }
 
-pub(crate) fn releases(known: &[Known]) -> String {
-    if known.is_empty() {
+pub(crate) fn format_releases(releases: &[ReleaseInfo]) -> String {
+    if releases.is_empty() {
         return "no release has been published yet\n".to_owned();
     }
-    let columns = Table::default().words("release").words("state").words("at").words("by");
-    let mut table = columns.numbers("files").numbers("bytes");
-    for one in known {
-        let unreadable = if one.unreadable.is_some() { ", unreadable" } else { "" };
-        table.row([
-            one.release.clone(),
-            format!("{}{unreadable}", one.state),
-            one.at.clone(),
-            one.by.clone(),
-            one.files.to_string(),
-            one.bytes.to_string(),
+    let columns = Table::default().text_col("release").text_col("state").text_col("at").text_col("by");
+    let mut table = columns.num_col("files").num_col("bytes");
+    for info in releases {
+        let unreadable = if info.unreadable.is_some() { ", unreadable" } else { "" };
+        table.add_row([
+            info.release.clone(),
+            format!("{}{unreadable}", info.state),
+            info.at.clone(),
+            info.by.clone(),
+            info.files.to_string(),
+            info.bytes.to_string(),
         ]);
     }
     table.to_string()
 }
 
-fn listed(verb: &str, paths: &[String]) -> String {
-    let shown: String = paths.iter().take(SHOWN).map(|path| format!("  {path}\n")).collect();
-    format!("{verb}: {} paths\n{shown}{}", paths.len(), more(paths.len()))
+fn format_paths(verb: &str, paths: &[String]) -> String {
+    let shown: String = paths.iter().take(MAX_LISTED).map(|path| format!("  {path}\n")).collect();
+    format!("{verb}: {} paths\n{shown}{}", paths.len(), format_omitted(paths.len()))
 }
 
-fn more(all: usize) -> String {
-    if all > SHOWN {
-        format!("  and {} more: --json has all\n", all - SHOWN)
+fn format_omitted(total: usize) -> String {
+    if total > MAX_LISTED {
+        format!("  and {} more: --json has all\n", total - MAX_LISTED)
     } else {
         String::new()
     }
 }
 
-/// References that were not rewritten, possibly broken ones first.
-fn left(references: &Report) -> String {
+/// Formats the references that were not rewritten, possibly broken ones first.
+fn format_skipped(references: &Report) -> String {
     if references.left.is_empty() {
         return String::new();
     }
     let mut left: Vec<&Left> = references.left.iter().collect();
     left.sort_by_key(|left| !left.why.is_suspicious());
-    let mut table = Table::default().words("file").words("reference").words("not rewritten: it");
-    for one in left.iter().take(SHOWN) {
-        let reference = one.reference.clone().unwrap_or_default();
+    let mut table = Table::default().text_col("file").text_col("reference").text_col("not rewritten: it");
+    for entry in left.iter().take(MAX_LISTED) {
+        let reference = entry.reference.clone().unwrap_or_default();
         let short: String = reference.chars().take(60).collect();
-        table.row([one.file.clone(), short, one.why.to_string()]);
+        table.add_row([entry.file.clone(), short, entry.why.to_string()]);
     }
-    format!("\n{table}{}", more(left.len()))
+    format!("\n{table}{}", format_omitted(left.len()))
 }
 
-/// A release that is not active everywhere, or with wrong responses, is a failure.
-pub(crate) fn judge(rolled: &Rolled, args: &RolloutArgs) -> Result<(), CommandError> {
+/// Fails if an edge has not applied the purge, or has served a wrong response.
+pub(crate) fn check_rollout(rolled: &RolloutResult, args: &RolloutArgs) -> Result<(), CommandError> {
     let missing = rolled.purge.iter().flat_map(|purge| purge.missing.iter().cloned());
     let missing: Vec<String> = missing.collect();
     if !missing.is_empty() {

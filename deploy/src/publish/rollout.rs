@@ -15,37 +15,37 @@ use sha2::{Digest, Sha256};
 use tokio::time::Instant;
 
 use crate::cli::publish::RolloutArgs;
-use crate::error::{CommandError, chain};
-use crate::publish::origin::{Origin, Switched};
-use crate::publish::verify::{Verified, verify};
-use crate::purge::{Outcome as Purged, send};
+use crate::error::{CommandError, error_chain};
+use crate::publish::origin::{OriginClient, SwitchResult};
+use crate::publish::verify::{VerifyResult, verify_release};
+use crate::purge::{PurgeOutcome as Purged, send_purge};
 use crate::target::Target;
 
-/// Name of the file that is served for a folder's URL.
+/// The file that is served for a directory's URL.
 const INDEX: &str = "/index.html";
 
-/// The word for an origin's own content in the place of a release.
-pub(crate) const FOLDER: &str = "folder";
+/// The release name that stands for an origin's own content.
+pub(crate) const OWN_CONTENT: &str = "folder";
 
 /// The cluster and its origins.
 #[derive(Debug)]
 pub(crate) struct Rollout<'a> {
     pub(crate) args: &'a RolloutArgs,
     pub(crate) target: Target,
-    pub(crate) origins: Vec<Origin>,
+    pub(crate) origins: Vec<OriginClient>,
 }
 
-/// The result.
+/// The result of activating a release.
 #[derive(Debug, Serialize)]
-pub(crate) struct Rolled {
+pub(crate) struct RolloutResult {
     pub(crate) release: String,
     /// The previous release, if any.
     pub(crate) before: Option<String>,
     /// Paths whose content changed, without versioned ones.
     pub(crate) changed: Vec<String>,
-    /// Their purge; `None` if nothing changed.
+    /// The purge of these paths; `None` if nothing changed.
     pub(crate) purge: Option<Purged>,
-    pub(crate) verified: Option<Verified>,
+    pub(crate) verified: Option<VerifyResult>,
 }
 
 impl<'a> Rollout<'a> {
@@ -54,8 +54,8 @@ impl<'a> Rollout<'a> {
         let target = Target::find(&args.target)?;
         let mut urls = args.origins.clone();
         if urls.is_empty() {
-            let known = target.cluster.iter().flat_map(|cluster| &cluster.origins);
-            urls.extend(known.filter_map(|origin| origin.admin.clone()));
+            let entries = target.cluster.iter().flat_map(|cluster| &cluster.origins);
+            urls.extend(entries.filter_map(|origin| origin.admin.clone()));
         }
         if urls.is_empty() {
             let text = "no Meridian origin is known: name admin listeners with --origin, or start \
@@ -63,7 +63,7 @@ impl<'a> Rollout<'a> {
             return Err(CommandError::Usage(text.to_owned()));
         }
         let token = target.token.clone();
-        let origins = urls.iter().map(|url| Origin::new(url, token.clone()));
+        let origins = urls.iter().map(|url| OriginClient::new(url, token.clone()));
         let origins = origins.collect::<Result<_, _>>()?;
         Ok(Self { args, target, origins })
     }
@@ -74,23 +74,23 @@ impl<'a> Rollout<'a> {
     }
 
     /// Switches every origin to the release `manifest`, or to its own content, then purges.
-    pub(crate) async fn roll(
+    pub(crate) async fn activate(
         &self,
         manifest: Option<Arc<Manifest>>,
-    ) -> Result<Rolled, CommandError> {
+    ) -> Result<RolloutResult, CommandError> {
         let wanted = manifest.as_ref().map(|manifest| manifest.name());
-        let release = wanted.as_deref().unwrap_or(FOLDER);
+        let release = wanted.as_deref().unwrap_or(OWN_CONTENT);
         let deadline = self.deadline();
         let mut switched = Vec::new();
         for origin in &self.origins {
-            let done = origin.switch(wanted.as_deref(), deadline).await.map_err(|error| {
+            let done = origin.switch_release(wanted.as_deref(), deadline).await.map_err(|error| {
                 CommandError::Failed(format!(
                     "{} did not switch to {release}, {} of {} origins did, and nothing was purged: \
                      {}; run the command again to continue",
                     origin.url,
                     switched.len(),
                     self.origins.len(),
-                    chain(&error)
+                    error_chain(&error)
                 ))
             })?;
             switched.push(done);
@@ -103,35 +103,35 @@ impl<'a> Rollout<'a> {
         let is_effective = purge.as_ref().is_none_or(|purge| purge.missing.is_empty());
         let verified = match manifest.filter(|_| self.args.verify && is_effective) {
             Some(manifest) => {
-                Some(verify(&self.target, self.args.host.as_deref(), &manifest, &changed).await?)
+                Some(verify_release(&self.target, self.args.host.as_deref(), &manifest, &changed).await?)
             }
             None => None,
         };
         let before = switched.first().and_then(|done| done.before.clone());
-        Ok(Rolled { release: release.to_owned(), before, changed, purge, verified })
+        Ok(RolloutResult { release: release.to_owned(), before, changed, purge, verified })
     }
 
     /// Purges the changes of all origins in one purge.
-    async fn purge(&self, switched: &[Switched]) -> Result<Option<Purged>, CommandError> {
-        let Some(selectors) = self.selectors(switched).await? else { return Ok(None) };
+    async fn purge(&self, switched: &[SwitchResult]) -> Result<Option<Purged>, CommandError> {
+        let Some(selectors) = self.build_selectors(switched).await? else { return Ok(None) };
         // The key depends only on the switches, so a repeated command does not purge twice.
         let mut digest = Sha256::new();
         for done in switched {
-            let release = done.release.as_deref().unwrap_or(FOLDER);
+            let release = done.release.as_deref().unwrap_or(OWN_CONTENT);
             digest.update(format!("{release} {}\n", done.switch));
         }
         digest.update(format!("{selectors:?}"));
         let key = hex::encode(digest.finalize().iter().take(16));
-        let order = PurgeSpec::new(selectors, false);
+        let request = PurgeSpec::new(selectors, false);
         let timeout = self.args.timeout.get();
         let key = format!("release-{key}");
-        send(&self.target, &order, key, &self.args.wait, timeout).await.map(Some)
+        send_purge(&self.target, &request, key, &self.args.wait, timeout).await.map(Some)
     }
 
     /// The selectors for exactly the changed responses.
-    async fn selectors(
+    async fn build_selectors(
         &self,
-        switched: &[Switched],
+        switched: &[SwitchResult],
     ) -> Result<Option<Vec<Selector>>, CommandError> {
         let host = self.args.host.as_deref();
         if switched.iter().any(|done| done.before.is_none() || done.release.is_none()) {
@@ -146,7 +146,7 @@ impl<'a> Rollout<'a> {
             switched.iter().flat_map(|done| &done.changed).map(String::as_str).collect();
         paths.sort_unstable();
         paths.dedup();
-        Ok((!paths.is_empty()).then(|| selected(host, &paths)))
+        Ok((!paths.is_empty()).then(|| path_selectors(host, &paths)))
     }
 
     /// A host without a site selects the default site of the edges.
@@ -159,16 +159,16 @@ impl<'a> Rollout<'a> {
 
 /// Selectors for the files at `paths`: their URLs, and tags that match them with any query. If
 /// these are too many for one purge, selects everything without a versioned name.
-fn selected(host: Option<&str>, paths: &[&str]) -> Vec<Selector> {
+fn path_selectors(host: Option<&str>, paths: &[&str]) -> Vec<Selector> {
     let tags = || paths.iter().map(|path| Selector::Tag(tag(path)));
     let urls = paths.iter().flat_map(|path| {
-        let folder = path.strip_suffix(INDEX).map(|folder| format!("{folder}/"));
-        [Some((*path).to_owned()), folder].into_iter().flatten()
+        let dir = path.strip_suffix(INDEX).map(|dir| format!("{dir}/"));
+        [Some((*path).to_owned()), dir].into_iter().flatten()
     });
     let urls =
         urls.map(|path| Selector::Url(format!("{}{}", host.unwrap_or_default(), written(&path))));
-    let ways: [Vec<Selector>; 2] = [urls.chain(tags()).collect(), tags().collect()];
-    let fitting = ways.into_iter().find(|way| check_batch(way).is_ok());
+    let candidates: [Vec<Selector>; 2] = [urls.chain(tags()).collect(), tags().collect()];
+    let fitting = candidates.into_iter().find(|batch| check_batch(batch).is_ok());
     fitting.unwrap_or_else(|| vec![Selector::Tag(UNVERSIONED.to_owned())])
 }
 
@@ -176,11 +176,11 @@ fn selected(host: Option<&str>, paths: &[&str]) -> Vec<Selector> {
 mod tests {
     use meridian_control_wire::selector::Selector;
 
-    use super::selected;
+    use super::path_selectors;
 
     #[test]
     fn selects_changes_in_one_purge() {
-        let found = selected(Some("shop.example"), &["/a b/index.html", "/c.css"]);
+        let found = path_selectors(Some("shop.example"), &["/a b/index.html", "/c.css"]);
         let want = [
             Selector::Url("shop.example/a%20b/index.html".to_owned()),
             Selector::Url("shop.example/a%20b/".to_owned()),
@@ -191,9 +191,9 @@ mod tests {
         assert_eq!(found, want);
         let many: Vec<String> = (0..1_001).map(|n| format!("/{n}.html")).collect();
         let many: Vec<&str> = many.iter().map(String::as_str).collect();
-        assert_eq!(selected(None, &many[..500]).len(), 1_000);
-        let tags = selected(None, &many[..1_000]);
+        assert_eq!(path_selectors(None, &many[..500]).len(), 1_000);
+        let tags = path_selectors(None, &many[..1_000]);
         assert!(tags.len() == 1_000 && matches!(tags[0], Selector::Tag(_)));
-        assert_eq!(selected(None, &many), [Selector::Tag("file:*".to_owned())]);
+        assert_eq!(path_selectors(None, &many), [Selector::Tag("file:*".to_owned())]);
     }
 }

@@ -10,19 +10,17 @@ use sha2::{Digest, Sha256};
 use tokio::task::JoinSet;
 
 use crate::client::Client;
-use crate::error::{CommandError, chain};
+use crate::error::{CommandError, error_chain};
 use crate::target::{EdgeAddress, Target};
 
-/// Limit of pages to check.
 const MAX_PAGES: usize = 50;
-/// Limit of assets to check.
 const MAX_ASSETS: usize = 500;
 /// Larger files are skipped: the client would reject them.
-const LARGEST: u64 = 16 << 20;
+const MAX_FILE_SIZE: u64 = 16 << 20;
 
 /// The result of the comparison.
 #[derive(Debug, Default, Serialize)]
-pub(crate) struct Verified {
+pub(crate) struct VerifyResult {
     pub(crate) edges: Vec<String>,
     /// Number of files fetched from each edge.
     pub(crate) files: usize,
@@ -31,31 +29,31 @@ pub(crate) struct Verified {
 }
 
 /// Fetches from every edge the entry page, the pages among `changed`, and their assets.
-pub(crate) async fn verify(
+pub(crate) async fn verify_release(
     target: &Target,
     host: Option<&str>,
     manifest: &Manifest,
     changed: &[String],
-) -> Result<Verified, CommandError> {
+) -> Result<VerifyResult, CommandError> {
     let entry = ["/index.html".to_owned()];
     let is_page = |path: &&String| path.ends_with(".html") && manifest.files.contains_key(*path);
     let pages: BTreeSet<&String> =
         entry.iter().chain(changed).filter(is_page).take(MAX_PAGES).collect();
     let edges = target.edges().await?;
-    let mut asking = JoinSet::new();
+    let mut tasks = JoinSet::new();
     for edge in &edges {
-        let client = Client::of_site(&edge.url, None)?; // as clients see it
+        let client = Client::for_site(&edge.url, None)?; // as clients see it
         let client = match host {
-            Some(host) => client.naming(host),
+            Some(host) => client.with_host(host),
             None => client,
         };
         let (edge, manifest) = (edge.clone(), manifest.clone());
         let pages: Vec<String> = pages.iter().map(|page| (*page).clone()).collect();
-        asking.spawn(async move { look(&client, &edge, &manifest, pages).await });
+        tasks.spawn(async move { verify_edge(&client, &edge, &manifest, pages).await });
     }
     let edges = edges.into_iter().map(|edge| edge.name.to_string()).collect();
-    let mut verified = Verified { edges, ..Verified::default() };
-    for (files, wrong) in asking.join_all().await {
+    let mut verified = VerifyResult { edges, ..VerifyResult::default() };
+    for (files, wrong) in tasks.join_all().await {
         verified.files = verified.files.max(files);
         verified.wrong.extend(wrong);
     }
@@ -63,26 +61,26 @@ pub(crate) async fn verify(
 }
 
 /// Fetches pages, their references, and the references of those.
-async fn look(
+async fn verify_edge(
     client: &Client,
     edge: &EdgeAddress,
     manifest: &Manifest,
     pages: Vec<String>,
 ) -> (usize, Vec<String>) {
-    let (mut wanted, mut seen, mut wrong) = (pages, BTreeSet::new(), Vec::new());
-    while let Some(path) = wanted.pop() {
-        let Some(entry) = manifest.files.get(&path).filter(|entry| entry.size <= LARGEST) else {
+    let (mut queue, mut seen, mut wrong) = (pages, BTreeSet::new(), Vec::new());
+    while let Some(path) = queue.pop() {
+        let Some(entry) = manifest.files.get(&path).filter(|entry| entry.size <= MAX_FILE_SIZE) else {
             continue;
         };
         if seen.len() >= MAX_PAGES + MAX_ASSETS || !seen.insert(path.clone()) {
             continue;
         }
-        let difference = match client.bytes(&written(&path)).await {
-            Err(error) => Some(chain(&error)),
+        let difference = match client.get_bytes(&written(&path)).await {
+            Err(error) => Some(error_chain(&error)),
             Ok(bytes) => {
                 let digest = hex::encode(&Sha256::digest(&bytes));
                 if let Ok(text) = str::from_utf8(&bytes) {
-                    wanted.extend(loaded(&path, text));
+                    queue.extend(loaded(&path, text));
                 }
                 (digest != entry.sha256).then(|| "has different content".to_owned())
             }

@@ -1,8 +1,8 @@
-//! `--count`: how many stored responses a purge has removed, according to the edges.
+//! `--count`: how many cached responses a purge has removed, according to the edges.
 //!
-//! A purge touches no stored response, so that it is fast; a sweep removes them later. Each edge
-//! sweeps before the purge and after it, and the difference of its counter is the answer. Purges of
-//! others at the same moment are in it.
+//! To be fast, a purge touches no cached response; a sweep removes them later. Each edge sweeps
+//! before and after the purge, and the difference of its counter is the result. Concurrent purges
+//! by others are included.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,35 +12,35 @@ use serde_json::Value;
 use tokio::task::JoinSet;
 
 use crate::client::Client;
-use crate::error::{CommandError, chain};
-use crate::output::notice;
+use crate::error::{CommandError, error_chain};
+use crate::output::print_notice;
 use crate::target::Target;
 
-/// Time limit of a sweep, which reads the whole store.
-pub(super) const SWEEP: Duration = Duration::from_secs(30);
+/// A sweep scans the entire cache.
+pub(super) const SWEEP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The counters of the edges before the purge.
-pub(super) struct Count {
+pub(super) struct RemovalCounter {
     edges: Vec<(String, Client)>,
     before: BTreeMap<String, u64>,
 }
 
-impl Count {
-    /// Sweeps all edges, so that only later purges count.
+impl RemovalCounter {
+    /// Sweeps all edges, so that only later purges are counted.
     pub(super) async fn begin(target: &Target) -> Result<Self, CommandError> {
         let mut edges = Vec::new();
         for edge in target.edges_in(None).await? {
-            let client = Client::of_edge(&edge.admin, target.edge_token())?.within(SWEEP);
+            let client = Client::for_edge(&edge.admin, target.edge_token())?.with_timeout(SWEEP_TIMEOUT);
             edges.push((edge.name.to_string(), client));
         }
-        let before = swept(&edges).await;
+        let before = sweep_all(&edges).await;
         Ok(Self { edges, before })
     }
 
-    /// Sweeps them again; the number of responses that were removed in between.
+    /// Sweeps the edges again. Returns the number of responses removed in between.
     pub(super) async fn end(mut self) -> u64 {
         self.edges.retain(|(name, _)| self.before.contains_key(name));
-        let after = swept(&self.edges).await;
+        let after = sweep_all(&self.edges).await;
         let removed = |(name, after): (&String, &u64)| {
             after.saturating_sub(self.before.get(name).copied().unwrap_or_default())
         };
@@ -48,22 +48,22 @@ impl Count {
     }
 }
 
-/// The counter of each edge after a sweep. Edges that do not answer are reported and left out.
-async fn swept(edges: &[(String, Client)]) -> BTreeMap<String, u64> {
+/// The counter of each edge after a sweep. Edges that do not respond are reported and skipped.
+async fn sweep_all(edges: &[(String, Client)]) -> BTreeMap<String, u64> {
     let mut sweeps = JoinSet::new();
     for (name, client) in edges.iter().cloned() {
         sweeps.spawn(async move {
-            let swept = client.post::<SweepReceipt>("/v1/sweeps", &Value::Null).await;
-            (name, swept)
+            let result = client.post::<SweepReceipt>("/v1/sweeps", &Value::Null).await;
+            (name, result)
         });
     }
     let mut counters = BTreeMap::new();
-    for (name, swept) in sweeps.join_all().await {
-        match swept {
+    for (name, result) in sweeps.join_all().await {
+        match result {
             Ok(receipt) => {
                 counters.insert(name, receipt.removed);
             }
-            Err(error) => notice(&format!("{name} is not counted: {}", chain(&error))),
+            Err(error) => print_notice(&format!("{name} is not counted: {}", error_chain(&error))),
         }
     }
     counters

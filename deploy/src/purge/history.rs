@@ -8,21 +8,21 @@ use tokio::task::JoinSet;
 
 use crate::cli::purge::HistoryArgs;
 use crate::client::error::ClientError;
-use crate::client::{Client, query_value};
-use crate::error::{CommandError, chain};
-use crate::output::{Format, notice, write_result};
-use crate::purge::words::list_within;
+use crate::client::{Client, encode_query};
+use crate::error::{CommandError, error_chain};
+use crate::output::{Format, print_notice, write_result};
+use crate::purge::format::format_scoped;
 use crate::run::runtime;
 use crate::table::Table;
 use crate::target::Target;
 use crate::target::single_edge::SingleEdge;
 
-/// Number of concurrent progress requests.
-const TOGETHER: usize = 16;
+/// Max concurrent progress requests.
+const MAX_CONCURRENT: usize = 16;
 
 /// A past purge.
 #[derive(Debug, Serialize)]
-struct Past {
+struct PastPurge {
     #[serde(flatten)]
     purge: PurgeEntry,
     /// Its progress; `null` if it is not available any more.
@@ -30,7 +30,7 @@ struct Past {
 }
 
 /// Prints the history.
-pub(crate) fn history(args: &HistoryArgs) -> Result<(), CommandError> {
+pub(crate) fn print_history(args: &HistoryArgs) -> Result<(), CommandError> {
     let runtime = runtime(1)?;
     if let Some(edge) =
         runtime.block_on(SingleEdge::find(args.single.edge.as_deref(), &args.target))?
@@ -38,26 +38,26 @@ pub(crate) fn history(args: &HistoryArgs) -> Result<(), CommandError> {
         return Err(edge.refuse("`purge history`"));
     }
     let target = Target::find(&args.target)?;
-    let past = runtime.block_on(gather(&target.control, args.after.as_deref(), args.last))?;
-    write_result(&past, Format::of(args.target.json), |past| text(past))
+    let past = runtime.block_on(fetch_history(&target.control, args.after.as_deref(), args.last))?;
+    write_result(&past, Format::from_flag(args.target.json), |past| format_history(past))
 }
 
-async fn gather(
+async fn fetch_history(
     control: &Client,
     after: Option<&str>,
     last: usize,
-) -> Result<Vec<Past>, CommandError> {
-    let newest = newest(control, after, last).await?;
+) -> Result<Vec<PastPurge>, CommandError> {
+    let newest = fetch_newest(control, after, last).await?;
     let mut past = Vec::new();
     let mut rest = newest.into_iter().peekable();
     while rest.peek().is_some() {
-        past.extend(followed(control, rest.by_ref().take(TOGETHER).collect()).await?);
+        past.extend(fetch_progress(control, rest.by_ref().take(MAX_CONCURRENT).collect()).await?);
     }
     Ok(past)
 }
 
 /// The newest purges, at most `last`, oldest first. Reads all pages from `after` on.
-async fn newest(
+async fn fetch_newest(
     control: &Client,
     after: Option<&str>,
     last: usize,
@@ -65,7 +65,7 @@ async fn newest(
     let mut newest = VecDeque::new();
     let mut after = after.map(str::to_owned);
     loop {
-        let query = after.map(|after| format!("?after={}", query_value(&after)));
+        let query = after.map(|after| format!("?after={}", encode_query(&after)));
         let page: PurgeHistory =
             control.get(&format!("/v1/purges{}", query.unwrap_or_default())).await?;
         newest.extend(page.purges.into_iter().map(|listed| listed.purge));
@@ -78,61 +78,61 @@ async fn newest(
 }
 
 /// Adds the progress of each purge.
-async fn followed(
+async fn fetch_progress(
     control: &Client,
     purges: Vec<PurgeEntry>,
-) -> Result<impl Iterator<Item = Past>, CommandError> {
-    let mut asking = JoinSet::new();
-    for (at, purge) in purges.into_iter().enumerate() {
+) -> Result<impl Iterator<Item = PastPurge>, CommandError> {
+    let mut tasks = JoinSet::new();
+    for (index, purge) in purges.into_iter().enumerate() {
         let control = control.clone();
-        asking.spawn(async move {
+        tasks.spawn(async move {
             let view: Result<PurgeView, _> = control.get(&format!("/v1/purges/{}", purge.id)).await;
-            (at, purge, view)
+            (index, purge, view)
         });
     }
     let mut past = BTreeMap::new();
-    while let Some(joined) = asking.join_next().await {
-        let (at, purge, view) = joined.map_err(|error| CommandError::Failed(error.to_string()))?;
+    while let Some(joined) = tasks.join_next().await {
+        let (index, purge, view) = joined.map_err(|error| CommandError::Failed(error.to_string()))?;
         let edges = match view {
             Ok(view) => Some(view.edges),
             Err(error) => {
-                notice(&format!("the progress of {} is unknown: {}", purge.id, chain(&error)));
+                print_notice(&format!("the progress of {} is unknown: {}", purge.id, error_chain(&error)));
                 None
             }
         };
-        past.insert(at, Past { purge, edges });
+        past.insert(index, PastPurge { purge, edges });
     }
     Ok(past.into_values())
 }
 
-fn text(past: &[Past]) -> String {
+fn format_history(past: &[PastPurge]) -> String {
     if past.is_empty() {
         return "no purges".to_owned();
     }
     let mut table = Table::default()
-        .words("position")
-        .words("id")
-        .words("at")
-        .words("by")
-        .words("kind")
-        .words("edges")
-        .words("selectors");
-    for Past { purge, edges } in past {
-        table.row([
+        .text_col("position")
+        .text_col("id")
+        .text_col("at")
+        .text_col("by")
+        .text_col("kind")
+        .text_col("edges")
+        .text_col("selectors");
+    for PastPurge { purge, edges } in past {
+        table.add_row([
             purge.position.to_string(),
             purge.id.clone(),
             purge.at.clone(),
             purge.by.clone(),
             if purge.soft { "soft" } else { "hard" }.to_owned(),
-            edges.as_ref().map_or("unknown".to_owned(), reached),
-            list_within(&purge.selectors, purge.site.as_deref()),
+            edges.as_ref().map_or("unknown".to_owned(), format_delivery),
+            format_scoped(&purge.selectors, purge.site.as_deref()),
         ]);
     }
     table.to_string()
 }
 
 /// `2 of 3, not iad-1`.
-fn reached(edges: &Delivery) -> String {
+fn format_delivery(edges: &Delivery) -> String {
     let missing: Vec<_> =
         edges.pending.iter().chain(&edges.lapsed).map(ToString::to_string).collect();
     let count = format!("{} of {}", edges.acked, edges.total);
@@ -143,7 +143,7 @@ fn reached(edges: &Delivery) -> String {
 mod tests {
     use serde_json::{Value, json};
 
-    use super::{gather, text};
+    use super::{fetch_history, format_history};
     use crate::client::Client;
     use crate::scripted::{Reaction, Scripted, ok};
 
@@ -167,10 +167,10 @@ mod tests {
             [page(&["01", "02"], Some("02")), page(&["03"], None), ok(view), gone.clone()];
         let control = Scripted::start(reactions).await;
         let client = Client::new(control.url(), None).unwrap();
-        let past = gather(&client, Some("00"), 2).await.unwrap();
+        let past = fetch_history(&client, Some("00"), 2).await.unwrap();
         let ids: Vec<_> = past.iter().map(|past| past.purge.id.as_str()).collect();
         assert_eq!(ids, ["02", "03"], "oldest first");
-        let table = text(&past);
+        let table = format_history(&past);
         assert!(table.contains("soft") && table.contains("url:/a"), "{table}");
         assert!(table.contains("1 of 2, not iad-1") && table.contains("unknown"), "{table}");
         let requests = control.requests();
@@ -183,6 +183,6 @@ mod tests {
     async fn reports_an_empty_history() {
         let control = Scripted::start([page(&[], None)]).await;
         let client = Client::new(control.url(), None).unwrap();
-        assert_eq!(text(&gather(&client, None, 20).await.unwrap()), "no purges");
+        assert_eq!(format_history(&fetch_history(&client, None, 20).await.unwrap()), "no purges");
     }
 }

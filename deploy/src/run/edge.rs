@@ -1,4 +1,5 @@
-//! Runs an edge, and with `[acme]` the task that orders its certificates. Neither crate knows the other.
+//! Runs an edge and, with `[acme]`, the task that orders its certificates. The two crates are
+//! independent of each other.
 
 use std::error::Error;
 use std::sync::Arc;
@@ -11,7 +12,7 @@ use meridian_control_node::reload::Reloader;
 use meridian_edge_function::sys::{HAS_SANDBOX, NO_SANDBOX};
 use tokio_util::sync::CancellationToken;
 
-use crate::run::joined::keep_joined;
+use crate::run::joined::run_joined;
 
 /// Why an edge could not start, or stopped.
 #[derive(Debug, thiserror::Error)]
@@ -22,29 +23,30 @@ fn wrap_error(error: impl Error + Send + Sync + 'static) -> EdgeError {
     EdgeError(Box::new(error))
 }
 
-/// Runs the edge with the configuration of `reloads` until `stop`.
+/// Runs the edge with the configuration of `reloader` until `stop`.
 pub(crate) async fn run_edge(
-    reloads: Arc<Reloader<Edge>>,
+    reloader: Arc<Reloader<Edge>>,
     stop: CancellationToken,
 ) -> Result<(), EdgeError> {
-    check_sandbox(&reloads.running()).map_err(|why| EdgeError(why.into()))?;
-    let Edge { acme, identity, .. } = reloads.running();
-    let orders = acme.as_ref().map(EdgeAcmeClient::open).transpose().map_err(wrap_error)?;
-    let bound = meridian_edge::bind(&reloads.running()).map_err(wrap_error)?.with_reloader(reloads);
-    let Some(orders) = orders else {
-        return keep_joined(identity, bound.replicas(), bound.serve(stop))
+    check_sandbox(&reloader.running()).map_err(|reason| EdgeError(reason.into()))?;
+    let Edge { acme, identity, .. } = reloader.running();
+    let acme_orders = acme.as_ref().map(EdgeAcmeClient::open).transpose().map_err(wrap_error)?;
+    let bound = meridian_edge::bind(&reloader.running()).map_err(wrap_error)?.with_reloader(reloader);
+    let Some(acme_orders) = acme_orders else {
+        return run_joined(identity, bound.replicas(), bound.serve(stop))
             .await
             .map_err(wrap_error);
     };
-    let ordering = orders.start(bound.as_single_edge(), stop.clone());
-    let ordering = async {
-        ordering.await;
+    let acme_task = acme_orders.start(bound.as_single_edge(), stop.clone());
+    let acme_task = async {
+        acme_task.await;
         Ok(())
     };
-    tokio::try_join!(bound.serve(stop), ordering).map(drop).map_err(wrap_error)
+    tokio::try_join!(bound.serve(stop), acme_task).map(drop).map_err(wrap_error)
 }
 
-/// Refuses a configuration whose functions could not run. Those that arrive later fail to load.
+/// Rejects a configuration whose functions could not run. Functions deployed later fail to load
+/// instead.
 pub(crate) fn check_sandbox(edge: &Edge) -> Result<(), &'static str> {
     let is_unused = edge.site.iter().all(|site| site.function.is_none());
     if HAS_SANDBOX || edge.functions.allow_unsandboxed || is_unused {
@@ -54,7 +56,8 @@ pub(crate) fn check_sandbox(edge: &Edge) -> Result<(), &'static str> {
     }
 }
 
-/// Where `[acme]` or `certificate = "acme"` has no effect. Warnings, because such files have always loaded.
+/// Warns where `[acme]` or `certificate = "acme"` has no effect. These are not errors, because such
+/// files have always loaded.
 pub(crate) fn list_acme_warnings(edge: &Edge, root: &KeyPath<'_>) -> Vec<Violation> {
     let is_wanted = |site: &Site| site.certificate == CertificateSource::Acme;
     let sites = edge.site.iter().enumerate().filter(|(_, site)| is_wanted(site));
@@ -80,8 +83,8 @@ fn explain_missing_certificate(edge: &Edge, site: &Site) -> Option<String> {
         return Some("has no effect without hosts".to_owned());
     }
     let hosts: Vec<String> = site.hosts.iter().map(ToString::to_string).collect();
-    let left_out = EdgeAcmeClient::list_ineligible(acme, &hosts);
-    (!left_out.is_empty()).then(|| format!("a CA cannot validate {}", left_out.join(", ")))
+    let unprovable = EdgeAcmeClient::list_ineligible(acme, &hosts);
+    (!unprovable.is_empty()).then(|| format!("a CA cannot validate {}", unprovable.join(", ")))
 }
 
 #[cfg(test)]

@@ -1,5 +1,5 @@
-//! What an edge or front door from `meridian join` does while it runs: follows the list of replicas, and renews its
-//! certificate. Replicas do both themselves.
+//! Background work of an edge or front door created by `meridian join`: tracks the list of
+//! replicas, and renews the node certificate. Replicas do both themselves.
 
 use std::convert::Infallible;
 use std::error::Error;
@@ -31,23 +31,23 @@ const RENEWAL_INTERVAL: Duration = Duration::from_secs(60);
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 const MAX_RESPONSE: usize = 64 << 10;
 
-/// More than a round through all replicas.
+/// More than one round through all replicas.
 const FAILURES_TO_WARN: usize = 20;
 
 type Addresses = Vec<(NodeName, Address)>;
-type Failure = Box<dyn Error + Send + Sync>;
+type BoxError = Box<dyn Error + Send + Sync>;
 
 pub(crate) async fn run_front(
-    reloads: Arc<Reloader<Front>>,
+    reloader: Arc<Reloader<Front>>,
     stop: CancellationToken,
 ) -> Result<(), NodeError> {
-    let identity = reloads.running().identity;
-    let bound = meridian_control_front::bind(reloads.running()).await?.with_reloads(reloads);
-    keep_joined(identity, Some(bound.replicas()), bound.serve(stop)).await
+    let identity = reloader.running().identity;
+    let bound = meridian_control_front::bind(reloader.running()).await?.with_reloads(reloader);
+    run_joined(identity, Some(bound.replicas()), bound.serve(stop)).await
 }
 
 /// Runs `node`. If its certificate is from `meridian join`, keeps that and `replicas` up to date meanwhile.
-pub(super) async fn keep_joined<T>(
+pub(super) async fn run_joined<T>(
     identity: Option<Identity>,
     replicas: Option<watch::Sender<Addresses>>,
     node: impl Future<Output = T>,
@@ -101,7 +101,7 @@ impl Follower {
         }
     }
 
-    async fn update_replicas(&mut self) -> Result<(), Failure> {
+    async fn update_replicas(&mut self) -> Result<(), BoxError> {
         let Replicas { replicas } = self.call(Method::GET, "/v1/replicas", Bytes::new()).await?;
         let list: Addresses = replicas.clone().into_iter().collect();
         if list.is_empty() || *self.replicas.borrow() == list {
@@ -117,7 +117,7 @@ impl Follower {
         Ok(())
     }
 
-    async fn renew_certificate(&mut self) -> Result<(), Failure> {
+    async fn renew_certificate(&mut self) -> Result<(), BoxError> {
         if !self.directory.needs_renewal() {
             return Ok(());
         }
@@ -127,13 +127,14 @@ impl Follower {
         Ok(sys::blocking(move || write_text(&file, &certificate)).await??)
     }
 
-    /// Keeps the connection while calls succeed. It has no client certificate, which may have expired.
+    /// Calls a replica, reusing the connection while calls succeed. Sends no client certificate,
+    /// because it may have expired.
     async fn call<T: DeserializeOwned>(
         &mut self,
         method: Method,
         path: &str,
         body: Bytes,
-    ) -> Result<T, Failure> {
+    ) -> Result<T, BoxError> {
         let deadline = sys::now() + CALL_TIMEOUT;
         let mut connection = match self.connection.take() {
             Some(connection) => connection,

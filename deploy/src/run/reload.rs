@@ -1,5 +1,5 @@
-//! When a node reads its configuration again: at SIGHUP, and with `watch = true` after a change of the file
-//! or of one that it includes.
+//! Reloads a node's configuration on SIGHUP and, with `watch = true`, when the file or an included
+//! file changes.
 
 use std::convert::Infallible;
 use std::path::Path;
@@ -17,108 +17,108 @@ use tokio::time::sleep;
 use crate::error::CommandError;
 use crate::service_manager;
 
-/// Interval of the looks at a watched file.
-const LOOK: Duration = Duration::from_secs(1);
+/// Poll interval for a watched file.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A node that runs with the configuration in `file`.
+/// Loads a node's configuration from `file`.
 ///
 /// # Errors
 /// If the file is invalid.
-pub(crate) fn from_file<C: Role + Clone + Send + 'static>(
+pub(crate) fn load_config<C: Role + Clone + Send + 'static>(
     file: &Path,
 ) -> Result<Arc<Reloader<C>>, CommandError> {
     Ok(Reloader::new(load(file)?, Some(file)))
 }
 
-/// What is in the file of a node that has just read it. Blocks.
-pub(super) fn read<C: Role + Clone + Send + 'static>(reloads: &Reloader<C>) -> Option<Fingerprint> {
-    reloads.take_fingerprint(None)
+/// The fingerprint of the configuration file that was just loaded. Blocks.
+pub(super) fn fingerprint_blocking<C: Role + Clone + Send + 'static>(reloader: &Reloader<C>) -> Option<Fingerprint> {
+    reloader.take_fingerprint(None)
 }
 
-/// Reloads when `asked` says so, and when the file has changed while `watches` says that it counts by itself. `read` is
-/// what the node has started with. Never completes.
-pub(super) async fn follow<C: Role + Clone + Send + 'static>(
-    reloads: Arc<Reloader<C>>,
-    read: Option<Fingerprint>,
-    asked: Arc<Notify>,
-    watches: fn(&C) -> bool,
+/// Reloads when `sighup` is notified, and when the file changes while `is_watched` returns true.
+/// `initial` is the fingerprint at startup. Never completes.
+pub(super) async fn reload_loop<C: Role + Clone + Send + 'static>(
+    reloader: Arc<Reloader<C>>,
+    initial: Option<Fingerprint>,
+    sighup: Arc<Notify>,
+    is_watched: fn(&C) -> bool,
 ) -> Infallible {
-    let mut watched = Watched::new(read);
+    let mut debouncer = Debouncer::new(initial);
     loop {
         tokio::select! {
-            () = asked.notified() => {
-                watched.counts(seen(&reloads, None).await);
-                service_manager::reloading();
-                reload(&reloads, "SIGHUP").await;
-                service_manager::reloaded();
+            () = sighup.notified() => {
+                debouncer.mark_loaded(read_fingerprint(&reloader, None).await);
+                service_manager::notify_reloading();
+                reload(&reloader, "SIGHUP").await;
+                service_manager::notify_reloaded();
             }
-            // Also while the file is not watched: `POST /v1/reload` may change that.
-            () = sleep(LOOK) => {
-                if reloads.try_inspect(watches) != Some(false)
-                    && seen(&reloads, watched.last.clone()).await.is_some_and(|content| watched.saw(content))
+            // Keeps ticking while the file is not watched: `POST /v1/reload` may turn `watch` on.
+            () = sleep(POLL_INTERVAL) => {
+                if reloader.try_inspect(is_watched) != Some(false)
+                    && read_fingerprint(&reloader, debouncer.last.clone()).await.is_some_and(|content| debouncer.observe(content))
                 {
-                    reload(&reloads, "watch").await;
+                    reload(&reloader, "watch").await;
                 }
             }
         }
     }
 }
 
-/// What came of it is in the log.
-async fn reload<C: Role + Clone + Send + 'static>(reloads: &Arc<Reloader<C>>, by: &str) {
-    drop(Arc::clone(reloads).reload_async(by.to_owned()).await);
+/// Reloads the configuration. The result is only logged.
+async fn reload<C: Role + Clone + Send + 'static>(reloader: &Arc<Reloader<C>>, trigger: &str) {
+    drop(Arc::clone(reloader).reload_async(trigger.to_owned()).await);
 }
 
-/// What is in the file. `None`: there is none, or it is just being replaced.
-async fn seen<C: Role + Clone + Send + 'static>(
-    reloads: &Arc<Reloader<C>>,
+/// The current fingerprint of the file; `None` if there is no file, or it is being replaced.
+async fn read_fingerprint<C: Role + Clone + Send + 'static>(
+    reloader: &Arc<Reloader<C>>,
     last: Option<Fingerprint>,
 ) -> Option<Fingerprint> {
-    let reloads = Arc::clone(reloads);
-    sys::blocking(move || reloads.take_fingerprint(last)).await.ok()?
+    let reloader = Arc::clone(reloader);
+    sys::blocking(move || reloader.take_fingerprint(last)).await.ok()?
 }
 
-/// A file that is looked at again and again. An editor may be writing it: a change counts when two looks have seen
-/// the same.
+/// Debounces changes of a polled file. An editor may still be writing it, so a change is reported
+/// only after two consecutive polls see the same content.
 #[derive(Debug)]
-pub(crate) struct Watched<T> {
-    /// What counts, or was refused.
-    known: Option<T>,
-    /// What the last look saw.
+pub(crate) struct Debouncer<T> {
+    /// The content that was last loaded or rejected.
+    loaded: Option<T>,
+    /// The content at the last poll.
     pub(crate) last: Option<T>,
 }
 
-impl<T: Clone + PartialEq> Watched<T> {
-    /// `read` is what the file had when it was loaded.
-    pub(crate) fn new(read: Option<T>) -> Self {
-        Self { known: read.clone(), last: read }
+impl<T: Clone + PartialEq> Debouncer<T> {
+    /// `initial` is the content that the node was started with.
+    pub(crate) fn new(initial: Option<T>) -> Self {
+        Self { loaded: initial.clone(), last: initial }
     }
 
-    /// The node reads it now.
-    fn counts(&mut self, content: Option<T>) {
-        self.known.clone_from(&content);
+    /// Records that the node is loading `content` now.
+    fn mark_loaded(&mut self, content: Option<T>) {
+        self.loaded.clone_from(&content);
         self.last = content;
     }
 
-    /// Whether `content` is a change that counts.
-    pub(crate) fn saw(&mut self, content: T) -> bool {
-        let is_settled = self.last.as_ref() == Some(&content);
-        let is_known = self.known.as_ref().is_none_or(|known| *known == content);
-        if is_settled || self.known.is_none() {
-            self.known = Some(content.clone());
+    /// Records a poll. Returns whether `content` is a stable change that should be loaded.
+    pub(crate) fn observe(&mut self, content: T) -> bool {
+        let is_stable = self.last.as_ref() == Some(&content);
+        let is_loaded = self.loaded.as_ref().is_none_or(|loaded| *loaded == content);
+        if is_stable || self.loaded.is_none() {
+            self.loaded = Some(content.clone());
         }
         self.last = Some(content);
-        is_settled && !is_known
+        is_stable && !is_loaded
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::Watched;
+    use super::Debouncer;
 
     #[test]
     fn a_file_counts_when_it_is_written() {
-        let mut watched = Watched { known: None, last: None };
+        let mut watched = Debouncer { loaded: None, last: None };
         let looks = [
             ("one", false), // what the node has started with
             ("one", false),
@@ -134,7 +134,7 @@ mod tests {
             ("", false),
         ];
         for (look, (content, counts)) in looks.into_iter().enumerate() {
-            assert_eq!(watched.saw(content), counts, "look {look}: {content}");
+            assert_eq!(watched.observe(content), counts, "look {look}: {content}");
         }
     }
 }

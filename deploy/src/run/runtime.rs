@@ -7,7 +7,8 @@ use tokio::runtime::Builder;
 
 use crate::error::CommandError;
 
-/// A runtime whose schedulers are compiled once, and not for the future of each command.
+/// Wraps the tokio runtime, so that its schedulers are compiled once instead of for each command's
+/// future.
 #[derive(Debug)]
 pub(crate) struct Runtime(pub(super) tokio::runtime::Runtime);
 
@@ -16,11 +17,11 @@ pub(crate) fn runtime(workers: usize) -> Result<Runtime, CommandError> {
     let mut builder =
         if workers == 1 { Builder::new_current_thread() } else { Builder::new_multi_thread() };
     let built = builder.worker_threads(workers).enable_all().build();
-    built.map(Runtime).map_err(|source| CommandError::System { what: "start a runtime", source })
+    built.map(Runtime).map_err(|source| CommandError::System { action: "start a runtime", source })
 }
 
 impl Runtime {
-    /// Runs `future` to its end.
+    /// Runs `future` to completion.
     pub(crate) fn block_on<T>(&self, future: impl Future<Output = T>) -> T {
         let mut output = None;
         self.run_future(Box::pin(async { output = Some(future.await) }));
@@ -31,8 +32,8 @@ impl Runtime {
         self.0.block_on(future);
     }
 
-    /// Waits at most `limit` for blocking tasks.
-    pub(crate) fn shutdown_timeout(self, limit: Duration) {
-        self.0.shutdown_timeout(limit);
+    /// Waits at most `timeout` for blocking tasks.
+    pub(crate) fn shutdown_timeout(self, timeout: Duration) {
+        self.0.shutdown_timeout(timeout);
     }
 }

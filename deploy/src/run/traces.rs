@@ -1,4 +1,4 @@
-//! What a node of each role is called in its traces.
+//! Starts tracing for a node, with the service name of its role.
 
 use std::time::Duration;
 
@@ -14,12 +14,12 @@ use meridian_control_node::traces::settings::ProcessInfo;
 use crate::cli::VERSION;
 use crate::error::CommandError;
 
-/// How long the end of a process may wait for the collector.
-pub(crate) const LAST: Duration = Duration::from_secs(2);
+/// How long an exiting process waits for the collector.
+pub(crate) const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A role whose requests are recorded.
-pub(crate) trait Recorded: Role {
-    /// `service.name`, unless something else is configured.
+/// A role whose requests are traced.
+pub(crate) trait TracedRole: Role {
+    /// The default `service.name`.
     const SERVICE: &'static str;
     fn traces(&self) -> &Traces;
     fn region(&self) -> Option<&Region>;
@@ -27,7 +27,7 @@ pub(crate) trait Recorded: Role {
 
 macro_rules! recorded {
     ($role:ty, $service:literal, $region:expr) => {
-        impl Recorded for $role {
+        impl TracedRole for $role {
             const SERVICE: &'static str = $service;
             fn traces(&self) -> &Traces {
                 &self.telemetry
@@ -45,17 +45,17 @@ recorded!(Origin, "meridian-origin", |origin| Some(&origin.region));
 recorded!(Control, "meridian-control", |control| Some(&control.region));
 recorded!(Front, "meridian-front", |_| None);
 
-/// Begins to record what the node `name` does, if it has a collector.
-pub(super) fn start<C: Recorded>(config: &C, name: &str) -> Result<(), CommandError> {
+/// Starts exporting the traces of the node `name`, if a collector is configured.
+pub(super) fn start_tracing<C: TracedRole>(config: &C, name: &str) -> Result<(), CommandError> {
     let region = config.region().map(Region::as_str);
     let process = ProcessInfo { service: C::SERVICE, node: Some(name), region, version: VERSION };
     match traces::start(config.traces(), &process) {
-        // The variables may be meant for other programs.
+        // Not fatal: the environment variables may be meant for other programs.
         Err(error) if error.is_env_error() => {
             tracing::warn!(%error, "no traces are recorded");
             Ok(())
         }
-        started => started
+        result => result
             .map_err(|source| CommandError::Node { node: name.to_owned(), source: source.into() }),
     }
 }

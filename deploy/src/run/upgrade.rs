@@ -1,12 +1,14 @@
-//! Replaces a running node by a new process of the program that is on disk now, without an error for clients.
+//! Zero-downtime binary upgrade: replaces a running node by a new process of the binary that is now
+//! on disk.
 //!
-//! SIGUSR2 or `POST /v1/upgrade` starts that process with the same arguments. Its standard input is a socket: over it
-//! come the sockets of the old process (`SCM_RIGHTS`), and then both tell each other how far they are: [`handover`] has
-//! the steps.
+//! SIGUSR2 or `POST /v1/upgrade` starts that process with the same arguments. Its standard input is
+//! a Unix socket, over which it receives the sockets of the old process (`SCM_RIGHTS`). Both
+//! processes then exchange progress messages over it; [`handover`] lists the steps.
 //!
 //! # Invariants
-//! - Until the new process is ready, the old one closes nothing. It goes on if the new one ends, or takes too long.
-//! - A new process that was not told to enter ends with the old one.
+//! - Until the new process is ready, the old one closes nothing. It keeps running if the new one
+//!   exits or times out.
+//! - A new process that has not been told to accept connections exits with the old one.
 
 use std::convert::Infallible;
 use std::env;
@@ -37,62 +39,63 @@ use crate::cli::node::ProcessArgs;
 use crate::error::CommandError;
 use crate::service_manager;
 
-/// Names the process that is replaced, which is the parent of the new one.
-const REPLACES: &str = "MERIDIAN_REPLACES";
+/// Environment variable with the PID of the old process, which is the parent of the new one.
+const REPLACES_VAR: &str = "MERIDIAN_REPLACES";
 
-/// With each message of sockets.
-const SOCKETS: u8 = b's';
-/// After the last of them.
-const NO_MORE: u8 = b'.';
-/// The new process can serve.
-const READY: u8 = b'r';
-/// The old one accepts no more.
-const ENTER: u8 = b'e';
+/// Accompanies each batch of sockets.
+const MSG_SOCKETS: u8 = b's';
+/// Follows the last batch of sockets.
+const MSG_SOCKETS_END: u8 = b'.';
+/// The new process is ready to serve.
+const MSG_READY: u8 = b'r';
+/// The old process has stopped accepting connections, and the new one may start.
+const MSG_ACCEPT: u8 = b'e';
 
-/// How long a new process may take until it is ready: it may have to wait for a slow disk.
-const MAX_START: Duration = Duration::from_secs(60);
-/// How long the new process waits for the sockets, which are there already.
-const MAX_SOCKETS: Duration = Duration::from_secs(5);
-/// How long the old one may take until it no longer speaks for the node. Nothing there waits for anything, but a busy
-/// machine; two that speak could answer with what is purged.
-const MAX_SPEECH: Duration = Duration::from_secs(5);
+/// Timeout for the new process to become ready; it may have to wait for a slow disk.
+const START_TIMEOUT: Duration = Duration::from_secs(60);
+/// Timeout for receiving the sockets, which are sent before the new process starts.
+const SOCKETS_TIMEOUT: Duration = Duration::from_secs(5);
+/// Timeout for the old process to stop representing the node to the control plane. Only CPU load
+/// can delay that. If both processes represented the node, purged responses could be served.
+const DETACH_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The running process that this one replaces.
 #[derive(Debug)]
 pub(super) struct Predecessor(StdStream);
 
 impl Predecessor {
-    /// Finds it, and takes its sockets. `None`: this is an ordinary start.
+    /// Finds the old process and inherits its sockets. `None` on a normal start.
     pub(super) fn find() -> Result<Option<Self>, CommandError> {
         // A program that this process starts inherits the variable, too, but has another parent.
-        let replaced = env::var(REPLACES).ok().and_then(|id| id.parse().ok());
+        let replaced = env::var(REPLACES_VAR).ok().and_then(|id| id.parse().ok());
         if replaced != Some(parent_id()) {
             return Ok(None);
         }
         let take = || {
             let channel = StdStream::from(io::stdin().as_fd().try_clone_to_owned()?);
-            channel.set_read_timeout(Some(MAX_SOCKETS))?;
-            handover::inherit(received(&channel)?)?;
+            channel.set_read_timeout(Some(SOCKETS_TIMEOUT))?;
+            handover::inherit(receive_listeners(&channel)?)?;
             channel.set_nonblocking(true)?;
             Ok(Some(Self(channel)))
         };
-        let what = "take over the sockets of the running process";
-        take().map_err(|source| CommandError::System { what, source })
+        let action = "take over the sockets of the running process";
+        take().map_err(|source| CommandError::System { action, source })
     }
 
-    /// Takes its place when this process is ready. Completes when it has ended.
-    async fn succeed(self) -> io::Result<()> {
+    /// Takes over from the old process once this one is ready. Completes when the old process has
+    /// exited.
+    async fn take_over(self) -> io::Result<()> {
         let mut channel = UnixStream::from_std(self.0)?;
         handover::wait_for(Step::Ready).await;
-        channel.write_all(&[READY]).await?;
-        if channel.read_u8().await? != ENTER {
+        channel.write_all(&[MSG_READY]).await?;
+        if channel.read_u8().await? != MSG_ACCEPT {
             return Err(io::ErrorKind::InvalidData.into());
         }
         handover::advance_to(Step::OldStopped);
         tracing::info!(
             "the old process has stopped accepting connections; this one accepts them now"
         );
-        let _end = channel.read_u8().await; // it says nothing more
+        let _end = channel.read_u8().await; // waits for EOF; no further messages follow
         handover::advance_to(Step::OldExited);
         tracing::info!("the old process has exited");
         Ok(())
@@ -100,23 +103,24 @@ impl Predecessor {
 }
 
 /// Waits for the signal or the request that starts an upgrade.
-pub(super) struct Upgrades {
-    asked: Signal,
-    orders: mpsc::Receiver<UpgradeRequest>,
-    before: Option<Predecessor>,
+pub(super) struct Upgrader {
+    sigusr2: Signal,
+    requests: mpsc::Receiver<UpgradeRequest>,
+    predecessor: Option<Predecessor>,
     /// Why this node cannot be replaced.
-    refusal: Option<&'static str>,
+    unsupported: Option<&'static str>,
 }
 
-impl Upgrades {
-    /// For a node of the role `C`; `before` is the process that it replaces itself.
-    pub(super) fn of<C: Role>(
+impl Upgrader {
+    /// Creates the upgrader for a node of the role `C`. `predecessor` is the process that this one
+    /// replaces.
+    pub(super) fn new<C: Role>(
         args: &ProcessArgs,
-        before: Option<Predecessor>,
+        predecessor: Option<Predecessor>,
     ) -> Result<Self, CommandError> {
-        let asked = signal(SignalKind::user_defined2())
-            .map_err(|source| CommandError::System { what: "listen to signals", source })?;
-        let refusal = if C::NAME == Control::NAME {
+        let sigusr2 = signal(SignalKind::user_defined2())
+            .map_err(|source| CommandError::System { action: "listen to signals", source })?;
+        let unsupported = if C::NAME == Control::NAME {
             Some("only one process can open its data: restart the replicas one by one")
         } else if args.supervised {
             Some("`meridian up` would lose track of it: restart `meridian up` instead")
@@ -125,55 +129,56 @@ impl Upgrades {
         } else {
             None
         };
-        Ok(Self { asked, orders: upgrade::take_requests(), before, refusal })
+        Ok(Self { sigusr2, requests: upgrade::take_requests(), predecessor, unsupported })
     }
 
-    /// Takes the place of the process before, if there is one, and then replaces this one when it is asked for that.
+    /// Takes over from the predecessor, if there is one, and then serves upgrade requests.
     pub(super) async fn serve(mut self, stop: &CancellationToken) -> Infallible {
-        if let Some(before) = self.before.take()
-            && let Err(error) = before.succeed().await
+        if let Some(predecessor) = self.predecessor.take()
+            && let Err(error) = predecessor.take_over().await
         {
             tracing::error!(%error, "the old process did not hand over; exiting");
             process::exit(1);
         }
         let _successor = loop {
-            let UpgradeRequest { by, outcome } = self.next().await;
-            let replaced = self.replace(&by, stop).await;
-            // The client may have left, and a signal has none.
+            let UpgradeRequest { by, outcome } = self.next_request().await;
+            let replaced = self.upgrade(&by, stop).await;
+            // The client may have disconnected, and a signal has no client.
             drop(outcome.send(replaced.as_ref().map(Successor::id).map_err(Problem::clone)));
             if let Ok(successor) = replaced {
-                break successor; // kept, so that the new process sees the end of this one
+                break successor; // keeps the channel open, so that the new process sees EOF when this one exits
             }
         };
-        drop(self.orders);
+        drop(self.requests);
         pending().await
     }
 
-    async fn next(&mut self) -> UpgradeRequest {
+    async fn next_request(&mut self) -> UpgradeRequest {
         tokio::select! {
-            Some(order) = self.orders.recv() => order,
-            Some(()) = self.asked.recv() => {
+            Some(request) = self.requests.recv() => request,
+            Some(()) = self.sigusr2.recv() => {
                 UpgradeRequest { by: "SIGUSR2".to_owned(), outcome: oneshot::channel().0 }
             }
             else => pending().await,
         }
     }
 
-    /// Lets a new process take over, or tells why this one goes on.
-    async fn replace(&self, by: &str, stop: &CancellationToken) -> Result<Successor, Problem> {
-        if let Some(why) = self.refusal {
-            tracing::warn!(by, why, "upgrade refused: this node cannot be replaced while it runs");
-            let detail = format!("this node cannot be replaced while it runs; {why}");
+    /// Starts a new process and hands over to it. On an error, this process keeps running, unless
+    /// the handover had already begun.
+    async fn upgrade(&self, by: &str, stop: &CancellationToken) -> Result<Successor, Problem> {
+        if let Some(reason) = self.unsupported {
+            tracing::warn!(by, why = reason, "upgrade refused: this node cannot be replaced while it runs");
+            let detail = format!("this node cannot be replaced while it runs; {reason}");
             return Err(Problem::new(Code::NotOffered, detail));
         }
         tracing::info!(by, "starting a new process in place of this one");
         let mut successor = Successor::start(stop).await.map_err(|error| {
             tracing::error!(target: "event", %error, "not upgraded; this process keeps running");
             let detail = format!("not upgraded: {error}");
-            service_manager::explain(&detail);
+            service_manager::set_status(&detail);
             Problem::new(Code::Conflict, detail)
         })?;
-        successor.enters(stop).await.map_err(|error| {
+        successor.hand_over(stop).await.map_err(|error| {
             tracing::error!(%error, process = successor.id(), "the new process has exited");
             Problem::new(Code::Internal, "the new process exited after the handover")
         })?;
@@ -181,7 +186,7 @@ impl Upgrades {
     }
 }
 
-/// Why the old process goes on.
+/// Why an upgrade failed.
 #[derive(Debug, thiserror::Error)]
 enum UpgradeError {
     #[error("cannot start {}: {source}", .program.display())]
@@ -189,9 +194,9 @@ enum UpgradeError {
     #[error("a system call has failed: {0}")]
     System(#[from] io::Error),
     #[error("the new process has exited ({0}); see its log for the reason")]
-    Ended(ExitStatus),
-    #[error("the new process was not ready within {} s", MAX_START.as_secs())]
-    Late,
+    Exited(ExitStatus),
+    #[error("the new process was not ready within {} s", START_TIMEOUT.as_secs())]
+    Timeout,
     #[error("this process is stopping")]
     Stopping,
 }
@@ -204,18 +209,18 @@ struct Successor {
 }
 
 impl Successor {
-    /// Starts it, and waits until it is ready.
+    /// Starts the new process, and waits until it is ready.
     async fn start(stop: &CancellationToken) -> Result<Self, UpgradeError> {
-        let (own, its) = StdStream::pair()?;
-        give(&own, &handover::offered_sockets()?)?;
-        own.set_nonblocking(true)?;
-        let mut channel = UnixStream::from_std(own)?;
-        let mut child = spawn(its)?;
-        let ready = async { matches!(channel.read_u8().await, Ok(READY)) };
+        let (ours, theirs) = StdStream::pair()?;
+        send_listeners(&ours, &handover::offered_sockets()?)?;
+        ours.set_nonblocking(true)?;
+        let mut channel = UnixStream::from_std(ours)?;
+        let mut child = spawn_successor(theirs)?;
+        let ready = async { matches!(channel.read_u8().await, Ok(MSG_READY)) };
         let error = tokio::select! {
             true = ready => return Ok(Self { child, channel }),
-            ended = child.wait() => return Err(UpgradeError::Ended(ended?)),
-            () = sleep(MAX_START) => UpgradeError::Late,
+            status = child.wait() => return Err(UpgradeError::Exited(status?)),
+            () = sleep(START_TIMEOUT) => UpgradeError::Timeout,
             () = stop.cancelled() => UpgradeError::Stopping,
         };
         child.kill().await?;
@@ -226,54 +231,54 @@ impl Successor {
         self.child.id().unwrap_or_default()
     }
 
-    /// Lets it enter, and stops this process, which finishes what is in flight.
-    async fn enters(&mut self, stop: &CancellationToken) -> io::Result<()> {
+    /// Hands over to the new process, and starts draining this one.
+    async fn hand_over(&mut self, stop: &CancellationToken) -> io::Result<()> {
         let process = self.id();
-        service_manager::follow(process);
+        service_manager::set_main_pid(process);
         handover::mark_replaced();
         stop.cancel();
-        if timeout(MAX_SPEECH, handover::wait_for_announcers()).await.is_err() {
+        if timeout(DETACH_TIMEOUT, handover::wait_for_announcers()).await.is_err() {
             tracing::warn!(
                 "this process may still be registered as the node; the new one starts anyway"
             );
         }
-        self.channel.write_all(&[ENTER]).await?;
+        self.channel.write_all(&[MSG_ACCEPT]).await?;
         tracing::info!(target: "event", process, "upgraded; this process drains its connections");
         Ok(())
     }
 }
 
-/// Starts the program that is on disk now as this process was started.
-fn spawn(channel: StdStream) -> Result<Child, UpgradeError> {
+/// Starts the binary that is now on disk, with the arguments of this process.
+fn spawn_successor(channel: StdStream) -> Result<Child, UpgradeError> {
     let mut arguments = env::args_os();
     let program = arguments.next().unwrap_or_default();
     let spawned = Command::new(&program)
         .args(arguments)
-        .env(REPLACES, process::id().to_string())
-        .env_remove("WATCHDOG_PID") // names this process; without it, the watchdog is for the one that reads it
+        .env(REPLACES_VAR, process::id().to_string())
+        .env_remove("WATCHDOG_PID") // it has our PID; if unset, the watchdog applies to the new process
         .stdin(Stdio::from(OwnedFd::from(channel)))
         .spawn();
     spawned.map_err(|source| UpgradeError::Start { program, source })
 }
 
-/// Passes on copies of `sockets`.
-fn give(mut channel: &StdStream, sockets: &[OwnedFd]) -> io::Result<()> {
-    for some in sockets.chunks(MAX_PASSED) {
-        send_sockets(channel, SOCKETS, some)?;
+/// Sends duplicates of `sockets` to the new process.
+fn send_listeners(mut channel: &StdStream, sockets: &[OwnedFd]) -> io::Result<()> {
+    for batch in sockets.chunks(MAX_PASSED) {
+        send_sockets(channel, MSG_SOCKETS, batch)?;
     }
-    io::Write::write_all(&mut channel, &[NO_MORE])
+    io::Write::write_all(&mut channel, &[MSG_SOCKETS_END])
 }
 
-/// The sockets that were passed on.
-fn received(channel: &StdStream) -> io::Result<Vec<OwnedFd>> {
+/// Receives the sockets of the old process.
+fn receive_listeners(channel: &StdStream) -> io::Result<Vec<OwnedFd>> {
     let mut sockets = Vec::new();
     loop {
-        let mut word = [0];
-        let (length, some) = receive_sockets(channel, &mut word)?;
-        sockets.extend(some);
-        match (length, word) {
-            (1, [SOCKETS]) => {}
-            (1, [NO_MORE]) => return Ok(sockets),
+        let mut tag = [0];
+        let (length, batch) = receive_sockets(channel, &mut tag)?;
+        sockets.extend(batch);
+        match (length, tag) {
+            (1, [MSG_SOCKETS]) => {}
+            (1, [MSG_SOCKETS_END]) => return Ok(sockets),
             _ => return Err(io::ErrorKind::UnexpectedEof.into()),
         }
     }
@@ -287,7 +292,7 @@ mod tests {
 
     use rustix::io::{FdFlags, fcntl_getfd};
 
-    use super::{MAX_PASSED, give, received};
+    use super::{MAX_PASSED, send_listeners, receive_listeners};
 
     #[test]
     fn sockets_pass_on_in_their_order() {
@@ -297,13 +302,13 @@ mod tests {
         let sent: Vec<_> = sockets.iter().map(address).collect();
         let (old, new) = UnixStream::pair().unwrap();
         let sockets: Vec<OwnedFd> = sockets.into_iter().map(OwnedFd::from).collect();
-        give(&old, &sockets).unwrap();
+        send_listeners(&old, &sockets).unwrap();
         drop(sockets);
-        let got = received(&new).unwrap();
+        let got = receive_listeners(&new).unwrap();
         assert!(got.iter().all(|socket| fcntl_getfd(socket) == Ok(FdFlags::CLOEXEC)));
         let got = got.into_iter().map(UdpSocket::from);
         assert_eq!(got.map(|socket| address(&socket)).collect::<Vec<_>>(), sent);
         drop(old);
-        assert!(received(&new).is_err(), "the other process has ended");
+        assert!(receive_listeners(&new).is_err(), "the other process has ended");
     }
 }

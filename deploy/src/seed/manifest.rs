@@ -1,46 +1,47 @@
-//! Lists of URLs, as people and programs save them.
+//! Parses lists of URLs in the formats that users and programs commonly save.
 //!
 //! | line | means |
 //! | --- | --- |
 //! | `/a`, `http://host/a`, `host.example/a` | a URL |
 //! | `/a SHA256 SIZE` | with the expected body |
 //! | `SHA256  ./a b.png` | the output of `sha256sum` |
-//! | `url;clicks`, then `/a;7` | a table with names of columns |
-//! | `"/a","7"` | a table without names |
+//! | `url;clicks`, then `/a;7` | a table with a header row |
+//! | `"/a","7"` | a table without a header row |
 //!
 //! # Invariants
-//! - Without names or quotes, a comma or semicolon is a part of the URL, as it can be one.
-//! - Only lines above the first URL are names or titles. Any other line without a URL is an error.
+//! - Without a header row or quotes, a comma or semicolon is part of the URL, where it is legal.
+//! - Only lines above the first URL are headers or titles. Any other line without a URL is an
+//!   error.
 
 use meridian_config::rows::{Row, parse_rows, detect_separator};
 use meridian_control_wire::seed::{Digest, SeedUrl};
 
-use crate::typed;
+use crate::url_input;
 
-/// Size limit of lists and sitemaps, unpacked; the largest that the sitemap protocol allows.
-pub(super) const LONGEST_LIST: u64 = 50 << 20;
+/// Max decompressed size of lists and sitemaps: the limit of the sitemap protocol.
+pub(super) const MAX_LIST_SIZE: u64 = 50 << 20;
 
 /// Names of the column with URLs, the most precise first.
-const URLS: [&str; 14] = [
+const URL_COLUMNS: [&str; 14] = [
     "url", "urls", "pageurl", "fullurl", "loc", "link", "href", "address", "path", "pagepath",
     "uri", "page", "pages", "toppages",
 ];
-const SUMS: [&str; 3] = ["sha256", "sha256sum", "digest"];
-const SIZES: [&str; 4] = ["size", "bytes", "sizebytes", "length"];
+const HASH_COLUMNS: [&str; 3] = ["sha256", "sha256sum", "digest"];
+const SIZE_COLUMNS: [&str; 4] = ["size", "bytes", "sizebytes", "length"];
 
 /// Length limit of values in errors, in characters.
-const SHOWN: usize = 60;
+const MAX_QUOTED: usize = 60;
 
 /// The URLs of a list.
 #[derive(Debug, Default)]
-pub(super) struct List {
+pub(super) struct UrlList {
     pub(super) urls: Vec<SeedUrl>,
-    /// What may have been meant otherwise.
-    pub(super) remarks: Vec<String>,
+    /// Warnings about ambiguous lines.
+    pub(super) warnings: Vec<String>,
 }
 
 /// Reads a list. Ignores empty lines and lines that start with `#`.
-pub(super) fn manifest(text: &str) -> Result<List, String> {
+pub(super) fn parse_manifest(text: &str) -> Result<UrlList, String> {
     let lines = (1..).zip(text.lines()).map(|(number, line)| (number, line.trim()));
     let lines: Vec<(usize, &str)> =
         lines.filter(|(_, line)| !line.is_empty() && !line.starts_with('#')).collect();
@@ -48,26 +49,26 @@ pub(super) fn manifest(text: &str) -> Result<List, String> {
         [(1, first), rest @ ..] if first.starts_with("sep=") => rest, // written by Excel
         lines => lines,
     };
-    let Some((above, all @ [(_, first), ..])) = lines
+    let Some((above, entries @ [(_, first), ..])) = lines
         .iter()
         .position(|(_, line)| is_entry(line) || has_url(line))
         .and_then(|at| lines.split_at_checked(at))
     else {
-        let wrong = |(number, line): &(usize, &str)| format!("line {number}: {}", unlike(line));
-        return lines.first().map_or_else(|| Ok(List::default()), |line| Err(wrong(line)));
+        let invalid = |(number, line): &(usize, &str)| format!("line {number}: {}", not_a_url(line));
+        return lines.first().map_or_else(|| Ok(UrlList::default()), |line| Err(invalid(line)));
     };
-    let names = above.last().copied();
-    let has = |mark: &u8| parse_rows(first, Some(*mark)).any(|row| row.cells.len() > 1);
-    let mark = names.and_then(|(_, names)| detect_separator(names)).filter(has);
-    if mark.is_some() || !is_entry(first) {
-        let mark = mark.or_else(|| detect_separator(first));
-        return table(text, mark, names.map_or(0, |(number, _)| number), all);
+    let header = above.last().copied();
+    let splits_first = |delimiter: &u8| parse_rows(first, Some(*delimiter)).any(|row| row.cells.len() > 1);
+    let delimiter = header.and_then(|(_, header)| detect_separator(header)).filter(splits_first);
+    if delimiter.is_some() || !is_entry(first) {
+        let delimiter = delimiter.or_else(|| detect_separator(first));
+        return parse_table(text, delimiter, header.map_or(0, |(number, _)| number), entries);
     }
     let read = |(number, line): &(usize, &str)| {
-        entry(line).map_err(|rule| format!("line {number}: {rule}"))
+        parse_entry(line).map_err(|rule| format!("line {number}: {rule}"))
     };
-    let urls = all.iter().map(read).collect::<Result<_, _>>()?;
-    Ok(List { urls, remarks: doubts(names, all) })
+    let urls = entries.iter().map(read).collect::<Result<_, _>>()?;
+    Ok(UrlList { urls, warnings: list_warnings(header, entries) })
 }
 
 /// Whether `line` begins with a URL or a hash, without quotes.
@@ -76,58 +77,59 @@ fn is_entry(line: &str) -> bool {
     is_url(first) || first.parse::<Digest>().is_ok()
 }
 
-/// Whether a column of `line` holds a whole URL or path.
+/// Whether a column of `line` has an absolute URL or path.
 fn has_url(line: &str) -> bool {
-    parse_rows(line, detect_separator(line)).any(|row| row.cells.iter().any(|cell| is_whole(cell)))
+    parse_rows(line, detect_separator(line)).any(|row| row.cells.iter().any(|cell| is_absolute(cell)))
 }
 
-fn is_whole(text: &str) -> bool {
+fn is_absolute(text: &str) -> bool {
     let scheme = text.split_once("://").map(|(scheme, _)| scheme);
     let is_scheme = |scheme: &str| scheme.bytes().all(|byte| byte.is_ascii_alphanumeric());
     text.starts_with('/') || scheme.is_some_and(is_scheme)
 }
 
-/// Whether `text` looks like a URL: whole, or with a dot or slash as in `about.html` and `img/a`.
+/// Whether `text` looks like a URL: absolute, or with a dot or slash as in `about.html` and
+/// `img/a`.
 fn is_url(text: &str) -> bool {
     let is_part = text.contains(['.', '/']) && text.contains(|c: char| c.is_ascii_alphabetic());
-    is_whole(text) || is_part && !text.contains(['"', ' ', ',', ';', '|'])
+    is_absolute(text) || is_part && !text.contains(['"', ' ', ',', ';', '|'])
 }
 
-fn unlike(text: &str) -> String {
-    let text: String = text.chars().take(SHOWN).collect();
+fn not_a_url(text: &str) -> String {
+    let text: String = text.chars().take(MAX_QUOTED).collect();
     format!("{text:?} is not a URL: write http://host/path or /path")
 }
 
-fn url(text: &str) -> Result<SeedUrl, String> {
-    if is_url(text) { SeedUrl::new(typed::url(text)?) } else { Err(unlike(text)) }
+fn parse_url(text: &str) -> Result<SeedUrl, String> {
+    if is_url(text) { SeedUrl::new(url_input::parse_url(text)?) } else { Err(not_a_url(text)) }
 }
 
-/// Why a list without names of columns may have been meant as a table.
-fn doubts(names: Option<(usize, &str)>, all: &[(usize, &str)]) -> Vec<String> {
-    let is_name = |line: &str| parse_rows(line, None).any(|row| row.find_column(&URLS).is_some());
-    let skipped = names.filter(|(_, line)| !is_name(line));
+/// Warnings for a list without a header row that may have been meant as a table.
+fn list_warnings(header: Option<(usize, &str)>, entries: &[(usize, &str)]) -> Vec<String> {
+    let is_name = |line: &str| parse_rows(line, None).any(|row| row.find_column(&URL_COLUMNS).is_some());
+    let skipped = header.filter(|(_, line)| !is_name(line));
     let skipped =
         skipped.map(|(number, line)| format!("line {number} is read as a heading: {line}"));
-    let mark = all.first().and_then(|(_, line)| detect_separator(line)).filter(|mark| *mark != b'\t');
-    let is_in_all = |mark: &u8| all.iter().all(|(_, line)| line.as_bytes().contains(mark));
-    let mark = mark.filter(|mark| all.len() > 1 && is_in_all(mark));
-    let joined = mark.zip(all.first()).map(|(mark, (number, line))| {
-        let mark = char::from(mark);
+    let delimiter = entries.first().and_then(|(_, line)| detect_separator(line)).filter(|delimiter| *delimiter != b'\t');
+    let is_in_all = |delimiter: &u8| entries.iter().all(|(_, line)| line.as_bytes().contains(delimiter));
+    let delimiter = delimiter.filter(|delimiter| entries.len() > 1 && is_in_all(delimiter));
+    let joined = delimiter.zip(entries.first()).map(|(delimiter, (number, line))| {
+        let delimiter = char::from(delimiter);
         format!(
-            "line {number} is read as one URL: {line}; if '{mark}' separates columns, write their \
-             names above: url{mark}clicks"
+            "line {number} is read as one URL: {line}; if '{delimiter}' separates columns, write their \
+             names above: url{delimiter}clicks"
         )
     });
     skipped.into_iter().chain(joined).collect()
 }
 
-/// Reads a table whose names, if it has any, are in the line `names`.
-fn table(
+/// Parses a table whose header row, if it has one, is at the line number `names`.
+fn parse_table(
     text: &str,
     separator: Option<u8>,
     names: usize,
     lines: &[(usize, &str)],
-) -> Result<List, String> {
+) -> Result<UrlList, String> {
     let begin = lines.first().map_or(0, |(number, _)| *number);
     let (mut header, mut columns, mut urls) = (None, None, Vec::new());
     for row in parse_rows(text, separator) {
@@ -135,34 +137,35 @@ fn table(
             header = Some(row).filter(|row| row.line == names).or(header);
             continue;
         }
-        let wrong = |rule: String| format!("line {}: {rule}", row.line);
+        let invalid = |rule: String| format!("line {}: {rule}", row.line);
         let named = |names: &[&str]| header.as_ref().and_then(|row: &Row| row.find_column(names));
         let column = *columns.get_or_insert_with(|| {
-            let whole = |column: &usize| is_url(row.cell(*column));
-            let first = row.cells.iter().position(|cell| is_whole(cell));
-            named(&URLS).filter(whole).or(first).unwrap_or(0)
+            let has_url_cell = |column: &usize| is_url(row.cell(*column));
+            let first = row.cells.iter().position(|cell| is_absolute(cell));
+            named(&URL_COLUMNS).filter(has_url_cell).or(first).unwrap_or(0)
         });
         let width = row.cells.iter().rposition(|cell| !cell.is_empty()).map_or(0, |last| last + 1);
         if let Some(header) = header.as_ref().filter(|header| header.cells.len() < width) {
-            let most = header.cells.len();
-            let rule = format!("has {width} columns, but line {names} names {most}");
-            return Err(wrong(format!("{rule}: put a URL with separators in quotes")));
+            let max = header.cells.len();
+            let rule = format!("has {width} columns, but line {names} names {max}");
+            return Err(invalid(format!("{rule}: put a URL with separators in quotes")));
         }
         if row.cell(column).is_empty() {
             continue; // such as the line with the total
         }
-        let url = url(row.cell(column)).map_err(wrong)?;
+        let url = parse_url(row.cell(column)).map_err(invalid)?;
         let cell = |names: &[&str]| named(names).map_or("", |column| row.cell(column));
-        // Other programs write sizes in many ways; a URL is also complete without one.
-        let (sha256, size) = (cell(&SUMS).parse().ok(), cell(&SIZES).parse().ok());
+        // Unparsable hashes and sizes are ignored: both are optional, and programs format sizes in
+        // many ways.
+        let (sha256, size) = (cell(&HASH_COLUMNS).parse().ok(), cell(&SIZE_COLUMNS).parse().ok());
         urls.push(SeedUrl { sha256, size, ..url });
     }
-    let title = header.filter(|header| header.find_column(&URLS).is_none());
+    let title = header.filter(|header| header.find_column(&URL_COLUMNS).is_none());
     let title = title.map(|row| format!("line {} is read as names of columns", row.line));
-    Ok(List { urls, remarks: title.into_iter().collect() })
+    Ok(UrlList { urls, warnings: title.into_iter().collect() })
 }
 
-fn entry(line: &str) -> Result<SeedUrl, String> {
+fn parse_entry(line: &str) -> Result<SeedUrl, String> {
     if let Some((sum, file)) = line.split_once([' ', '\t'])
         && let Ok(sha256) = sum.parse::<Digest>()
     {
@@ -172,16 +175,16 @@ fn entry(line: &str) -> Result<SeedUrl, String> {
             file.strip_prefix("./").map_or_else(|| file.to_owned(), |rest| format!("/{rest}"));
         let path =
             if path.starts_with('/') || path.contains("://") { path } else { format!("/{path}") };
-        return Ok(SeedUrl { sha256: Some(sha256), ..SeedUrl::new(escaped(&path))? });
+        return Ok(SeedUrl { sha256: Some(sha256), ..SeedUrl::new(encode_path(&path))? });
     }
-    let mut words = line.split_whitespace();
-    let mut url = url(words.next().unwrap_or_default())?;
-    for word in words {
-        if let Ok(size) = word.parse() {
+    let mut parts = line.split_whitespace();
+    let mut url = parse_url(parts.next().unwrap_or_default())?;
+    for part in parts {
+        if let Ok(size) = part.parse() {
             url.size = Some(size);
         } else {
-            url.sha256 = Some(word.parse().map_err(|rule| {
-                format!("{word:?}: {rule}; a space within a URL is written %20")
+            url.sha256 = Some(part.parse().map_err(|rule| {
+                format!("{part:?}: {rule}; a space within a URL is written %20")
             })?);
         }
     }
@@ -189,7 +192,7 @@ fn entry(line: &str) -> Result<SeedUrl, String> {
 }
 
 /// Converts a file name to a URL path.
-fn escaped(path: &str) -> String {
+fn encode_path(path: &str) -> String {
     let mut url = String::with_capacity(path.len());
     for byte in path.bytes() {
         if byte.is_ascii_graphic() && !b"%?#\"<>\\^`{|}".contains(&byte) {
@@ -203,10 +206,10 @@ fn escaped(path: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::manifest;
+    use super::parse_manifest;
 
     fn urls(text: &str) -> Vec<String> {
-        let list = manifest(text).unwrap_or_else(|error| panic!("{text:?}: {error}"));
+        let list = parse_manifest(text).unwrap_or_else(|error| panic!("{text:?}: {error}"));
         list.urls.into_iter().map(|url| url.url).collect()
     }
 
@@ -224,11 +227,11 @@ mod tests {
         ];
         for (line, url, hashed, size) in rows {
             let text = format!("# a comment\n\n{line}\n");
-            let found = manifest(&text).unwrap().urls.remove(0);
+            let found = parse_manifest(&text).unwrap().urls.remove(0);
             assert_eq!((found.url.as_str(), found.size), (url, size), "{line}");
             assert_eq!(found.sha256.is_some(), hashed, "{line}");
         }
-        assert!(manifest("# nothing\n").unwrap().urls.is_empty());
+        assert!(parse_manifest("# nothing\n").unwrap().urls.is_empty());
     }
 
     #[test]
@@ -255,7 +258,7 @@ mod tests {
         assert_eq!(typed[..3], want);
         assert_eq!(typed[3], "http://www.shop.example");
         let sum = "ab".repeat(32);
-        let full = manifest(&format!("path,size,sha256\n/a b,7,{sum}\n/c,7 KB,\n")).unwrap().urls;
+        let full = parse_manifest(&format!("path,size,sha256\n/a b,7,{sum}\n/c,7 KB,\n")).unwrap().urls;
         assert_eq!((full[0].url.as_str(), full[0].size), ("/a%20b", Some(7)));
         assert!(full[0].sha256.is_some() && full[1].size.is_none());
     }
@@ -270,7 +273,7 @@ mod tests {
             ("about\n/contact", Some("line 1 is read as a heading: about")),
         ];
         for (text, want) in rows {
-            let remarks = manifest(text).unwrap().remarks.join("\n");
+            let remarks = parse_manifest(text).unwrap().warnings.join("\n");
             assert_eq!(want.is_some(), !remarks.is_empty(), "{text}: {remarks}");
             assert!(remarks.contains(want.unwrap_or_default()), "{text}: {remarks}");
         }
@@ -287,7 +290,7 @@ mod tests {
             ("/a\n/b#c", "line 2: url \"/b#c\" must be"),
         ];
         for (text, want) in rows {
-            let error = manifest(text).unwrap_err();
+            let error = parse_manifest(text).unwrap_err();
             assert!(error.contains(want), "{text:?}: {error}");
         }
     }

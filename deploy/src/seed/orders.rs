@@ -1,8 +1,9 @@
-//! Orders to the control plane. A long seed takes several, which are shown as one.
+//! Submits seed orders to the control plane. A large seed is split into several orders, which are
+//! shown as one.
 //!
 //! # Invariants
 //! - All attempts to send an order have the same `Idempotency-Key`, so it is accepted once.
-//! - The ids of several orders, with commas between them, are the id of the seed.
+//! - The id of a split seed is the comma-separated list of the ids of its orders.
 
 use bytes::Bytes;
 use indicatif::ProgressBar;
@@ -10,43 +11,43 @@ use meridian_control_wire::seed::{SeedOrder, SeedProgress, SeedState, SeedUrl, S
 use tokio::time::sleep;
 
 use crate::client::Client;
-use crate::error::{CommandError, chain};
-use crate::output::notice;
-use crate::seed::patience::{LOOK, patiently};
+use crate::error::{CommandError, error_chain};
+use crate::output::print_notice;
+use crate::seed::retry::{POLL_INTERVAL, with_retries};
 
-/// Limits of replicas that do not tell theirs: the defaults.
+/// Default limits, for replicas that do not report theirs.
 const MAX_URLS: usize = 10_000;
 const MAX_SIZE: usize = 1 << 20;
 
-/// Limit of orders for one seed: the control plane keeps each in memory until it ends.
+/// Max orders per seed: the control plane keeps each in memory until it ends.
 const MAX_ORDERS: usize = 50;
 
-/// Sends `whole` in as many orders as it takes, each until it is accepted or refused.
-pub(super) async fn sent(
+/// Splits `seed` into orders, and sends each until it is accepted or rejected.
+pub(super) async fn submit_orders(
     control: &Client,
-    whole: SeedOrder,
+    seed: SeedOrder,
     key: &str,
 ) -> Result<Vec<SeedView>, CommandError> {
-    let total = whole.urls.iter().map(SeedUrl::min_memory).fold(0, u64::saturating_add);
-    let orders = if whole.urls.len() > 1 {
-        let known: Seeds = patiently(async || control.get("/v1/seeds").await).await?;
-        let (urls, size) = (known.max_urls.unwrap_or(MAX_URLS), known.max_size.unwrap_or(MAX_SIZE));
-        split(whole, urls, size)?
+    let total = seed.urls.iter().map(SeedUrl::min_memory).fold(0, u64::saturating_add);
+    let orders = if seed.urls.len() > 1 {
+        let limits: Seeds = with_retries(async || control.get("/v1/seeds").await).await?;
+        let (urls, size) = (limits.max_urls.unwrap_or(MAX_URLS), limits.max_size.unwrap_or(MAX_SIZE));
+        split_order(seed, urls, size)?
     } else {
-        vec![whole]
+        vec![seed]
     };
     let mut views: Vec<SeedView> = Vec::new();
     for (number, order) in (1..).zip(&orders) {
-        let body = json(order)?;
+        let body = encode_order(order)?;
         let (target, key) = match orders.len() {
             1 => ("/v1/seeds".to_owned(), key.to_owned()),
             _ => (format!("/v1/seeds?total={total}"), format!("{key}-{number}")),
         };
-        let sending = patiently(async || control.post_once(&target, body.clone(), &key).await);
-        views.push(sending.await.inspect_err(|_error| {
+        let result = with_retries(async || control.post_once(&target, body.clone(), &key).await);
+        views.push(result.await.inspect_err(|_error| {
             if !views.is_empty() {
-                let (all, ids) = (orders.len(), ids(&views));
-                notice(&format!(
+                let (all, ids) = (orders.len(), join_ids(&views));
+                print_notice(&format!(
                     "batch {number} of {all} was not accepted; stop the earlier ones with \
                      `meridian seed --cancel {ids}`"
                 ));
@@ -56,27 +57,27 @@ pub(super) async fn sent(
     Ok(views)
 }
 
-fn json(order: &SeedOrder) -> Result<Bytes, CommandError> {
+fn encode_order(order: &SeedOrder) -> Result<Bytes, CommandError> {
     let json = serde_json::to_vec(order).map_err(|error| CommandError::Failed(error.to_string()));
     json.map(Bytes::from)
 }
 
-/// Orders of at most `urls` URLs and `size` bytes as JSON.
-fn split(whole: SeedOrder, urls: usize, size: usize) -> Result<Vec<SeedOrder>, CommandError> {
-    let rest = SeedOrder { urls: Vec::new(), ..whole.clone() };
-    let frame = json(&rest)?.len() - 1; // the last URL has no comma
-    let (mut orders, mut length) = (vec![rest.clone()], frame);
-    for url in whole.urls {
-        let own = serde_json::to_vec(&url).map_or(0, |json| json.len()) + 1; // with a comma
+/// Splits a seed into orders of at most `urls` URLs and `size` bytes of JSON.
+fn split_order(seed: SeedOrder, urls: usize, size: usize) -> Result<Vec<SeedOrder>, CommandError> {
+    let template = SeedOrder { urls: Vec::new(), ..seed.clone() };
+    let overhead = encode_order(&template)?.len() - 1; // the last URL has no comma
+    let (mut orders, mut length) = (vec![template.clone()], overhead);
+    for url in seed.urls {
+        let url_len = serde_json::to_vec(&url).map_or(0, |json| json.len()) + 1; // with a comma
         if let Some(last) = orders.last_mut()
-            && (last.urls.is_empty() || last.urls.len() < urls && length + own <= size)
+            && (last.urls.is_empty() || last.urls.len() < urls && length + url_len <= size)
         {
             last.urls.push(url);
-            length += own;
+            length += url_len;
             continue;
         }
-        orders.push(SeedOrder { urls: vec![url], ..rest.clone() });
-        length = frame + own;
+        orders.push(SeedOrder { urls: vec![url], ..template.clone() });
+        length = overhead + url_len;
     }
     if orders.len() > MAX_ORDERS {
         let (count, all) =
@@ -91,8 +92,8 @@ fn split(whole: SeedOrder, urls: usize, size: usize) -> Result<Vec<SeedOrder>, C
     Ok(orders)
 }
 
-/// The orders with these `ids`.
-pub(super) async fn found(control: &Client, ids: &str) -> Result<Vec<SeedView>, CommandError> {
+/// Fetches the orders with these `ids`.
+pub(super) async fn fetch_orders(control: &Client, ids: &str) -> Result<Vec<SeedView>, CommandError> {
     let mut views = Vec::new();
     for id in ids.split(',') {
         views.push(control.get(&format!("/v1/seeds/{id}")).await?);
@@ -101,7 +102,7 @@ pub(super) async fn found(control: &Client, ids: &str) -> Result<Vec<SeedView>, 
 }
 
 /// Cancels the orders with these `ids`.
-pub(super) async fn cancelled(control: &Client, ids: &str) -> Result<Vec<SeedView>, CommandError> {
+pub(super) async fn cancel_orders(control: &Client, ids: &str) -> Result<Vec<SeedView>, CommandError> {
     let mut views = Vec::new();
     for id in ids.split(',') {
         views.push(control.delete(&format!("/v1/seeds/{id}")).await?);
@@ -109,8 +110,8 @@ pub(super) async fn cancelled(control: &Client, ids: &str) -> Result<Vec<SeedVie
     Ok(views)
 }
 
-/// Waits until all orders end. Edges fulfil the oldest first.
-pub(super) async fn followed(
+/// Waits until all orders end. Edges process the oldest first.
+pub(super) async fn wait_for_orders(
     control: &Client,
     mut views: Vec<SeedView>,
     bar: &ProgressBar,
@@ -118,18 +119,18 @@ pub(super) async fn followed(
     for number in 0..views.len() {
         while let Some(view) = views.get(number).filter(|view| view.state == SeedState::Running) {
             let target = format!("/v1/seeds/{}", view.id);
-            show(&views, bar);
-            sleep(LOOK).await;
-            let requests = patiently(async || control.get(&target).await).await;
-            let view = requests.inspect_err(|error| {
-                let ids = ids(&views);
-                notice(&format!(
+            show_progress(&views, bar);
+            sleep(POLL_INTERVAL).await;
+            let result = with_retries(async || control.get(&target).await).await;
+            let view = result.inspect_err(|error| {
+                let ids = join_ids(&views);
+                print_notice(&format!(
                     "{}; the seed continues: meridian seed --show {ids}",
-                    chain(error)
+                    error_chain(error)
                 ));
             })?;
-            if let Some(known) = views.get_mut(number) {
-                *known = view;
+            if let Some(slot) = views.get_mut(number) {
+                *slot = view;
             }
         }
     }
@@ -137,13 +138,13 @@ pub(super) async fn followed(
     Ok(views)
 }
 
-fn ids(views: &[SeedView]) -> String {
+fn join_ids(views: &[SeedView]) -> String {
     views.iter().map(|view| view.id.as_str()).collect::<Vec<_>>().join(",")
 }
 
-fn show(views: &[SeedView], bar: &ProgressBar) {
+fn show_progress(views: &[SeedView], bar: &ProgressBar) {
     let edges = || views.iter().flat_map(|view| &view.edges);
-    let sum = |of: fn(&SeedProgress) -> u64| edges().map(of).sum::<u64>();
+    let sum = |field: fn(&SeedProgress) -> u64| edges().map(field).sum::<u64>();
     let (stored, failed) = (sum(|edge| edge.stored), sum(|edge| edge.failed));
     bar.set_length(stored + failed + sum(|edge| edge.left));
     bar.set_position(stored + failed);
@@ -153,7 +154,7 @@ fn show(views: &[SeedView], bar: &ProgressBar) {
 }
 
 /// The state of a seed is that of its order with the lowest rank.
-fn rank(state: SeedState) -> u8 {
+fn state_rank(state: SeedState) -> u8 {
     match state {
         SeedState::Running => 0,
         SeedState::Cancelled => 1,
@@ -162,34 +163,34 @@ fn rank(state: SeedState) -> u8 {
     }
 }
 
-/// All orders as one; `None` without any.
-pub(super) fn together(views: Vec<SeedView>) -> Option<SeedView> {
-    let id = ids(&views);
+/// Merges the views of all orders into one; `None` if there are none.
+pub(super) fn merge_views(views: Vec<SeedView>) -> Option<SeedView> {
+    let id = join_ids(&views);
     let mut views = views.into_iter();
-    let mut whole = SeedView { id, ..views.next()? };
+    let mut merged = SeedView { id, ..views.next()? };
     for view in views {
-        if rank(view.state) < rank(whole.state) {
-            whole.state = view.state;
+        if state_rank(view.state) < state_rank(merged.state) {
+            merged.state = view.state;
         }
-        whole.urls += view.urls;
-        whole.replayed &= view.replayed;
-        whole.failures.extend(view.failures);
-        whole.differing.extend(view.differing);
+        merged.urls += view.urls;
+        merged.replayed &= view.replayed;
+        merged.failures.extend(view.failures);
+        merged.differing.extend(view.differing);
         for edge in view.edges {
-            match whole.edges.iter_mut().find(|known| known.edge == edge.edge) {
-                Some(known) => {
-                    known.stored += edge.stored;
-                    known.fetched += edge.fetched;
-                    known.failed += edge.failed;
-                    known.left += edge.left;
-                    known.bytes += edge.bytes;
-                    known.heard &= edge.heard;
+            match merged.edges.iter_mut().find(|sum| sum.edge == edge.edge) {
+                Some(sum) => {
+                    sum.stored += edge.stored;
+                    sum.fetched += edge.fetched;
+                    sum.failed += edge.failed;
+                    sum.left += edge.left;
+                    sum.bytes += edge.bytes;
+                    sum.heard &= edge.heard;
                 }
-                None => whole.edges.push(edge),
+                None => merged.edges.push(edge),
             }
         }
     }
-    Some(whole)
+    Some(merged)
 }
 
 #[cfg(test)]
@@ -197,7 +198,7 @@ mod tests {
     use meridian_control_wire::seed::{SeedOrder, SeedState, SeedUrl, SeedView};
     use serde_json::{Value, json};
 
-    use super::{MAX_ORDERS, json as bytes, sent, split, together};
+    use super::{MAX_ORDERS, encode_order as bytes, submit_orders, split_order, merge_views};
     use crate::client::Client;
     use crate::scripted::{Scripted, ok};
 
@@ -216,18 +217,18 @@ mod tests {
     #[test]
     fn long_seeds_take_several_orders() {
         let all = order(50_000);
-        let parts = split(all.clone(), 10_000, 1 << 20).unwrap();
+        let parts = split_order(all.clone(), 10_000, 1 << 20).unwrap();
         assert_eq!(parts.iter().map(|part| part.urls.len()).collect::<Vec<_>>(), [10_000; 5]);
         let urls: Vec<SeedUrl> = parts.iter().flat_map(|part| part.urls.clone()).collect();
         assert!(urls == all.urls && parts.iter().all(|part| part.regions == all.regions));
 
         let exact = bytes(&order(100)).unwrap().len();
-        assert_eq!(split(order(100), 10_000, exact).unwrap(), [order(100)]);
-        for part in split(order(1_000), 10_000, exact).unwrap() {
+        assert_eq!(split_order(order(100), 10_000, exact).unwrap(), [order(100)]);
+        for part in split_order(order(1_000), 10_000, exact).unwrap() {
             assert!(bytes(&part).unwrap().len() <= exact && part.urls.len() >= 99);
         }
-        assert_eq!(split(order(3), 10, 1).unwrap().len(), 3); // the replica tells which URL is too long
-        let error = split(order(MAX_ORDERS + 1), 1, 1 << 20).unwrap_err().to_string();
+        assert_eq!(split_order(order(3), 10, 1).unwrap().len(), 3); // the replica tells which URL is too long
+        let error = split_order(order(MAX_ORDERS + 1), 1, 1 << 20).unwrap_err().to_string();
         assert!(error.contains("51 URLs are too many"), "{error}");
     }
 
@@ -237,13 +238,13 @@ mod tests {
         let answers = [limits, view("a", "done", 2), view("b", "running", 1)].map(ok);
         let control = Scripted::start(answers).await;
         let client = Client::new(control.url(), None).unwrap();
-        let views = sent(&client, order(3), "mine").await.unwrap();
+        let views = submit_orders(&client, order(3), "mine").await.unwrap();
         let requests = control.requests();
         for (request, key) in requests.iter().skip(1).zip(["mine-1", "mine-2"]) {
             assert!(request.starts_with("POST /v1/seeds?total=3072 HTTP/1.1\r\n"), "{request}");
             assert!(request.contains(&format!("idempotency-key: {key}\r\n")), "{request}");
         }
-        let whole = together(views).unwrap();
+        let whole = merge_views(views).unwrap();
         assert_eq!((whole.id.as_str(), whole.state, whole.urls), ("a,b", SeedState::Running, 3));
         assert_eq!((whole.edges.len(), whole.edges[0].stored, whole.edges[0].bytes), (1, 3, 14));
     }
@@ -253,11 +254,11 @@ mod tests {
         let earlier = json!({"seeds": []}); // a replica that does not tell its limits
         let control = Scripted::start([earlier, view("a", "done", 2)].map(ok)).await;
         let client = Client::new(control.url(), None).unwrap();
-        let views = sent(&client, order(2), "mine").await.unwrap();
+        let views = submit_orders(&client, order(2), "mine").await.unwrap();
         let request = control.requests().remove(1);
         assert!(request.starts_with("POST /v1/seeds HTTP/1.1\r\n"), "{request}");
         assert!(request.contains("idempotency-key: mine\r\n"), "{request}");
         let alone: SeedView = serde_json::from_value(view("a", "done", 2)).unwrap();
-        assert_eq!(together(views), Some(alone));
+        assert_eq!(merge_views(views), Some(alone));
     }
 }

@@ -23,17 +23,17 @@ use serde::Serialize;
 use sha2::{Digest as _, Sha256};
 use tokio::task::{JoinSet, spawn_blocking};
 
-use crate::client::{Client, query_value};
-use crate::error::{CommandError, chain};
-use crate::publish::folder::Folder;
-use crate::seed::patience::patiently;
+use crate::client::{Client, encode_query};
+use crate::error::{CommandError, error_chain};
+use crate::publish::site_dir::SiteDir;
+use crate::seed::retry::with_retries;
 use crate::target::{EdgeAddress, Target};
 
 /// Concurrent uploads per edge.
-const LANES: usize = 4;
+const WORKERS_PER_EDGE: usize = 4;
 
-/// Time limit of one upload: 64 MiB at 9 Mbit/s.
-const UPLOAD: Duration = Duration::from_secs(60);
+/// Enough for 64 MiB at 9 Mbit/s.
+const UPLOAD_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The purge position of an edge when the content was created.
 const FILL_CURSOR: HeaderName = HeaderName::from_static("meridian-fill-cursor");
@@ -41,9 +41,9 @@ const FILL_CURSOR: HeaderName = HeaderName::from_static("meridian-fill-cursor");
 /// The hash of the content (RFC 9530 §3).
 const REPR_DIGEST: HeaderName = HeaderName::from_static("repr-digest");
 
-/// The result.
+/// The result of `--push`.
 #[derive(Debug, Serialize)]
-pub(super) struct Sent {
+pub(super) struct PushResult {
     pub(super) urls: u64,
     pub(super) pin_until: Option<Timestamp>,
     pub(super) edges: Vec<SeedProgress>,
@@ -52,15 +52,14 @@ pub(super) struct Sent {
 
 /// Settings for all files.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Terms {
-    /// How long they stay fresh.
-    pub(super) lifetime: HumanDuration,
+pub(super) struct PushOptions {
+    pub(super) ttl: HumanDuration,
     pub(super) pin_until: Option<Timestamp>,
 }
 
 /// An edge, and its purge position at the start.
 #[derive(Debug, Clone)]
-struct Receiver {
+struct PushTarget {
     edge: EdgeAddress,
     admin: Client,
     cursor: Option<HeaderValue>,
@@ -68,79 +67,79 @@ struct Receiver {
 
 /// Files by path, and the index of the next one to upload.
 #[derive(Debug)]
-struct Pile {
+struct FileQueue {
     files: Arc<[(String, PathBuf)]>,
     next: AtomicUsize,
 }
 
-/// Uploads all files below `folder` to `edges`. Runs within a `LocalSet`.
-pub(super) async fn push(
+/// Uploads all files below `dir` to `edges`. Runs within a `LocalSet`.
+pub(super) async fn push_dir(
     target: &Target,
     edges: Vec<EdgeAddress>,
-    folder: &Path,
-    terms: Terms,
+    dir: &Path,
+    options: PushOptions,
     bar: &ProgressBar,
-) -> Result<Sent, CommandError> {
+) -> Result<PushResult, CommandError> {
     let mut receivers = Vec::new();
     for edge in edges {
-        let admin = Client::of_edge(&edge.admin, target.edge_token())?;
-        let store: StoreView = patiently(async || admin.get("/v1/store").await).await?;
+        let admin = Client::for_edge(&edge.admin, target.edge_token())?;
+        let store: StoreView = with_retries(async || admin.get("/v1/store").await).await?;
         let cursor = store.cursor.and_then(|cursor| HeaderValue::from_str(cursor.as_str()).ok());
-        receivers.push(Receiver { edge, admin: admin.within(UPLOAD), cursor });
+        receivers.push(PushTarget { edge, admin: admin.with_timeout(UPLOAD_TIMEOUT), cursor });
     }
     // Read after the purge positions, so that no purge in between is missed.
-    let files = Folder::read(folder)?.files.into_iter().map(|(path, (file, _))| (path, file));
+    let files = SiteDir::read(dir)?.files.into_iter().map(|(path, (file, _))| (path, file));
     let files: Arc<[_]> = files.collect();
     bar.set_length(u64::try_from(files.len() * receivers.len()).unwrap_or(u64::MAX));
 
     let mut tasks = JoinSet::new();
     for receiver in receivers {
-        let pile = Arc::new(Pile { files: Arc::clone(&files), next: AtomicUsize::new(0) });
-        for _ in 0..LANES {
-            let lane = lane(receiver.clone(), Arc::clone(&pile), terms, bar.clone());
-            tasks.spawn_local(lane);
+        let queue = Arc::new(FileQueue { files: Arc::clone(&files), next: AtomicUsize::new(0) });
+        for _ in 0..WORKERS_PER_EDGE {
+            let worker = upload_worker(receiver.clone(), Arc::clone(&queue), options, bar.clone());
+            tasks.spawn_local(worker);
         }
     }
     let urls = u64::try_from(files.len()).unwrap_or(u64::MAX);
-    let mut sent = Sent { urls, pin_until: terms.pin_until, edges: vec![], failures: vec![] };
-    while let Some(ended) = tasks.join_next().await {
+    let mut result = PushResult { urls, pin_until: options.pin_until, edges: vec![], failures: vec![] };
+    while let Some(joined) = tasks.join_next().await {
         let (progress, failures) =
-            ended.map_err(|error| CommandError::Failed(error.to_string()))?;
-        sent.failures.extend(failures);
-        match sent.edges.iter_mut().find(|edge| edge.edge == progress.edge) {
+            joined.map_err(|error| CommandError::Failed(error.to_string()))?;
+        result.failures.extend(failures);
+        match result.edges.iter_mut().find(|edge| edge.edge == progress.edge) {
             Some(edge) => {
                 edge.stored += progress.stored;
                 edge.failed += progress.failed;
                 edge.bytes += progress.bytes;
             }
-            None => sent.edges.push(progress),
+            None => result.edges.push(progress),
         }
     }
-    sent.edges.sort_by(|one, other| one.edge.cmp(&other.edge));
-    sent.failures.sort_by(|one, other| (&one.url, &one.edge).cmp(&(&other.url, &other.edge)));
-    Ok(sent)
+    result.edges.sort_by(|one, other| one.edge.cmp(&other.edge));
+    result.failures.sort_by(|one, other| (&one.url, &one.edge).cmp(&(&other.url, &other.edge)));
+    Ok(result)
 }
 
 /// Uploads files until none is left.
-async fn lane(
-    to: Receiver,
-    pile: Arc<Pile>,
-    terms: Terms,
+async fn upload_worker(
+    to: PushTarget,
+    queue: Arc<FileQueue>,
+    options: PushOptions,
     bar: ProgressBar,
 ) -> (SeedProgress, Vec<SeedFailure>) {
     let (edge, region) = (to.edge.name.clone(), to.edge.region.clone());
     let (stored, fetched, failed, left, bytes, heard) = (0, 0, 0, 0, 0, true);
     let mut progress = SeedProgress { edge, region, stored, fetched, failed, left, bytes, heard };
     let mut failures = Vec::new();
-    while let Some((path, file)) = pile.files.get(pile.next.fetch_add(1, Ordering::Relaxed)) {
-        match send(&to, path, file, terms).await {
+    while let Some((path, file)) = queue.files.get(queue.next.fetch_add(1, Ordering::Relaxed)) {
+        match upload_file(&to, path, file, options).await {
             Ok(size) => {
                 progress.stored += 1;
                 progress.bytes += size;
             }
             Err(error) => {
                 progress.failed += 1;
-                let (edge, url, why) = (progress.edge.clone(), url(path).to_owned(), chain(&error));
+                let (edge, url, why) = (progress.edge.clone(), url_for(path).to_owned(), error_chain(&error));
                 failures.push(SeedFailure { edge, url, why });
             }
         }
@@ -149,12 +148,12 @@ async fn lane(
     (progress, failures)
 }
 
-/// An index.html gets the URL of its folder.
-fn url(path: &str) -> &str {
-    path.strip_suffix("index.html").filter(|folder| folder.ends_with('/')).unwrap_or(path)
+/// An `index.html` gets the URL of its directory.
+fn url_for(path: &str) -> &str {
+    path.strip_suffix("index.html").filter(|dir| dir.ends_with('/')).unwrap_or(path)
 }
 
-async fn send(to: &Receiver, path: &str, file: &Path, terms: Terms) -> Result<u64, CommandError> {
+async fn upload_file(to: &PushTarget, path: &str, file: &Path, options: PushOptions) -> Result<u64, CommandError> {
     let unreadable =
         |error| CommandError::Failed(format!("cannot read {}: {error}", file.display()));
     let read = file.to_owned();
@@ -162,27 +161,27 @@ async fn send(to: &Receiver, path: &str, file: &Path, terms: Terms) -> Result<u6
     let body = read.map_err(io::Error::other).flatten().map_err(unreadable)?;
     let content_type = content_type(path, &Probe::of(&body));
     let (size, body) = (body.len() as u64, bytes::Bytes::from(body));
-    let field = |text: String| {
+    let header = |text: String| {
         HeaderValue::try_from(text).map_err(|error| CommandError::Failed(error.to_string()))
     };
-    let mut fields = HeaderMap::new();
-    fields.insert(CONTENT_TYPE, content_type);
-    fields.insert(CACHE_CONTROL, field(format!("max-age={}", terms.lifetime.get().as_secs()))?);
+    let mut headers = HeaderMap::new();
+    headers.insert(CONTENT_TYPE, content_type);
+    headers.insert(CACHE_CONTROL, header(format!("max-age={}", options.ttl.get().as_secs()))?);
     let digest = STANDARD.encode(Sha256::digest(&body));
-    fields.insert(REPR_DIGEST, field(format!("sha-256=:{digest}:"))?);
-    fields.extend(to.cursor.iter().map(|cursor| (FILL_CURSOR, cursor.clone())));
-    let mut target = format!("/v1/stored?url={}", query_value(url(path)));
-    if let Some(until) = terms.pin_until {
-        target.push_str(&format!("&pin_until={}", query_value(&until.to_string())));
+    headers.insert(REPR_DIGEST, header(format!("sha-256=:{digest}:"))?);
+    headers.extend(to.cursor.iter().map(|cursor| (FILL_CURSOR, cursor.clone())));
+    let mut target = format!("/v1/stored?url={}", encode_query(url_for(path)));
+    if let Some(until) = options.pin_until {
+        target.push_str(&format!("&pin_until={}", encode_query(&until.to_string())));
     }
-    let put = async || to.admin.put_content(&target, body.clone(), &fields).await;
-    patiently(put).await?;
+    let put = async || to.admin.put_content(&target, body.clone(), &headers).await;
+    with_retries(put).await?;
     Ok(size)
 }
 
 #[cfg(test)]
 mod tests {
-    use super::url;
+    use super::url_for;
 
     #[test]
     fn index_pages_have_the_url_of_their_folder() {
@@ -192,7 +191,7 @@ mod tests {
             ("/a/b-index.html", "/a/b-index.html"),
         ];
         for (path, want) in rows {
-            assert_eq!(url(path), want);
+            assert_eq!(url_for(path), want);
         }
     }
 }

@@ -3,8 +3,8 @@
 //! They may be XML in any declared encoding, or lists of URLs, gzipped or not.
 //!
 //! # Invariants
-//! - It reads at most [`MAX_MAPS`] sitemaps, each once, so cycles end.
-//! - A sitemap from a server never names a file of this machine.
+//! - At most [`MAX_SITEMAPS`] sitemaps are read, each once, so cycles end.
+//! - A sitemap from a server cannot refer to a local file.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::path::Path;
@@ -19,38 +19,39 @@ use quick_xml::events::Event;
 use crate::client::Client;
 use crate::client::error::ClientError;
 use crate::error::CommandError;
-use crate::output::notice;
-use crate::seed::manifest::{LONGEST_LIST, manifest};
-use crate::typed;
+use crate::output::print_notice;
+use crate::seed::manifest::{MAX_LIST_SIZE, parse_manifest};
+use crate::url_input;
 
 /// Limit of nested sitemaps.
-const MAX_MAPS: usize = 1_000;
+const MAX_SITEMAPS: usize = 1_000;
 
-/// Limit of pages: what the control plane takes by default.
+/// Max pages: what the control plane accepts by default.
 const MAX_PAGES: usize = 500_000;
 
-/// Time limit for one sitemap: many sites write it for each request.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// Generous, because many sites generate their sitemap on each request.
+const FETCH_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The links in one document.
 #[derive(Debug, Default)]
-pub(crate) struct Map {
+pub(crate) struct Sitemap {
     pub(crate) pages: Vec<SeedUrl>,
-    pub(crate) maps: Vec<String>,
-    /// What may have been meant otherwise.
-    remarks: Vec<String>,
+    pub(crate) nested: Vec<String>,
+    /// Warnings about ambiguous lines.
+    warnings: Vec<String>,
 }
 
-/// A sitemap, and the server of the one that names it.
+/// A sitemap to read, and the server of the sitemap that refers to it.
 #[derive(Debug)]
-struct Place {
+struct SitemapRef {
     name: String,
     server: Option<Client>,
 }
 
-/// The pages of the sitemap at `place`: a file, or a URL. `ca`: a file with the authorities of `https` servers.
-pub(crate) async fn pages(place: &str, ca: Option<&Path>) -> Result<Vec<SeedUrl>, CommandError> {
-    collect_pages(place, None, ca).await
+/// The pages of the sitemap at `source`: a file or a URL. `ca` is a file with the CAs for `https`
+/// servers.
+pub(crate) async fn read_pages(source: &str, ca: Option<&Path>) -> Result<Vec<SeedUrl>, CommandError> {
+    collect_pages(source, None, ca).await
 }
 
 /// The pages of the sitemap at `path` of `server`. Nested sitemaps come from that server too, whatever host they name.
@@ -59,108 +60,109 @@ pub(crate) async fn read_pages_at(
     path: &str,
 ) -> Result<Vec<SeedUrl>, CommandError> {
     let server =
-        server.clone().within(PATIENCE).up_to(usize::try_from(LONGEST_LIST).unwrap_or(usize::MAX));
+        server.clone().with_timeout(FETCH_TIMEOUT).with_max_size(usize::try_from(MAX_LIST_SIZE).unwrap_or(usize::MAX));
     collect_pages(path, Some(&server), None).await
 }
 
 async fn collect_pages(
-    place: &str,
+    source: &str,
     only_server: Option<&Client>,
     ca: Option<&Path>,
 ) -> Result<Vec<SeedUrl>, CommandError> {
     let (mut pages, mut seen) = (Vec::new(), BTreeSet::new());
-    let mut next = VecDeque::from([Place { name: place.to_owned(), server: None }]);
-    while let Some(Place { name, server }) = next.pop_front() {
+    let mut queue = VecDeque::from([SitemapRef { name: source.to_owned(), server: None }]);
+    while let Some(SitemapRef { name, server }) = queue.pop_front() {
         if !seen.insert(name.clone()) {
             continue;
         }
-        let named = |rule: String| CommandError::Usage(format!("--sitemap {name}: {rule}"));
+        let invalid = |rule: String| CommandError::Usage(format!("--sitemap {name}: {rule}"));
         let (text, server) = match only_server {
             Some(server) => (fetch_from(server, &name).await?, Some(server.clone())),
-            None => fetched(&name, server, ca).await?,
+            None => load_sitemap(&name, server, ca).await?,
         };
-        let map = read(&text).map_err(named)?;
-        map.remarks.iter().for_each(|remark| notice(&format!("--sitemap {name}: {remark}")));
+        let map = parse_sitemap(&text).map_err(invalid)?;
+        map.warnings.iter().for_each(|warning| print_notice(&format!("--sitemap {name}: {warning}")));
         pages.extend(map.pages);
-        for one in map.maps {
-            let name = if one.contains("://") {
-                one
+        for link in map.nested {
+            let name = if link.contains("://") {
+                link
             } else if server.is_none() {
-                Path::new(&name).with_file_name(one).display().to_string()
+                Path::new(&name).with_file_name(link).display().to_string()
             } else {
-                return Err(named(format!("{one:?} must begin with http:// or https://")));
+                return Err(invalid(format!("{link:?} must begin with http:// or https://")));
             };
-            next.push_back(Place { name, server: server.clone() });
+            queue.push_back(SitemapRef { name, server: server.clone() });
         }
-        if seen.len() + next.len() > MAX_MAPS || pages.len() > MAX_PAGES {
-            let rule = format!("has more than {MAX_MAPS} nested sitemaps or {MAX_PAGES} pages");
-            return Err(CommandError::Usage(format!("--sitemap {place}: {rule}")));
+        if seen.len() + queue.len() > MAX_SITEMAPS || pages.len() > MAX_PAGES {
+            let rule = format!("has more than {MAX_SITEMAPS} nested sitemaps or {MAX_PAGES} pages");
+            return Err(CommandError::Usage(format!("--sitemap {source}: {rule}")));
         }
     }
     if pages.is_empty() {
-        return Err(CommandError::Usage(format!("--sitemap {place}: lists no page")));
+        return Err(CommandError::Usage(format!("--sitemap {source}: lists no page")));
     }
     Ok(pages)
 }
 
-/// The text that `server` has for the path of `place`.
-async fn fetch_from(server: &Client, place: &str) -> Result<String, CommandError> {
-    let path = place.split_once("://").map_or(place, |(_, rest)| {
+/// Fetches the path of `source` from `server`.
+async fn fetch_from(server: &Client, source: &str) -> Result<String, CommandError> {
+    let path = source.split_once("://").map_or(source, |(_, rest)| {
         rest.find('/').and_then(|start| rest.get(start..)).unwrap_or("/")
     });
-    let bytes = server.bytes(path).await?;
-    read_all_text(&*bytes, LONGEST_LIST)
-        .map_err(|error| CommandError::Usage(format!("--sitemap {place}: {error}")))
+    let bytes = server.get_bytes(path).await?;
+    read_all_text(&*bytes, MAX_LIST_SIZE)
+        .map_err(|error| CommandError::Usage(format!("--sitemap {source}: {error}")))
 }
 
-/// The text at `place`, and its server, if it has one. An `https://` sitemap that one over `http` names is read
-/// from the server of that one, because a site has all of them.
-async fn fetched(
-    place: &str,
+/// Loads the text at `source`, and returns it with its server, if it has one. An `https://` sitemap
+/// that an `http://` sitemap refers to is fetched from the latter's server, because one site serves
+/// all of its sitemaps.
+async fn load_sitemap(
+    source: &str,
     server: Option<Client>,
     ca: Option<&Path>,
 ) -> Result<(String, Option<Client>), CommandError> {
-    let named =
-        |error: &dyn std::fmt::Display| CommandError::Usage(format!("--sitemap {place}: {error}"));
-    let Some((scheme, rest)) = place.split_once("://") else {
-        let read = read_text_file(Path::new(place), LONGEST_LIST).map_err(|error| named(&error))?;
+    let invalid =
+        |error: &dyn std::fmt::Display| CommandError::Usage(format!("--sitemap {source}: {error}"));
+    let Some((scheme, rest)) = source.split_once("://") else {
+        let read = read_text_file(Path::new(source), MAX_LIST_SIZE).map_err(|error| invalid(&error))?;
         return Ok((read, None));
     };
     let (host, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
     let client = match server {
-        Some(server) if scheme == "https" && !server.is_https() => server.naming(host),
-        _ => Client::of_site(&format!("{scheme}://{host}"), ca)?
-            .within(PATIENCE)
-            .up_to(usize::try_from(LONGEST_LIST).unwrap_or(usize::MAX)),
+        Some(server) if scheme == "https" && !server.is_https() => server.with_host(host),
+        _ => Client::for_site(&format!("{scheme}://{host}"), ca)?
+            .with_timeout(FETCH_TIMEOUT)
+            .with_max_size(usize::try_from(MAX_LIST_SIZE).unwrap_or(usize::MAX)),
     };
-    let bytes = client.bytes(if path.is_empty() { "/" } else { path }).await;
+    let bytes = client.get_bytes(if path.is_empty() { "/" } else { path }).await;
     let bytes = bytes.map_err(|error| match error {
-        ClientError::Unproven { .. } => {
+        ClientError::Tls { .. } => {
             CommandError::Failed(format!("{error} (for this command: --ca FILE)"))
         }
         error => error.into(),
     })?;
-    Ok((read_all_text(&*bytes, LONGEST_LIST).map_err(|error| named(&error))?, Some(client)))
+    Ok((read_all_text(&*bytes, MAX_LIST_SIZE).map_err(|error| invalid(&error))?, Some(client)))
 }
 
 /// Reads the `<loc>` of every `<url>` and `<sitemap>`, or the lines of a plain list.
-pub(crate) fn read(text: &str) -> Result<Map, String> {
+pub(crate) fn parse_sitemap(text: &str) -> Result<Sitemap, String> {
     if !text.trim_start().starts_with('<') {
-        let list = manifest(text)?;
-        return Ok(Map { pages: list.urls, maps: Vec::new(), remarks: list.remarks });
+        let list = parse_manifest(text)?;
+        return Ok(Sitemap { pages: list.urls, nested: Vec::new(), warnings: list.warnings });
     }
     let mut reader = Reader::from_str(text);
     reader.config_mut().allow_dangling_amp = true; // `&` in a URL is often not escaped
     reader.config_mut().expand_empty_elements = true;
-    let mut open = Open::default();
+    let mut parser = SitemapParser::default();
     loop {
-        let event = reader.read_event().map_err(|error| match open.root.as_str() {
+        let event = reader.read_event().map_err(|error| match parser.root.as_str() {
             "html" | "HTML" => "is a web page, not a sitemap".to_owned(),
             _ => format!("line {}: is not XML: {error}", line_at(text, reader.error_position())),
         })?;
         match event {
-            Event::Eof => return open.end(),
-            event => open.take(&event, reader.buffer_position()).map_err(|(at, rule)| {
+            Event::Eof => return parser.finish(),
+            event => parser.on_event(&event, reader.buffer_position()).map_err(|(at, rule)| {
                 format!("line {}: {rule}", line_at(text, at)) // counted only here, for speed
             })?,
         }
@@ -173,47 +175,47 @@ fn line_at(text: &str, position: u64) -> usize {
     before.unwrap_or_default().iter().filter(|byte| **byte == b'\n').count() + 1
 }
 
-/// A document that is being read.
+/// The state of parsing one XML document.
 #[derive(Debug, Default)]
-struct Open {
-    map: Map,
+struct SitemapParser {
+    map: Sitemap,
     root: String,
     /// The open elements.
-    within: Vec<String>,
+    stack: Vec<String>,
     /// The content of an open `<loc>`, and where it begins.
     link: Option<(u64, String)>,
 }
 
-impl Open {
-    /// Takes an event that ends at `position`.
+impl SitemapParser {
+    /// Handles an XML event that ends at `position`.
     ///
     /// # Errors
-    /// The rule that a URL breaks, and its position.
-    fn take(&mut self, event: &Event<'_>, position: u64) -> Result<(), (u64, String)> {
+    /// The position of an invalid URL, and the reason.
+    fn on_event(&mut self, event: &Event<'_>, position: u64) -> Result<(), (u64, String)> {
         match (event, &mut self.link) {
             (Event::Start(element), _) => {
                 let name = element.local_name().as_ref().to_owned();
                 if name == "loc" {
                     self.link = Some((position, String::new()));
                 }
-                if self.within.is_empty() {
+                if self.stack.is_empty() {
                     self.root.clone_from(&name);
                 }
-                self.within.push(name);
+                self.stack.push(name);
             }
             (Event::Text(part), Some((_, url))) => url.push_str(part),
             (Event::CData(part), Some((_, url))) => url.push_str(part),
             (Event::GeneralRef(name), Some((_, url))) => match name.resolve_char_ref() {
-                Ok(Some(letter)) => url.push(letter),
+                Ok(Some(c)) => url.push(c),
                 _ => match resolve_predefined_entity(name) {
-                    Some(letter) => url.push_str(letter),
+                    Some(c) => url.push_str(c),
                     None => url.push_str(&format!("&{};", &**name)),
                 },
             },
             (Event::End(_), _) => {
-                self.within.pop();
+                self.stack.pop();
                 if let Some((at, url)) = self.link.take() {
-                    self.add(url.trim()).map_err(|rule| (at, rule))?;
+                    self.add_loc(url.trim()).map_err(|rule| (at, rule))?;
                 }
             }
             _ => {}
@@ -221,28 +223,28 @@ impl Open {
         Ok(())
     }
 
-    /// Adds the `<loc>` of the innermost element. Those of images and videos do not count.
-    fn add(&mut self, url: &str) -> Result<(), String> {
-        match self.within.last().map(String::as_str) {
+    /// Adds the `<loc>` of the innermost element. Those of images and videos are ignored.
+    fn add_loc(&mut self, url: &str) -> Result<(), String> {
+        match self.stack.last().map(String::as_str) {
             Some("url") => {
                 let is_path = url.starts_with('/') && !url.starts_with("//");
                 if !is_path && !url.contains("://") {
                     return Err(format!("{url:?} must begin with http:// or https://"));
                 }
-                self.map.pages.push(SeedUrl::new(typed::url(url)?)?);
+                self.map.pages.push(SeedUrl::new(url_input::parse_url(url)?)?);
             }
-            Some("sitemap") => self.map.maps.push(url.to_owned()),
+            Some("sitemap") => self.map.nested.push(url.to_owned()),
             _ => {}
         }
         Ok(())
     }
 
-    fn end(self) -> Result<Map, String> {
-        let Self { map, root, within, .. } = self;
+    fn finish(self) -> Result<Sitemap, String> {
+        let Self { map, root, stack, .. } = self;
         let is_known = matches!(root.as_str(), "urlset" | "sitemapindex");
-        match within.last() {
+        match stack.last() {
             Some(name) => Err(format!("ends within <{name}>: a part is missing")),
-            None if is_known || !map.pages.is_empty() || !map.maps.is_empty() => Ok(map),
+            None if is_known || !map.pages.is_empty() || !map.nested.is_empty() => Ok(map),
             None => Err(format!("is <{root}>, but a sitemap is <urlset> or <sitemapindex>")),
         }
     }
@@ -255,7 +257,7 @@ mod tests {
     use flate2::Compression;
     use flate2::write::GzEncoder;
 
-    use super::{pages, read};
+    use super::{read_pages, parse_sitemap};
     use crate::scripted::{Reaction, Scripted};
 
     fn gzipped(bytes: &[u8]) -> Vec<u8> {
@@ -275,7 +277,7 @@ mod tests {
     }
 
     async fn found(place: &str) -> Result<Vec<String>, String> {
-        let pages = pages(place, None).await.map_err(|error| error.to_string())?;
+        let pages = read_pages(place, None).await.map_err(|error| error.to_string())?;
         Ok(pages.into_iter().map(|page| page.url).collect())
     }
 
@@ -290,9 +292,9 @@ mod tests {
               <url><loc>http://h.example/b</loc></url>
             </urlset>"#;
         let urls: Vec<String> =
-            read(text).unwrap().pages.into_iter().map(|page| page.url).collect();
+            parse_sitemap(text).unwrap().pages.into_iter().map(|page| page.url).collect();
         assert_eq!(urls, ["http://h.example/a?b=1&c=2", "http://h.example/b"]);
-        assert_eq!(read(&index(&["http://h/1.xml"])).unwrap().maps, ["http://h/1.xml"]);
+        assert_eq!(parse_sitemap(&index(&["http://h/1.xml"])).unwrap().nested, ["http://h/1.xml"]);
     }
 
     #[tokio::test]
@@ -369,7 +371,7 @@ mod tests {
             ("not found".to_owned(), "line 1: \"not found\" is not a URL"),
         ];
         for (text, want) in rows {
-            let error = read(&text).unwrap_err();
+            let error = parse_sitemap(&text).unwrap_err();
             assert!(error.contains(want), "{text}: {error}");
         }
     }

@@ -1,4 +1,5 @@
-//! Finds out whether the edges use a site. Only they know whether its hosts are free and its origins allowed.
+//! Confirms that the edges use a site. Only they can check that its hosts are free and its origins
+//! allowed.
 
 use std::convert::Infallible;
 use std::time::{Duration, Instant};
@@ -14,8 +15,8 @@ use tokio::time::sleep;
 use crate::client::Client;
 use crate::client::error::ClientError;
 use crate::config::site::list_visible_edges;
-use crate::error::{CommandError, chain};
-use crate::output::notice;
+use crate::error::{CommandError, error_chain};
+use crate::output::print_notice;
 use crate::target::{ADMIN_TOKEN_VARIABLE, Target};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -29,11 +30,11 @@ pub(super) struct Confirmation<'c> {
 struct Edge {
     name: String,
     client: Client,
-    /// Why it had rejected an earlier version.
+    /// Why the edge had rejected an earlier version.
     old_rejection: Option<String>,
 }
 
-/// The names of the sites at the first edge that answers.
+/// The names of the sites at the first edge that responds.
 pub(super) async fn list_site_names(target: &Target) -> Result<Vec<String>, CommandError> {
     for edge in list_visible_edges(target).await? {
         if let Ok(status) = target.edge_reader(&edge)?.get::<EdgeStatus>("/v1/status").await {
@@ -46,21 +47,21 @@ pub(super) async fn list_site_names(target: &Target) -> Result<Vec<String>, Comm
 async fn find_rejection(client: &Client, site: &SiteName) -> Result<Option<String>, CommandError> {
     let mut problems = client.get::<EdgeStatus>("/v1/status").await?.problems.into_iter().flatten();
     Ok(problems
-        .find(|one| one.code == "site_rejected" && one.subject == site.as_str())
-        .map(|one| one.message))
+        .find(|problem| problem.code == "site_rejected" && problem.subject == site.as_str())
+        .map(|problem| problem.message))
 }
 
 fn skip_edge(name: &str, error: &CommandError) {
-    let why = match error {
-        CommandError::Client(ClientError::Refused {
+    let reason = match error {
+        CommandError::Client(ClientError::Rejected {
             status: StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN,
             ..
         }) => format!(
             "it requires a token with the scope operate; with --control, set {ADMIN_TOKEN_VARIABLE}"
         ),
-        error => chain(error),
+        error => error_chain(error),
     };
-    notice(&format!("not waiting for {name}: {why}"));
+    print_notice(&format!("not waiting for {name}: {reason}"));
 }
 
 /// Edges show secrets encrypted or as placeholders.
@@ -70,19 +71,19 @@ fn remove_secrets(mut site: Value) -> Value {
 }
 
 /// An edge of an earlier release shows access rules in their long form.
-fn is_same_site(shown: &Value, wanted: &Value) -> bool {
-    let mut short = shown.clone();
+fn is_same_site(actual: &Value, wanted: &Value) -> bool {
+    let mut short = actual.clone();
     shorten_long_forms(&mut short);
-    shown == wanted || short == *wanted
+    actual == wanted || short == *wanted
 }
 
 impl<'c> Confirmation<'c> {
-    /// Call it before the site is written. Edges that cannot be asked are left out, with a notice.
+    /// Call before the site is written. Edges that cannot be queried are skipped, with a notice.
     pub(super) async fn begin(target: &Target, site: &'c SiteName) -> Result<Self, CommandError> {
         let mut edges = Vec::new();
         for edge in list_visible_edges(target).await? {
             let (name, client) =
-                (edge.name.to_string(), Client::of_edge(&edge.admin, target.find_admin_token())?);
+                (edge.name.to_string(), Client::for_edge(&edge.admin, target.find_admin_token())?);
             match find_rejection(&client, site).await {
                 Ok(old_rejection) => edges.push(Edge { name, client, old_rejection }),
                 Err(error) => skip_edge(&name, &error),
@@ -106,21 +107,21 @@ impl<'c> Confirmation<'c> {
         for Edge { name, client, old_rejection } in self.edges {
             loop {
                 match client.get(&format!("/v1/sites/{site}")).await.map(remove_secrets) {
-                    Ok(shown) if is_same_site(&shown, &wanted) => break done.push(name),
-                    Err(error) if !error.is_missing() => {
+                    Ok(actual) if is_same_site(&actual, &wanted) => break done.push(name),
+                    Err(error) if !error.is_not_found() => {
                         break skip_edge(&name, &error.into());
                     }
                     Ok(_) | Err(_) => {}
                 }
-                let (rejection, is_late) =
+                let (rejection, timed_out) =
                     (find_rejection(&client, site).await?, Instant::now() >= deadline);
-                if let Some(why) =
-                    rejection.filter(|why| is_late || Some(why) != old_rejection.as_ref())
+                if let Some(reason) =
+                    rejection.filter(|reason| timed_out || Some(reason) != old_rejection.as_ref())
                 {
                     return Err(CommandError::Failed(format!(
-                        "site {site} is written, but {name} rejects it and keeps what it had: {why}"
+                        "site {site} is written, but {name} rejects it and keeps what it had: {reason}"
                     )));
-                } else if is_late {
+                } else if timed_out {
                     return Err(CommandError::Failed(format!(
                         "site {site} is written, but {name} does not use it yet"
                     )));

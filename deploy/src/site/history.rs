@@ -12,7 +12,7 @@ use serde_json::json;
 use crate::cli::site::{SiteDiffArgs, SiteNameArgs, SiteRollbackArgs};
 use crate::client::error::ClientError;
 use crate::error::CommandError;
-use crate::output::{Format, notice, write_result};
+use crate::output::{Format, print_notice, write_result};
 use crate::site::confirm::Confirmation;
 use crate::table::Table;
 use crate::target::Target;
@@ -20,10 +20,10 @@ use crate::target::Target;
 /// Timeout of one rollback request, which includes the replica's wait for edges.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// An older replica says only that it has no such endpoint.
+/// Adds a hint for an older replica, which only reports that it has no such endpoint.
 pub(super) fn explain_error(error: ClientError) -> CommandError {
-    if error.is_missing() && error.to_string().contains("no endpoint") {
-        notice("this replica or the leader is too old for this command: upgrade it");
+    if error.is_not_found() && error.to_string().contains("no endpoint") {
+        print_notice("this replica or the leader is too old for this command: upgrade it");
     }
     error.into()
 }
@@ -31,17 +31,17 @@ pub(super) fn explain_error(error: ClientError) -> CommandError {
 pub(super) async fn print_history(args: &SiteNameArgs) -> Result<(), CommandError> {
     let (target, path) = (Target::find(&args.target)?, format!("/v1/sites/{}/history", args.name));
     let history: SiteHistory = target.control.get(&path).await.map_err(explain_error)?;
-    write_result(&history, Format::of(args.target.json), |history| {
+    write_result(&history, Format::from_flag(args.target.json), |history| {
         let mut table =
-            Table::default().numbers("revision").words("time").words("token").words("change");
-        for (index, one) in history.revisions.iter().enumerate() {
-            let [at, by] = [&one.at, &one.by]
+            Table::default().num_col("revision").text_col("time").text_col("token").text_col("change");
+        for (index, entry) in history.revisions.iter().enumerate() {
+            let [at, by] = [&entry.at, &entry.by]
                 .map(|text| text.as_deref().unwrap_or("-").escape_debug().to_string());
-            table.row([
-                one.revision.to_string(),
+            table.add_row([
+                entry.revision.to_string(),
                 at,
                 by,
-                describe_change(history.revisions.get(index + 1), one),
+                describe_change(history.revisions.get(index + 1), entry),
             ]);
         }
         table.to_string()
@@ -50,8 +50,8 @@ pub(super) async fn print_history(args: &SiteNameArgs) -> Result<(), CommandErro
 
 /// The kind of a change, or the keys of the site file that it has changed.
 fn describe_change(old: Option<&SiteRevision>, new: &SiteRevision) -> String {
-    let parse = |one: &SiteRevision| {
-        format_site_file(one.value.as_ref()?).ok()?.parse::<toml::Table>().ok()
+    let parse = |entry: &SiteRevision| {
+        format_site_file(entry.value.as_ref()?).ok()?.parse::<toml::Table>().ok()
     };
     match (new.restores, old.map(parse), parse(new)) {
         (Some(restored), ..) => format!("rollback to {restored}"),
@@ -74,7 +74,7 @@ pub(super) async fn print_diff(args: &SiteDiffArgs) -> Result<(), CommandError> 
         query.filter_map(|(key, number)| Some(format!("{key}={}", number?))).collect();
     let path = format!("/v1/sites/{name}/diff?{}", query.join("&"));
     let diff: SiteDiff = target.control.get(&path).await.map_err(explain_error)?;
-    write_result(&diff, Format::of(args.target.json), |SiteDiff { from, to, diff }| {
+    write_result(&diff, Format::from_flag(args.target.json), |SiteDiff { from, to, diff }| {
         match diff.strip_suffix('\n') {
             Some(hunks) => format!("--- {name} revision {from}\n+++ {name} revision {to}\n{hunks}"),
             None => format!("revisions {from} and {to} have the same settings"),
@@ -93,14 +93,14 @@ pub(super) async fn roll_back(args: &SiteRollbackArgs) -> Result<(), CommandErro
         ))
     })?;
     let from = revisions.first().map(|newest| newest.revision);
-    let order = RollbackRequest { to, from, keep_cached: args.keep_cached };
+    let request = RollbackRequest { to, from, keep_cached: args.keep_cached };
     let confirmation = Confirmation::begin(&target, name).await?;
-    let control = target.control.within(REQUEST_TIMEOUT);
+    let control = target.control.with_timeout(REQUEST_TIMEOUT);
     let path = format!("/v1/sites/{name}/rollback?ack=effective");
-    let advise = || notice(&format!("to finish it: meridian site rollback {name} --to {to}"));
+    let advise = || print_notice(&format!("to finish it: meridian site rollback {name} --to {to}"));
     let send = async || {
-        let receipt = control.post::<RollbackReceipt>(&path, &order).await;
-        if receipt.as_ref().is_err_and(ClientError::may_have_happened) {
+        let receipt = control.post::<RollbackReceipt>(&path, &request).await;
+        if receipt.as_ref().is_err_and(ClientError::may_have_applied) {
             advise();
         }
         receipt.map_err(explain_error)
@@ -112,7 +112,7 @@ pub(super) async fn roll_back(args: &SiteRollbackArgs) -> Result<(), CommandErro
     let RollbackReceipt { revision, purge, .. } = send().await?;
     let result =
         json!({"site": name, "revision": revision, "restores": to, "edges": edges, "purge": purge});
-    write_result(&result, Format::of(args.write.target.json), |_| {
+    write_result(&result, Format::from_flag(args.write.target.json), |_| {
         let cache = purge.as_ref().map_or("not purged".to_owned(), |purge| {
             format!("purged at {} of {} edges", purge.edges.acked, purge.edges.total)
         });

@@ -25,13 +25,13 @@ use crate::site::test::edge::TestEdge;
 use crate::site::test::file::TestFile;
 use crate::site::test::report::{Report, TestResult};
 
-const MAX_FILE: u64 = 1 << 20;
+const MAX_FILE_SIZE: u64 = 1 << 20;
 
 pub(super) async fn run_tests(args: &SiteTestArgs) -> Result<(), CommandError> {
     let (name, text) = match (&args.tests, args.preset) {
         (Some(path), _) => {
             let unreadable = |error| CommandError::Usage(format!("{}: {error}", path.display()));
-            (path.display().to_string(), read_text_file(path, MAX_FILE).map_err(unreadable)?)
+            (path.display().to_string(), read_text_file(path, MAX_FILE_SIZE).map_err(unreadable)?)
         }
         (None, Some(preset)) if args.print => return write_text(preset.test_file()),
         (None, Some(preset)) => {
@@ -45,18 +45,18 @@ pub(super) async fn run_tests(args: &SiteTestArgs) -> Result<(), CommandError> {
         TestFile::parse(&text).map_err(|rule| CommandError::Usage(format!("{name}: {rule}")))?;
     let (site, mut tests) = (read_site(args)?, Vec::new());
     for test in &file.test {
-        let (began, edge) = (sys::now(), TestEdge::start(&site, args.host.as_deref())?);
+        let (started_at, edge) = (sys::now(), TestEdge::start(&site, args.host.as_deref())?);
         let failure = steps::run_test(&edge, test.get_ref()).await.err();
         edge.stop().await?;
         let failure = failure.map(|failure| failure.locate(&text, test.span().start));
-        let seconds = sys::now().saturating_duration_since(began).as_secs_f64();
+        let seconds = sys::now().saturating_duration_since(started_at).as_secs_f64();
         tests.push(TestResult { name: test.get_ref().name.clone(), seconds, failure });
     }
     let report = Report::new(name, tests);
     if let Some(path) = &args.junit {
         write_file(path, &report.format_junit())?;
     }
-    write_result(&report, Format::of(args.json), Report::format_text)?;
+    write_result(&report, Format::from_flag(args.json), Report::format_text)?;
     match report.failed {
         0 => Ok(()),
         failed => {
@@ -66,8 +66,8 @@ pub(super) async fn run_tests(args: &SiteTestArgs) -> Result<(), CommandError> {
 }
 
 fn read_site(args: &SiteTestArgs) -> Result<Site, CommandError> {
-    let beside = args.tests.as_ref().map(|tests| tests.with_file_name("site.toml"));
-    let file = args.site.clone().or(beside.filter(|file| file.is_file()));
+    let adjacent = args.tests.as_ref().map(|tests| tests.with_file_name("site.toml"));
+    let file = args.site.clone().or(adjacent.filter(|file| file.is_file()));
     build_site(file.as_deref(), args.origin.as_ref(), args.preset)
 }
 
@@ -102,9 +102,9 @@ pub(crate) fn build_site(
         site.upstream.retain(|upstream| used.iter().any(|name| name == upstream.name.as_str()));
         site.s3 = site.s3.take().filter(|_| site.has_bucket_url());
     }
-    let mut found = Vec::new();
+    let mut violations = Vec::new();
     site.preset = preset;
-    site.expand_preset(&KeyPath::root("--preset"), &mut found);
-    Violations::check_empty(found)?;
+    site.expand_preset(&KeyPath::root("--preset"), &mut violations);
+    Violations::check_empty(violations)?;
     Ok(site)
 }

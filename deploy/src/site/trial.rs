@@ -17,7 +17,7 @@ use crate::cli::site::SiteTryArgs;
 use crate::client::error::ClientError;
 use crate::error::CommandError;
 use crate::numbers::{format_count, format_percent};
-use crate::output::{Format, notice};
+use crate::output::{Format, print_notice};
 use crate::purge::random_key;
 use crate::run::Signals;
 use crate::table::Table;
@@ -27,22 +27,22 @@ use crate::traffic::text::{escape_text, write_escaped};
 /// Pause between two polls.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Conflicts that the text lists.
+/// Max conflicts in the text output.
 const MAX_EXAMPLES: usize = 10;
 
 /// The trial at all edges.
 struct Trial {
     path: String,
     id: String,
-    parts: Vec<Part>,
-    /// Edges that never began it.
+    trials: Vec<EdgeTrial>,
+    /// Edges at which the trial never started.
     absent: Vec<Unreachable>,
 }
 
 /// The trial at one edge.
-struct Part {
+struct EdgeTrial {
     edge: Edge,
-    /// The last one received, so that an edge that fails does not hide its conflicts.
+    /// The last report received, so that an edge that fails later does not hide its conflicts.
     report: TrialReport,
     /// Why the last call failed.
     error: Option<String>,
@@ -50,81 +50,81 @@ struct Part {
 
 /// The result, summed over the edges.
 #[derive(Debug, Default, Serialize)]
-struct Outcome {
+struct TrialOutcome {
     site: String,
     edges: usize,
     unreachable: Vec<Unreachable>,
     requests: u64,
     skipped: u64,
-    current: Version,
-    proposed: Version,
+    current: VersionStats,
+    proposed: VersionStats,
     conflicts: u64,
     examples: Vec<Conflict>,
 }
 
 /// What one version of the site would have done.
 #[derive(Debug, Default, Serialize)]
-struct Version {
+struct VersionStats {
     hit_ratio: f64,
     #[serde(flatten)]
     counts: TrialCounts,
 }
 
 pub(super) async fn try_site(args: &SiteTryArgs, mut site: Site) -> Result<(), CommandError> {
-    let length = args.duration.get();
-    if length < Duration::from_secs(1) {
+    let duration = args.duration.get();
+    if duration < Duration::from_secs(1) {
         return Err(CommandError::Usage("--for must be at least 1s".to_owned()));
     }
     if site.function.take().is_some() {
-        notice("the site's function is left out: trials do not run functions");
+        print_notice("the site's function is left out: trials do not run functions");
     }
     let edges = find_edges(&args.single, &args.target).await?;
-    let mut signals = Signals::new(|| notice("SIGHUP ignored"))?;
-    let order =
-        TrialRequest { id: random_key(), site: without_defaults(&site), seconds: length.as_secs() };
-    let mut trial = Trial::start(edges, args.name.as_str(), &order).await?;
-    notice(&format!(
+    let mut signals = Signals::new(|| print_notice("SIGHUP ignored"))?;
+    let request =
+        TrialRequest { id: random_key(), site: without_defaults(&site), seconds: duration.as_secs() };
+    let mut trial = Trial::start(edges, args.name.as_str(), &request).await?;
+    print_notice(&format!(
         "trying {} on live traffic at {} for {}; Ctrl-C ends it early",
         args.file.display(),
-        format_count(trial.parts.len() as u64, "edge"),
+        format_count(trial.trials.len() as u64, "edge"),
         args.duration,
     ));
     tokio::select! {
-        () = trial.wait_for_end(length, args.requests.map_or(u64::MAX, u64::from)) => {}
-        _ = signals.next() => {}
+        () = trial.wait_for_end(duration, args.requests.map_or(u64::MAX, u64::from)) => {}
+        _ = signals.recv() => {}
     }
     trial.stop().await;
     let outcome = trial.summarize(args.name.as_str());
     warn_of_edges(&outcome.unreachable);
-    write_escaped(&outcome, Format::of(args.target.json), format_outcome)?;
-    judge_outcome(&outcome).map_err(CommandError::Failed)
+    write_escaped(&outcome, Format::from_flag(args.target.json), format_outcome)?;
+    check_outcome(&outcome).map_err(CommandError::Failed)
 }
 
 impl Trial {
-    /// Goes on without edges that are down or too old, but not if an edge rejects the order.
-    async fn start(edges: Vec<Edge>, site: &str, order: &TrialRequest) -> Result<Self, CommandError> {
+    /// Skips edges that are down or too old, but fails if an edge rejects the request.
+    async fn start(edges: Vec<Edge>, site: &str, request: &TrialRequest) -> Result<Self, CommandError> {
         let path = format!("/v1/trials/{site}");
         let calls = edges.into_iter().map(|edge| {
-            let (path, order) = (path.clone(), json!(order));
-            async move { (edge.api.put(&path, &order).await, edge) }
+            let (path, request) = (path.clone(), json!(request));
+            async move { (edge.api.put(&path, &request).await, edge) }
         });
-        let answers = run_calls(calls).await;
-        let mut trial = Self { path, id: order.id.clone(), parts: Vec::new(), absent: Vec::new() };
+        let responses = run_calls(calls).await;
+        let mut trial = Self { path, id: request.id.clone(), trials: Vec::new(), absent: Vec::new() };
         let mut is_rejected = false;
-        for (answer, edge) in answers {
-            match answer {
+        for (response, edge) in responses {
+            match response {
                 Ok(_) => {
                     let report = TrialReport { running: true, ..TrialReport::default() };
-                    trial.parts.push(Part { edge, report, error: None });
+                    trial.trials.push(EdgeTrial { edge, report, error: None });
                 }
                 Err(error) => {
-                    is_rejected |= !error.may_pass() && !error.is_missing();
+                    is_rejected |= !error.is_retryable() && !error.is_not_found();
                     let error = describe_error(&error);
                     trial.absent.push(Unreachable { edge: edge.name, error });
                 }
             }
         }
-        if is_rejected || trial.parts.is_empty() {
+        if is_rejected || trial.trials.is_empty() {
             trial.stop().await;
             warn_of_edges(&trial.absent);
             return Err(CommandError::Failed("the trial did not start".to_owned()));
@@ -132,11 +132,11 @@ impl Trial {
         Ok(trial)
     }
 
-    async fn wait_for_end(&mut self, length: Duration, requests: u64) {
+    async fn wait_for_end(&mut self, duration: Duration, requests: u64) {
         let start = Instant::now();
-        while start.elapsed() < length
-            && self.parts.iter().any(|part| part.report.running)
-            && self.parts.iter().map(|part| part.report.requests).sum::<u64>() < requests
+        while start.elapsed() < duration
+            && self.trials.iter().any(|trial| trial.report.running)
+            && self.trials.iter().map(|trial| trial.report.requests).sum::<u64>() < requests
         {
             sleep(POLL_INTERVAL).await;
             self.poll().await;
@@ -144,34 +144,34 @@ impl Trial {
     }
 
     async fn poll(&mut self) {
-        let calls = self.parts.iter().map(|part| {
-            let (client, path) = (part.edge.api.clone(), self.path.clone());
+        let calls = self.trials.iter().map(|trial| {
+            let (client, path) = (trial.edge.api.clone(), self.path.clone());
             async move { client.get(&path).await }
         });
-        let answers = run_calls(calls).await;
-        for (part, answer) in self.parts.iter_mut().zip(answers) {
-            part.record_answer(answer, &self.id);
+        let responses = run_calls(calls).await;
+        for (trial, response) in self.trials.iter_mut().zip(responses) {
+            trial.record_response(response, &self.id);
         }
     }
 
     /// Polls first, because a DELETE would also end a trial that has replaced this one.
     async fn stop(&mut self) {
         self.poll().await;
-        let own: Vec<_> = self.parts.iter_mut().filter(|part| part.error.is_none()).collect();
-        let calls = own.iter().map(|part| {
-            let (client, path) = (part.edge.api.clone(), self.path.clone());
+        let ours: Vec<_> = self.trials.iter_mut().filter(|trial| trial.error.is_none()).collect();
+        let calls = ours.iter().map(|trial| {
+            let (client, path) = (trial.edge.api.clone(), self.path.clone());
             async move { client.delete(&path).await }
         });
-        let answers = run_calls(calls).await;
-        for (part, answer) in own.into_iter().zip(answers) {
-            part.record_answer(answer, &self.id);
+        let responses = run_calls(calls).await;
+        for (trial, response) in ours.into_iter().zip(responses) {
+            trial.record_response(response, &self.id);
         }
     }
 
-    fn summarize(self, site: &str) -> Outcome {
-        let (site, edges, unreachable) = (site.to_owned(), self.parts.len(), self.absent);
-        let mut sum = Outcome { site, edges, unreachable, ..Outcome::default() };
-        for Part { edge, report, error } in self.parts {
+    fn summarize(self, site: &str) -> TrialOutcome {
+        let (site, edges, unreachable) = (site.to_owned(), self.trials.len(), self.absent);
+        let mut sum = TrialOutcome { site, edges, unreachable, ..TrialOutcome::default() };
+        for EdgeTrial { edge, report, error } in self.trials {
             sum.unreachable.extend(error.map(|error| Unreachable { edge: edge.name, error }));
             sum.requests += report.requests;
             sum.skipped += report.skipped;
@@ -186,11 +186,11 @@ impl Trial {
     }
 }
 
-impl Part {
-    fn record_answer(&mut self, answer: Result<TrialReport, ClientError>, id: &str) {
-        match answer {
+impl EdgeTrial {
+    fn record_response(&mut self, response: Result<TrialReport, ClientError>, id: &str) {
+        match response {
             Ok(report) if report.id == id => (self.report, self.error) = (report, None),
-            Err(error) if !error.is_missing() => self.error = Some(describe_error(&error)),
+            Err(error) if !error.is_not_found() => self.error = Some(describe_error(&error)),
             Ok(_) | Err(_) => {
                 self.report.running = false;
                 self.error = Some("it no longer has the trial; has it restarted?".to_owned());
@@ -199,7 +199,7 @@ impl Part {
     }
 }
 
-impl Version {
+impl VersionStats {
     /// `requests` includes those of `more`.
     fn add_counts(&mut self, more: TrialCounts, requests: u64) {
         self.counts.hits += more.hits;
@@ -209,7 +209,7 @@ impl Version {
     }
 }
 
-fn judge_outcome(outcome: &Outcome) -> Result<(), String> {
+fn check_outcome(outcome: &TrialOutcome) -> Result<(), String> {
     if outcome.conflicts > 0 {
         let requests = format_count(outcome.conflicts, "request");
         Err(format!("do not apply this file: {requests} would have got a wrong response"))
@@ -220,7 +220,7 @@ fn judge_outcome(outcome: &Outcome) -> Result<(), String> {
     }
 }
 
-fn format_outcome(outcome: &Outcome) -> String {
+fn format_outcome(outcome: &TrialOutcome) -> String {
     let requests = format_count(outcome.requests, "request");
     let mut text =
         format!("{}: {requests} at {}", outcome.site, format_count(outcome.edges as u64, "edge"));
@@ -231,20 +231,20 @@ fn format_outcome(outcome: &Outcome) -> String {
         return text;
     }
     let mut table =
-        Table::default().words("").numbers("hit ratio").numbers("refused").numbers("redirected");
+        Table::default().text_col("").num_col("hit ratio").num_col("refused").num_col("redirected");
     for (name, version) in [("current", &outcome.current), ("proposed", &outcome.proposed)] {
         let TrialCounts { refused, redirected, .. } = version.counts;
         let ratio = format_percent(version.hit_ratio);
-        table.row([name.to_owned(), ratio, refused.to_string(), redirected.to_string()]);
+        table.add_row([name.to_owned(), ratio, refused.to_string(), redirected.to_string()]);
     }
     text += &format!("\n\n{table}\nBoth began with an empty cache. ");
     if outcome.conflicts == 0 {
         return text + "No conflicts.";
     }
     let conflicts = format_count(outcome.conflicts, "conflict");
-    let mut table = Table::default().words("url").words("requests differed in");
+    let mut table = Table::default().text_col("url").text_col("requests differed in");
     for Conflict { url, inputs } in outcome.examples.iter().take(MAX_EXAMPLES) {
-        table.row([escape_text(url), escape_text(&inputs.join(" "))]);
+        table.add_row([escape_text(url), escape_text(&inputs.join(" "))]);
     }
     format!("{text}{conflicts}: different responses would share a cache key.\n\n{table}")
 }
@@ -259,7 +259,7 @@ mod tests {
         let edges = listeners.iter().enumerate().map(|(index, listener)| Edge {
             name: format!("edge-{index}"),
             region: "fra".to_owned(),
-            api: Client::of_edge(listener.url(), None).unwrap(),
+            api: Client::for_edge(listener.url(), None).unwrap(),
         });
         let order = TrialRequest { id: "own".to_owned(), site: json!({}), seconds: 60 };
         Trial::start(edges.collect(), "shop", &order).await
@@ -296,6 +296,6 @@ mod tests {
         let outcome = trial.summarize("shop");
         assert_eq!((outcome.requests, outcome.proposed.hit_ratio), (40, 0.75));
         assert!(outcome.unreachable.iter().map(|one| &one.edge).eq(["edge-2", "edge-1"]));
-        assert!(judge_outcome(&outcome).unwrap_err().contains("2 requests"));
+        assert!(check_outcome(&outcome).unwrap_err().contains("2 requests"));
     }
 }

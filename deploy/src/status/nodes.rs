@@ -11,10 +11,10 @@ use serde::Serialize;
 
 use crate::client::Client;
 use crate::client::error::ClientError;
-use crate::error::chain;
-use crate::status::origins::{OriginView, origins};
+use crate::error::error_chain;
+use crate::status::origins::{OriginView, list_origins};
 
-/// Time limit for a node. One that does not answer by then counts as unhealthy.
+/// A node that does not respond within this timeout is unhealthy.
 pub(super) const NODE_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Serialize)]
@@ -23,7 +23,7 @@ pub(super) struct NodeStatus {
     pub(super) role: &'static str,
     pub(super) region: Option<String>,
     pub(super) url: String,
-    /// The same over HTTPS.
+    /// Its HTTPS URL.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) https: Option<String>,
     pub(super) admin: Option<String>,
@@ -36,19 +36,19 @@ pub(super) struct NodeStatus {
     /// The memory budget of an edge.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) memory: Option<MemoryStatus>,
-    /// The origins from the view of an edge.
+    /// The origins, as this edge sees them.
     pub(super) origins: Vec<OriginView>,
     /// The progress of a control replica.
     pub(super) replica: Option<ReplicaStatus>,
-    /// When the certificate expires by which other nodes know it.
+    /// When its node certificate expires.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) certificate_expires: Option<Timestamp>,
-    /// Missing information, or that its disk takes nothing, with the reason.
+    /// Why information is missing, or why its disk cache accepts no writes.
     #[serde(skip)]
     pub(super) note: Option<String>,
     #[serde(skip)]
     pub(super) probe: Probe,
-    /// Its own list; `None` if its status was not read.
+    /// The problems that it reports; `None` if its status was not read.
     #[serde(skip)]
     pub(super) problems: Option<Vec<NodeProblem>>,
     /// Why its status was not read although it is ready.
@@ -63,7 +63,7 @@ pub(super) enum Probe {
     None,
     Ready,
     NotReady,
-    /// It did not answer.
+    /// It did not respond.
     Failed,
 }
 
@@ -71,7 +71,7 @@ pub(super) enum Probe {
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub(super) struct Traffic {
     pub(super) requests: u64,
-    /// Requests without a fetch of their own: from the store, or collapsed.
+    /// Requests without their own origin fetch: served from the cache, or collapsed.
     pub(super) hits: u64,
     pub(super) hit_ratio: Option<f64>,
     pub(super) store_bytes: u64,
@@ -80,7 +80,7 @@ pub(super) struct Traffic {
     /// The edge's estimates of the hit ratio with half, once, twice and four times the memory;
     /// empty while it has too little data.
     pub(super) estimated_hit_ratio: BTreeMap<String, f64>,
-    /// The disk behind the store.
+    /// The disk cache.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) disk: Option<DiskStatus>,
     /// The same estimates with other sizes of the disk.
@@ -89,7 +89,7 @@ pub(super) struct Traffic {
 }
 
 /// A node before its status is known.
-pub(super) fn node(name: &str, role: &'static str, region: Option<&str>, url: &str) -> NodeStatus {
+pub(super) fn new_status(name: &str, role: &'static str, region: Option<&str>, url: &str) -> NodeStatus {
     NodeStatus {
         name: name.to_owned(),
         role,
@@ -119,26 +119,26 @@ pub(super) async fn query_node(mut node: NodeStatus, token: Option<String>) -> N
         (None, "control") => (&node.url, "/readyz"),
         (None, "front") => (&node.url, "/"), // an earlier version
         (None, _) => {
-            node.health = "not monitored".to_owned(); // a foreign web server has no health endpoint
+            node.health = "not monitored".to_owned(); // an external web server has no health endpoint
             return node;
         }
     };
     let client = match node.role {
-        "edge" => Client::of_edge(listener, None), // over https, the certificate has to say so
+        "edge" => Client::for_edge(listener, None), // over HTTPS, the certificate must have the edge role
         _ => Client::new(listener, None),
     };
     let client = match client {
-        Ok(client) => client.within(NODE_TIMEOUT),
-        Err(error) => return NodeStatus { health: chain(&error), probe: Probe::Failed, ..node },
+        Ok(client) => client.with_timeout(NODE_TIMEOUT),
+        Err(error) => return NodeStatus { health: error_chain(&error), probe: Probe::Failed, ..node },
     };
     // The front door of a local CDN is ready only if it redirects a request for a page.
     let pages = Client::new(&node.url, None).ok();
     match pages.filter(|_| node.role == "front" && node.admin.as_ref() != Some(&node.url)) {
-        Some(pages) => node.check_health(&pages.within(NODE_TIMEOUT), "/").await,
+        Some(pages) => node.check_health(&pages.with_timeout(NODE_TIMEOUT), "/").await,
         None => node.check_health(&client, target).await,
     }
-    let client = client.when_challenged(token);
-    let read = match node.role {
+    let client = client.with_challenge_token(token);
+    let result = match node.role {
         "edge" => client.get("/v1/status").await.map(|status| node.record_edge(status)),
         "control" => client.get("/v1/status").await.map(|status| node.record_replica(status)),
         "front" if node.admin.is_some() => {
@@ -146,10 +146,10 @@ pub(super) async fn query_node(mut node: NodeStatus, token: Option<String>) -> N
         }
         _ => Ok(()),
     };
-    // A node that does not answer has no further status.
-    if let (Err(error), Probe::Ready) = (read, node.probe) {
-        node.note = (node.role == "edge").then(|| silent(&node.name, &error));
-        node.status_error = Some(chain(&error));
+    // A failed read is only worth reporting if the node is ready.
+    if let (Err(error), Probe::Ready) = (result, node.probe) {
+        node.note = (node.role == "edge").then(|| no_counters_note(&node.name, &error));
+        node.status_error = Some(error_chain(&error));
     }
     node
 }
@@ -157,19 +157,19 @@ pub(super) async fn query_node(mut node: NodeStatus, token: Option<String>) -> N
 impl NodeStatus {
     /// Requests `target`, and records whether the node is ready.
     pub(super) async fn check_health(&mut self, client: &Client, target: &str) {
-        let answer = client.probe(target).await;
-        self.probe = match &answer {
+        let response = client.probe(target).await;
+        self.probe = match &response {
             Ok((status, _)) if status.is_success() || status.is_redirection() => Probe::Ready,
             // The page of a site may be missing or protected.
             Ok((status, _)) if self.role == "front" && status.is_client_error() => Probe::None,
             Ok(_) => Probe::NotReady,
             Err(_) => Probe::Failed,
         };
-        self.health = match answer {
+        self.health = match response {
             Ok(_) if self.probe == Probe::Ready => "ready".to_owned(),
-            Ok((status, why)) if why.is_empty() => format!("not ready ({status})"),
-            Ok((_, why)) => format!("not ready: {why}"),
-            Err(error) => chain(&error),
+            Ok((status, detail)) if detail.is_empty() => format!("not ready ({status})"),
+            Ok((_, detail)) => format!("not ready: {detail}"),
+            Err(error) => error_chain(&error),
         };
     }
 
@@ -180,13 +180,13 @@ impl NodeStatus {
             self.probe = Probe::Failed;
             return;
         }
-        self.traffic = Some(Traffic::of(&status));
-        self.origins = origins(&status);
+        self.traffic = Some(Traffic::from_status(&status));
+        self.origins = list_origins(&status);
         self.certificate_expires = status.certificate_expires;
         self.problems = Some(require_problems(status.problems));
         // Earlier versions have no budget.
         self.memory = Some(status.memory).filter(|memory| memory.limit_bytes > 0);
-        self.note = status.disk.and_then(|disk| disk_off(&self.name, disk));
+        self.note = status.disk.and_then(|disk| disk_note(&self.name, disk));
     }
 
     fn record_front(&mut self, status: FrontStatus) {
@@ -205,18 +205,19 @@ fn require_problems(reported: Option<Vec<NodeProblem>>) -> Vec<NodeProblem> {
     reported.unwrap_or_else(|| vec![NodeProblem::for_old_version()])
 }
 
-/// Why an edge has no counters: earlier versions do not have this endpoint.
-fn silent(edge: &str, error: &ClientError) -> String {
-    format!("no counters of {edge}: {}", chain(error))
+/// The note for an edge whose status cannot be read, such as an earlier version without this
+/// endpoint.
+fn no_counters_note(edge: &str, error: &ClientError) -> String {
+    format!("no counters of {edge}: {}", error_chain(error))
 }
 
-/// That an edge writes nothing to its disk, and why.
-fn disk_off(edge: &str, disk: DiskStatus) -> Option<String> {
+/// The note for an edge that does not write to its disk cache, with the reason.
+fn disk_note(edge: &str, disk: DiskStatus) -> Option<String> {
     disk.reason.map(|reason| format!("the disk of {edge} is {}: {reason}", disk.state))
 }
 
 impl Traffic {
-    fn of(edge: &EdgeStatus) -> Self {
+    fn from_status(edge: &EdgeStatus) -> Self {
         let estimates = edge.hit_ratio_estimates.iter();
         let by_disk = edge.disk_hit_ratio_estimates.iter();
         Self {
@@ -227,11 +228,11 @@ impl Traffic {
             store_capacity_bytes: edge.store.capacity_bytes,
             store_urls: edge.store.urls,
             estimated_hit_ratio: estimates
-                .map(|one| (one.memory.to_string(), one.hit_ratio))
+                .map(|estimate| (estimate.memory.to_string(), estimate.hit_ratio))
                 .collect(),
             disk: edge.disk.clone(),
             estimated_hit_ratio_by_disk: by_disk
-                .map(|one| (one.disk.to_string(), one.hit_ratio))
+                .map(|estimate| (estimate.disk.to_string(), estimate.hit_ratio))
                 .collect(),
         }
     }
@@ -242,14 +243,14 @@ mod tests {
     use meridian_control_wire::edge_status::{DiskStatus, EdgeStatus};
     use serde_json::json;
 
-    use super::{NodeStatus, node, query_node};
+    use super::{NodeStatus, new_status, query_node};
     use crate::scripted::{Reaction, Scripted, ok};
 
     #[tokio::test]
     async fn explains_missing_status() {
         let missing = Reaction::Answer(404, "", json!({"detail": "no endpoint at /v1/status"}));
         let admin = Scripted::start([ok(json!("ready")), missing]).await;
-        let edge = node("fra-1", "edge", Some("fra"), "http://127.0.0.1:1");
+        let edge = new_status("fra-1", "edge", Some("fra"), "http://127.0.0.1:1");
         let edge =
             query_node(NodeStatus { admin: Some(admin.url().to_owned()), ..edge }, None).await;
         assert_eq!((edge.health.as_str(), &edge.traffic), ("ready", &None));
@@ -265,7 +266,7 @@ mod tests {
             let disk = DiskStatus { state: "off".to_owned(), reason, ..DiskStatus::default() };
             let status = EdgeStatus { disk: Some(disk), ..EdgeStatus::default() };
             let admin = Scripted::start([ok(json!("ready")), ok(json!(status))]).await;
-            let edge = node("fra-1", "edge", Some("fra"), "http://127.0.0.1:1");
+            let edge = new_status("fra-1", "edge", Some("fra"), "http://127.0.0.1:1");
             let edge =
                 query_node(NodeStatus { admin: Some(admin.url().to_owned()), ..edge }, None).await;
             assert_eq!(edge.note, want);

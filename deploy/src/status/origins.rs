@@ -3,7 +3,7 @@
 use meridian_control_wire::edge_status::{EdgeStatus, OriginStatus};
 use serde::Serialize;
 
-/// An origin from the view of one edge.
+/// An origin, as one edge sees it.
 #[derive(Debug, Clone, Default, PartialEq, Serialize)]
 pub(crate) struct OriginView {
     pub(crate) origin: String,
@@ -25,7 +25,7 @@ pub(crate) struct OriginView {
 }
 
 impl OriginView {
-    fn of(origin: &OriginStatus) -> Self {
+    fn from_status(origin: &OriginStatus) -> Self {
         let (asked, repeated) = (origin.requests, origin.retries + origin.replays);
         Self {
             origin: origin.name.clone(),
@@ -42,8 +42,8 @@ impl OriginView {
 }
 
 /// The origins of an edge, by name.
-pub(crate) fn origins(edge: &EdgeStatus) -> Vec<OriginView> {
-    let mut origins: Vec<_> = edge.origins.iter().map(OriginView::of).collect();
+pub(crate) fn list_origins(edge: &EdgeStatus) -> Vec<OriginView> {
+    let mut origins: Vec<_> = edge.origins.iter().map(OriginView::from_status).collect();
     origins.sort_by(|one, other| one.origin.cmp(&other.origin));
     origins
 }
@@ -52,7 +52,7 @@ pub(crate) fn origins(edge: &EdgeStatus) -> Vec<OriginView> {
 mod tests {
     use meridian_control_wire::edge_status::{BreakerStatus, EdgeStatus, OriginStatus};
 
-    use super::{OriginView, origins};
+    use super::{OriginView, list_origins};
 
     #[test]
     fn counts_retries_as_amplification() {
@@ -66,7 +66,7 @@ mod tests {
         let failing =
             OriginStatus { breaker, requests: 100, retries: 15, replays: 5, ..named("a") };
         let idle = OriginStatus { up: true, ..named("b") };
-        let got = origins(&EdgeStatus { origins: vec![idle, failing], ..Default::default() });
+        let got = list_origins(&EdgeStatus { origins: vec![idle, failing], ..Default::default() });
         let want = OriginView {
             origin: "a".to_owned(),
             breaker: "open".to_owned(),

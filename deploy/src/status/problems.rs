@@ -9,10 +9,10 @@ use serde::Serialize;
 
 use crate::status::nodes::{NodeStatus, Probe};
 
-/// Nodes that one line names.
+/// Max nodes named in one line.
 const MAX_NAMES: usize = 5;
 
-/// A problem, and the node that has or sees it.
+/// A problem, and the node that has or reports it.
 #[derive(Debug, Serialize)]
 pub(super) struct Problem {
     node: String,
@@ -25,15 +25,15 @@ impl Problem {
         Self { node: node.to_owned(), problem }
     }
 
-    /// A problem that the command itself has found.
-    pub(super) fn found(node: &str, code: &str, message: &str) -> Self {
+    /// A problem that the command itself has detected.
+    pub(super) fn detected(node: &str, code: &str, message: &str) -> Self {
         Self::new(node, NodeProblem::new(code, "", message))
     }
 }
 
 /// Lists the problems of `nodes`. `registered` is `None` if the control plane did not list its edges. With
 /// `is_remote`, the admin listeners of edges may be unreachable by design.
-pub(super) fn collect(
+pub(super) fn collect_problems(
     nodes: &[NodeStatus],
     registered: Option<&[EdgeView]>,
     is_remote: bool,
@@ -45,25 +45,25 @@ pub(super) fn collect(
     }
     let mut all = Vec::new();
     for node in nodes {
-        let name = node.replica.as_ref().map_or(node.name.as_str(), |own| own.name.as_str());
+        let name = node.replica.as_ref().map_or(node.name.as_str(), |status| status.name.as_str());
         let is_relayed = is_remote && node.role == "edge" && node.problems.is_none();
         match node.probe {
             Probe::Failed if !is_relayed => {
-                all.push(Problem::found(name, "node_down", &node.health))
+                all.push(Problem::detected(name, "node_down", &node.health))
             }
-            Probe::NotReady => all.push(Problem::found(name, "not_ready", &node.health)),
+            Probe::NotReady => all.push(Problem::detected(name, "not_ready", &node.health)),
             Probe::Ready | Probe::Failed | Probe::None => {}
         }
         if let Some(problems) = &node.problems {
-            relayed.remove(name); // its own list is newer and longer
+            relayed.remove(name); // the node's own list is newer and more complete
             all.extend(problems.iter().map(|problem| Problem::new(name, problem.clone())));
-        } else if let Some(why) = node.status_error.as_ref().filter(|_| !is_relayed) {
-            all.push(Problem::found(name, STATUS_UNKNOWN, why));
+        } else if let Some(error) = node.status_error.as_ref().filter(|_| !is_relayed) {
+            all.push(Problem::detected(name, STATUS_UNKNOWN, error));
         }
-        let is_known = |edges: &[EdgeView]| edges.iter().any(|edge| edge.name.as_str() == name);
-        if node.role == "edge" && registered.is_some_and(|edges| !is_known(edges)) {
+        let is_registered = |edges: &[EdgeView]| edges.iter().any(|edge| edge.name.as_str() == name);
+        if node.role == "edge" && registered.is_some_and(|edges| !is_registered(edges)) {
             let message = "the control plane does not know it, so it gets no clients or purges";
-            all.push(Problem::found(name, "edge_not_registered", message));
+            all.push(Problem::detected(name, "edge_not_registered", message));
         }
     }
     for (node, problems) in relayed {
@@ -112,14 +112,14 @@ pub(super) fn format_problems(problems: &[Problem]) -> String {
 mod tests {
     use meridian_control_wire::node_problem::NodeProblem;
 
-    use super::{Problem, collect, format_problems};
-    use crate::status::nodes::{NodeStatus, Probe, node};
+    use super::{Problem, collect_problems, format_problems};
+    use crate::status::nodes::{NodeStatus, Probe, new_status};
 
     #[test]
     fn unreachable_admin_listeners_are_a_problem_only_in_a_local_cluster() {
-        let edge = NodeStatus { probe: Probe::Failed, ..node("fra-1", "edge", None, "") };
+        let edge = NodeStatus { probe: Probe::Failed, ..new_status("fra-1", "edge", None, "") };
         let codes = |is_remote| {
-            let all = collect(std::slice::from_ref(&edge), None, is_remote);
+            let all = collect_problems(std::slice::from_ref(&edge), None, is_remote);
             all.into_iter().map(|one| one.problem.code).collect::<Vec<_>>()
         };
         assert_eq!((codes(false), codes(true)), (vec!["node_down".to_owned()], vec![]));

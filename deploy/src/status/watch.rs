@@ -1,4 +1,5 @@
-//! `meridian status --watch`: the cluster live in a terminal, by the same figures as the console.
+//! `meridian status --watch`: a live view of the cluster in a terminal, with the same figures as
+//! the console.
 
 use std::collections::VecDeque;
 use std::io::{self, IsTerminal};
@@ -11,17 +12,17 @@ use meridian_control_node::sys;
 use serde::Serialize;
 
 use crate::cli::target::TargetArgs;
-use crate::client::authority;
-use crate::console::running_cluster;
+use crate::client::load_cluster_ca;
+use crate::console::running_source;
 use crate::error::CommandError;
 use crate::output::write_text;
 use crate::run::runtime;
 use crate::table::Table;
 
-/// Edges in the table. With more, those that do not work come first, then the busiest.
+/// Max edges in the table. If there are more, unhealthy ones come first, then the busiest.
 const MAX_EDGES: usize = 30;
 
-/// Changes that stay visible.
+/// Max state changes on the screen.
 const MAX_CHANGES: usize = 8;
 
 /// Moves to the first line of the terminal, and clears the rest.
@@ -29,68 +30,68 @@ const CLEAR: &str = "\x1b[H\x1b[J";
 
 /// A line of `--json`.
 #[derive(Serialize)]
-struct Line<'m> {
+struct JsonLine<'m> {
     time: String,
     #[serde(flatten)]
     moment: &'m Moment,
 }
 
 /// Prints each second, until a signal ends the program.
-pub(crate) fn watch(args: &TargetArgs) -> Result<(), CommandError> {
+pub(crate) fn watch_cluster(args: &TargetArgs) -> Result<(), CommandError> {
     let controls = args.control.as_slice();
-    let describe = running_cluster(&args.dir, controls)?;
-    let trusted = authority().map_err(CommandError::Usage)?;
+    let describe = running_source(&args.dir, controls)?;
+    let trusted = load_cluster_ca().map_err(CommandError::Usage)?;
     let clear = if io::stdout().is_terminal() { CLEAR } else { "" };
     runtime(1)?.block_on(async {
         let mut watch = Watch::new(describe, trusted);
         let mut changes = VecDeque::new();
         loop {
-            let moment = watch.next().await;
+            let snapshot = watch.next().await;
             let time = timestamp::format_seconds(sys::wall());
             if args.json {
-                let line = serde_json::to_string(&Line { time, moment: &moment });
+                let line = serde_json::to_string(&JsonLine { time, moment: &snapshot });
                 write_text(&line.map_err(|error| CommandError::Output(error.into()))?)?;
                 continue;
             }
-            for change in &moment.changes {
+            for change in &snapshot.changes {
                 changes.push_front(format!("{time}  {} {} {}", change.what, change.of, change.to));
             }
             changes.truncate(MAX_CHANGES);
-            write_text(&format!("{clear}{}", text(&time, &moment, &changes)))?;
+            write_text(&format!("{clear}{}", format_screen(&time, &snapshot, &changes)))?;
         }
     })
 }
 
-/// A second for people.
-fn text(time: &str, moment: &Moment, changes: &VecDeque<String>) -> String {
-    let all = moment.edges.values().copied();
-    let all = all.reduce(|all, edge| all.with(edge, u64::saturating_add)).unwrap_or_default();
-    let (requests, hits) = (all.requests, share(&all));
+/// Formats one second's snapshot as text.
+fn format_screen(time: &str, snapshot: &Moment, changes: &VecDeque<String>) -> String {
+    let total = snapshot.edges.values().copied();
+    let total = total.reduce(|total, edge| total.with(edge, u64::saturating_add)).unwrap_or_default();
+    let (requests, hits) = (total.requests, format_hit_ratio(&total));
     let mut text = format!("{time}  {requests} requests/s  hit ratio {hits}\n\n");
-    let (edges, hidden) = edges(moment);
-    let view = &moment.view;
+    let (edges, hidden) = edge_table(snapshot);
+    let view = &snapshot.view;
     text += &edges.to_string();
     if hidden > 0 {
         text += &format!("and {hidden} more healthy edges\n");
     }
-    text += &format!("\n{}", replicas(view));
+    text += &format!("\n{}", replica_table(view));
     let others = view.nodes.iter().filter(|node| !matches!(node.role, "edge" | "control"));
     for node in others.filter(|node| node.state != NodeState::Healthy) {
         text += &format!("\n{} is {}\n", node.name, node.state.word());
     }
-    for broken in &view.broken {
-        text += &format!("\ninjected faults: {}\n", broken.text);
+    for fault in &view.broken {
+        text += &format!("\ninjected faults: {}\n", fault.text);
     }
-    for (at, change) in changes.iter().enumerate() {
-        text += &format!("{}{change}\n", if at == 0 { "\n" } else { "" });
+    for (index, change) in changes.iter().enumerate() {
+        text += &format!("{}{change}\n", if index == 0 { "\n" } else { "" });
     }
     text
 }
 
-/// The edges, and how many are left out.
-fn edges(moment: &Moment) -> (Table, usize) {
-    let counts = |name: &str| moment.edges.get(name).copied().unwrap_or_default();
-    let edges = moment.view.nodes.iter().filter(|node| node.role == "edge");
+/// The table of edges, and the number of edges omitted.
+fn edge_table(snapshot: &Moment) -> (Table, usize) {
+    let counts = |name: &str| snapshot.edges.get(name).copied().unwrap_or_default();
+    let edges = snapshot.view.nodes.iter().filter(|node| node.role == "edge");
     let mut edges: Vec<_> = edges.map(|node| (node, counts(&node.name))).collect();
     let hidden = edges.len().saturating_sub(MAX_EDGES);
     if hidden > 0 {
@@ -99,17 +100,17 @@ fn edges(moment: &Moment) -> (Table, usize) {
         });
         edges.truncate(MAX_EDGES);
     }
-    let table = Table::default().words("EDGE").words("REGION").words("STATE");
-    let table = table.numbers("REQUESTS/S").numbers("HITS").numbers("STALE").numbers("ERRORS");
-    let mut table = table.numbers("TO ORIGIN");
+    let table = Table::default().text_col("EDGE").text_col("REGION").text_col("STATE");
+    let table = table.num_col("REQUESTS/S").num_col("HITS").num_col("STALE").num_col("ERRORS");
+    let mut table = table.num_col("TO ORIGIN");
     for (node, counts) in edges {
         let number = |count: Option<u64>| count.unwrap_or(0).to_string();
-        table.row([
+        table.add_row([
             node.name.clone(),
             node.region.clone().unwrap_or_default(),
             node.state.word().to_owned(),
             counts.requests.to_string(),
-            share(&counts),
+            format_hit_ratio(&counts),
             number(counts.stale),
             number(counts.errors),
             number(counts.attempts),
@@ -118,12 +119,12 @@ fn edges(moment: &Moment) -> (Table, usize) {
     (table, hidden)
 }
 
-fn replicas(view: &View) -> Table {
-    let table = Table::default().words("REPLICA").words("REGION").words("ROLE");
-    let mut table = table.numbers("TERM").numbers("APPLIED").numbers("LAG");
+fn replica_table(view: &View) -> Table {
+    let table = Table::default().text_col("REPLICA").text_col("REGION").text_col("ROLE");
+    let mut table = table.num_col("TERM").num_col("APPLIED").num_col("LAG");
     for replica in &view.replicas {
         let role = if replica.reachable { replica.role.as_str() } else { "unreachable" };
-        table.row([
+        table.add_row([
             replica.name.clone(),
             replica.region.clone().unwrap_or_default(),
             role.to_owned(),
@@ -135,8 +136,8 @@ fn replicas(view: &View) -> Table {
     table
 }
 
-/// The share of hits; not known without requests, and of edges that do not tell it.
-fn share(counts: &Counts) -> String {
+/// The hit ratio; a dash without requests, or for edges that do not report hits.
+fn format_hit_ratio(counts: &Counts) -> String {
     match counts.hits {
         Some(hits) if counts.requests > 0 => format!("{} %", hits * 100 / counts.requests),
         _ => "–".to_owned(),
@@ -151,7 +152,7 @@ mod tests {
     use meridian_console::view::{Broken, NodeState, NodeView, ReplicaView, View};
     use meridian_console::watch::Moment;
 
-    use super::{MAX_EDGES, text};
+    use super::{MAX_EDGES, format_screen};
 
     fn edge(name: &str, state: NodeState) -> NodeView {
         let (name, region) = (name.to_owned(), Some("fra".to_owned()));
@@ -191,7 +192,7 @@ injected faults: nrt is cut off from the others
 
 12:00:00Z  node fra-2 unreachable
 ";
-        assert_eq!(text("12:00:00Z", &moment, &changes), want);
+        assert_eq!(format_screen("12:00:00Z", &moment, &changes), want);
     }
 
     #[test]
@@ -201,7 +202,7 @@ injected faults: nrt is cut off from the others
         nodes.push(edge("last", NodeState::Unreachable));
         let view = View { nodes, ..View::default() };
         let moment = Moment { view, edges: BTreeMap::new(), changes: Vec::new() };
-        let text = text("", &moment, &VecDeque::new());
+        let text = format_screen("", &moment, &VecDeque::new());
         assert!(text.lines().nth(3).is_some_and(|line| line.starts_with("last")), "{text}");
         assert!(text.contains(&format!("and {} more healthy edges", 51 - MAX_EDGES)), "{text}");
     }

@@ -20,10 +20,10 @@ use crate::cli::target::{DEFAULT_DIR, TargetArgs};
 use crate::client::Client;
 use crate::client::error::ClientError;
 use crate::error::CommandError;
-use crate::output::notice;
-use crate::service_manager::local;
+use crate::output::print_notice;
+use crate::service_manager::local_url;
 use crate::target::{READ_TOKEN_VARIABLE, TOKEN_VARIABLE};
-use crate::{cluster, running};
+use crate::{cluster, discovery};
 
 /// The configuration file in a directory, as the systemd unit and the containers name it.
 const FILE: &str = "edge.toml";
@@ -54,7 +54,7 @@ impl SingleEdge {
             (Some(edge), _) => Self::parse(edge).map(Some),
             (None, Some(url)) => {
                 let Ok(edge) = Self::at(url) else { return Ok(None) };
-                let is_edge = is_admin_listener(&edge.client.clone().within(DETECT_TIMEOUT)).await;
+                let is_edge = is_admin_listener(&edge.client.clone().with_timeout(DETECT_TIMEOUT)).await;
                 Ok(is_edge.unwrap_or(false).then_some(edge))
             }
             (None, None) => find_file(&args.dir).map(|file| Self::read(&file)).transpose(),
@@ -77,7 +77,7 @@ impl SingleEdge {
     }
 
     fn at(url: &str) -> Result<Self, CommandError> {
-        let client = Client::of_edge(url, None);
+        let client = Client::for_edge(url, None);
         let client = client.map_err(|error| CommandError::Usage(error.to_string()))?;
         Ok(Self { admin: url.trim_end_matches('/').to_owned(), config: None, client })
     }
@@ -97,7 +97,7 @@ impl SingleEdge {
             Err(violations) => {
                 let Some(admin) = scan_admin(file) else { return Err(violations.into()) };
                 let file = file.display();
-                notice(&format!("{file} is invalid (see `meridian check`); trying {admin}"));
+                print_notice(&format!("{file} is invalid (see `meridian check`); trying {admin}"));
                 return Self::at(&admin);
             }
         };
@@ -108,9 +108,9 @@ impl SingleEdge {
                 let trusted = ClusterCa::read(&identity.authority);
                 let trusted = trusted.map_err(|error| CommandError::Failed(error.to_string()))?;
                 let edge = Self::at(&format!("https://{}", config.admin))?;
-                Self { client: edge.client.trusting(trusted), ..edge }
+                Self { client: edge.client.with_ca(trusted), ..edge }
             }
-            None => Self::at(&local(config.admin))?,
+            None => Self::at(&local_url(config.admin))?,
         };
         Ok(Self { config: Some(config), ..edge })
     }
@@ -124,7 +124,7 @@ impl SingleEdge {
                 self.admin
             )));
         }
-        Ok(self.client.clone().when_challenged(self.find_token(scope)))
+        Ok(self.client.clone().with_challenge_token(self.find_token(scope)))
     }
 
     /// From the environment, or else from a `[[token]]` of the edge whose file this user can read.
@@ -183,7 +183,7 @@ fn find_file(dir: &Path) -> Option<PathBuf> {
         return (file.is_file() && !dir.join(cluster::FILE).exists()).then_some(file);
     }
     let file = env::var_os(CONFIG_VARIABLE).map_or_else(|| PathBuf::from(FILE), PathBuf::from);
-    if !file.is_file() || dir.join(cluster::FILE).exists() || running::has_cluster() {
+    if !file.is_file() || dir.join(cluster::FILE).exists() || discovery::has_cluster() {
         return None;
     }
     let is_edge = match load_any(&file) {
@@ -193,7 +193,7 @@ fn find_file(dir: &Path) -> Option<PathBuf> {
     if !is_edge {
         return None;
     }
-    notice(&format!("using the edge of {}", file.display()));
+    print_notice(&format!("using the edge of {}", file.display()));
     Some(file)
 }
 
@@ -203,7 +203,7 @@ fn scan_admin(file: &Path) -> Option<String> {
     let mut top_level = text.lines().take_while(|line| !line.trim_start().starts_with('['));
     top_level.find_map(|line| {
         let table: toml::Table = line.parse().ok()?;
-        table.get("admin")?.as_str()?.parse().ok().map(local)
+        table.get("admin")?.as_str()?.parse().ok().map(local_url)
     })
 }
 

@@ -1,4 +1,4 @@
-//! Queries the admin listeners of all edges at once.
+//! Queries the admin listeners of all edges concurrently.
 
 use meridian_config::shared::Scope;
 use meridian_console::outage;
@@ -8,9 +8,9 @@ use tokio::task::JoinSet;
 
 use crate::cli::target::{SingleEdgeArgs, TargetArgs};
 use crate::client::error::ClientError;
-use crate::client::{Client, query_value};
-use crate::error::{CommandError, chain};
-use crate::output::notice;
+use crate::client::{Client, encode_query};
+use crate::error::{CommandError, error_chain};
+use crate::output::print_notice;
 use crate::target::Target;
 use crate::target::single_edge::SingleEdge;
 use crate::traffic::text::escape_text;
@@ -49,7 +49,7 @@ pub(crate) async fn find_deployment(
     }
     let (target, mut edges) = (Target::find(args)?, Vec::new());
     for edge in target.edges_in(None).await? {
-        let api = Client::of_edge(&edge.admin, target.edge_token())?;
+        let api = Client::for_edge(&edge.admin, target.edge_token())?;
         edges.push(Edge { name: edge.name.to_string(), region: edge.region.to_string(), api });
     }
     Ok(Deployment { edges, target: Some(target) })
@@ -68,29 +68,29 @@ pub(crate) async fn run_calls<T: Send + 'static>(
 /// The message for a failed call. A 404 that is not about a site means an unknown route.
 pub(crate) fn describe_error(error: &ClientError) -> String {
     match error {
-        ClientError::Refused { detail, .. } if error.is_missing() && !detail.contains("site") => {
-            format!("{}; the edge may be too old for this command", chain(error))
+        ClientError::Rejected { detail, .. } if error.is_not_found() && !detail.contains("site") => {
+            format!("{}; the edge may be too old for this command", error_chain(error))
         }
-        _ => chain(error),
+        _ => error_chain(error),
     }
 }
 
-/// Names on standard error the edges that a result lacks.
+/// Prints a warning for each edge that is missing from a result.
 pub(crate) fn warn_of_edges(edges: &[Unreachable]) {
     for Unreachable { edge, error } in edges {
         let lines: Vec<String> = error.lines().map(escape_text).collect();
-        notice(&format!("warning: {}: {}", escape_text(edge), lines.join("\n")));
+        print_notice(&format!("warning: {}: {}", escape_text(edge), lines.join("\n")));
     }
 }
 
 /// The error if there is no result at all.
-pub(crate) fn report_no_answer(edges: &[Unreachable]) -> CommandError {
+pub(crate) fn no_response_error(edges: &[Unreachable]) -> CommandError {
     warn_of_edges(edges);
     CommandError::Failed("no edge gave a usable answer".to_owned())
 }
 
 /// The traffic of `site` or of all sites, with `rows` rows in each top list. Fails if no edge
-/// answers, or if none has the site.
+/// responds, or if none has the site.
 pub(super) async fn fetch_report(
     edges: &[Edge],
     site: Option<&str>,
@@ -100,23 +100,23 @@ pub(super) async fn fetch_report(
     if report.edges > 0 {
         return Ok(report);
     }
-    // Edges answer 404 for a site that they do not have.
+    // Edges respond with 404 for a site that they do not have.
     if let Some(site) = site {
         let all = query_edges(edges, None, 0).await;
         if all.edges > 0 && !all.sites.contains_key(site) {
             warn_of_edges(&all.unreachable);
-            let known: Vec<String> = all.sites.keys().map(|name| escape_text(name)).collect();
-            let text = format!("there is no site {site}; the sites are: {}", known.join(", "));
+            let sites: Vec<String> = all.sites.keys().map(|name| escape_text(name)).collect();
+            let text = format!("there is no site {site}; the sites are: {}", sites.join(", "));
             return Err(CommandError::Failed(text));
         }
     }
-    Err(report_no_answer(&report.unreachable))
+    Err(no_response_error(&report.unreachable))
 }
 
 async fn query_edges(edges: &[Edge], site: Option<&str>, rows: usize) -> Report {
-    let of_site = site.map(|site| format!("&site={}", query_value(site))).unwrap_or_default();
+    let site_param = site.map(|site| format!("&site={}", encode_query(site))).unwrap_or_default();
     let calls = edges.iter().cloned().map(|Edge { name, api, .. }| {
-        let path = format!("/v1/traffic?top={rows}&minutes=0{of_site}");
+        let path = format!("/v1/traffic?top={rows}&minutes=0{site_param}");
         async move {
             (name, api.get::<EdgeTraffic>(&path).await.map_err(|error| describe_error(&error)))
         }
@@ -140,7 +140,7 @@ mod tests {
         let edges = [("old", &old), ("new", &new)].map(|(name, listener)| Edge {
             name: name.to_owned(),
             region: "fra".to_owned(),
-            api: Client::of_edge(listener.url(), None).unwrap(),
+            api: Client::for_edge(listener.url(), None).unwrap(),
         });
         let report = fetch_report(&edges, Some("shop"), 0).await.unwrap();
         assert_eq!((report.edges, report.unreachable[0].edge.as_str()), (1, "old"));

@@ -26,7 +26,7 @@ pub(super) async fn print_misses(args: &TrafficSource) -> Result<(), CommandErro
         report = fetch_report(&edges, Some(only), 0).await?;
     }
     warn_of_edges(&report.unreachable);
-    write_escaped(&report, Format::of(args.target.json), format_report)
+    write_escaped(&report, Format::from_flag(args.target.json), format_report)
 }
 
 /// The sites with requests, the busiest first.
@@ -59,12 +59,12 @@ fn format_report(report: &Report) -> String {
 }
 
 fn format_causes(report: &Report) -> Table {
-    let mut table = Table::default().numbers("share").numbers("requests").words("cause").words("");
+    let mut table = Table::default().num_col("share").num_col("requests").text_col("cause").text_col("");
     let mut add_row = |requests: u64, cause: &str, summary: &str, hint: Option<&str>| {
         let share = format_percent(compute_share(requests, report.requests));
-        table.row([share, requests.to_string(), cause.to_owned(), escape_text(summary)]);
+        table.add_row([share, requests.to_string(), cause.to_owned(), escape_text(summary)]);
         if let Some(hint) = hint {
-            table.row([String::new(), String::new(), String::new(), escape_text(hint)]);
+            table.add_row([String::new(), String::new(), String::new(), escape_text(hint)]);
         }
     };
     let mut hidden = 0;
@@ -105,7 +105,7 @@ fn format_advice(report: &Report) -> String {
     )
 }
 
-/// Each table once, although several rows may advise it.
+/// The distinct TOML tables of the advice; several rows may suggest the same one.
 fn list_advice(causes: &[CauseRow]) -> Vec<&str> {
     let mut blocks = Vec::new();
     let all = causes.iter().filter_map(|row| row.advice.as_deref());

@@ -1,9 +1,9 @@
-//! `meridian outage`: what each region would answer if the origin failed now.
+//! `meridian outage`: what each region would serve if the origin failed now.
 //!
 //! - [`urls`] reads the user's URLs · [`text`] formats the report
 //!
 //! # Invariants
-//! - `--min` never passes on a report that is empty or lacks an edge.
+//! - The `--min` check never passes if the report is empty or lacks an edge.
 
 mod text;
 mod urls;
@@ -20,9 +20,9 @@ use crate::cli::target::{DEFAULT_DIR, TargetArgs};
 use crate::client::Client;
 use crate::error::CommandError;
 use crate::numbers::format_count;
-use crate::output::{Format, notice};
+use crate::output::{Format, print_notice};
 use crate::run::runtime;
-use crate::traffic::edges::{describe_error, find_deployment, report_no_answer, warn_of_edges};
+use crate::traffic::edges::{describe_error, find_deployment, no_response_error, warn_of_edges};
 use crate::traffic::outage::text::{format_report, format_share};
 use crate::traffic::text::{escape_text, write_escaped};
 
@@ -36,18 +36,18 @@ pub(crate) fn run_outage(args: &OutageArgs) -> Result<(), CommandError> {
     }
     let report = runtime(THREADS)?.block_on(fetch_report(args))?;
     if report.edges == 0 {
-        return Err(report_no_answer(&report.unreachable));
+        return Err(no_response_error(&report.unreachable));
     }
     warn_of_edges(&report.unreachable);
     for shield in &report.unchecked_shields {
-        notice(&format!(
+        print_notice(&format!(
             "warning: the shield {} was not queried: more may survive",
             escape_text(shield)
         ));
     }
-    let format = Format::of(args.source.target.json);
+    let format = Format::from_flag(args.source.target.json);
     let written = write_escaped(&report, format, |report| format_report(report, args));
-    // A closed pipe counts as success, so it must not hide this check.
+    // A closed pipe is treated as success, so it must not hide this check.
     args.min.map_or(Ok(()), |min| check_min(&report, min)).map_err(CommandError::Failed)?;
     written
 }
@@ -74,7 +74,7 @@ impl EdgeApi for Client {
     }
 
     async fn post_query(&self, query: &OutageQuery) -> Result<OutageVerdicts, String> {
-        let client = self.clone().within(QUERY_TIMEOUT);
+        let client = self.clone().with_timeout(QUERY_TIMEOUT);
         client.post("/v1/outage", query).await.map_err(|error| describe_error(&error))
     }
 }

@@ -1,4 +1,4 @@
-//! `meridian traffic tail`: the requests of all edges as they end.
+//! `meridian traffic tail`: prints the requests of all edges as they complete.
 
 use std::num::NonZeroU64;
 use std::time::Duration;
@@ -11,12 +11,12 @@ use serde_json::json;
 use tokio::time::sleep;
 
 use crate::cli::traffic::TailArgs;
-use crate::client::query_value;
+use crate::client::encode_query;
 use crate::error::CommandError;
 use crate::numbers::{format_count, format_micros, format_size};
-use crate::output::{notice, write_text};
+use crate::output::{print_notice, write_text};
 use crate::traffic::edges::{
-    Edge, describe_error, fetch_report, find_edges, report_no_answer, run_calls, warn_of_edges,
+    Edge, describe_error, fetch_report, find_edges, no_response_error, run_calls, warn_of_edges,
 };
 use crate::traffic::text::{escape_json, escape_text};
 
@@ -36,7 +36,7 @@ struct Source {
 }
 
 #[derive(Debug, Serialize)]
-struct Line {
+struct EdgeLine {
     edge: String,
     #[serde(flatten)]
     request: TailLine,
@@ -44,8 +44,8 @@ struct Line {
 
 /// What one poll of all edges has found.
 #[derive(Debug, Default)]
-struct Poll {
-    lines: Vec<Line>,
+struct PollResult {
+    lines: Vec<EdgeLine>,
     /// Edges that have begun to fail or have lost lines.
     problems: Vec<Unreachable>,
 }
@@ -59,11 +59,11 @@ pub(super) async fn follow_requests(args: &TailArgs) -> Result<(), CommandError>
         edges.into_iter().map(|edge| Source { edge, next: None, is_failing: false }).collect();
     let filters = list_filters(args);
     let mut poll = poll_edges(&mut sources, &filters).await;
-    let answering = sources.iter().filter(|source| !source.is_failing).count();
-    if answering == 0 {
-        return Err(report_no_answer(&poll.problems));
+    let responding = sources.iter().filter(|source| !source.is_failing).count();
+    if responding == 0 {
+        return Err(no_response_error(&poll.problems));
     }
-    notice(&format!("following the requests of {}", format_count(answering as u64, "edge")));
+    print_notice(&format!("following the requests of {}", format_count(responding as u64, "edge")));
     let mut remaining = args.lines.map_or(u64::MAX, NonZeroU64::get);
     loop {
         warn_of_edges(&poll.problems);
@@ -94,19 +94,19 @@ fn list_filters(args: &TailArgs) -> Vec<String> {
         ("client", args.client.map(|client| client.to_canonical().to_string())),
     ];
     let given = filters.into_iter().filter_map(|(name, value)| Some((name, value?)));
-    given.map(|(name, value)| format!("{name}={}", query_value(&value))).collect()
+    given.map(|(name, value)| format!("{name}={}", encode_query(&value))).collect()
 }
 
 /// The lines since the last call, by time.
-async fn poll_edges(sources: &mut [Source], filters: &[String]) -> Poll {
+async fn poll_edges(sources: &mut [Source], filters: &[String]) -> PollResult {
     let calls = sources.iter().map(|source| {
         let mut query = filters.to_vec();
         query.extend(source.next.map(|next| format!("from={next}")));
         let path = format!("/v1/traffic/tail?{}", query.join("&"));
-        let client = source.edge.api.clone().within(POLL_TIMEOUT);
+        let client = source.edge.api.clone().with_timeout(POLL_TIMEOUT);
         async move { client.get::<TailPage>(path.trim_end_matches('?')).await }
     });
-    let (pages, mut poll) = (run_calls(calls).await, Poll::default());
+    let (pages, mut poll) = (run_calls(calls).await, PollResult::default());
     for (source, page) in sources.iter_mut().zip(pages) {
         let edge = &source.edge.name;
         let was_failing = std::mem::replace(&mut source.is_failing, page.is_err());
@@ -114,7 +114,7 @@ async fn poll_edges(sources: &mut [Source], filters: &[String]) -> Poll {
             Ok(page) => {
                 source.next = Some(page.next);
                 let lines = page.lines.into_iter();
-                poll.lines.extend(lines.map(|request| Line { edge: edge.clone(), request }));
+                poll.lines.extend(lines.map(|request| EdgeLine { edge: edge.clone(), request }));
                 let lost = format_count(page.lost, "line");
                 (page.lost > 0).then(|| format!("{lost} lost; narrow the filters"))
             }
@@ -126,7 +126,7 @@ async fn poll_edges(sources: &mut [Source], filters: &[String]) -> Poll {
     poll
 }
 
-fn format_line(Line { edge, request }: &Line) -> String {
+fn format_line(EdgeLine { edge, request }: &EdgeLine) -> String {
     let TailLine { client, method, url, status, outcome, .. } = request;
     escape_text(&format!(
         "{}  {edge}  {client}  {status}  {outcome:<9}  {:<10}  {:>9}  {:>9}  {method} {url}",
@@ -148,7 +148,7 @@ mod tests {
         let line = TailLine { url: "a/\u{1b}[2J\n".to_owned(), ..TailLine::default() };
         let page = TailPage { lines: vec![line], next: 7, lost: 3 };
         let listener = Scripted::start([ok(json!(page)), Reaction::Lost]).await;
-        let client = Client::of_edge(listener.url(), None).unwrap();
+        let client = Client::for_edge(listener.url(), None).unwrap();
         let edge = Edge { name: "fra-1".to_owned(), region: "fra".to_owned(), api: client };
         let mut sources = [Source { edge, next: None, is_failing: false }];
         let filters = ["status=5xx".to_owned()];

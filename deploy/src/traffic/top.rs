@@ -27,7 +27,7 @@ pub(super) async fn print_top(args: &TopArgs) -> Result<(), CommandError> {
         "site": site, "by": list, "since": report.since, "edges": report.edges,
         "unreachable": report.unreachable, "rows": rows,
     });
-    write_escaped(&result, Format::of(source.target.json), |_| format_rows(list, &rows))
+    write_escaped(&result, Format::from_flag(source.target.json), |_| format_rows(list, &rows))
 }
 
 fn format_rows(list: TopList, rows: &[TopRow]) -> String {
@@ -48,9 +48,9 @@ fn format_rows(list: TopList, rows: &[TopRow]) -> String {
         TopList::OriginTime => format_micros(value),
         _ => value.to_string(),
     };
-    let mut table = Table::default().numbers(amount).numbers("max overcount").words(subject);
+    let mut table = Table::default().num_col(amount).num_col("max overcount").text_col(subject);
     for row in rows {
-        table.row([format_value(row.value), format_value(row.error), escape_text(&row.name)]);
+        table.add_row([format_value(row.value), format_value(row.error), escape_text(&row.name)]);
     }
     let note = if is_sampled { "\nHits are sampled, so these are estimates.\n" } else { "" };
     format!("{table}{note}")

@@ -1,12 +1,13 @@
-//! The stores in which programs of this machine look up authorities.
+//! The trust stores of this machine.
 //!
-//! The system's is a folder, and a command that takes over what is in it. Chromium, Chrome and Firefox have databases
-//! of their own, which `certutil` changes. macOS has a keychain for all but Firefox. Stores are found by their files,
-//! so the same code runs on every system.
+//! The system store is a directory, plus a command that rebuilds the CA bundle from it. Chromium,
+//! Chrome and Firefox have their own NSS databases, which `certutil` edits. On macOS, all but
+//! Firefox use a keychain. Stores are detected by their files, so the same code runs on every
+//! system.
 //!
 //! # Invariants
-//! - Only entries with the name of an authority are changed, and each has a name of its own.
-//! - All folders and programs of the system are below [`Places::root`].
+//! - Only entries with the name of a local CA are changed, and each CA has a unique name.
+//! - All system directories and programs are below [`SearchRoots::root`].
 
 use std::env;
 use std::ffi::{OsStr, OsString};
@@ -20,23 +21,24 @@ use rustix::fs::{Access, access};
 
 use crate::local_authority::LocalAuthority;
 
-/// The program that changes the databases of browsers.
+/// The program that edits the NSS databases of browsers.
 pub(super) const CERTUTIL: &str = "certutil";
 
-/// The systems' folders for authorities of their administrators, the ending of file names there, and the command that
-/// takes them over.
-const SYSTEMS: [(&str, &str, &[&str]); 3] = [
+/// Per distribution: the directory for locally added CAs, the file extension there, and the command
+/// that rebuilds the bundle.
+const SYSTEM_STORES: [(&str, &str, &[&str]); 3] = [
     // Debian, Ubuntu, Alpine. Without `--fresh`, links to removed files stay.
     ("usr/local/share/ca-certificates", "crt", &["update-ca-certificates", "--fresh"]),
     ("etc/pki/ca-trust/source/anchors", "pem", &["update-ca-trust", "extract"]), // Fedora and its relatives
     ("etc/ca-certificates/trust-source/anchors", "crt", &["trust", "extract-compat"]), // Arch
 ];
 
-/// Databases of Chromium and Chrome, in the home folder. The first is made if it is missing.
-const CHROMIUM: [&str; 2] = [".pki/nssdb", "snap/chromium/current/.pki/nssdb"];
+/// NSS databases of Chromium and Chrome, relative to the home directory. The first is created if it
+/// is missing.
+const CHROMIUM_DIRS: [&str; 2] = [".pki/nssdb", "snap/chromium/current/.pki/nssdb"];
 
-/// Folders with the profiles of Firefox.
-const FIREFOX: [&str; 5] = [
+/// Directories with Firefox profiles.
+const FIREFOX_DIRS: [&str; 5] = [
     "Library/Application Support/Firefox/Profiles",
     ".mozilla/firefox",
     ".config/mozilla/firefox",
@@ -44,125 +46,125 @@ const FIREFOX: [&str; 5] = [
     ".var/app/org.mozilla.firefox/.mozilla/firefox",
 ];
 
-/// The keychain of a macOS account, in its home folder.
+/// The keychain of a macOS account, relative to its home directory.
 const KEYCHAIN: &str = "Library/Keychains/login.keychain-db";
 
-/// The file that makes a folder a database.
-const DATABASE: &str = "cert9.db";
+/// The file that identifies a directory as an NSS database.
+const NSS_DB_FILE: &str = "cert9.db";
 
-/// Folders of programs that accounts without root do not have in `PATH`.
-const ADMINISTRATION: [&str; 2] = ["/usr/sbin", "/sbin"];
+/// Program directories that are not in the `PATH` of unprivileged accounts.
+const SBIN_DIRS: [&str; 2] = ["/usr/sbin", "/sbin"];
 
-/// Where stores are looked for.
+/// The directories below which trust stores are searched.
 #[derive(Debug)]
-pub(super) struct Places {
-    /// The folder of the system: `/`, except in tests.
+pub(super) struct SearchRoots {
+    /// The system root: `/`, except in tests.
     pub(super) root: PathBuf,
     pub(super) home: PathBuf,
 }
 
-/// What happens to an entry.
+/// The change to make in a trust store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Change {
     Add,
     Remove,
 }
 
-/// A place in which programs look up authorities.
+/// A store in which programs look up trusted CAs.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Store {
-    pub(super) folder: PathBuf,
+pub(super) struct TrustStore {
+    pub(super) dir: PathBuf,
     /// The programs that use it.
-    pub(super) readers: &'static str,
-    kind: Kind,
+    pub(super) used_by: &'static str,
+    kind: StoreKind,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Kind {
-    System { ending: &'static str, update: PathBuf, arguments: &'static [&'static str] },
-    Database { certutil: PathBuf },
+enum StoreKind {
+    System { extension: &'static str, update: PathBuf, arguments: &'static [&'static str] },
+    Nss { certutil: PathBuf },
     Keychain { security: PathBuf },
 }
 
-impl Places {
+impl SearchRoots {
     /// All stores of this account and its system.
-    pub(super) fn stores(&self) -> Vec<Store> {
+    pub(super) fn find_stores(&self) -> Vec<TrustStore> {
         let keychain = self.find_keychain();
         let has_keychain = keychain.is_some();
-        let mut stores = Vec::from_iter(keychain.or_else(|| self.system()));
-        let Some(certutil) = self.program(CERTUTIL) else { return stores };
-        let database = |folder, readers| {
-            let kind = Kind::Database { certutil: certutil.clone() };
-            Store { folder, readers, kind }
+        let mut stores = Vec::from_iter(keychain.or_else(|| self.find_system_store()));
+        let Some(certutil) = self.find_program(CERTUTIL) else { return stores };
+        let database = |dir, used_by| {
+            let kind = StoreKind::Nss { certutil: certutil.clone() };
+            TrustStore { dir, used_by, kind }
         };
-        let [own, others @ ..] = CHROMIUM.map(|folder| self.home.join(folder));
-        let others = others.into_iter().filter(|folder| folder.join(DATABASE).exists());
-        let chromium = [own].into_iter().chain(others).filter(|_| !has_keychain);
-        stores.extend(chromium.map(|at| database(at, "Chromium, Chrome")));
-        let profiles = FIREFOX.iter().flat_map(|parent| profiles(&self.home.join(parent)));
-        stores.extend(profiles.map(|folder| database(folder, "Firefox")));
+        let [primary, others @ ..] = CHROMIUM_DIRS.map(|dir| self.home.join(dir));
+        let others = others.into_iter().filter(|dir| dir.join(NSS_DB_FILE).exists());
+        let chromium = [primary].into_iter().chain(others).filter(|_| !has_keychain);
+        stores.extend(chromium.map(|path| database(path, "Chromium, Chrome")));
+        let profiles = FIREFOX_DIRS.iter().flat_map(|parent| list_profiles(&self.home.join(parent)));
+        stores.extend(profiles.map(|dir| database(dir, "Firefox")));
         stores
     }
 
     /// The account's keychain, on macOS.
-    pub(super) fn find_keychain(&self) -> Option<Store> {
-        let folder = self.home.join(KEYCHAIN);
-        let security = self.program("security").filter(|_| folder.exists())?;
-        Some(Store { folder, readers: "Safari, Chrome", kind: Kind::Keychain { security } })
+    pub(super) fn find_keychain(&self) -> Option<TrustStore> {
+        let dir = self.home.join(KEYCHAIN);
+        let security = self.find_program("security").filter(|_| dir.exists())?;
+        Some(TrustStore { dir, used_by: "Safari, Chrome", kind: StoreKind::Keychain { security } })
     }
 
-    fn system(&self) -> Option<Store> {
-        SYSTEMS.into_iter().find_map(|(folder, ending, command)| {
-            let folder = self.root.join(folder);
+    fn find_system_store(&self) -> Option<TrustStore> {
+        SYSTEM_STORES.into_iter().find_map(|(dir, extension, command)| {
+            let dir = self.root.join(dir);
             let (program, arguments) = command.split_first()?;
-            let update = self.program(program).filter(|_| folder.is_dir())?;
-            let readers = "curl, Python and most programs";
-            Some(Store { folder, readers, kind: Kind::System { ending, update, arguments } })
+            let update = self.find_program(program).filter(|_| dir.is_dir())?;
+            let used_by = "curl, Python and most programs";
+            Some(TrustStore { dir, used_by, kind: StoreKind::System { extension, update, arguments } })
         })
     }
 
-    /// A program of the system.
-    pub(super) fn program(&self, name: &str) -> Option<PathBuf> {
+    /// Finds a program in `PATH` or `SBIN_DIRS`.
+    pub(super) fn find_program(&self, name: &str) -> Option<PathBuf> {
         let path = env::var_os("PATH").unwrap_or_default();
-        let folders = env::split_paths(&path).chain(ADMINISTRATION.map(PathBuf::from));
-        let below = folders.filter_map(|folder| {
-            let folder = folder.strip_prefix("/").ok()?; // a relative one is not the system's
-            Some(self.root.join(folder).join(name))
+        let dirs = env::split_paths(&path).chain(SBIN_DIRS.map(PathBuf::from));
+        let candidates = dirs.filter_map(|dir| {
+            let dir = dir.strip_prefix("/").ok()?; // skips relative `PATH` entries
+            Some(self.root.join(dir).join(name))
         });
-        below.into_iter().find(|program| program.is_file())
+        candidates.into_iter().find(|program| program.is_file())
     }
 }
 
-/// The profiles of Firefox in a folder, by name.
-fn profiles(parent: &Path) -> Vec<PathBuf> {
+/// The Firefox profiles in a directory, sorted by name.
+fn list_profiles(parent: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(parent).into_iter().flatten().flatten();
     let mut found: Vec<PathBuf> =
-        entries.map(|entry| entry.path()).filter(|path| path.join(DATABASE).exists()).collect();
+        entries.map(|entry| entry.path()).filter(|path| path.join(NSS_DB_FILE).exists()).collect();
     found.sort();
     found
 }
 
-impl Store {
-    /// Whether it has this authority.
-    pub(super) fn has(&self, authority: &LocalAuthority) -> bool {
+impl TrustStore {
+    /// Whether the store contains this CA.
+    pub(super) fn contains(&self, authority: &LocalAuthority) -> bool {
         match &self.kind {
-            Kind::System { ending, .. } => self.entry(authority, ending).exists(),
-            Kind::Keychain { security } => {
+            StoreKind::System { extension, .. } => self.entry_path(authority, extension).exists(),
+            StoreKind::Keychain { security } => {
                 let find = ["find-certificate", "-c", &authority.name];
-                run(security, &self.append_keychain(&find)).is_ok()
+                run_program(security, &self.append_keychain(&find)).is_ok()
             }
-            Kind::Database { certutil } => {
+            StoreKind::Nss { certutil } => {
                 let name = ["-L", "-n", &authority.name].map(OsStr::new);
-                self.folder.join(DATABASE).exists() && run(certutil, &self.at(&name)).is_ok()
+                self.dir.join(NSS_DB_FILE).exists() && run_program(certutil, &self.certutil_args(&name)).is_ok()
             }
         }
     }
 
-    /// Makes the change. The error says why it failed.
-    pub(super) fn change(&self, change: Change, authority: &LocalAuthority) -> Result<(), String> {
+    /// Adds or removes the CA. The error is a message for the user.
+    pub(super) fn apply(&self, change: Change, authority: &LocalAuthority) -> Result<(), String> {
         match &self.kind {
-            Kind::System { ending, update, arguments } => {
-                let entry = self.entry(authority, ending);
+            StoreKind::System { extension, update, arguments } => {
+                let entry = self.entry_path(authority, extension);
                 let changed = match change {
                     Change::Add => fs::copy(&authority.file, &entry).and_then(|_length| {
                         fs::set_permissions(&entry, Permissions::from_mode(0o644))
@@ -171,30 +173,31 @@ impl Store {
                 };
                 changed.map_err(|error| format!("{}: {error}", entry.display()))?;
                 let arguments: Vec<OsString> = arguments.iter().map(OsString::from).collect();
-                let taken = run(update, &arguments);
-                if taken.is_err() {
-                    // Programs accept what the next run finds, and nothing else.
+                let result = run_program(update, &arguments);
+                if result.is_err() {
+                    // Roll back, so that the directory, which the next run checks, matches what
+                    // programs trust.
                     match change {
                         Change::Remove => drop(fs::copy(&authority.file, &entry)),
                         Change::Add => {
                             fs::remove_file(&entry).ok();
-                            run(update, &arguments).ok();
+                            run_program(update, &arguments).ok();
                         }
                     }
                 }
-                taken
+                result
             }
-            Kind::Keychain { security } => self.change_keychain(security, change, authority),
-            Kind::Database { certutil } => {
+            StoreKind::Keychain { security } => self.change_keychain(security, change, authority),
+            StoreKind::Nss { certutil } => {
                 let name = OsStr::new(&authority.name);
                 let file = authority.file.as_os_str();
                 let [a, n, i, t, trusted] = ["-A", "-n", "-i", "-t", "C,,"].map(OsStr::new);
                 match change {
                     Change::Add => {
-                        self.create(certutil)?;
-                        run(certutil, &self.at(&[a, n, name, t, trusted, i, file]))
+                        self.create_database(certutil)?;
+                        run_program(certutil, &self.certutil_args(&[a, n, name, t, trusted, i, file]))
                     }
-                    Change::Remove => run(certutil, &self.at(&[OsStr::new("-D"), n, name])),
+                    Change::Remove => run_program(certutil, &self.certutil_args(&[OsStr::new("-D"), n, name])),
                 }
             }
         }
@@ -209,73 +212,73 @@ impl Store {
     ) -> Result<(), String> {
         let delete = self.append_keychain(&["delete-certificate", "-t", "-c", &authority.name]);
         if change == Change::Remove {
-            return run(security, &delete);
+            return run_program(security, &delete);
         }
         let mut add = self.append_keychain(&["add-trusted-cert", "-p", "ssl", "-k"]);
         add.push(authority.file.clone().into());
         // A cancelled dialog leaves an untrusted certificate, which the next run would take as done.
-        run(security, &add).inspect_err(|_| drop(run(security, &delete)))
+        run_program(security, &add).inspect_err(|_| drop(run_program(security, &delete)))
     }
 
     fn append_keychain(&self, arguments: &[&str]) -> Vec<OsString> {
-        arguments.iter().map(OsString::from).chain([self.folder.clone().into()]).collect()
+        arguments.iter().map(OsString::from).chain([self.dir.clone().into()]).collect()
     }
 
-    /// The command by which root makes the change, if this account may not.
-    pub(super) fn by_root(&self, change: Change, authority: &LocalAuthority) -> Option<String> {
-        if access(&self.folder, Access::WRITE_OK).is_ok() {
+    /// The command with which root makes the change, if this account lacks the permission.
+    pub(super) fn root_command(&self, change: Change, authority: &LocalAuthority) -> Option<String> {
+        if access(&self.dir, Access::WRITE_OK).is_ok() {
             return None;
         }
-        let Kind::System { ending, update, arguments } = &self.kind else { return None };
-        let (file, entry) = (quoted(&authority.file), quoted(&self.entry(authority, ending)));
+        let StoreKind::System { extension, update, arguments } = &self.kind else { return None };
+        let (file, entry) = (shell_quote(&authority.file), shell_quote(&self.entry_path(authority, extension)));
         let first = match change {
             Change::Add => format!("sudo install -m 644 {file} {entry}"),
             Change::Remove => format!("sudo rm {entry}"),
         };
-        let update = [&[&*quoted(update)][..], arguments].concat().join(" ");
+        let update = [&[&*shell_quote(update)][..], arguments].concat().join(" ");
         Some(format!("{first} && sudo {update}"))
     }
 
-    /// The file of an authority in the folder of the system.
-    fn entry(&self, authority: &LocalAuthority, ending: &str) -> PathBuf {
+    /// The path of a CA's file in the system store.
+    fn entry_path(&self, authority: &LocalAuthority, extension: &str) -> PathBuf {
         let name = authority.name.to_lowercase().replace(' ', "-");
-        self.folder.join(format!("{name}.{ending}"))
+        self.dir.join(format!("{name}.{extension}"))
     }
 
     /// Creates the database, as a browser does at its first start.
-    fn create(&self, certutil: &Path) -> Result<(), String> {
-        if self.folder.join(DATABASE).exists() {
+    fn create_database(&self, certutil: &Path) -> Result<(), String> {
+        if self.dir.join(NSS_DB_FILE).exists() {
             return Ok(());
         }
-        let made = DirBuilder::new().recursive(true).mode(0o700).create(&self.folder);
-        made.map_err(|error| format!("{}: {error}", self.folder.display()))?;
-        run(certutil, &self.at(&["-N", "--empty-password"].map(OsStr::new)))
+        let created = DirBuilder::new().recursive(true).mode(0o700).create(&self.dir);
+        created.map_err(|error| format!("{}: {error}", self.dir.display()))?;
+        run_program(certutil, &self.certutil_args(&["-N", "--empty-password"].map(OsStr::new)))
     }
 
     /// Arguments of `certutil` for this database.
-    fn at(&self, arguments: &[&OsStr]) -> Vec<OsString> {
-        let mut folder = OsString::from("sql:");
-        folder.push(&self.folder);
+    fn certutil_args(&self, arguments: &[&OsStr]) -> Vec<OsString> {
+        let mut database = OsString::from("sql:");
+        database.push(&self.dir);
         let all = arguments.iter().map(|&argument| argument.to_owned());
-        all.chain([OsString::from("-d"), folder]).collect()
+        all.chain([OsString::from("-d"), database]).collect()
     }
 }
 
-/// Runs a program that asks nothing. The error has what it said.
-fn run(program: &Path, arguments: &[OsString]) -> Result<(), String> {
-    let ended = Command::new(program).args(arguments).stdin(Stdio::null()).output();
-    let said = match ended {
-        Ok(ended) if ended.status.success() => return Ok(()),
-        Ok(ended) => String::from_utf8_lossy(&ended.stderr).trim().to_owned(),
+/// Runs a program without input. The error contains its standard error.
+fn run_program(program: &Path, arguments: &[OsString]) -> Result<(), String> {
+    let output = Command::new(program).args(arguments).stdin(Stdio::null()).output();
+    let message = match output {
+        Ok(output) if output.status.success() => return Ok(()),
+        Ok(output) => String::from_utf8_lossy(&output.stderr).trim().to_owned(),
         Err(error) => io::Error::to_string(&error),
     };
-    Err(format!("{}: {said}", program.display()))
+    Err(format!("{}: {message}", program.display()))
 }
 
-/// A path as shells read it.
-fn quoted(path: &Path) -> String {
+/// Quotes a path for a shell.
+fn shell_quote(path: &Path) -> String {
     let text = path.display().to_string();
-    let is_plain = |sign: char| sign.is_ascii_alphanumeric() || "/._-+:@%".contains(sign);
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "/._-+:@%".contains(c);
     if text.chars().all(is_plain) { text } else { format!("'{}'", text.replace('\'', r"'\''")) }
 }
 
@@ -284,7 +287,7 @@ mod tests {
     use std::fs;
     use std::path::{Path, PathBuf};
 
-    use super::{Change, KEYCHAIN, Kind, Places, Store, quoted, run};
+    use super::{Change, KEYCHAIN, StoreKind, SearchRoots, TrustStore, shell_quote, run_program};
     use crate::local_authority::LocalAuthority;
 
     #[test]
@@ -301,14 +304,14 @@ mod tests {
         ] {
             fs::create_dir_all(at(folder)).unwrap();
         }
-        let places = Places { root: at("root"), home: home.path().to_owned() };
-        assert!(places.stores().is_empty(), "no program that would take it over");
+        let places = SearchRoots { root: at("root"), home: home.path().to_owned() };
+        assert!(places.find_stores().is_empty(), "no program that would take it over");
         let files = ["root/usr/sbin/update-ca-certificates", "root/usr/bin/certutil"];
         let profiles = [".mozilla/firefox/b.default", ".mozilla/firefox/a.default"];
         for file in files.map(at).into_iter().chain(profiles.map(|at_| at(at_).join("cert9.db"))) {
             fs::write(file, "").unwrap();
         }
-        let found = places.stores().into_iter().map(|store| store.folder);
+        let found = places.find_stores().into_iter().map(|store| store.dir);
         let want = [
             "root/usr/local/share/ca-certificates",
             ".pki/nssdb",
@@ -334,9 +337,9 @@ mod tests {
             fs::write(file, mock).unwrap();
         }
         // Copied by another process: a file that this one has written may still be busy.
-        run(Path::new("install"), &[at("mock").into(), at("sbin/security").into()]).unwrap();
-        let stores = Places { root: at(""), home: at("") }.stores();
-        let found = Vec::from_iter(stores.iter().map(|store| store.folder.clone()));
+        run_program(Path::new("install"), &[at("mock").into(), at("sbin/security").into()]).unwrap();
+        let stores = SearchRoots { root: at(""), home: at("") }.find_stores();
+        let found = Vec::from_iter(stores.iter().map(|store| store.dir.clone()));
         assert_eq!(found, [KEYCHAIN, firefox].map(at));
         for (change, file, works, has) in [
             (Change::Add, "cancelled.pem", false, false),
@@ -344,8 +347,8 @@ mod tests {
             (Change::Remove, "ca.pem", true, false),
         ] {
             let authority = LocalAuthority { name: "Meridian 3f9a".to_owned(), file: file.into() };
-            assert_eq!(stores[0].change(change, &authority).is_ok(), works);
-            assert_eq!(stores[0].has(&authority), has, "{change:?} {file}");
+            assert_eq!(stores[0].apply(change, &authority).is_ok(), works);
+            assert_eq!(stores[0].contains(&authority), has, "{change:?} {file}");
         }
     }
 
@@ -356,14 +359,14 @@ mod tests {
             file: PathBuf::from("/home/a b/ca.pem"),
         };
         let update = PathBuf::from("/usr/sbin/update-ca-certificates");
-        let kind = Kind::System { ending: "crt", update, arguments: &[] };
-        let store = Store { folder: PathBuf::from("/no/such"), readers: "", kind };
+        let kind = StoreKind::System { extension: "crt", update, arguments: &[] };
+        let store = TrustStore { dir: PathBuf::from("/no/such"), used_by: "", kind };
         assert_eq!(
-            store.by_root(Change::Add, &authority).unwrap(),
+            store.root_command(Change::Add, &authority).unwrap(),
             "sudo install -m 644 '/home/a b/ca.pem' /no/such/meridian-localhost-3f9a.crt && \
              sudo /usr/sbin/update-ca-certificates"
         );
-        let removes = store.by_root(Change::Remove, &authority).unwrap();
+        let removes = store.root_command(Change::Remove, &authority).unwrap();
         assert!(
             removes.starts_with("sudo rm /no/such/meridian-localhost-3f9a.crt &&"),
             "{removes}"
@@ -378,20 +381,20 @@ mod tests {
         let authority = LocalAuthority { name: "Meridian localhost 3f9a".to_owned(), file };
         let store = |update: &str| {
             let kind =
-                Kind::System { ending: "crt", update: PathBuf::from(update), arguments: &[] };
-            Store { folder: dir.path().to_owned(), readers: "", kind }
+                StoreKind::System { extension: "crt", update: PathBuf::from(update), arguments: &[] };
+            TrustStore { dir: dir.path().to_owned(), used_by: "", kind }
         };
         for (change, before) in [(Change::Add, false), (Change::Remove, true)] {
-            store("false").change(change, &authority).unwrap_err();
-            assert_eq!(store("false").has(&authority), before, "{change:?}");
-            store("true").change(change, &authority).unwrap();
-            assert_eq!(store("true").has(&authority), !before, "{change:?}");
+            store("false").apply(change, &authority).unwrap_err();
+            assert_eq!(store("false").contains(&authority), before, "{change:?}");
+            store("true").apply(change, &authority).unwrap();
+            assert_eq!(store("true").contains(&authority), !before, "{change:?}");
         }
     }
 
     #[test]
     fn quotes_paths_for_shells() {
-        assert_eq!(quoted(Path::new("/a/b-c.pem")), "/a/b-c.pem");
-        assert_eq!(quoted(Path::new("/it's")), r"'/it'\''s'");
+        assert_eq!(shell_quote(Path::new("/a/b-c.pem")), "/a/b-c.pem");
+        assert_eq!(shell_quote(Path::new("/it's")), r"'/it'\''s'");
     }
 }

@@ -15,30 +15,30 @@ use meridian_config::units::{Address, NodeName, Region};
 
 use crate::cluster::EdgeEntry;
 use crate::up::error::UpError;
-use crate::up::links::{Party, Wiring};
-use crate::up::options::{Options, Site};
+use crate::up::links::{LinkEnd, LinkPlan};
+use crate::up::options::{Options, SiteSource};
 use crate::up::ports::Ports;
 use crate::up::web_server::WebServer;
 
 /// The addresses of the nodes.
 #[derive(Debug)]
 pub(crate) struct Addresses {
-    pub(crate) front: Pair,
+    pub(crate) front: Listeners,
     pub(crate) controls: Vec<ControlAddress>,
-    pub(crate) origin: Origins,
+    pub(crate) origin: OriginAddress,
     pub(crate) edges: Vec<EdgeAddresses>,
 }
 
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Pair {
+pub(crate) struct Listeners {
     pub(crate) listen: SocketAddr,
     pub(crate) admin: SocketAddr,
 }
 
 #[derive(Debug)]
-pub(crate) enum Origins {
-    Ours(Pair),
-    Server(WebServer),
+pub(crate) enum OriginAddress {
+    Managed(Listeners),
+    External(WebServer),
 }
 
 #[derive(Debug)]
@@ -46,66 +46,66 @@ pub(crate) struct ControlAddress {
     pub(crate) name: NodeName,
     pub(crate) place: &'static Place,
     pub(crate) listen: SocketAddr,
-    /// The address for other replicas; `None` for a single replica.
-    pub(crate) among: Option<SocketAddr>,
+    /// The Raft listener; `None` unless several replicas use the `cp` engine.
+    pub(crate) raft: Option<SocketAddr>,
 }
 
 #[derive(Debug, Clone)]
 pub(crate) struct EdgeAddresses {
     pub(crate) name: NodeName,
     pub(crate) place: &'static Place,
-    pub(crate) pair: Pair,
+    pub(crate) listeners: Listeners,
     /// For HTTPS, if there are certificates.
     pub(crate) https: Option<SocketAddr>,
 }
 
 impl Addresses {
-    pub(crate) fn take(
+    pub(crate) fn allocate(
         options: &Options,
         ports: &mut Ports,
         front: SocketAddr,
     ) -> Result<Self, UpError> {
-        let front = Pair { listen: front, admin: ports.next()? };
+        let front = Listeners { listen: front, admin: ports.reserve_next()? };
         let mut controls = Vec::new();
         // One replica per region, if there are enough regions: a partition of regions separates
         // them, too.
         let places = options.regions.iter().copied().cycle();
         for (number, place) in (1..=options.replicas).zip(places) {
             let name = node_name(&format!("control-{number}"));
-            controls.push(ControlAddress { name, place, listen: ports.next()?, among: None });
+            controls.push(ControlAddress { name, place, listen: ports.reserve_next()?, raft: None });
         }
-        let mut pair = || Ok::<_, UpError>(Pair { listen: ports.next()?, admin: ports.next()? });
+        let mut listeners = || Ok::<_, UpError>(Listeners { listen: ports.reserve_next()?, admin: ports.reserve_next()? });
         let origin = match &options.site {
-            Site::Server(server) => Origins::Server(server.clone()),
-            Site::Sample | Site::Folder(_) | Site::Trace(_) => Origins::Ours(pair()?),
+            SiteSource::Server(server) => OriginAddress::External(server.clone()),
+            SiteSource::Sample | SiteSource::Dir(_) | SiteSource::Trace(_) => OriginAddress::Managed(listeners()?),
         };
         let mut edges = Vec::new();
         for place in &options.regions {
             for number in 1..=options.edges_per_region {
                 let name = node_name(&format!("{}-{number}", place.code));
-                edges.push(EdgeAddresses { name, place, pair: pair()?, https: None });
+                edges.push(EdgeAddresses { name, place, listeners: listeners()?, https: None });
             }
         }
-        let agree = options.replicas > 1 && options.consistency.uses(Engine::Cp);
-        for control in controls.iter_mut().filter(|_| agree) {
-            control.among = Some(ports.next()?); // users do not type this port, so it comes after those that they do
+        let uses_raft = options.replicas > 1 && options.consistency.uses(Engine::Cp);
+        for control in controls.iter_mut().filter(|_| uses_raft) {
+            control.raft = Some(ports.reserve_next()?); // users do not type this port, so it comes after those that they do
         }
         Ok(Self { front, controls, origin, edges })
     }
 
-    /// The address of the origin for edges: our own, or a foreign web server.
+    /// The address of the origin for edges: that of our own origin, or of an external web server.
     pub(crate) fn origin(&self) -> Address {
         match &self.origin {
-            Origins::Ours(pair) => address(pair.listen),
-            Origins::Server(server) => server.address.clone(),
+            OriginAddress::Managed(listeners) => to_address(listeners.listen),
+            OriginAddress::External(server) => server.address.clone(),
         }
     }
 
     /// The URL of the origin.
     pub(crate) fn origin_url(&self) -> String {
         match &self.origin {
-            Origins::Ours(pair) => url(pair.listen),
-            Origins::Server(server) => server.to_string(),
+            OriginAddress::Managed(listeners) => http_url(listeners.listen),
+            OriginAddress::External(server) => server.to_string(),
         }
     }
 
@@ -120,77 +120,77 @@ impl Addresses {
     }
 
     /// Creates the links between nodes.
-    pub(crate) fn wire(&self, options: &Options) -> Result<Wiring, UpError> {
+    pub(crate) fn build_links(&self, options: &Options) -> Result<LinkPlan, UpError> {
         let home = options.regions.first().copied();
-        let party = |name: &str, role, place, address| Party {
+        let endpoint = |name: &str, role, place, address| LinkEnd {
             name: node_name(name),
             role,
             place,
             address,
         };
-        let mut parties = vec![
-            party("front", Front::NAME, None, None),
-            party("origin-1", Origin::NAME, home, Some(self.origin())),
+        let mut endpoints = vec![
+            endpoint("front", Front::NAME, None, None),
+            endpoint("origin-1", Origin::NAME, home, Some(self.origin())),
         ];
-        parties.extend(self.controls.iter().map(|control| {
-            let listen = Some(address(control.listen));
-            party(control.name.as_str(), Control::NAME, Some(control.place), listen)
+        endpoints.extend(self.controls.iter().map(|control| {
+            let listen = Some(to_address(control.listen));
+            endpoint(control.name.as_str(), Control::NAME, Some(control.place), listen)
         }));
-        parties.extend(self.edges.iter().map(EdgeAddresses::party));
-        let mut wiring = Wiring::new(options.links, parties);
+        endpoints.extend(self.edges.iter().map(EdgeAddresses::endpoint));
+        let mut links = LinkPlan::new(options.links, endpoints);
         let front = node_name("front");
         for edge in &self.edges {
-            self.wire_up(&mut wiring, options, edge)?;
+            self.link_edge(&mut links, options, edge)?;
         }
         for ControlAddress { name: control, .. } in &self.controls {
-            wiring.lay(&front, control)?;
+            links.add_link(&front, control)?;
             for edge in &self.edges {
-                wiring.lay(control, &edge.name)?; // the admin listener
+                links.add_link(control, &edge.name)?; // the admin listener
             }
             for other in self.controls.iter().filter(|other| other.name != *control) {
-                wiring.lay(control, &other.name)?;
-                if let Some(among) = other.among {
-                    wiring.lay_among(control, &other.name, &address(among))?;
+                links.add_link(control, &other.name)?;
+                if let Some(raft) = other.raft {
+                    links.add_raft_link(control, &other.name, &to_address(raft))?;
                 }
             }
         }
-        Ok(wiring)
+        Ok(links)
     }
 
     /// Creates the links from `edge`.
-    pub(crate) fn wire_up(
+    pub(crate) fn link_edge(
         &self,
-        wiring: &mut Wiring,
+        links: &mut LinkPlan,
         options: &Options,
         edge: &EdgeAddresses,
     ) -> Result<(), UpError> {
-        wiring.lay(&edge.name, &node_name("origin-1"))?;
+        links.add_link(&edge.name, &node_name("origin-1"))?;
         for shield in self.shields_of(options, edge) {
-            wiring.lay_at(&edge.name, &shield.name, &address(shield.pair.listen))?;
+            links.add_link_to(&edge.name, &shield.name, &to_address(shield.listeners.listen))?;
         }
-        self.controls.iter().try_for_each(|control| wiring.lay(&edge.name, &control.name))
+        self.controls.iter().try_for_each(|control| links.add_link(&edge.name, &control.name))
     }
 }
 
 impl EdgeAddresses {
-    pub(crate) fn party(&self) -> Party {
-        Party {
+    pub(crate) fn endpoint(&self) -> LinkEnd {
+        LinkEnd {
             name: self.name.clone(),
             role: Edge::NAME,
             place: Some(self.place),
-            address: Some(address(self.pair.admin)),
+            address: Some(to_address(self.listeners.admin)),
         }
     }
 
     pub(crate) fn entry(&self) -> EdgeEntry {
         EdgeEntry {
             name: self.name.clone(),
-            region: region(self.place),
+            region: region_label(self.place),
             city: self.place.city.to_owned(),
             location: self.place.location,
-            url: url(self.pair.listen),
+            url: http_url(self.listeners.listen),
             https: self.https.map(|https| format!("https://{https}")),
-            admin: url(self.pair.admin),
+            admin: http_url(self.listeners.admin),
             pid: None,
         }
     }
@@ -202,16 +202,16 @@ pub(crate) fn node_name(text: &str) -> NodeName {
 }
 
 /// The region label of a place.
-pub(crate) fn region(place: &Place) -> Region {
+pub(crate) fn region_label(place: &Place) -> Region {
     place.code.parse().expect("codes of places are valid labels")
 }
 
 /// The address of a socket in the form of the configuration.
-pub(crate) fn address(socket: SocketAddr) -> Address {
+pub(crate) fn to_address(socket: SocketAddr) -> Address {
     socket.to_string().parse().expect("an address with a port is a valid host:port")
 }
 
 /// The `http://` URL of a socket.
-pub(crate) fn url(socket: SocketAddr) -> String {
+pub(crate) fn http_url(socket: SocketAddr) -> String {
     format!("http://{socket}")
 }

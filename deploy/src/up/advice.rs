@@ -1,4 +1,5 @@
-//! Looks at the home page of a web server: suggests a preset, and warns if visitors are redirected out of the CDN.
+//! Inspects the home page of a web server: suggests a preset, and warns if visitors are redirected
+//! out of the CDN.
 
 use std::net::SocketAddr;
 
@@ -8,13 +9,14 @@ use http::{HeaderMap, HeaderValue, Method, Uri};
 use meridian_config::preset::Preset;
 
 use crate::client::Client;
-use crate::reachable::reachable;
+use crate::reachable::reachable_addr;
 use crate::up::options::Options;
 use crate::up::report;
 use crate::up::web_server::WebServer;
 
-/// Texts in the headers or the body, in lower case. The first preset with one of its texts is suggested.
-const SIGNS: [(Preset, &str, &[&str]); 5] = [
+/// Lowercase patterns to find in the headers or the body. The first preset with a match is
+/// suggested.
+const SIGNATURES: [(Preset, &str, &[&str]); 5] = [
     (Preset::Wordpress, "WordPress", &["api.w.org", "x-redirect-by: wordpress", "/wp-includes/"]),
     (Preset::Drupal, "Drupal", &["x-generator: drupal", "x-drupal-cache: ", "data-drupal-"]),
     (Preset::Nextjs, "Next.js", &["x-powered-by: next.js", "x-nextjs-cache: ", "/_next/static/"]),
@@ -30,7 +32,8 @@ const SIGNS: [(Preset, &str, &[&str]); 5] = [
     ),
 ];
 
-/// Whether these are the headers of a public page that HTTP does not allow in place of an error.
+/// Whether these are the headers of a public page that HTTP does not allow to be served stale on
+/// errors.
 fn needs_last_resort(headers: &HeaderMap) -> bool {
     let has = |name: &str, texts: &[&str]| {
         let mut lines = headers.get_all(name).iter().filter_map(|line| line.to_str().ok());
@@ -44,7 +47,6 @@ fn needs_last_resort(headers: &HeaderMap) -> bool {
             || has_none(&["cache-control", "expires", "etag", "last-modified"]))
 }
 
-/// See the module.
 pub(super) struct Advisor {
     server: WebServer,
     /// The address that visitors use.
@@ -58,7 +60,7 @@ impl Advisor {
     pub(super) fn new(server: &WebServer, options: &Options, site: SocketAddr) -> Self {
         Self {
             server: server.clone(),
-            site: reachable(site).to_string(),
+            site: reachable_addr(site).to_string(),
             preserves_host: options.preserve_host,
             suggests_preset: options.preset.is_none() && options.site_file.is_none(),
         }
@@ -66,13 +68,13 @@ impl Advisor {
 
     pub(super) async fn print_advice(self) {
         let Some((headers, body)) = self.fetch_home().await else { return };
-        self.list_advice(&headers, &body).iter().for_each(|line| report::event("up", line));
+        self.list_advice(&headers, &body).iter().for_each(|line| report::print_event("up", line));
     }
 
     async fn fetch_home(&self) -> Option<(HeaderMap, Bytes)> {
         let roots = self.server.tls.as_ref().and_then(|tls| tls.roots_file());
-        let client = Client::of_site(&self.server.to_string(), roots).ok()?;
-        let client = if self.preserves_host { client.naming(&self.site) } else { client };
+        let client = Client::for_site(&self.server.to_string(), roots).ok()?;
+        let client = if self.preserves_host { client.with_host(&self.site) } else { client };
         let headers = [(USER_AGENT, "Meridian-probe"), (ACCEPT, "text/html")];
         let headers = headers
             .into_iter()
@@ -89,7 +91,7 @@ impl Advisor {
             .flat_map(|(name, value)| [name.as_str().as_bytes(), b": ", value.as_bytes(), b"\n"]);
         let text = String::from_utf8_lossy(&lines.chain([body]).collect::<Vec<_>>().concat())
             .to_lowercase();
-        let found = SIGNS.iter().find(|(_, _, signs)| signs.iter().any(|sign| text.contains(sign)));
+        let found = SIGNATURES.iter().find(|(_, _, patterns)| patterns.iter().any(|pattern| text.contains(pattern)));
         let preset = found.filter(|_| self.suggests_preset).map(|(preset, name, _)| {
             format!("this looks like {name}: --preset {} caches its public pages, and keeps personal ones private", preset.name())
         });

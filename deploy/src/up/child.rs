@@ -20,47 +20,46 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::client::Client;
-use crate::telemetry::{FUNCTION_TARGET, Parsed};
-use crate::up::log::{Attention, LogFile, for_people, read_lines};
-use crate::up::plan::Kind;
+use crate::telemetry::{FUNCTION_TARGET, LogLine};
+use crate::up::log::{LineLimiter, LogFile, terminal_message, read_lines};
+use crate::up::plan::NodeKind;
 
 /// Min interval between readiness checks of a starting node.
-const MIN_READY_STEP: Duration = Duration::from_millis(10);
+const MIN_READY_POLL: Duration = Duration::from_millis(10);
 
 /// The interval grows up to this: on a busy machine the checks take CPU from the nodes.
-const MAX_READY_STEP: Duration = Duration::from_millis(250);
+const MAX_READY_POLL: Duration = Duration::from_millis(250);
 
 /// A restarted node that is not ready after this time is reported.
-const READY_LATE: Duration = Duration::from_secs(10);
+const READY_WARN_AFTER: Duration = Duration::from_secs(10);
 
-/// The longest pause before a restart.
-const LONGEST_PAUSE: Duration = Duration::from_millis(800);
+/// Max delay before a restart.
+const MAX_BACKOFF: Duration = Duration::from_millis(800);
 
-/// The pause before the second restart in a row; then it doubles.
-const FIRST_PAUSE: Duration = Duration::from_millis(100);
+/// The delay before the second restart in a row; then it doubles.
+const MIN_BACKOFF: Duration = Duration::from_millis(100);
 
-/// A child that lived at least this long did not fail at its start.
-const LIVED: Duration = Duration::from_secs(5);
+/// A child that ran at least this long resets the backoff.
+const STABLE_UPTIME: Duration = Duration::from_secs(5);
 
-/// Time beyond the drain time until a node is killed.
+/// Grace period after the drain timeout, before a node is killed.
 const KILL_AFTER: Duration = Duration::from_secs(1);
 
 /// How long to read the log of a dead child: another process may still have it open.
-const LAST_WORDS: Duration = Duration::from_millis(500);
+const LOG_DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// How to run one node.
 #[derive(Debug)]
-pub(crate) struct Spec {
+pub(crate) struct ChildSpec {
     /// Its index in the plan.
     pub(crate) index: usize,
-    pub(crate) kind: Kind,
-    /// What follows the name of its command.
+    pub(crate) kind: NodeKind,
+    /// The arguments after the subcommand.
     pub(crate) arguments: Vec<OsString>,
     pub(crate) log: PathBuf,
-    /// The listener that answers `/readyz`.
+    /// The URL of the listener that serves `/readyz`.
     pub(crate) health: String,
-    /// Its drain time.
-    pub(crate) drain: Duration,
+    pub(crate) drain_timeout: Duration,
 }
 
 /// An event of a node.
@@ -68,102 +67,103 @@ pub(crate) struct Spec {
 pub(crate) struct Event {
     /// The node's index in the plan.
     pub(crate) index: usize,
-    pub(crate) what: What,
+    pub(crate) kind: EventKind,
 }
 
 /// The types of events.
 #[derive(Debug)]
-pub(crate) enum What {
+pub(crate) enum EventKind {
     /// The node is ready.
     Ready {
         /// Its process id.
         pid: u32,
     },
-    /// It ended without a stop request.
-    Died(Death),
+    /// It exited without a stop request.
+    Died(ExitCause),
     /// It was restarted and is still not ready.
-    Late,
+    StillStarting,
     /// It was killed because it did not stop in time.
     Killed,
     /// It stopped as requested.
-    Gone,
+    Stopped,
     /// An important line of its log.
-    Said(String),
+    Log(String),
     /// A line about the progress of its start.
     Progress(String),
 }
 
-/// How a node ended.
+/// Why a node's process ended.
 #[derive(Debug)]
-pub(crate) enum Death {
-    /// Its process ended.
+pub(crate) enum ExitCause {
+    /// The process exited.
     Exit(ExitStatus),
     /// It could not be started or monitored.
-    Unstarted(io::Error),
+    SpawnFailed(io::Error),
 }
 
-/// Requests to a node.
+/// Cancellation tokens that stop a node.
 #[derive(Debug, Clone)]
-pub(crate) struct Orders {
+pub(crate) struct StopTokens {
     /// Drain, then stop.
     pub(crate) stop: CancellationToken,
-    /// Stop at once.
+    /// Stop immediately.
     pub(crate) kill: CancellationToken,
 }
 
 /// Runs a node until it has stopped on request.
-pub(crate) async fn supervise(spec: Arc<Spec>, events: mpsc::Sender<Event>, orders: Orders) {
-    keep_running(&spec, &events, &orders).await;
-    send_event(&spec, &events, What::Gone).await;
+pub(crate) async fn supervise(spec: Arc<ChildSpec>, events: mpsc::Sender<Event>, tokens: StopTokens) {
+    keep_running(&spec, &events, &tokens).await;
+    send_event(&spec, &events, EventKind::Stopped).await;
 }
 
-async fn keep_running(spec: &Spec, events: &mpsc::Sender<Event>, orders: &Orders) {
-    let mut pause = None;
+async fn keep_running(spec: &ChildSpec, events: &mpsc::Sender<Event>, tokens: &StopTokens) {
+    let mut backoff = None;
     loop {
         let started = Instant::now();
-        let death = match Running::start(spec, events) {
-            Ok(running) => match running.live(spec, events, orders).await {
-                Some(status) => Death::Exit(status),
+        let cause = match ChildProcess::start(spec, events) {
+            Ok(running) => match running.wait(spec, events, tokens).await {
+                Some(status) => ExitCause::Exit(status),
                 None => return, // stopped on request
             },
-            Err(error) => Death::Unstarted(error),
+            Err(error) => ExitCause::SpawnFailed(error),
         };
-        send_event(spec, events, What::Died(death)).await;
-        let next = next_pause(pause, started.elapsed());
-        pause = Some(next);
-        let wait = orders.stop.run_until_cancelled(sleep(next));
-        if wait.await.is_none() || orders.stop.is_cancelled() {
+        send_event(spec, events, EventKind::Died(cause)).await;
+        let next = next_backoff(backoff, started.elapsed());
+        backoff = Some(next);
+        let wait = tokens.stop.run_until_cancelled(sleep(next));
+        if wait.await.is_none() || tokens.stop.is_cancelled() {
             return;
         }
     }
 }
 
-/// Restarts at once the first time, and with a growing pause if it keeps failing early.
-fn next_pause(last: Option<Duration>, lived: Duration) -> Duration {
+/// Restarts immediately the first time, and with exponential backoff if the child keeps failing
+/// early.
+fn next_backoff(last: Option<Duration>, uptime: Duration) -> Duration {
     match last {
-        Some(last) if lived < LIVED => (last * 2).clamp(FIRST_PAUSE, LONGEST_PAUSE),
+        Some(last) if uptime < STABLE_UPTIME => (last * 2).clamp(MIN_BACKOFF, MAX_BACKOFF),
         Some(_) | None => Duration::ZERO,
     }
 }
 
-async fn send_event(spec: &Spec, events: &mpsc::Sender<Event>, what: What) {
+async fn send_event(spec: &ChildSpec, events: &mpsc::Sender<Event>, kind: EventKind) {
     // The receiver is dropped only when `up` itself ends.
-    events.send(Event { index: spec.index, what }).await.ok();
+    events.send(Event { index: spec.index, kind }).await.ok();
 }
 
 /// A child and the task that reads its log.
-struct Running {
+struct ChildProcess {
     child: Child,
     /// Closing it requests the drain. Separate from the child, whose `wait` would close it.
     stdin: ChildStdin,
-    hearing: JoinSet<()>,
+    log_reader: JoinSet<()>,
 }
 
-impl Running {
-    fn start(spec: &Spec, events: &mpsc::Sender<Event>) -> io::Result<Self> {
+impl ChildProcess {
+    fn start(spec: &ChildSpec, events: &mpsc::Sender<Event>) -> io::Result<Self> {
         let mut log = LogFile::open(&spec.log)?;
         let mut child = Command::new(platform::find_program())
-            .arg(spec.kind.word())
+            .arg(spec.kind.subcommand())
             .args(&spec.arguments)
             .arg("--supervised")
             .stdin(Stdio::piped()) // closes when `up` ends
@@ -176,67 +176,67 @@ impl Running {
         let stdin = child.stdin.take().ok_or_else(no_pipe)?;
         let stderr = child.stderr.take().ok_or_else(no_pipe)?;
         let (index, events) = (spec.index, events.clone());
-        let mut hearing = JoinSet::new();
-        hearing.spawn(async move {
-            let mut attention = Attention::new(Instant::now());
-            let mut of_functions = Attention::for_functions(Instant::now());
+        let mut log_reader = JoinSet::new();
+        log_reader.spawn(async move {
+            let mut limiter = LineLimiter::new(Instant::now());
+            let mut function_limiter = LineLimiter::for_functions(Instant::now());
             read_lines(stderr, |line| {
                 let written = log.write(line);
-                let unwritten = written.err().map(|error| format!("cannot write its log: {error}"));
-                let is_progress = Parsed::parse(line).is_some_and(|line| line.is_progress());
-                let what = if is_progress { What::Progress } else { What::Said };
-                let is_of_function =
-                    Parsed::parse(line).is_some_and(|line| line.target == FUNCTION_TARGET);
-                let attention = if is_of_function { &mut of_functions } else { &mut attention };
-                for shown in for_people(line).into_iter().chain(unwritten) {
-                    show_line(index, &events, attention, shown, what);
+                let write_error = written.err().map(|error| format!("cannot write its log: {error}"));
+                let is_progress = LogLine::parse(line).is_some_and(|line| line.is_progress());
+                let kind = if is_progress { EventKind::Progress } else { EventKind::Log };
+                let is_function_log =
+                    LogLine::parse(line).is_some_and(|line| line.target == FUNCTION_TARGET);
+                let limiter = if is_function_log { &mut function_limiter } else { &mut limiter };
+                for message in terminal_message(line).into_iter().chain(write_error) {
+                    show_line(index, &events, limiter, message, kind);
                 }
             })
             .await;
         });
-        Ok(Self { child, stdin, hearing })
+        Ok(Self { child, stdin, log_reader })
     }
 
-    /// Waits for its end; `None` if it was requested.
-    async fn live(
+    /// Waits for the child to exit; `None` if it was stopped on request.
+    async fn wait(
         mut self,
-        spec: &Spec,
+        spec: &ChildSpec,
         events: &mpsc::Sender<Event>,
-        orders: &Orders,
+        tokens: &StopTokens,
     ) -> Option<ExitStatus> {
         let pid = self.child.id().unwrap_or_default();
-        let mut getting_ready = std::pin::pin!(report_ready(spec, events, pid));
+        let mut readiness = std::pin::pin!(report_ready(spec, events, pid));
         let mut is_ready = false;
         loop {
             tokio::select! { // all of these are cancel-safe
                 status = self.child.wait() => {
-                    timeout(LAST_WORDS, self.hearing.join_next()).await.ok();
+                    timeout(LOG_DRAIN_TIMEOUT, self.log_reader.join_next()).await.ok();
                     return Some(status.unwrap_or_default());
                 }
-                () = &mut getting_ready, if !is_ready => is_ready = true,
-                () = orders.stop.cancelled() => break,
-                () = orders.kill.cancelled() => break,
+                () = &mut readiness, if !is_ready => is_ready = true,
+                () = tokens.stop.cancelled() => break,
+                () = tokens.kill.cancelled() => break,
             }
         }
-        self.drain(spec, events, orders).await;
+        self.drain(spec, events, tokens).await;
         None
     }
 
     /// Requests the drain, and kills the child if it does not stop.
-    async fn drain(mut self, spec: &Spec, events: &mpsc::Sender<Event>, orders: &Orders) {
+    async fn drain(mut self, spec: &ChildSpec, events: &mpsc::Sender<Event>, tokens: &StopTokens) {
         drop(self.stdin); // requests the drain
-        let in_time = timeout(spec.drain + KILL_AFTER, self.child.wait());
-        match orders.kill.run_until_cancelled(in_time).await {
+        let in_time = timeout(spec.drain_timeout + KILL_AFTER, self.child.wait());
+        match tokens.kill.run_until_cancelled(in_time).await {
             Some(Ok(_)) => {}
             Some(Err(_)) => {
                 self.child.kill().await.ok(); // fails only if it has already ended
-                send_event(spec, events, What::Killed).await;
+                send_event(spec, events, EventKind::Killed).await;
             }
             None => {
                 self.child.kill().await.ok();
             }
         }
-        timeout(LAST_WORDS, self.hearing.join_next()).await.ok();
+        timeout(LOG_DRAIN_TIMEOUT, self.log_reader.join_next()).await.ok();
     }
 }
 
@@ -244,28 +244,28 @@ impl Running {
 fn show_line(
     index: usize,
     events: &mpsc::Sender<Event>,
-    attention: &mut Attention,
-    shown: String,
-    what: fn(String) -> What,
+    limiter: &mut LineLimiter,
+    message: String,
+    kind: fn(String) -> EventKind,
 ) {
-    let Some(kept_back) = attention.admit(Instant::now()) else { return };
-    let text = match kept_back {
-        0 => shown,
-        more => format!("{shown} (after {more} omitted lines, see its log)"),
+    let Some(omitted) = limiter.admit(Instant::now()) else { return };
+    let text = match omitted {
+        0 => message,
+        more => format!("{message} (after {more} omitted lines, see its log)"),
     };
     // The channel is full because the terminal is slow. The line is in the log file.
-    events.try_send(Event { index, what: what(text) }).ok();
+    events.try_send(Event { index, kind: kind(text) }).ok();
 }
 
 /// Reports when the node is ready, or once that it takes too long.
-async fn report_ready(spec: &Spec, events: &mpsc::Sender<Event>, pid: u32) {
+async fn report_ready(spec: &ChildSpec, events: &mpsc::Sender<Event>, pid: u32) {
     let ready = wait_ready(&spec.health, "/readyz");
     tokio::pin!(ready);
-    if timeout(READY_LATE, &mut ready).await.is_err() {
-        send_event(spec, events, What::Late).await;
+    if timeout(READY_WARN_AFTER, &mut ready).await.is_err() {
+        send_event(spec, events, EventKind::StillStarting).await;
         ready.await;
     }
-    send_event(spec, events, What::Ready { pid }).await;
+    send_event(spec, events, EventKind::Ready { pid }).await;
 }
 
 /// Polls until the node is ready.
@@ -276,7 +276,7 @@ pub(super) async fn wait_ready(health: &str, target: &str) {
         if client.probe(target).await.is_ok_and(|(status, _)| status.is_success()) {
             return;
         }
-        sleep((started.elapsed() / 20).clamp(MIN_READY_STEP, MAX_READY_STEP)).await;
+        sleep((started.elapsed() / 20).clamp(MIN_READY_POLL, MAX_READY_POLL)).await;
     }
 }
 
@@ -284,19 +284,19 @@ pub(super) async fn wait_ready(health: &str, target: &str) {
 mod tests {
     use std::time::Duration;
 
-    use super::{LIVED, LONGEST_PAUSE, next_pause};
+    use super::{STABLE_UPTIME, MAX_BACKOFF, next_backoff};
 
     #[test]
     fn restarts_at_once_unless_it_keeps_failing() {
-        assert_eq!(next_pause(None, Duration::ZERO), Duration::ZERO, "the first time");
+        assert_eq!(next_backoff(None, Duration::ZERO), Duration::ZERO, "the first time");
         let (mut pause, mut all) = (Duration::ZERO, Duration::ZERO);
         for _ in 0..10 {
-            pause = next_pause(Some(pause), Duration::ZERO);
+            pause = next_backoff(Some(pause), Duration::ZERO);
             all += pause;
-            assert!(pause <= LONGEST_PAUSE, "within a second, with time to start");
+            assert!(pause <= MAX_BACKOFF, "within a second, with time to start");
         }
-        assert_eq!(pause, LONGEST_PAUSE);
+        assert_eq!(pause, MAX_BACKOFF);
         assert!(all > Duration::from_secs(5), "not a busy loop");
-        assert_eq!(next_pause(Some(pause), LIVED), Duration::ZERO, "forgiven");
+        assert_eq!(next_backoff(Some(pause), STABLE_UPTIME), Duration::ZERO, "forgiven");
     }
 }

@@ -1,27 +1,29 @@
-//! The folder of a cluster: its lock, and the paths in it.
+//! The directory of a cluster: its lock, and the paths in it.
 //!
 //! ```text
-//! up.lock        locked while an `up` runs; contains its process id
-//! options.json   the options of the last run, written when the cluster was ready
-//! token          the token with all scopes, readable only by its owner
-//! node-secret    the secret that edges share, with a shield; likewise
-//! replica-secret the secret that control replicas share; likewise
-//! encryption-key encrypts the secrets of sites; likewise. A fresh start keeps it, so that backups stay usable
-//! console-key    the key of the console, new at each start; likewise
-//! console.html   leads a browser to the console, with the key; written by `meridian open`; likewise
-//! up.sock        receives orders for the running `up`
-//! cluster.json   addresses; exists only while all nodes are ready
+//! up.lock         locked while an `up` runs; contains its PID
+//! options.json    the options of the last run, written when the cluster was ready
+//! token           the token with all scopes (*)
+//! node-secret     the secret that edges share, for shields (*)
+//! replica-secret  the secret that control replicas share (*)
+//! encryption-key  encrypts site secrets; survives a fresh start, so backups stay usable (*)
+//! console-key     the key of the console, new at each start (*)
+//! console.html    redirects a browser to the console; written by `meridian open` (*)
+//! up.sock         admin socket of the running `up`
+//! cluster.json    addresses; exists only while all nodes are ready
 //! prometheus.json the same for Prometheus
-//! identity/      the authority of the nodes, and their certificates: see `meridian identity`
-//! nodes/         NAME.toml, the configuration of each node
-//! log/           NAME.log, the output of each node; NAME.log.1 is older
-//! data/          NAME/, the data of each node; NAME/disk, the stored responses of an edge
+//! identity/       the cluster CA and the node certificates: see `meridian identity`
+//! nodes/          NAME.toml, the configuration of each node
+//! log/            NAME.log, the output of each node; NAME.log.1 is older
+//! data/           NAME/, the data of each node; NAME/disk, the disk cache of an edge
+//!
+//! (*) readable only by its owner
 //! ```
 //!
 //! # Invariants
-//! - One `up` per folder: the system releases the lock when the process ends.
-//! - Only files of an `up` are removed; a folder with other files is rejected.
-//! - Nothing is removed before [`ClusterDir::begin`].
+//! - One `up` per directory: the system releases the lock when the process exits.
+//! - Only files of an `up` are removed; a directory with other files is rejected.
+//! - Nothing is removed before [`ClusterDir::create_dirs`].
 
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{ErrorKind, Read, Write};
@@ -36,11 +38,11 @@ use meridian_control_tls::node_role::NodeRole;
 
 use crate::cluster;
 use crate::console;
-use crate::identity::node_certificates::{Folder, IssueError};
-use crate::running::LOCK;
+use crate::identity::node_certificates::{CertDir, IssueError};
+use crate::discovery::LOCK_FILE;
 use crate::up::error::UpError;
-use crate::up::options::Start;
-use crate::up::remembered::Remembered;
+use crate::up::options::StartMode;
+use crate::up::saved_options::SavedOptions;
 
 const OPTIONS: &str = "options.json";
 const SCRAPE_TARGETS: &str = "prometheus.json";
@@ -53,102 +55,102 @@ const NODES: &str = "nodes";
 const LOG: &str = "log";
 const DATA: &str = "data";
 
-/// In the data of an edge.
+/// The disk cache, inside an edge's data directory.
 const DISK: &str = "disk";
 
-/// Says of which site the responses on the disks of edges are; next to the data of the nodes.
-const SITE_ON_DISK: &str = "site-on-disk";
+/// File in the data directory that records which site the edges' disk caches belong to.
+const CACHE_ID_FILE: &str = "site-on-disk";
 
-/// How long the certificates of nodes count. They are new at each start, and have to outlast each run.
-const CERTIFIED_FOR: Duration = Duration::from_secs(5 * 365 * 86_400);
+/// Validity of node certificates. They are reissued at each start, and must outlast any run.
+const CERT_LIFETIME: Duration = Duration::from_secs(5 * 365 * 86_400);
 
 /// Random bytes in a secret.
 const TOKEN_BYTES: usize = 32;
 
-/// The folder of a cluster, locked by this process.
+/// The directory of a cluster, locked by this process.
 #[derive(Debug)]
 pub(crate) struct ClusterDir {
     path: PathBuf,
     /// The options of the last run whose data is kept, if there was one.
-    before: Option<Remembered>,
+    last_options: Option<SavedOptions>,
     _lock: File,
 }
 
 impl ClusterDir {
-    /// Locks the folder `dir` for a cluster with the options `asked`, if it can use the data there.
-    /// Creates the folder if necessary.
-    pub(crate) fn open(dir: &Path, start: Start, asked: &Remembered) -> Result<Self, UpError> {
+    /// Creates and locks the directory `dir`. Fails if its data is incompatible with the options
+    /// `requested`.
+    pub(crate) fn open(dir: &Path, start: StartMode, requested: &SavedOptions) -> Result<Self, UpError> {
         fs::create_dir_all(dir)
-            .map_err(|source| UpError::NoFolder { dir: dir.to_owned(), source })?;
+            .map_err(|source| UpError::CreateDir { dir: dir.to_owned(), source })?;
         let path = dir.canonicalize().map_err(UpError::file("open", dir))?;
-        refuse_foreign(&path)?;
-        let lock = lock(&path)?;
-        let mut dir = Self { path, before: None, _lock: lock };
+        check_cluster_dir(&path)?;
+        let lock = lock_dir(&path)?;
+        let mut dir = Self { path, last_options: None, _lock: lock };
         dir.remove_addresses()?;
-        if start == Start::Continue {
-            dir.before = dir.remembered()?;
+        if start == StartMode::Continue {
+            dir.last_options = dir.load_options()?;
         }
-        match dir.before.as_ref().and_then(|before| before.binding(asked)) {
-            Some(same) => Err(UpError::OtherReplicas { holds: dir.holds(), dir: dir.path, same }),
+        match dir.last_options.as_ref().and_then(|saved| saved.required_flags(requested)) {
+            Some(required) => Err(UpError::ReplicaMismatch { data: dir.describe_data(), dir: dir.path, required }),
             None => Ok(dir),
         }
     }
 
-    /// Prepares the folders of the nodes, and empties them for a fresh start. Called when nothing
-    /// can refuse the start any more.
-    pub(crate) fn begin(&self, start: Start) -> Result<(), UpError> {
-        if start == Start::Fresh {
-            self.empty()?;
+    /// Creates the directories of the nodes, after clearing them for a fresh start. Call only once
+    /// all startup checks have passed.
+    pub(crate) fn create_dirs(&self, start: StartMode) -> Result<(), UpError> {
+        if start == StartMode::Fresh {
+            self.clear()?;
         }
         for (name, mode) in [(NODES, 0o700), (LOG, 0o755), (DATA, 0o700)] {
-            let folder = self.path.join(name);
+            let dir = self.path.join(name);
             fs::DirBuilder::new()
                 .recursive(true)
                 .mode(mode)
-                .create(&folder)
-                .map_err(UpError::file("create the folder", &folder))?;
+                .create(&dir)
+                .map_err(UpError::file("create the folder", &dir))?;
         }
-        // The files of edges may hold keys, and earlier releases let everyone read them.
+        // Edge configurations may contain keys, and earlier releases left them world-readable.
         let nodes = self.path.join(NODES);
         fs::set_permissions(&nodes, fs::Permissions::from_mode(0o700))
             .map_err(UpError::file("protect", nodes))?;
-        self.drop_half_authority()
+        self.remove_partial_ca()
     }
 
-    /// Removes an authority of which one file is missing, as after a start that was cut off. No new one could be
-    /// made next to it, and all nodes get new certificates anyway.
-    fn drop_half_authority(&self) -> Result<(), UpError> {
-        let (certificate, key) = self.identities().authority();
+    /// Removes a CA that lacks its certificate or its key, as after an interrupted start. The
+    /// leftover file would prevent creating a new CA, and all nodes get new certificates anyway.
+    fn remove_partial_ca(&self) -> Result<(), UpError> {
+        let (certificate, key) = self.cert_dir().ca_files();
         if certificate.exists() == key.exists() {
             return Ok(());
         }
-        let half = if key.exists() { key } else { certificate };
-        fs::remove_file(&half).map_err(UpError::file("remove", half))
+        let leftover = if key.exists() { key } else { certificate };
+        fs::remove_file(&leftover).map_err(UpError::file("remove", leftover))
     }
 
     /// The options of the last run whose data is kept, if there was one.
-    pub(crate) fn before(&self) -> Option<&Remembered> {
-        self.before.as_ref()
+    pub(crate) fn last_options(&self) -> Option<&SavedOptions> {
+        self.last_options.as_ref()
     }
 
-    /// The folder itself, as an absolute path.
+    /// The absolute path of the directory.
     pub(crate) fn path(&self) -> &Path {
         &self.path
     }
 
-    /// The path of the addresses.
+    /// The path of `cluster.json`.
     pub(crate) fn cluster_file(&self) -> PathBuf {
         self.path.join(cluster::FILE)
     }
 
-    /// Writes where Prometheus finds the nodes.
+    /// Writes the scrape targets for Prometheus.
     pub(crate) fn write_scrape_targets(&self, targets: &str) -> Result<(), UpError> {
         let file = self.path.join(SCRAPE_TARGETS);
         write_atomically(&file, targets.as_bytes(), DEFAULT_MODE)
             .map_err(UpError::file("write", file))
     }
 
-    /// Removes the addresses of the nodes, which are about to end.
+    /// Removes the address files, because the nodes are about to stop.
     pub(crate) fn remove_addresses(&self) -> Result<(), UpError> {
         remove_file(self.cluster_file())?;
         remove_file(self.path.join(SCRAPE_TARGETS))
@@ -164,45 +166,46 @@ impl ClusterDir {
         self.path.join(LOG).join(format!("{node}.log"))
     }
 
-    /// The data folder of a node.
-    pub(crate) fn data(&self, node: &NodeName) -> PathBuf {
+    /// The data directory of a node.
+    pub(crate) fn data_dir(&self, node: &NodeName) -> PathBuf {
         self.path.join(DATA).join(node.as_str())
     }
 
-    /// The folder for stored responses of an edge.
-    pub(crate) fn disk(&self, edge: &NodeName) -> PathBuf {
-        self.data(edge).join(DISK)
+    /// The disk cache directory of an edge.
+    pub(crate) fn disk_dir(&self, edge: &NodeName) -> PathBuf {
+        self.data_dir(edge).join(DISK)
     }
 
-    /// Keeps the disks of `edges` if they hold responses of `site`, and else empties them: those of
-    /// another site would have the same keys. `None`: edges run without disks, and what they invalidate
-    /// meanwhile would be back later. The disks of other edges go: they only take room.
-    pub(crate) fn keep_disks(
+    /// Keeps the disk caches of `edges` if they belong to `cache_id`, and otherwise deletes them,
+    /// because another site would have the same cache keys. `None` means that edges run without
+    /// disks; the caches are deleted too, or responses invalidated during this run would come back
+    /// later. The caches of other edges are deleted to free space.
+    pub(crate) fn prune_disks(
         &self,
-        site: Option<&str>,
+        cache_id: Option<&str>,
         edges: &[&NodeName],
     ) -> Result<(), UpError> {
-        let (data, file) = (self.path.join(DATA), self.path.join(DATA).join(SITE_ON_DISK));
-        let known = fs::read_to_string(&file).ok();
-        let is_same = site.is_some() && known.as_deref() == site;
+        let (data, file) = (self.path.join(DATA), self.path.join(DATA).join(CACHE_ID_FILE));
+        let saved_id = fs::read_to_string(&file).ok();
+        let is_same = cache_id.is_some() && saved_id.as_deref() == cache_id;
         for node in fs::read_dir(&data).map_err(UpError::file("list", &data))? {
             let node = node.map_err(UpError::file("list", &data))?;
             let disk = node.path().join(DISK);
             if !is_same {
-                remove_folder(&disk)?;
+                remove_dir(&disk)?;
             } else if !edges.iter().any(|edge| node.file_name() == edge.as_str()) {
-                remove_folder(&disk).ok(); // while an edge of a killed `up` still ends: the next start does it
+                remove_dir(&disk).ok(); // may fail while an edge of a killed `up` exits; the next start retries
             }
         }
         if is_same {
             return Ok(());
         }
-        // Empty without a site: the next run with disks then starts with empty ones.
-        fs::write(&file, site.unwrap_or_default()).map_err(UpError::file("write", file))
+        // Without disks the file is empty, so the next run with disks starts with empty caches.
+        fs::write(&file, cache_id.unwrap_or_default()).map_err(UpError::file("write", file))
     }
 
-    /// The folder of published releases.
-    pub(crate) fn releases(&self) -> PathBuf {
+    /// The directory of published releases.
+    pub(crate) fn releases_dir(&self) -> PathBuf {
         self.path.join(DATA).join("origin-1/releases")
     }
 
@@ -240,30 +243,30 @@ impl ClusterDir {
         console::key_file(&self.path)
     }
 
-    /// The certificates by which the nodes know each other.
-    pub(crate) fn identities(&self) -> Folder {
-        Folder::new(self.path.join(IDENTITY))
+    /// The cluster CA and the node certificates.
+    pub(crate) fn cert_dir(&self) -> CertDir {
+        CertDir::new(self.path.join(IDENTITY))
     }
 
     /// Writes the configuration of a node, and a certificate for it.
-    pub(crate) fn prepare(
+    pub(crate) fn prepare_node(
         &self,
         node: &NodeName,
         role: NodeRole,
         config: &str,
     ) -> Result<(), UpError> {
-        let identities = self.identities();
-        let authority = match identities.open() {
-            Err(IssueError::NoAuthority { .. }) => identities.create(),
+        let certs = self.cert_dir();
+        let authority = match certs.load_ca() {
+            Err(IssueError::NoAuthority { .. }) => certs.create_ca(),
             opened => opened,
         }?;
-        identities.issue_for_run(&authority, node, role, CERTIFIED_FOR)?;
+        certs.issue_unsynced(&authority, node, role, CERT_LIFETIME)?;
         let file = self.node_file(node);
         fs::write(&file, config).map_err(UpError::file("write", file))
     }
 
-    /// Stores `options`, which must not change from now on.
-    pub(crate) fn remember(&self, options: &Remembered) -> Result<(), UpError> {
+    /// Saves `options` for comparison with the next run.
+    pub(crate) fn save_options(&self, options: &SavedOptions) -> Result<(), UpError> {
         let file = self.path.join(OPTIONS);
         let text = serde_json::to_string_pretty(options).map_err(std::io::Error::from);
         text.and_then(|text| write_atomically(&file, text.as_bytes(), DEFAULT_MODE))
@@ -271,26 +274,26 @@ impl ClusterDir {
     }
 
     /// Removes the files of earlier runs.
-    fn empty(&self) -> Result<(), UpError> {
+    fn clear(&self) -> Result<(), UpError> {
         for name in [IDENTITY, NODES, LOG, DATA] {
-            remove_folder(&self.path.join(name))?;
+            remove_dir(&self.path.join(name))?;
         }
         let secrets =
             [TOKEN, NODE_SECRET, REPLICA_SECRET, OPTIONS].map(|name| self.path.join(name));
-        let of_console = [self.console_key_file(), console::page_file(&self.path)];
-        for file in secrets.into_iter().chain(of_console) {
+        let console_files = [self.console_key_file(), console::page_file(&self.path)];
+        for file in secrets.into_iter().chain(console_files) {
             remove_file(file)?;
         }
         Ok(())
     }
 
     /// The options of the last run, if there was one.
-    fn remembered(&self) -> Result<Option<Remembered>, UpError> {
+    fn load_options(&self) -> Result<Option<SavedOptions>, UpError> {
         let file = self.path.join(OPTIONS);
         match fs::read_to_string(&file) {
-            Ok(text) => match Remembered::read(&text) {
-                Ok(before) => Ok(Some(before)),
-                Err(what) => Err(UpError::Options { file, what }),
+            Ok(text) => match SavedOptions::parse(&text) {
+                Ok(saved) => Ok(Some(saved)),
+                Err(reason) => Err(UpError::SavedOptions { file, reason }),
             },
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
             Err(error) => Err(UpError::file("read", file)(error)),
@@ -298,8 +301,8 @@ impl ClusterDir {
     }
 
     /// What a fresh start deletes.
-    fn holds(&self) -> String {
-        let manifests = fs::read_dir(self.releases().join("manifests"));
+    fn describe_data(&self) -> String {
+        let manifests = fs::read_dir(self.releases_dir().join("manifests"));
         let releases = manifests.map_or(0, Iterator::count);
         match releases {
             0 => "the purges and the configuration".to_owned(),
@@ -319,11 +322,11 @@ fn remove_file(file: PathBuf) -> Result<(), UpError> {
     }
 }
 
-/// Removes a folder with everything in it, if it exists.
-fn remove_folder(folder: &Path) -> Result<(), UpError> {
-    match fs::remove_dir_all(folder) {
+/// Removes a directory recursively, if it exists.
+fn remove_dir(dir: &Path) -> Result<(), UpError> {
+    match fs::remove_dir_all(dir) {
         Err(error) if !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
-            Err(UpError::file("remove", folder)(error))
+            Err(UpError::file("remove", dir)(error))
         }
         _ => Ok(()),
     }
@@ -357,21 +360,21 @@ fn write_secret(file: PathBuf, secret: &str) -> Result<(), UpError> {
         .map_err(UpError::file("write", file))
 }
 
-/// Rejects a folder with files that is not the folder of a cluster.
-fn refuse_foreign(dir: &Path) -> Result<(), UpError> {
-    if dir.join(LOCK).exists() {
+/// Rejects a non-empty directory that does not belong to a cluster.
+fn check_cluster_dir(dir: &Path) -> Result<(), UpError> {
+    if dir.join(LOCK_FILE).exists() {
         return Ok(());
     }
     let mut entries = fs::read_dir(dir).map_err(UpError::file("list", dir))?;
     if entries.next().is_some() {
-        return Err(UpError::ForeignFolder { dir: dir.to_owned() });
+        return Err(UpError::ForeignDir { dir: dir.to_owned() });
     }
     Ok(())
 }
 
-/// Locks the folder. The system releases the lock when this process ends.
-fn lock(dir: &Path) -> Result<File, UpError> {
-    let file = dir.join(LOCK);
+/// Locks the directory. The system releases the lock when this process exits.
+fn lock_dir(dir: &Path) -> Result<File, UpError> {
+    let file = dir.join(LOCK_FILE);
     let mut lock = OpenOptions::new()
         .read(true)
         .write(true)
@@ -405,32 +408,32 @@ mod tests {
     use super::ClusterDir;
     use crate::cli::{Cli, Command};
     use crate::up::error::UpError;
-    use crate::up::options::{Options, Start};
-    use crate::up::remembered::Remembered;
+    use crate::up::options::{Options, StartMode};
+    use crate::up::saved_options::SavedOptions;
 
-    fn remembered(words: &[&str]) -> Remembered {
+    fn remembered(words: &[&str]) -> SavedOptions {
         let words = ["meridian", "up"].iter().chain(words);
         let Command::Up(args) = Cli::try_parse_from(words).unwrap().command else { panic!() };
-        Options::of(&args).unwrap().remembered()
+        Options::from_args(&args).unwrap().to_saved()
     }
 
     #[test]
     fn allows_one_up_per_folder_at_a_time() {
         let temp = tempfile::tempdir().unwrap();
         let (path, asked) = (temp.path().join("made"), remembered(&[]));
-        let first = ClusterDir::open(&path, Start::Continue, &asked).unwrap();
-        let error = ClusterDir::open(&path, Start::Fresh, &asked).unwrap_err();
+        let first = ClusterDir::open(&path, StartMode::Continue, &asked).unwrap();
+        let error = ClusterDir::open(&path, StartMode::Fresh, &asked).unwrap_err();
         let own = std::process::id().to_string();
         assert!(matches!(&error, UpError::InUse { pid, .. } if *pid == own), "{error}");
         drop(first);
-        assert!(ClusterDir::open(&path, Start::Continue, &asked).is_ok());
+        assert!(ClusterDir::open(&path, StartMode::Continue, &asked).is_ok());
     }
 
     #[test]
     fn names_the_option_for_another_folder() {
         let temp = tempfile::NamedTempFile::new().unwrap();
         let below_a_file = temp.path().join(".meridian");
-        let error = ClusterDir::open(&below_a_file, Start::Continue, &remembered(&[])).unwrap_err();
+        let error = ClusterDir::open(&below_a_file, StartMode::Continue, &remembered(&[])).unwrap_err();
         assert!(error.to_string().contains("--dir"), "{error}");
     }
 
@@ -438,18 +441,18 @@ mod tests {
     fn takes_over_what_other_options_can_use() {
         let temp = tempfile::tempdir().unwrap();
         let open = |start, words: &[&str]| ClusterDir::open(temp.path(), start, &remembered(words));
-        drop(open(Start::Continue, &["--replicas", "5"]).unwrap()); // never became ready
-        let dir = open(Start::Continue, &[]).unwrap();
-        assert!(dir.before().is_none());
-        dir.begin(Start::Continue).unwrap();
-        dir.remember(&remembered(&[])).unwrap();
+        drop(open(StartMode::Continue, &["--replicas", "5"]).unwrap()); // never became ready
+        let dir = open(StartMode::Continue, &[]).unwrap();
+        assert!(dir.last_options().is_none());
+        dir.create_dirs(StartMode::Continue).unwrap();
+        dir.save_options(&remembered(&[])).unwrap();
         drop(dir);
         let site = temp.path().to_str().unwrap();
         for words in [&[site][..], &["--edges", "2", "--profile", "rfc"], &["--regions", "fra"]] {
-            let dir = open(Start::Continue, words).unwrap();
-            assert_eq!(dir.before(), Some(&remembered(&[])), "{words:?}");
+            let dir = open(StartMode::Continue, words).unwrap();
+            assert_eq!(dir.last_options(), Some(&remembered(&[])), "{words:?}");
         }
-        let error = open(Start::Continue, &["--replicas", "1"]).unwrap_err();
+        let error = open(StartMode::Continue, &["--replicas", "1"]).unwrap_err();
         let text = error.to_string();
         assert!(error.is_usage() && text.contains("--replicas 3 --consistency cp"), "{text}");
         assert!(text.contains("deletes the purges and the configuration"), "{text}");
@@ -459,25 +462,25 @@ mod tests {
     fn a_fresh_start_empties_nothing_before_it_begins() {
         let temp = tempfile::tempdir().unwrap();
         let open = |start| ClusterDir::open(temp.path(), start, &remembered(&[])).unwrap();
-        let dir = open(Start::Continue);
-        dir.begin(Start::Continue).unwrap();
-        let kept = dir.data(&"control-1".parse().unwrap());
+        let dir = open(StartMode::Continue);
+        dir.create_dirs(StartMode::Continue).unwrap();
+        let kept = dir.data_dir(&"control-1".parse().unwrap());
         fs::write(&kept, "purges").unwrap();
         drop(dir);
-        let dir = open(Start::Fresh);
+        let dir = open(StartMode::Fresh);
         assert!(kept.exists());
-        dir.begin(Start::Fresh).unwrap();
+        dir.create_dirs(StartMode::Fresh).unwrap();
         assert!(!kept.exists());
     }
 
     #[test]
     fn disks_are_kept_for_the_same_site_alone() {
         let temp = tempfile::tempdir().unwrap();
-        let dir = ClusterDir::open(temp.path(), Start::Continue, &remembered(&[])).unwrap();
-        dir.begin(Start::Continue).unwrap();
+        let dir = ClusterDir::open(temp.path(), StartMode::Continue, &remembered(&[])).unwrap();
+        dir.create_dirs(StartMode::Continue).unwrap();
         let edge = "fra-1".parse().unwrap();
-        let stored = dir.disk(&edge).join("1.segment");
-        let other = dir.data(&edge).join("sites.json");
+        let stored = dir.disk_dir(&edge).join("1.segment");
+        let other = dir.data_dir(&edge).join("sites.json");
         // The sites of three runs in turn, and whether the last one finds what was stored.
         let rows = [
             ([Some("a"), Some("a"), Some("a")], true),
@@ -487,9 +490,9 @@ mod tests {
         ];
         for (sites, is_kept) in rows {
             for (at, site) in sites.into_iter().enumerate() {
-                dir.keep_disks(site, &[&edge]).unwrap();
+                dir.prune_disks(site, &[&edge]).unwrap();
                 if at == 0 {
-                    fs::create_dir_all(dir.disk(&edge)).unwrap();
+                    fs::create_dir_all(dir.disk_dir(&edge)).unwrap();
                     fs::write(&stored, "a response").unwrap();
                     fs::write(&other, "[]").unwrap();
                 }
@@ -501,27 +504,27 @@ mod tests {
     #[test]
     fn disks_of_edges_that_are_not_used_any_more_go() {
         let temp = tempfile::tempdir().unwrap();
-        let dir = ClusterDir::open(temp.path(), Start::Continue, &remembered(&[])).unwrap();
-        dir.begin(Start::Continue).unwrap();
-        dir.keep_disks(Some("a"), &[]).unwrap();
+        let dir = ClusterDir::open(temp.path(), StartMode::Continue, &remembered(&[])).unwrap();
+        dir.create_dirs(StartMode::Continue).unwrap();
+        dir.prune_disks(Some("a"), &[]).unwrap();
         let (used, unused) = ("fra-1".parse().unwrap(), "iad-1".parse().unwrap());
-        let other = dir.data(&unused).join("sites.json");
+        let other = dir.data_dir(&unused).join("sites.json");
         for edge in [&used, &unused] {
-            fs::create_dir_all(dir.disk(edge)).unwrap();
+            fs::create_dir_all(dir.disk_dir(edge)).unwrap();
         }
         fs::write(&other, "[]").unwrap();
-        dir.keep_disks(Some("a"), &[&used]).unwrap();
-        assert!(dir.disk(&used).exists() && !dir.disk(&unused).exists() && other.exists());
+        dir.prune_disks(Some("a"), &[&used]).unwrap();
+        assert!(dir.disk_dir(&used).exists() && !dir.disk_dir(&unused).exists() && other.exists());
     }
 
     #[test]
     fn names_unreadable_options_without_a_loss() {
         let temp = tempfile::tempdir().unwrap();
-        drop(ClusterDir::open(temp.path(), Start::Continue, &remembered(&[])).unwrap());
+        drop(ClusterDir::open(temp.path(), StartMode::Continue, &remembered(&[])).unwrap());
         let file = temp.path().join("options.json");
         for (text, want) in [("", "options.json is empty"), ("{\"version\":2}", "has version 2")] {
             fs::write(&file, text).unwrap();
-            let error = ClusterDir::open(temp.path(), Start::Continue, &remembered(&[]));
+            let error = ClusterDir::open(temp.path(), StartMode::Continue, &remembered(&[]));
             let error = error.unwrap_err().to_string();
             assert!(error.contains(want) && !error.contains("--fresh"), "{error}");
         }
@@ -532,9 +535,9 @@ mod tests {
         let temp = tempfile::tempdir().unwrap();
         let precious = temp.path().join("data");
         fs::write(&precious, "precious").unwrap();
-        for start in [Start::Continue, Start::Fresh] {
+        for start in [StartMode::Continue, StartMode::Fresh] {
             let error = ClusterDir::open(temp.path(), start, &remembered(&[])).unwrap_err();
-            assert!(matches!(error, UpError::ForeignFolder { .. }), "{error}");
+            assert!(matches!(error, UpError::ForeignDir { .. }), "{error}");
         }
         assert_eq!(fs::read_to_string(precious).unwrap(), "precious");
         assert_eq!(fs::read_dir(temp.path()).unwrap().count(), 1);
@@ -546,7 +549,7 @@ mod tests {
         let asked = remembered(&[]);
         let token = |start| {
             let dir = ClusterDir::open(temp.path(), start, &asked).unwrap();
-            dir.begin(start).unwrap();
+            dir.create_dirs(start).unwrap();
             dir.ensure_secrets().unwrap();
             for file in [dir.token_file(), dir.node_secret_file(), dir.replica_secret_file()] {
                 let mode = fs::metadata(file).unwrap().permissions().mode();
@@ -554,20 +557,20 @@ mod tests {
             }
             fs::read_to_string(dir.token_file()).unwrap()
         };
-        let first = token(Start::Continue);
+        let first = token(StartMode::Continue);
         assert_eq!(first.trim_end().len(), 64);
-        assert_eq!(token(Start::Continue), first);
-        assert_ne!(token(Start::Fresh), first);
+        assert_eq!(token(StartMode::Continue), first);
+        assert_ne!(token(StartMode::Fresh), first);
     }
 
     #[test]
     fn replaces_an_authority_that_lacks_a_file() {
         let temp = tempfile::tempdir().unwrap();
         let start = || {
-            let dir = ClusterDir::open(temp.path(), Start::Continue, &remembered(&[])).unwrap();
-            dir.begin(Start::Continue).unwrap();
-            dir.prepare(&"fra-1".parse().unwrap(), NodeRole::Edge, "").unwrap();
-            dir.identities().authority()
+            let dir = ClusterDir::open(temp.path(), StartMode::Continue, &remembered(&[])).unwrap();
+            dir.create_dirs(StartMode::Continue).unwrap();
+            dir.prepare_node(&"fra-1".parse().unwrap(), NodeRole::Edge, "").unwrap();
+            dir.cert_dir().ca_files()
         };
         let (certificate, key) = start();
         for lost in [certificate, key] {
@@ -581,10 +584,10 @@ mod tests {
     fn removes_the_old_description_at_the_start() {
         let temp = tempfile::tempdir().unwrap();
         let asked = remembered(&[]);
-        let dir = ClusterDir::open(temp.path(), Start::Continue, &asked).unwrap();
+        let dir = ClusterDir::open(temp.path(), StartMode::Continue, &asked).unwrap();
         fs::write(dir.cluster_file(), "{}").unwrap();
         drop(dir);
-        let dir = ClusterDir::open(temp.path(), Start::Continue, &asked).unwrap();
+        let dir = ClusterDir::open(temp.path(), StartMode::Continue, &asked).unwrap();
         assert!(!dir.cluster_file().exists());
     }
 }

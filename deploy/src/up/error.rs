@@ -9,7 +9,6 @@ use meridian_links::error::NetError;
 
 use crate::identity::node_certificates::IssueError;
 
-/// See the module.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum UpError {
     /// An invalid option.
@@ -22,15 +21,15 @@ pub(crate) enum UpError {
         site: String,
         rule: String,
     },
-    /// The folder contains other files.
+    /// The directory contains other files.
     #[error(
         "{} contains other files; choose an empty or new folder with --dir", dir.display()
     )]
-    ForeignFolder { dir: PathBuf },
-    /// The folder cannot be made, such as in one of the system.
+    ForeignDir { dir: PathBuf },
+    /// The directory cannot be created, for example inside a system directory.
     #[error("cannot create the folder {} (--dir names another one)", dir.display())]
-    NoFolder { dir: PathBuf, source: io::Error },
-    /// Another `up` runs in the folder.
+    CreateDir { dir: PathBuf, source: io::Error },
+    /// Another `up` runs in the directory.
     #[error(
         "another `meridian up` runs in {} (pid {pid}): `meridian stop` ends it, and --port 0 --dir \
          OTHER starts a second one", dir.display()
@@ -40,21 +39,21 @@ pub(crate) enum UpError {
         /// Its process id.
         pid: String,
     },
-    /// Its control replicas have data that the requested ones could not read.
+    /// The existing data of the control replicas is incompatible with the requested options.
     #[error(
-        "the control replicas of {} can only restart with {same}: use these, another folder with \
-         --dir, or --fresh, which deletes {holds}", dir.display()
+        "the control replicas of {} can only restart with {required}: use these, another folder with \
+         --dir, or --fresh, which deletes {data}", dir.display()
     )]
-    OtherReplicas {
+    ReplicaMismatch {
         dir: PathBuf,
-        /// The options that can use the data.
-        same: String,
-        /// What would be lost.
-        holds: String,
+        /// The options that the data requires.
+        required: String,
+        /// What `--fresh` would delete.
+        data: String,
     },
     /// The options of the last run cannot be read.
-    #[error("{} {what}", file.display())]
-    Options { file: PathBuf, what: String },
+    #[error("{} {reason}", file.display())]
+    SavedOptions { file: PathBuf, reason: String },
     /// The port of the front door is in use.
     #[error(
         "port {port} of the front door is in use; choose another with --port, or --port 0 for free \
@@ -69,7 +68,7 @@ pub(crate) enum UpError {
         /// The system error.
         source: io::Error,
     },
-    /// A file or folder of the cluster cannot be used.
+    /// A file or directory of the cluster cannot be used.
     #[error("cannot {verb} {}", path.display())]
     File {
         /// The attempted action.
@@ -82,13 +81,13 @@ pub(crate) enum UpError {
     #[error("the options do not form a valid cluster: {0}")]
     Configuration(#[from] Violations),
     #[error("cannot write the configuration of {node}")]
-    Unwritable { node: NodeName, source: toml::ser::Error },
-    /// A node ended, or did not answer, during the start.
-    #[error("{node} {what}{}", tail(log))]
+    Serialize { node: NodeName, source: toml::ser::Error },
+    /// A node exited, or did not respond, during startup.
+    #[error("{node} {reason}{}", format_tail(log))]
     NotReady {
         node: NodeName,
         /// What happened.
-        what: String,
+        reason: String,
         /// The end of its log.
         log: Vec<String>,
     },
@@ -108,16 +107,16 @@ impl UpError {
         match self {
             Self::Option(_)
             | Self::Site { .. }
-            | Self::ForeignFolder { .. }
-            | Self::OtherReplicas { .. }
-            | Self::Options { .. }
+            | Self::ForeignDir { .. }
+            | Self::ReplicaMismatch { .. }
+            | Self::SavedOptions { .. }
             | Self::Configuration(_) => true,
-            Self::NoFolder { .. }
+            Self::CreateDir { .. }
             | Self::InUse { .. }
             | Self::PortTaken { .. }
             | Self::Port { .. }
             | Self::File { .. }
-            | Self::Unwritable { .. }
+            | Self::Serialize { .. }
             | Self::NotReady { .. }
             | Self::Identity(_)
             | Self::Links(_)
@@ -133,6 +132,6 @@ impl UpError {
 }
 
 /// The end of a log as indented lines.
-fn tail(log: &[String]) -> String {
+fn format_tail(log: &[String]) -> String {
     log.iter().map(|line| format!("\n  {line}")).collect()
 }

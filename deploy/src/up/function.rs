@@ -1,41 +1,42 @@
-//! `--function FILE`: every edge watches the file, and loads what is saved.
+//! `--function FILE`: every edge watches the file, and reloads it on save.
 
 use std::path::Path;
 
 use crate::cluster::Cluster;
-use crate::config::current_in;
+use crate::config::fetch_value;
 use crate::target::Target;
 use crate::up::dir::ClusterDir;
 use crate::up::report;
 
-/// The site of `up`, as the control plane calls it.
-const SITE: &str = "site/default";
+/// The control plane's key for the site of `up`.
+const SITE_KEY: &str = "site/default";
 
-/// Says so if the site has another configuration in the control plane: that counts, and not the file.
+/// Warns if the control plane has another configuration for the site, which overrides the file.
 pub(super) async fn warn_if_replaced(file: Option<&Path>, cluster: &Cluster, dir: &ClusterDir) {
     let Some(file) = file else { return };
-    let Ok(target) = Target::of(cluster.clone(), dir.path().to_owned()) else { return };
-    if let Ok(Some((site, _))) = current_in(&target.control, SITE).await
-        && site.pointer("/function/file").and_then(|named| named.as_str()) != file.to_str()
+    let Ok(target) = Target::from_cluster(cluster.clone(), dir.path().to_owned()) else { return };
+    if let Ok(Some((site, _))) = fetch_value(&target.control, SITE_KEY).await
+        && site.pointer("/function/file").and_then(|value| value.as_str()) != file.to_str()
     {
         let file = file.display();
         let text = format!(
-            "--function {file} has no effect: {SITE} in the control plane, from an earlier run, replaces it; \
+            "--function {file} has no effect: {SITE_KEY} in the control plane, from an earlier run, replaces it; \
              use --fresh, or meridian function deploy default {file}"
         );
-        report::event("up", &text);
+        report::print_event("up", &text);
     }
 }
 
-/// What edges have said of the function last.
+/// The last message that an edge has logged about the function.
 #[derive(Debug, Default)]
-pub(super) struct LastSaid(Option<String>);
+pub(super) struct LogDedup(Option<String>);
 
-impl LastSaid {
-    /// Whether another edge has just said the same of the function: once is enough.
-    pub(super) fn has(&mut self, text: &str) -> bool {
-        let is_of_function = text.trim_start_matches("warn: ").starts_with("function ");
-        if !is_of_function {
+impl LogDedup {
+    /// Records `text`. Returns whether it repeats the last message about the function, as when
+    /// several edges log the same event.
+    pub(super) fn is_repeat(&mut self, text: &str) -> bool {
+        let is_function_log = text.trim_start_matches("warn: ").starts_with("function ");
+        if !is_function_log {
             return false;
         }
         let is_same = self.0.as_deref() == Some(text);
@@ -46,11 +47,11 @@ impl LastSaid {
 
 #[cfg(test)]
 mod tests {
-    use super::LastSaid;
+    use super::LogDedup;
 
     #[test]
     fn edges_repeat_each_other_only_about_functions() {
-        let mut last = LastSaid::default();
+        let mut last = LogDedup::default();
         let lines = [
             ("function loaded file=\"a.js\" version=\"1\"", false),
             ("function loaded file=\"a.js\" version=\"1\"", true),
@@ -61,7 +62,7 @@ mod tests {
             ("function loaded file=\"a.js\" version=\"1\"", false),
         ];
         for (line, is_repeated) in lines {
-            assert_eq!(last.has(line), is_repeated, "{line}");
+            assert_eq!(last.is_repeat(line), is_repeated, "{line}");
         }
     }
 }

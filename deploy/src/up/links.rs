@@ -15,7 +15,7 @@ use meridian_links::net::{LinkSpec, Spec};
 use meridian_links::shape::{Shape, Ways};
 
 use crate::up::error::UpError;
-use crate::up::options::Links;
+use crate::up::options::LinkMode;
 use crate::up::ports::{Ports, listen_anywhere};
 
 /// Fixed, so that every run has the same jitter.
@@ -23,7 +23,7 @@ const SEED: u64 = 1;
 
 /// A node at either end of links.
 #[derive(Debug, Clone)]
-pub(crate) struct Party {
+pub(crate) struct LinkEnd {
     pub(crate) name: NodeName,
     pub(crate) role: &'static str,
     /// Its region; a front door has none.
@@ -32,79 +32,80 @@ pub(crate) struct Party {
     pub(crate) address: Option<Address>,
 }
 
-/// The addresses that nodes use for each other.
+/// The addresses through which nodes reach each other, by source and destination.
 #[derive(Debug)]
-pub(crate) struct Wiring {
-    parties: BTreeMap<NodeName, Party>,
-    via: BTreeMap<(NodeName, NodeName), Address>,
-    /// Address for other control replicas.
-    among: BTreeMap<(NodeName, NodeName), Address>,
-    laid: Vec<LinkSpec>,
-    links: Links,
+pub(crate) struct LinkPlan {
+    ends: BTreeMap<NodeName, LinkEnd>,
+    routes: BTreeMap<(NodeName, NodeName), Address>,
+    /// Like `routes`, for Raft connections between control replicas.
+    raft_routes: BTreeMap<(NodeName, NodeName), Address>,
+    new_links: Vec<LinkSpec>,
+    mode: LinkMode,
 }
 
-impl Wiring {
-    /// Without links between `parties`.
-    pub(crate) fn new(links: Links, parties: impl IntoIterator<Item = Party>) -> Self {
-        let parties = parties.into_iter().map(|party| (party.name.clone(), party)).collect();
-        Self { parties, via: BTreeMap::new(), among: BTreeMap::new(), laid: Vec::new(), links }
+impl LinkPlan {
+    /// Creates a plan for `ends` that has no links yet.
+    pub(crate) fn new(mode: LinkMode, ends: impl IntoIterator<Item = LinkEnd>) -> Self {
+        let ends = ends.into_iter().map(|end| (end.name.clone(), end)).collect();
+        Self { ends, routes: BTreeMap::new(), raft_routes: BTreeMap::new(), new_links: Vec::new(), mode }
     }
 
     /// Adds a link from `from` to `to`, unless links are direct.
-    pub(crate) fn lay(&mut self, from: &NodeName, to: &NodeName) -> Result<(), UpError> {
-        if self.links == Links::Direct {
+    pub(crate) fn add_link(&mut self, from: &NodeName, to: &NodeName) -> Result<(), UpError> {
+        if self.mode == LinkMode::Direct {
             return Ok(());
         }
-        let Some(Party { address: Some(dial), .. }) = self.parties.get(to) else {
+        let Some(LinkEnd { address: Some(dial), .. }) = self.ends.get(to) else {
             return Ok(()); // no node connects to it
         };
-        self.lay_at(from, to, &dial.clone())
+        self.add_link_to(from, to, &dial.clone())
     }
 
-    /// The same for another address of `to`.
-    pub(crate) fn lay_at(
+    /// Like `add_link`, for another address of `to`.
+    pub(crate) fn add_link_to(
         &mut self,
         from: &NodeName,
         to: &NodeName,
         dial: &Address,
     ) -> Result<(), UpError> {
-        if let Some(address) = self.line(from, to, dial)? {
-            self.via.insert((from.clone(), to.clone()), address);
+        if let Some(address) = self.create_link(from, to, dial)? {
+            self.routes.insert((from.clone(), to.clone()), address);
         }
         Ok(())
     }
 
-    /// The same for connections between control replicas.
-    pub(crate) fn lay_among(
+    /// Like `add_link_to`, for Raft connections between control replicas.
+    pub(crate) fn add_raft_link(
         &mut self,
         from: &NodeName,
         to: &NodeName,
         dial: &Address,
     ) -> Result<(), UpError> {
-        if let Some(address) = self.line(from, to, dial)? {
-            self.among.insert((from.clone(), to.clone()), address);
+        if let Some(address) = self.create_link(from, to, dial)? {
+            self.raft_routes.insert((from.clone(), to.clone()), address);
         }
         Ok(())
     }
 
-    /// The address where other control replicas reach `from`.
-    pub(crate) fn among(&self, from: &NodeName) -> Peers {
-        let links = self.among.iter().filter(|((dialler, _), _)| dialler == from);
-        links.map(|((_, to), address)| (to.clone(), address.clone())).collect()
+    /// The addresses at which `from` reaches the other control replicas for Raft.
+    pub(crate) fn raft_peers(&self, from: &NodeName) -> Peers {
+        let mode = self.raft_routes.iter().filter(|((client, _), _)| client == from);
+        mode.map(|((_, to), address)| (to.clone(), address.clone())).collect()
     }
 
-    /// The address at which `from` reaches the address `dial` of `to`.
-    fn line(
+    /// Creates a link to the address `dial` of `to`. Returns the address that `from` has to connect
+    /// to.
+    fn create_link(
         &mut self,
         from: &NodeName,
         to: &NodeName,
         dial: &Address,
     ) -> Result<Option<Address>, UpError> {
-        if self.links == Links::Direct {
+        if self.mode == LinkMode::Direct {
             return Ok(Some(dial.clone()));
         }
-        let ends = (self.parties.get(from), self.parties.get(to));
-        let (Some(dialler), Some(Party { place, .. })) = ends else { return Ok(None) };
+        let pair = (self.ends.get(from), self.ends.get(to));
+        let (Some(client), Some(LinkEnd { place, .. })) = pair else { return Ok(None) };
         let listener = listen_anywhere()?;
         let listen: Address = listener
             .local_addr()
@@ -112,11 +113,11 @@ impl Wiring {
             .to_string()
             .parse()
             .map_err(UpError::Option)?;
-        let half = match self.links {
-            Links::Real => half_round_trip(dialler.place, *place),
-            Links::Direct | Links::Near => Shape::default(),
+        let half = match self.mode {
+            LinkMode::RealRtt => half_round_trip(client.place, *place),
+            LinkMode::Direct | LinkMode::NoDelay => Shape::default(),
         };
-        self.laid.push(LinkSpec {
+        self.new_links.push(LinkSpec {
             from: from.clone(),
             to: to.clone(),
             listener,
@@ -129,54 +130,54 @@ impl Wiring {
     /// The address at which `from` reaches `to`: that of the link, or of the node itself if there
     /// is none.
     pub(crate) fn address(&self, from: &NodeName, to: &NodeName) -> Option<Address> {
-        let link = self.via.get(&(from.clone(), to.clone()));
-        link.or_else(|| self.parties.get(to)?.address.as_ref()).cloned()
+        let link = self.routes.get(&(from.clone(), to.clone()));
+        link.or_else(|| self.ends.get(to)?.address.as_ref()).cloned()
     }
 
     /// The longest round trip between any two of these nodes.
-    pub(crate) fn farthest(&self, names: &[NodeName]) -> Duration {
+    pub(crate) fn max_rtt(&self, names: &[NodeName]) -> Duration {
         let between = |from: &NodeName, to: &NodeName| {
-            let (from, to) = (self.parties.get(from)?.place, self.parties.get(to)?.place);
+            let (from, to) = (self.ends.get(from)?.place, self.ends.get(to)?.place);
             Some(half_round_trip(from, to).delay * 2)
         };
-        let real = names.iter().filter(|_| self.links == Links::Real);
+        let real = names.iter().filter(|_| self.mode == LinkMode::RealRtt);
         let all = real.flat_map(|from| names.iter().filter_map(move |to| between(from, to)));
         all.max().unwrap_or_default()
     }
 
     /// Adds a node.
-    pub(crate) fn join(&mut self, party: Party) {
-        self.parties.insert(party.name.clone(), party);
+    pub(crate) fn add_node(&mut self, end: LinkEnd) {
+        self.ends.insert(end.name.clone(), end);
     }
 
     /// Removes a node and its links.
-    pub(crate) fn leave(&mut self, name: &NodeName) {
-        self.parties.remove(name);
-        self.via.retain(|(from, to), _| from != name && to != name);
+    pub(crate) fn remove_node(&mut self, name: &NodeName) {
+        self.ends.remove(name);
+        self.routes.retain(|(from, to), _| from != name && to != name);
     }
 
     /// The links that were added since the last call.
-    pub(crate) fn laid(&mut self) -> Vec<LinkSpec> {
-        std::mem::take(&mut self.laid)
+    pub(crate) fn take_new_links(&mut self) -> Vec<LinkSpec> {
+        std::mem::take(&mut self.new_links)
     }
 
     /// All links and their API; `None` if links are direct. Reserves the next port for the API.
-    pub(crate) fn spec(
+    pub(crate) fn build_spec(
         &mut self,
         ports: &mut Ports,
         tokens: Vec<Token>,
     ) -> Result<Option<Spec>, UpError> {
-        if self.links == Links::Direct {
+        if self.mode == LinkMode::Direct {
             return Ok(None);
         }
-        let nodes = self.parties.values().map(Party::node).collect();
-        Ok(Some(Spec { nodes, links: self.laid(), api: ports.listen()?, tokens, seed: SEED }))
+        let nodes = self.ends.values().map(LinkEnd::to_node).collect();
+        Ok(Some(Spec { nodes, links: self.take_new_links(), api: ports.listen_next()?, tokens, seed: SEED }))
     }
 }
 
-impl Party {
-    /// In the format of the links crate.
-    pub(crate) fn node(&self) -> Node {
+impl LinkEnd {
+    /// Converts to the node type of the links crate.
+    pub(crate) fn to_node(&self) -> Node {
         Node {
             name: self.name.clone(),
             role: self.role,

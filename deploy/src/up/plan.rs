@@ -34,22 +34,22 @@ use meridian_control_tls::node_role::NodeRole;
 use meridian_links::net::Spec;
 use serde::de::DeserializeOwned;
 
-use crate::cli::console::ConsoleAt;
+use crate::cli::console::ConsoleListen;
 use crate::cluster::{Cluster, ConsoleEntry, ControlEntry, OriginEntry, VERSION};
-use crate::reachable::reachable;
+use crate::reachable::reachable_addr;
 use crate::up::addresses::{
-    Addresses, ControlAddress, EdgeAddresses, Origins, Pair, node_name, region, url,
+    Addresses, ControlAddress, EdgeAddresses, OriginAddress, Listeners, node_name, region_label, http_url,
 };
 use crate::up::dir::ClusterDir;
 use crate::up::error::UpError;
-use crate::up::links::Wiring;
-use crate::up::options::{Options, Site};
+use crate::up::links::LinkPlan;
+use crate::up::options::{Options, SiteSource};
 use crate::up::ports::Ports;
 
-/// Drain time of an edge: enough for a page, not for a long download.
+/// Drain timeout of an edge: enough for a page, not for a long download.
 const EDGE_DRAIN: HumanDuration = HumanDuration::secs(5);
 
-/// Drain time of the others, which answer short requests.
+/// Drain timeout of the other nodes, which serve short requests.
 const OTHER_DRAIN: HumanDuration = HumanDuration::secs(2);
 
 /// Name of the token with all scopes, in logs.
@@ -60,21 +60,21 @@ const TOKEN_NAME: &str = "up";
 pub(crate) struct Plan {
     /// The nodes, in the order of the printed addresses.
     pub(crate) nodes: Vec<Node>,
-    /// The console, which is no node of the CDN.
+    /// The console, which is not a CDN node.
     pub(crate) console: Option<Node>,
-    /// The description, still without process ids.
+    /// The content of `cluster.json`, still without PIDs.
     pub(crate) cluster: Cluster,
     /// The links between the nodes; `None` if they are direct.
     pub(crate) links: Option<Spec>,
     /// Needed to plan further nodes.
-    pub(crate) ground: Ground,
+    pub(crate) layout: Layout,
 }
 
 /// One node, which is one process.
 #[derive(Debug, Clone)]
 pub(crate) struct Node {
     pub(crate) name: NodeName,
-    pub(crate) kind: Kind,
+    pub(crate) kind: NodeKind,
     /// Its region; a front door has none.
     pub(crate) place: Option<&'static Place>,
     /// Its listener.
@@ -83,25 +83,24 @@ pub(crate) struct Node {
     pub(crate) health: SocketAddr,
     /// Its configuration, as TOML; empty for the console.
     pub(crate) config: String,
-    /// Its drain time.
-    pub(crate) drain: Duration,
+    pub(crate) drain_timeout: Duration,
 }
 
 impl Node {
     /// The URL of its listener.
     pub(crate) fn url(&self) -> String {
-        url(self.listen)
+        http_url(self.listen)
     }
 
     /// The URL of its health endpoint, if that is a different listener.
     pub(crate) fn admin(&self) -> Option<String> {
-        (self.health != self.listen).then(|| url(self.health))
+        (self.health != self.listen).then(|| http_url(self.health))
     }
 }
 
 /// The role of a node, in the order of the drain: senders of requests stop before their receivers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Kind {
+pub(crate) enum NodeKind {
     Console,
     Front,
     Edge,
@@ -109,7 +108,7 @@ pub(crate) enum Kind {
     Origin,
 }
 
-impl Kind {
+impl NodeKind {
     /// All roles, in the order of the drain.
     pub(crate) const ALL: [Self; 5] =
         [Self::Console, Self::Front, Self::Edge, Self::Control, Self::Origin];
@@ -126,7 +125,7 @@ impl Kind {
     }
 
     /// The name of the subcommand.
-    pub(crate) const fn word(self) -> &'static str {
+    pub(crate) const fn subcommand(self) -> &'static str {
         match self {
             Self::Console => "console",
             Self::Front => Front::NAME,
@@ -138,69 +137,70 @@ impl Kind {
 }
 
 impl Plan {
-    /// Plans the cluster: reserves ports, and creates and checks every node's configuration. `authority` is the
-    /// folder of one for `localhost`; without it there is no HTTPS.
+    /// Plans the cluster: reserves ports, and creates and checks every node's configuration.
+    /// `ca_dir` is the directory of the CA for `localhost`; without it there is no HTTPS.
     pub(crate) fn new(
         options: &Options,
         dir: &ClusterDir,
         ports: &mut Ports,
         front: SocketAddr,
-        authority: Option<PathBuf>,
+        ca_dir: Option<PathBuf>,
     ) -> Result<Self, UpError> {
-        if let Site::Server(server) = &options.site {
-            ports.leave(server.port()); // people start the two in any order
+        if let SiteSource::Server(server) = &options.site {
+            ports.exclude(server.port()); // the web server may be started later
         }
         let site_file = options.site_file.as_ref().map(|file| file.loaded.clone());
         site_file
             .iter()
             .flat_map(|file| file.site.list_urls())
-            .for_each(|url| ports.leave(url.port()));
-        let mut addresses = Addresses::take(options, ports, front)?;
-        let mut wiring = addresses.wire(options)?;
-        let links = wiring.spec(ports, tokens(dir))?;
+            .for_each(|url| ports.exclude(url.port()));
+        let mut addresses = Addresses::allocate(options, ports, front)?;
+        let mut link_plan = addresses.build_links(options)?;
+        let links = link_plan.build_spec(ports, node_tokens(dir))?;
         let site =
-            ports.next_at(options.listen.unwrap_or(Ipv4Addr::LOCALHOST.into()), "--listen")?;
+            ports.reserve_next_at(options.listen.unwrap_or(Ipv4Addr::LOCALHOST.into()), "--listen")?;
         let console = match options.console {
-            ConsoleAt::Off => None,
-            ConsoleAt::Ip(ip) => Some(ports.next_at(ip, "--console")?),
-            ConsoleAt::Socket(address) => Some(ports.exactly(address, "--console")?),
+            ConsoleListen::Off => None,
+            ConsoleListen::Ip(ip) => Some(ports.reserve_next_at(ip, "--console")?),
+            ConsoleListen::Socket(address) => Some(ports.reserve_exact(address, "--console")?),
         };
-        let https = match authority {
+        let https = match ca_dir {
             None => None,
-            Some(authority) => {
-                let listen = ports.next_https()?;
+            Some(ca_dir) => {
+                let listen = ports.reserve_https()?;
                 for edge in &mut addresses.edges {
-                    edge.https = Some(ports.next_https()?);
+                    edge.https = Some(ports.reserve_https()?);
                 }
-                Some(Https { listen, authority, http3: ports.no_datagrams().is_none() })
+                Some(Https { listen, ca_dir, http3: ports.udp_error().is_none() })
             }
         };
-        let ground = Ground { addresses, site, https, wiring, site_file };
-        let planner = Planner { options, dir, ground: &ground };
-        let mut nodes = vec![planner.front()?];
-        for control in &planner.ground.addresses.controls {
-            nodes.push(planner.control(control)?);
+        let layout = Layout { addresses, site, https, link_plan, site_file };
+        let planner = Planner { options, dir, layout: &layout };
+        let mut nodes = vec![planner.plan_front()?];
+        for control in &planner.layout.addresses.controls {
+            nodes.push(planner.plan_control(control)?);
         }
-        nodes.extend(planner.origin()?);
-        for edge in &planner.ground.addresses.edges {
-            nodes.push(planner.edge(edge)?);
+        nodes.extend(planner.plan_origin()?);
+        for edge in &planner.layout.addresses.edges {
+            nodes.push(planner.plan_edge(edge)?);
         }
-        let mut cluster = planner.cluster();
-        cluster.net = links.as_ref().and_then(|links| links.api.local_addr().ok()).map(url);
+        let mut cluster = planner.describe_cluster();
+        cluster.net = links.as_ref().and_then(|links| links.api.local_addr().ok()).map(http_url);
         cluster.console =
-            console.map(|console| ConsoleEntry { url: url(reachable(console)), pid: None });
-        Ok(Self { nodes, console: console.map(console_at), cluster, links, ground })
+            console.map(|console| ConsoleEntry { url: http_url(reachable_addr(console)), pid: None });
+        Ok(Self { nodes, console: console.map(plan_console), cluster, links, layout })
     }
 }
 
-/// The addresses of all nodes.
+/// The addresses and links of all nodes.
 #[derive(Debug)]
-pub(crate) struct Ground {
+pub(crate) struct Layout {
     addresses: Addresses,
-    /// Where browsers stay: its port comes after those that scripts may know.
+    /// The address at which the front door proxies the site. Its port is assigned after those that
+    /// scripts may depend on.
     pub(crate) site: SocketAddr,
     https: Option<Https>,
-    wiring: Wiring,
+    link_plan: LinkPlan,
     /// The last good version of the site file.
     pub(crate) site_file: Option<SiteFile>,
 }
@@ -210,36 +210,36 @@ pub(crate) struct Ground {
 struct Https {
     /// The address of the site.
     listen: SocketAddr,
-    /// The folder of the authority.
-    authority: PathBuf,
-    /// Whether this machine takes datagrams, for HTTP/3.
+    /// The directory of the local CA.
+    ca_dir: PathBuf,
+    /// Whether this machine allows UDP sockets, for HTTP/3.
     http3: bool,
 }
 
 impl Https {
     /// `[tls]` of a node that listens at this address.
     fn tls(&self, listen: SocketAddr) -> Tls {
-        let authority = Some(self.authority.clone());
+        let ca_dir = Some(self.ca_dir.clone());
         let http3 = self.http3;
-        Tls { local_authority: authority, http3, ..table(&format!("listen = \"{listen}\"")) }
+        Tls { local_authority: ca_dir, http3, ..parse_table(&format!("listen = \"{listen}\"")) }
     }
 }
 
 struct Planner<'a> {
     options: &'a Options,
     dir: &'a ClusterDir,
-    ground: &'a Ground,
+    layout: &'a Layout,
 }
 
 impl Planner<'_> {
-    fn front(&self) -> Result<Node, UpError> {
+    fn plan_front(&self) -> Result<Node, UpError> {
         let name = node_name("front");
-        let Pair { listen, admin } = self.ground.addresses.front;
+        let Listeners { listen, admin } = self.layout.addresses.front;
         let config = Front {
             name: name.clone(),
             watch: false,
             listen,
-            site: Some(self.ground.site),
+            site: Some(self.layout.site),
             cores: choose_front_cores(),
             site_timeout: HumanDuration::secs(300),
             probe_timeout: default_probe_timeout(),
@@ -253,12 +253,12 @@ impl Planner<'_> {
             token_file: None,
             peers: self.peers(&name, &self.replicas()),
             replicas: self.replicas(),
-            trust_from: true, // it only chooses an edge
+            trust_from: true, // harmless: it only selects an edge
             prefix: Vec::new(),
-            default_from: Some(region(self.home())),
-            poll: HumanDuration::millis(100), // a restarted edge gets clients again at once
+            default_from: Some(region_label(self.home_region())),
+            poll: HumanDuration::millis(100), // a restarted edge quickly gets clients again
             steering: Steering::default(),
-            tls: self.ground.https.as_ref().map(|https| https.tls(https.listen)),
+            tls: self.layout.https.as_ref().map(|https| https.tls(https.listen)),
             certificate: Vec::new(),
             encryption_key_file: None,
             state: None,
@@ -269,23 +269,23 @@ impl Planner<'_> {
             log: self.log(),
             telemetry: Traces::default(),
         };
-        node(Kind::Front, name, None, listen, admin, OTHER_DRAIN, &config)
+        build_node(NodeKind::Front, name, None, listen, admin, OTHER_DRAIN, &config)
     }
 
-    fn control(&self, control: &ControlAddress) -> Result<Node, UpError> {
-        let ControlAddress { name, place, listen, among } = control;
+    fn plan_control(&self, control: &ControlAddress) -> Result<Node, UpError> {
+        let ControlAddress { name, place, listen, raft } = control;
         let (name, home, listen) = (name.clone(), *place, *listen);
         let replicas = self.replicas();
-        let edges = self.ground.addresses.edges.iter().map(|edge| &edge.name);
+        let edges = self.layout.addresses.edges.iter().map(|edge| &edge.name);
         let dialled = edges.chain(replicas.iter().filter(|other| **other != name));
         let config = Control {
             name: name.clone(),
-            region: region(home),
+            region: region_label(home),
             watch: false,
             listen,
             admin_hosts: Vec::new(),
             require_read_token: false,
-            data: self.dir.data(&name),
+            data: self.dir.data_dir(&name),
             peers: self.peers(&name, dialled),
             replicas: replicas.clone(),
             steering: Steering::default(),
@@ -294,10 +294,10 @@ impl Planner<'_> {
             cp: Cp::default(),
             raft: Raft {
                 secret: Some(self.dir.replica_secret_file()),
-                listen: *among,
-                peers: self.ground.wiring.among(&name),
-                allow_local_reads: true, // only on request, and the console shows what a replica has
-                ..Raft::default().for_round_trip(self.ground.wiring.farthest(&replicas))
+                listen: *raft,
+                peers: self.layout.link_plan.raft_peers(&name),
+                allow_local_reads: true, // opt-in per request; the console uses them to show each replica's state
+                ..Raft::default().for_round_trip(self.layout.link_plan.max_rtt(&replicas))
             },
             etcd: Etcd::default(),
             health: Health::default(),
@@ -318,48 +318,48 @@ impl Planner<'_> {
             Some(settings) => settings.apply_to(&config)?,
             None => config,
         };
-        node(Kind::Control, name, Some(home), listen, listen, OTHER_DRAIN, &config)
+        build_node(NodeKind::Control, name, Some(home), listen, listen, OTHER_DRAIN, &config)
     }
 
-    fn origin(&self) -> Result<Option<Node>, UpError> {
-        let Origins::Ours(pair) = &self.ground.addresses.origin else { return Ok(None) };
-        let (listen, admin) = (pair.listen, pair.admin);
+    fn plan_origin(&self) -> Result<Option<Node>, UpError> {
+        let OriginAddress::Managed(listeners) = &self.layout.addresses.origin else { return Ok(None) };
+        let (listen, admin) = (listeners.listen, listeners.admin);
         let name = node_name("origin-1");
-        let home = self.home();
+        let home = self.home_region();
         let mut content = Content::default();
         match &self.options.site {
-            Site::Sample => content.sample = true,
-            Site::Folder(path) => content.folder = Some(path.clone()),
-            Site::Trace(path) => content.trace = Some(path.clone()),
-            Site::Server(_) => return Ok(None),
+            SiteSource::Sample => content.sample = true,
+            SiteSource::Dir(path) => content.folder = Some(path.clone()),
+            SiteSource::Trace(path) => content.trace = Some(path.clone()),
+            SiteSource::Server(_) => return Ok(None),
         }
         let config = Origin {
             name: name.clone(),
-            region: region(home),
+            region: region_label(home),
             watch: false,
             listen,
             admin,
             admin_hosts: Vec::new(),
             content,
-            rule: self.rules(),
+            rule: self.origin_rules(),
             orders: Orders {
-                file: Some(self.dir.data(&name).join("orders.redb")),
+                file: Some(self.dir.data_dir(&name).join("orders.redb")),
                 ..Orders::default()
             },
-            releases: Releases { folder: Some(self.dir.releases()), ..Releases::default() },
-            identity: None, // people and programs ask it, too
+            releases: Releases { folder: Some(self.dir.releases_dir()), ..Releases::default() },
+            identity: None, // browsers and other programs connect to it, too
             limits: OriginLimits { drain_timeout: OTHER_DRAIN, ..OriginLimits::default() },
             token: self.tokens(),
             log: self.log(),
             telemetry: Traces::default(),
         };
-        let node = node(Kind::Origin, name, Some(home), listen, admin, OTHER_DRAIN, &config)?;
+        let node = build_node(NodeKind::Origin, name, Some(home), listen, admin, OTHER_DRAIN, &config)?;
         Ok(Some(node))
     }
 
-    /// Settings of an origin for load tests: uncacheable paths and lifetimes.
-    fn rules(&self) -> Vec<Rule> {
-        if !matches!(self.options.site, Site::Trace(_)) {
+    /// Origin rules for load tests: uncacheable paths and TTLs.
+    fn origin_rules(&self) -> Vec<Rule> {
+        if !matches!(self.options.site, SiteSource::Trace(_)) {
             return Vec::new();
         }
         let rule = |path: &str, cache_control: String| Rule {
@@ -367,28 +367,28 @@ impl Planner<'_> {
             cache_control: Some(cache_control),
             surrogate_key: None,
         };
-        let fresh = |lifetime: HumanDuration| {
-            rule("*", format!("public, max-age={}", lifetime.get().as_secs()))
+        let fresh = |ttl: HumanDuration| {
+            rule("*", format!("public, max-age={}", ttl.get().as_secs()))
         };
         let private = rule("/private/*", "private, no-store".to_owned());
-        [private].into_iter().chain(self.options.lifetime.map(fresh)).collect()
+        [private].into_iter().chain(self.options.ttl.map(fresh)).collect()
     }
 
-    fn cluster(&self) -> Cluster {
-        let home = region(self.home());
+    fn describe_cluster(&self) -> Cluster {
+        let home = region_label(self.home_region());
         let control = |control: &ControlAddress| ControlEntry {
             name: control.name.clone(),
-            region: region(control.place),
-            url: url(control.listen),
+            region: region_label(control.place),
+            url: http_url(control.listen),
             pid: None,
         };
         Cluster {
             version: VERSION,
             consistency: self.options.consistency.to_string(),
-            front: url(self.ground.addresses.front.listen),
-            front_admin: Some(url(self.ground.addresses.front.admin)),
-            site: Some(url(reachable(self.ground.site))),
-            https: self.ground.https.as_ref().map(|https| {
+            front: http_url(self.layout.addresses.front.listen),
+            front_admin: Some(http_url(self.layout.addresses.front.admin)),
+            site: Some(http_url(reachable_addr(self.layout.site))),
+            https: self.layout.https.as_ref().map(|https| {
                 format!("https://localhost:{}", https.listen.port()) // the name in its certificate
             }),
             content: Some(self.describe_content()),
@@ -398,41 +398,41 @@ impl Planner<'_> {
             origins: vec![OriginEntry {
                 name: node_name("origin-1"),
                 region: home,
-                url: self.ground.addresses.origin_url(),
-                admin: match &self.ground.addresses.origin {
-                    Origins::Ours(pair) => Some(url(pair.admin)),
-                    Origins::Server(_) => None,
+                url: self.layout.addresses.origin_url(),
+                admin: match &self.layout.addresses.origin {
+                    OriginAddress::Managed(listeners) => Some(http_url(listeners.admin)),
+                    OriginAddress::External(_) => None,
                 },
                 pid: None,
             }],
-            controls: self.ground.addresses.controls.iter().map(control).collect(),
-            edges: self.ground.addresses.edges.iter().map(EdgeAddresses::entry).collect(),
+            controls: self.layout.addresses.controls.iter().map(control).collect(),
+            edges: self.layout.addresses.edges.iter().map(EdgeAddresses::entry).collect(),
         }
     }
 
     /// The `[peers]` table for the nodes that this node connects to.
     fn peers<'n>(&self, node: &NodeName, dialled: impl IntoIterator<Item = &'n NodeName>) -> Peers {
-        let entry = |name: &NodeName| Some((name.clone(), self.ground.wiring.address(node, name)?));
+        let entry = |name: &NodeName| Some((name.clone(), self.layout.link_plan.address(node, name)?));
         dialled.into_iter().filter_map(entry).collect()
     }
 
     /// The names of the control replicas.
     fn replicas(&self) -> Vec<NodeName> {
-        self.ground.addresses.controls.iter().map(|control| control.name.clone()).collect()
+        self.layout.addresses.controls.iter().map(|control| control.name.clone()).collect()
     }
 
     /// The region of the origin.
-    fn home(&self) -> &'static Place {
+    fn home_region(&self) -> &'static Place {
         self.options.regions.first().copied().expect("there is at least one region")
     }
 
     fn tokens(&self) -> Vec<Token> {
-        tokens(self.dir)
+        node_tokens(self.dir)
     }
 
     /// Not strict: programs that register edges or follow purges have no certificate.
     fn identity(&self, node: &NodeName) -> Option<Identity> {
-        Some(self.dir.identities().identity(node.as_str(), false))
+        Some(self.dir.cert_dir().identity(node.as_str(), false))
     }
 
     fn log(&self) -> Log {
@@ -441,7 +441,7 @@ impl Planner<'_> {
 }
 
 /// The console, as a process that `up` runs like a node.
-fn console_at(listen: SocketAddr) -> Node {
+fn plan_console(listen: SocketAddr) -> Node {
     let health = match listen.ip() {
         IpAddr::V4(ip) if ip.is_unspecified() => Ipv4Addr::LOCALHOST.into(),
         IpAddr::V6(ip) if ip.is_unspecified() => Ipv6Addr::LOCALHOST.into(),
@@ -449,30 +449,30 @@ fn console_at(listen: SocketAddr) -> Node {
     };
     Node {
         name: node_name("console"),
-        kind: Kind::Console,
+        kind: NodeKind::Console,
         place: None,
         listen,
         health: SocketAddr::new(health, listen.port()),
         config: String::new(),
-        drain: EDGE_DRAIN.get() * 2, // it may have to end the cluster of an experiment
+        drain_timeout: EDGE_DRAIN.get() * 2, // it may have to stop the cluster of an experiment
     }
 }
 
 /// The tokens that nodes accept.
-fn tokens(dir: &ClusterDir) -> Vec<Token> {
+fn node_tokens(dir: &ClusterDir) -> Vec<Token> {
     let scopes =
         vec![Scope::Read, Scope::Purge, Scope::Publish, Scope::Config, Scope::Operate, Scope::Edge];
     vec![Token { name: TOKEN_NAME.to_owned(), scopes, sites: None, file: dir.token_file() }]
 }
 
 /// A configuration table from `text`, with defaults for the other keys.
-fn table<T: DeserializeOwned>(text: &str) -> T {
+fn parse_table<T: DeserializeOwned>(text: &str) -> T {
     parse_unchecked(text, "defaults").expect("the text sets all required keys")
 }
 
 /// Checks `config` like the node itself does, and converts it to TOML.
-fn node<R: Role>(
-    kind: Kind,
+fn build_node<R: Role>(
+    kind: NodeKind,
     name: NodeName,
     place: Option<&'static Place>,
     listen: SocketAddr,
@@ -482,12 +482,12 @@ fn node<R: Role>(
 ) -> Result<Node, UpError> {
     check(config, name.as_str())?;
     let config =
-        to_toml(config).map_err(|source| UpError::Unwritable { node: name.clone(), source })?;
-    Ok(Node { name, kind, place, listen, health, config, drain: drain.get() })
+        to_toml(config).map_err(|source| UpError::Serialize { node: name.clone(), source })?;
+    Ok(Node { name, kind, place, listen, health, config, drain_timeout: drain.get() })
 }
 
 mod edge;
-pub(crate) mod growth;
+pub(crate) mod added_edges;
 mod site;
 #[cfg(test)]
 mod tests;

@@ -6,32 +6,32 @@ use std::time::{Duration, SystemTime};
 
 use crate::cluster::Cluster;
 use crate::numbers::format_count;
-use crate::output::notice;
+use crate::output::print_notice;
 use crate::table::Table;
-use crate::up::child::Death;
-use crate::up::plan::{Kind, Node};
+use crate::up::child::ExitCause;
+use crate::up::plan::{NodeKind, Node};
 
 /// The addresses of all nodes, and the next steps.
-pub(crate) fn addresses(
+pub(crate) fn format_addresses(
     nodes: &[(&Node, Option<u32>)],
     cluster: &Cluster,
     serves: &str,
     console: Option<String>,
     dir: &Path,
-    took: Duration,
+    elapsed: Duration,
 ) -> String {
     let mut table = Table::default()
-        .words("node")
-        .words("role")
-        .words("region")
-        .words("city")
-        .words("url")
-        .words("admin")
-        .numbers("pid");
-    for (node, pid) in nodes.iter().filter(|(node, _)| node.kind != Kind::Console) {
-        table.row([
+        .text_col("node")
+        .text_col("role")
+        .text_col("region")
+        .text_col("city")
+        .text_col("url")
+        .text_col("admin")
+        .num_col("pid");
+    for (node, pid) in nodes.iter().filter(|(node, _)| node.kind != NodeKind::Console) {
+        table.add_row([
             node.name.to_string(),
-            node.kind.word().to_owned(),
+            node.kind.subcommand().to_owned(),
             node.place.map_or("-", |place| place.code).to_owned(),
             node.place.map_or("-", |place| place.city).to_owned(),
             node.url(),
@@ -46,13 +46,13 @@ pub(crate) fn addresses(
         .map(|https| format!("  https    {https}: `meridian trust` makes browsers accept it\n"));
     let console =
         console.map(|link| format!("  console  {link} to inspect and control the cluster\n"));
-    let edges = nodes.iter().filter(|(node, _)| node.kind == Kind::Edge).count();
+    let edges = nodes.iter().filter(|(node, _)| node.kind == NodeKind::Edge).count();
     format!(
         "{table}\nReady after {:.1} s: {}.\n  serves   {serves}\n  front    {front}/ \
          sends each client to its edge\n{https}{console}  look     meridian status{flag}\n\
          {links}  explain  meridian explain /{flag}\n  files    {}\n  Ctrl-C   drains and stops \
          all nodes\n",
-        took.as_secs_f64(),
+        elapsed.as_secs_f64(),
         format_count(edges as u64, "edge"),
         dir.display(),
         flag = dir_flag(dir),
@@ -66,9 +66,9 @@ pub(crate) fn addresses(
     )
 }
 
-/// The `--dir` argument for other commands, unless the folder is the default.
+/// The `--dir` argument for other commands, unless the directory is the default.
 fn dir_flag(dir: &Path) -> String {
-    let default = std::env::current_dir().map(|here| here.join(".meridian"));
+    let default = std::env::current_dir().map(|cwd| cwd.join(".meridian"));
     if default.is_ok_and(|default| default == dir) {
         String::new()
     } else {
@@ -76,23 +76,23 @@ fn dir_flag(dir: &Path) -> String {
     }
 }
 
-/// Prints an event of the node `who` with the time.
-pub(crate) fn event(who: &str, what: &str) {
+/// Prints an event of the node `source` with the time.
+pub(crate) fn print_event(source: &str, message: &str) {
     let now = humantime::format_rfc3339_seconds(SystemTime::now()).to_string();
     let time = now.get(11..19).unwrap_or(&now);
-    notice(&format!("{time}  {who:<10}  {what}"));
+    print_notice(&format!("{time}  {source:<10}  {message}"));
 }
 
 /// Describes how a node ended.
-pub(crate) fn death(death: &Death) -> String {
-    match death {
-        Death::Exit(status) => format!("died ({})", exit(*status)),
-        Death::Unstarted(error) => format!("start failed: {error}"),
+pub(crate) fn format_exit(cause: &ExitCause) -> String {
+    match cause {
+        ExitCause::Exit(status) => format!("died ({})", format_status(*status)),
+        ExitCause::SpawnFailed(error) => format!("start failed: {error}"),
     }
 }
 
 /// Describes an exit status.
-fn exit(status: ExitStatus) -> String {
+fn format_status(status: ExitStatus) -> String {
     use std::os::unix::process::ExitStatusExt;
     match (status.code(), status.signal()) {
         (Some(code), _) => format!("exit status {code}"),

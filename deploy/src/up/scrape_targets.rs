@@ -1,22 +1,23 @@
-//! `prometheus.json`: where the metrics of the running nodes are, as `file_sd_configs` of Prometheus reads it.
+//! `prometheus.json`: the metrics endpoints of the running nodes, for Prometheus's
+//! `file_sd_configs`.
 //!
-//! Prometheus looks at the file again when it changes, so it follows added and removed edges.
+//! Prometheus rereads the file when it changes, so it follows added and removed edges.
 
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 
-use crate::up::plan::{Kind, Node};
+use crate::up::plan::{NodeKind, Node};
 
 /// The content of the file.
-pub(crate) fn targets<'n>(nodes: impl Iterator<Item = &'n Node>) -> String {
-    let nodes = nodes.filter(|node| node.kind != Kind::Console); // it has no metrics
-    let targets: Vec<Value> = nodes.map(target).collect();
+pub(crate) fn format_targets<'n>(nodes: impl Iterator<Item = &'n Node>) -> String {
+    let nodes = nodes.filter(|node| node.kind != NodeKind::Console); // it has no metrics
+    let targets: Vec<Value> = nodes.map(scrape_target).collect();
     format!("{:#}\n", Value::from(targets))
 }
 
-fn target(node: &Node) -> Value {
-    let mut labels = BTreeMap::from([("instance", node.name.as_str()), ("role", node.kind.word())]);
+fn scrape_target(node: &Node) -> Value {
+    let mut labels = BTreeMap::from([("instance", node.name.as_str()), ("role", node.kind.subcommand())]);
     labels.extend(node.place.map(|place| ("region", place.code)));
     json!({ "targets": [node.health.to_string()], "labels": labels })
 }
@@ -29,8 +30,8 @@ mod tests {
     use meridian_config::places::find_place;
     use serde_json::{Value, json};
 
-    use super::targets;
-    use crate::up::plan::{Kind, Node};
+    use super::format_targets;
+    use crate::up::plan::{NodeKind, Node};
 
     #[test]
     fn names_admin_listeners() {
@@ -41,14 +42,14 @@ mod tests {
             listen: SocketAddr::from(([127, 0, 0, 1], 1)),
             health: SocketAddr::from(([127, 0, 0, 1], health)),
             config: String::new(),
-            drain: Duration::ZERO,
+            drain_timeout: Duration::ZERO,
         };
         let nodes = [
-            node("front", Kind::Front, "", 81),
-            node("fra-1", Kind::Edge, "fra", 88),
-            node("console", Kind::Console, "", 89),
+            node("front", NodeKind::Front, "", 81),
+            node("fra-1", NodeKind::Edge, "fra", 88),
+            node("console", NodeKind::Console, "", 89),
         ];
-        let read: Value = serde_json::from_str(&targets(nodes.iter())).unwrap();
+        let read: Value = serde_json::from_str(&format_targets(nodes.iter())).unwrap();
         let wanted = json!([
             { "targets": ["127.0.0.1:81"], "labels": { "instance": "front", "role": "front" } },
             {

@@ -10,12 +10,12 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use super::child::{Death, Event, Spec, What};
+use super::child::{ExitCause, Event, ChildSpec, EventKind};
 use super::error::UpError;
-use super::function::LastSaid;
+use super::function::LogDedup;
 use super::options::Options;
-use super::plan::{Kind, Node};
-use super::{Running, Watched, content_of_disks};
+use super::plan::{NodeKind, Node};
+use super::{Supervisor, NodeState, disk_cache_id};
 use crate::cli::{Cli, Command};
 use crate::cluster::{Cluster, ConsoleEntry};
 
@@ -23,28 +23,28 @@ use crate::cluster::{Cluster, ConsoleEntry};
 const SERVER: &str = "http://127.0.0.1:5000";
 
 /// A cluster with one node that has only been started; events wait until the one before is read.
-fn starting() -> (Running, mpsc::Sender<Event>) {
+fn starting() -> (Supervisor, mpsc::Sender<Event>) {
     let (sender, events) = mpsc::channel(1);
     let address = SocketAddr::from(([127, 0, 0, 1], 9));
     let node = Node {
         name: "control-1".parse().unwrap(),
-        kind: Kind::Control,
+        kind: NodeKind::Control,
         place: None,
         listen: address,
         health: address,
         config: String::new(),
-        drain: Duration::ZERO,
+        drain_timeout: Duration::ZERO,
     };
-    let spec = Spec {
+    let spec = ChildSpec {
         index: 0,
         kind: node.kind,
         arguments: Vec::new(),
         log: "x.log".into(),
         health: String::new(),
-        drain: node.drain,
+        drain_timeout: node.drain_timeout,
     };
     let stop = CancellationToken::new();
-    let watched = Watched { node, spec: Arc::new(spec), pid: None, stop, entry: None };
+    let watched = NodeState { node, spec: Arc::new(spec), pid: None, stop, entry: None };
     let cluster = Cluster {
         version: 1,
         consistency: "cp".to_owned(),
@@ -60,7 +60,7 @@ fn starting() -> (Running, mpsc::Sender<Event>) {
         controls: Vec::new(),
         edges: Vec::new(),
     };
-    let running = Running {
+    let running = Supervisor {
         nodes: vec![watched],
         cluster,
         sender: sender.clone(),
@@ -68,42 +68,42 @@ fn starting() -> (Running, mpsc::Sender<Event>) {
         stages: [].into(),
         kill: CancellationToken::new(),
         pending: Vec::new(),
-        last_said: LastSaid::default(),
+        dedup: LogDedup::default(),
     };
     (running, sender)
 }
 
 /// The outcome of a start whose time is over when `first` arrives, and the node is ready after it.
-async fn started_late(first: What) -> Result<(), UpError> {
+async fn started_late(first: EventKind) -> Result<(), UpError> {
     let (mut running, sender) = starting();
-    sender.send(Event { index: 0, what: first }).await.unwrap();
+    sender.send(Event { index: 0, kind: first }).await.unwrap();
     let mut node = JoinSet::new();
     node.spawn(async move {
-        drop(sender.send(Event { index: 0, what: What::Ready { pid: 1 } }).await);
+        drop(sender.send(Event { index: 0, kind: EventKind::Ready { pid: 1 } }).await);
     });
     let over = Instant::now().checked_sub(Duration::from_secs(1)).unwrap();
-    running.become_ready(over).await
+    running.wait_all_ready(over).await
 }
 
 #[tokio::test]
 async fn waits_while_a_node_reports_progress() {
-    assert!(started_late(What::Progress("opens its data".to_owned())).await.is_ok());
-    let late = started_late(What::Said("warn: something else".to_owned())).await;
+    assert!(started_late(EventKind::Progress("opens its data".to_owned())).await.is_ok());
+    let late = started_late(EventKind::Log("warn: something else".to_owned())).await;
     assert!(matches!(late, Err(UpError::NotReady { .. })), "{late:?}");
 }
 
 #[tokio::test]
 async fn starts_without_a_console_that_cannot() {
-    let died = What::Died(Death::Unstarted(io::Error::other("no memory")));
+    let died = EventKind::Died(ExitCause::SpawnFailed(io::Error::other("no memory")));
     for (first, patience) in [(Some(died), 60), (None, 0)] {
         let (mut running, sender) = starting();
-        running.nodes[0].node.kind = Kind::Console;
+        running.nodes[0].node.kind = NodeKind::Console;
         running.cluster.console = Some(ConsoleEntry { url: String::new(), pid: None });
-        if let Some(what) = first {
-            sender.send(Event { index: 0, what }).await.unwrap();
+        if let Some(kind) = first {
+            sender.send(Event { index: 0, kind }).await.unwrap();
         }
         let deadline = Instant::now() + Duration::from_secs(patience);
-        running.become_ready(deadline).await.unwrap();
+        running.wait_all_ready(deadline).await.unwrap();
         assert_eq!(running.cluster.console, None);
         assert!(running.nodes[0].stop.is_cancelled(), "it is not tried again and again");
     }
@@ -112,13 +112,13 @@ async fn starts_without_a_console_that_cannot() {
 #[test]
 fn awaits_a_console_again_that_was_ready() {
     let (mut running, _sender) = starting();
-    running.nodes[0].node.kind = Kind::Console;
+    running.nodes[0].node.kind = NodeKind::Console;
     running.cluster.console = Some(ConsoleEntry { url: String::new(), pid: None });
-    let died = What::Died(Death::Unstarted(io::Error::other("killed")));
-    for what in [What::Ready { pid: 1 }, died] {
-        running.while_starting(Some(Event { index: 0, what })).unwrap();
+    let died = EventKind::Died(ExitCause::SpawnFailed(io::Error::other("killed")));
+    for kind in [EventKind::Ready { pid: 1 }, died] {
+        running.on_startup_event(Some(Event { index: 0, kind })).unwrap();
     }
-    assert!(running.nodes[0].is_awaited() && running.cluster.console.is_some());
+    assert!(running.nodes[0].is_starting() && running.cluster.console.is_some());
 }
 
 #[test]
@@ -126,9 +126,9 @@ fn disks_are_emptied_when_the_same_request_gets_something_else() {
     let content = |words: &[&str]| {
         let words = ["meridian", "up"].iter().chain(words);
         let Command::Up(args) = Cli::try_parse_from(words).unwrap().command else { panic!() };
-        let options = Options::of(&args).unwrap();
-        let free = [49_001, 49_002].map(|port| content_of_disks(&options, port));
-        let fixed = content_of_disks(&options, options.port);
+        let options = Options::from_args(&args).unwrap();
+        let free = [49_001, 49_002].map(|port| disk_cache_id(&options, port));
+        let fixed = disk_cache_id(&options, options.port);
         (fixed, free[0] == free[1])
     };
     let rows = [

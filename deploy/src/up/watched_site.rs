@@ -11,9 +11,9 @@ use tokio::sync::mpsc;
 use tokio::time::sleep;
 
 use crate::error::CommandError;
-use crate::run::reload::Watched;
+use crate::run::reload::Debouncer;
 
-/// A save applies after two looks have seen the same content.
+/// A save is applied after two consecutive polls see the same content.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The site file of `up`, as it was at the start.
@@ -28,21 +28,21 @@ pub(crate) struct WatchedSite {
 
 impl WatchedSite {
     pub(crate) fn load(path: &Path, preserve_host: Option<bool>) -> Result<Self, CommandError> {
-        let fingerprint = Fingerprint::from_file(path, None).ok(); // first: a save meanwhile applies later
+        let fingerprint = Fingerprint::from_file(path, None).ok(); // before loading, so that a concurrent save is not missed
         let loaded = load_absolute(path)?;
         Ok(Self { path: path.to_owned(), loaded, preserve_host, fingerprint })
     }
 
     /// Reports each save of the file, or of a file that it names.
     pub(super) async fn watch(self, saved: mpsc::Sender<()>) {
-        let mut watched = Watched::new(self.fingerprint);
+        let mut debouncer = Debouncer::new(self.fingerprint);
         loop {
             sleep(POLL_INTERVAL).await;
-            let (path, last) = (self.path.clone(), watched.last.clone());
-            let Ok(Ok(now)) = sys::blocking(move || Fingerprint::from_file(&path, last)).await else {
+            let (path, last) = (self.path.clone(), debouncer.last.clone());
+            let Ok(Ok(current)) = sys::blocking(move || Fingerprint::from_file(&path, last)).await else {
                 continue;
             };
-            if watched.saw(now) && saved.send(()).await.is_err() {
+            if debouncer.observe(current) && saved.send(()).await.is_err() {
                 return;
             }
         }
@@ -52,8 +52,8 @@ impl WatchedSite {
 /// Nodes run in other directories, so the paths that stay in the site must be absolute.
 pub(super) fn load_absolute(path: &Path) -> Result<SiteFile, CommandError> {
     let mut file = load_site(path)?;
-    let here = std::env::current_dir()
-        .map_err(|source| CommandError::System { what: "find the current directory", source })?;
-    meridian_config::role::Role::resolve(&mut file.site, &here);
+    let cwd = std::env::current_dir()
+        .map_err(|source| CommandError::System { action: "find the current directory", source })?;
+    meridian_config::role::Role::resolve(&mut file.site, &cwd);
     Ok(file)
 }

@@ -1,4 +1,5 @@
-//! A web server as the origin of `up`: its URL, how it proves who it is, and whether it answers.
+//! An external web server as the origin of `up`: its URL, its TLS settings, and a reachability
+//! check.
 
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
@@ -14,12 +15,11 @@ use meridian_control_tls::roots;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::client::base::Base;
+use crate::client::base_address::BaseAddress;
 
-/// How long it is waited for before people are told.
-const ANSWERS_WITHIN: Duration = Duration::from_secs(2);
+/// Timeout of the reachability check.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// See the module.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct WebServer {
     pub(crate) address: Address,
@@ -30,17 +30,17 @@ pub(crate) struct WebServer {
 }
 
 impl WebServer {
-    /// Reads a URL without a path.
+    /// Parses a URL without a path.
     ///
     /// # Errors
-    /// The rule that it breaks.
+    /// Why the URL is invalid.
     pub(crate) fn parse(url: &str) -> Result<Self, String> {
         let h2c = url.split_once("://").filter(|(scheme, _)| scheme.eq_ignore_ascii_case("h2c"));
         let url = h2c.map_or_else(|| url.to_owned(), |(_, rest)| format!("http://{rest}"));
-        let base = Base::parse(&url).map_err(|rule| format!("the URL of a site {rule}"))?;
+        let base = BaseAddress::parse(&url).map_err(|rule| format!("the URL of a site {rule}"))?;
         let mut server = Self { address: base.address().parse()?, tls: None, h2c: h2c.is_some() };
         if base.is_https() {
-            server.secure(OriginTls { http2: true, ..OriginTls::default() });
+            server.enable_tls(OriginTls { http2: true, ..OriginTls::default() });
         }
         Ok(server)
     }
@@ -50,63 +50,65 @@ impl WebServer {
         self.address.as_str().rsplit_once(':')?.1.parse().ok()
     }
 
-    /// Whether its URL leads to this `listener`.
+    /// Whether its URL points to `listener`.
     pub(crate) fn is_at(&self, listener: SocketAddr) -> bool {
         let host = self.address.as_str().rsplit_once(':').map_or("", |(host, _port)| host);
-        let is_here = host == "localhost" || host.parse::<IpAddr>() == Ok(listener.ip());
-        is_here && self.port() == Some(listener.port())
+        let is_same_host = host == "localhost" || host.parse::<IpAddr>() == Ok(listener.ip());
+        is_same_host && self.port() == Some(listener.port())
     }
 
-    /// Reaches it over TLS. It is told that all clients use https, as it would otherwise send those in clear text
-    /// to an address without it, or to itself.
-    pub(crate) fn secure(&mut self, tls: OriginTls) {
+    /// Connects over TLS. The server is told that all clients use HTTPS; otherwise it would
+    /// redirect plain HTTP clients to an address without the CDN, or in a loop.
+    pub(crate) fn enable_tls(&mut self, tls: OriginTls) {
         let client_scheme = tls.client_scheme.or(Some(Scheme::Https));
         self.tls = Some(OriginTls { client_scheme, ..tls });
     }
 
-    /// Trusts only the authorities in `file`.
+    /// Trusts only the CAs in `file`.
     ///
     /// # Errors
-    /// If there are none.
-    pub(crate) fn trust(&mut self, file: &Path) -> Result<(), String> {
-        let named = |why: &dyn fmt::Display| format!("--origin-ca {}: {why}", file.display());
-        let Some(tls) = &mut self.tls else { return Err(named(&"needs an https:// URL as SITE")) };
-        roots::from_file(file).map_err(|error| named(&error))?;
-        tls.roots = absolute(file).map_err(|error| named(&error))?; // nodes run in other folders
+    /// If the file has none.
+    pub(crate) fn set_ca_file(&mut self, file: &Path) -> Result<(), String> {
+        let invalid = |reason: &dyn fmt::Display| format!("--origin-ca {}: {reason}", file.display());
+        let Some(tls) = &mut self.tls else { return Err(invalid(&"needs an https:// URL as SITE")) };
+        roots::from_file(file).map_err(|error| invalid(&error))?;
+        tls.roots = absolute(file).map_err(|error| invalid(&error))?; // nodes run in other directories
         Ok(())
     }
 
-    /// What to tell people if it does not answer: they start the two in any order.
-    pub(crate) async fn complaint(&self) -> Option<String> {
+    /// Returns a warning if the server is unreachable. That is not an error, because it may be
+    /// started after `up`.
+    pub(crate) async fn check_reachable(&self) -> Option<String> {
         let address = self.address.as_str();
-        let silent = |why: String| {
-            format!("nothing answers at {self} yet ({why}): is the web server running?")
+        let no_response = |reason: String| {
+            format!("nothing answers at {self} yet ({reason}): is the web server running?")
         };
-        let greeting = async {
+        let connect = async {
             let stream = TcpStream::connect(address).await;
-            let stream = stream.map_err(|error| silent(error.to_string()))?;
+            let stream = stream.map_err(|error| no_response(error.to_string()))?;
             let Some(tls) = &self.tls else { return Ok(()) };
-            let refused = |why: &dyn fmt::Display| format!("{self} cannot be used yet: {why}");
-            let connector = connector(tls, address).map_err(|error| refused(&error))?;
+            let unusable = |reason: &dyn fmt::Display| format!("{self} cannot be used yet: {reason}");
+            let connector = build_connector(tls, address).map_err(|error| unusable(&error))?;
             match connector.connect(stream).await {
-                Ok(_secured) => Ok(()),
-                Err(why @ HandshakeError::Certificate(_)) => {
-                    Err(format!("{}; for `up`: --origin-ca FILE", refused(&why)))
+                Ok(_stream) => Ok(()),
+                Err(reason @ HandshakeError::Certificate(_)) => {
+                    Err(format!("{}; for `up`: --origin-ca FILE", unusable(&reason)))
                 }
-                Err(why) => Err(refused(&why)),
+                Err(reason) => Err(unusable(&reason)),
             }
         };
-        match timeout(ANSWERS_WITHIN, greeting).await {
-            Ok(greeted) => greeted.err(),
+        match timeout(CONNECT_TIMEOUT, connect).await {
+            Ok(result) => result.err(),
             Err(_elapsed) => {
-                Some(silent(format!("no connection within {} s", ANSWERS_WITHIN.as_secs())))
+                Some(no_response(format!("no connection within {} s", CONNECT_TIMEOUT.as_secs())))
             }
         }
     }
 }
 
-/// As the edges connect, without a certificate of their own: a server asks for that only later.
-fn connector(
+/// A connector like that of the edges, but without a client certificate, which a server only checks
+/// later.
+fn build_connector(
     tls: &OriginTls,
     address: &str,
 ) -> Result<Connector, meridian_control_tls::error::TlsError> {

@@ -38,7 +38,7 @@ pub(crate) const SEEDS: &[&[u8]] = &[
 const LIMITS: Accept = Accept { max_header_size: Value(1 << 16), max_headers: Value(100) };
 
 /// The first request of a connection, according to hyper.
-struct Parsed {
+struct LogLine {
     message: Message,
     follows: Follows,
     length: usize,
@@ -91,7 +91,7 @@ fn check_escaping(passed: &[u8], raw: &Message) -> Checked {
     require_equal((line, &headers), (raw.line.replace('"', "%22"), &raw.headers), "escaping changes a request")
 }
 
-fn check_fast_path(bytes: &[u8], parsed: Option<&Parsed>) -> Checked {
+fn check_fast_path(bytes: &[u8], parsed: Option<&LogLine>) -> Checked {
     let Some(request) = fast_path::parse_request(bytes, &LIMITS) else { return Ok(()) };
     let mut ours = Message { end: End::Complete, ..Message::from_request(&request) };
     if let fast_path::ClientBody::Whole(body) = request.body() {
@@ -107,7 +107,7 @@ fn check_fast_path(bytes: &[u8], parsed: Option<&Parsed>) -> Checked {
 }
 
 /// `length`: how many of `bytes` hyper has consumed.
-fn check_body(bytes: &[u8], parsed: &Parsed, length: usize) -> Checked {
+fn check_body(bytes: &[u8], parsed: &LogLine, length: usize) -> Checked {
     let ours = scan_whole_and_split(bytes, parsed.follows)?;
     match (ours.end, parsed.message.end) {
         (_, End::Invalid) | (End::Invalid | End::Incomplete, End::Incomplete) => Ok(()),
@@ -152,7 +152,7 @@ fn scan_parts(bytes: &[u8], follows: Follows, size: usize) -> Scanned {
 }
 
 /// `None`: the head is incomplete or invalid.
-fn parse_with_hyper(bytes: &[u8]) -> Option<Parsed> {
+fn parse_with_hyper(bytes: &[u8]) -> Option<LogLine> {
     let (pipe, received) = (Pipe::default(), Cell::new(None));
     pipe.push_bytes(bytes);
     // Without a response, hyper does not go on to the next request.
@@ -174,5 +174,5 @@ fn parse_with_hyper(bytes: &[u8]) -> Option<Parsed> {
     });
     let (message, follows, _body) = request?;
     let length = bytes.len() - pipe.count_unread() - connection.into_parts().read_buf.len();
-    Some(Parsed { message, follows, length })
+    Some(LogLine { message, follows, length })
 }

@@ -33,7 +33,7 @@ const LIMITS: HeadLimits = HeadLimits { fields: 256, bytes: 1 << 16 };
 
 /// A complete response, and the number of bytes that it took.
 #[derive(Debug, PartialEq)]
-struct Parsed {
+struct LogLine {
     message: Message,
     length: usize,
     is_reusable: bool,
@@ -49,7 +49,7 @@ fn check_response(input: &[u8], method: Method) -> Checked {
     // Only the reason for a rejection may depend on where the reads end.
     let split = parse_in_parts(input, &method, 1 + input.len() % 16);
     require_equal(split.as_ref().ok(), ours.as_ref().ok(), "result depends on read sizes")?;
-    let is_clean = |parsed: &Parsed| {
+    let is_clean = |parsed: &LogLine| {
         let bytes = &input[..parsed.length];
         !has_bare_lf(bytes) && !has_bare_cr(bytes)
     };
@@ -127,7 +127,7 @@ fn allows_reuse(message: &Message) -> bool {
 }
 
 /// Follows the loop in `control/node/src/http1/client.rs`.
-fn parse_in_parts(input: &[u8], method: &Method, size: usize) -> Result<Parsed, ParseError> {
+fn parse_in_parts(input: &[u8], method: &Method, size: usize) -> Result<LogLine, ParseError> {
     let (mut buffer, mut received, mut is_reusable) = (BytesMut::new(), 0, false);
     let mut current: Option<(Message, BodyDecoder)> = None;
     for part in input.chunks(size) {
@@ -153,10 +153,10 @@ fn parse_in_parts(input: &[u8], method: &Method, size: usize) -> Result<Parsed, 
     let (message, mut rest) = current.ok_or(truncated)?;
     let message = Message { end: End::Complete, ..message };
     let length = received - buffer.len();
-    rest.ends().then_some(Parsed { message, length, is_reusable }).ok_or(truncated)
+    rest.ends().then_some(LogLine { message, length, is_reusable }).ok_or(truncated)
 }
 
-fn parse_with_hyper(input: &[u8], method: &Method) -> Option<Parsed> {
+fn parse_with_hyper(input: &[u8], method: &Method) -> Option<LogLine> {
     let (pipe, mut builder) = (Pipe::default(), Builder::new());
     builder.allow_spaces_after_header_name_in_responses(true).max_headers(LIMITS.fields);
     let (mut sender, mut connection) = poll_once(builder.handshake(pipe.clone())).unwrap().unwrap();
@@ -180,5 +180,5 @@ fn parse_with_hyper(input: &[u8], method: &Method) -> Option<Parsed> {
     let (message, _body) = response?.ok()?;
     let length = input.len() - pipe.count_unread() - connection.into_parts().read_buf.len();
     let is_reusable = allows_reuse(&message);
-    (message.end == End::Complete).then_some(Parsed { message, length, is_reusable })
+    (message.end == End::Complete).then_some(LogLine { message, length, is_reusable })
 }

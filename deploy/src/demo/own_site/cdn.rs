@@ -19,7 +19,7 @@ use crate::demo::own_site::target::Target;
 use crate::error::CommandError;
 use crate::site::test::edge::TestEdge;
 
-/// Larger responses are left out.
+/// Larger responses are skipped.
 pub(super) const MAX_BODY: ByteSize = ByteSize::mib(16);
 
 /// Retries would exceed `--rate`, and a busy machine must not look like a failing origin.
@@ -67,7 +67,7 @@ impl Cdn {
         last_resort: Option<HumanDuration>,
     ) -> Result<Self, CommandError> {
         let link = Link::open(target.server.address.as_str())
-            .map_err(|source| CommandError::System { what: "listen on a local port", source })?;
+            .map_err(|source| CommandError::System { action: "listen on a local port", source })?;
         let upstream = Upstream {
             authority: Some(target.server.address.clone()),
             tls: target.server.tls.clone(),
@@ -90,8 +90,8 @@ impl Cdn {
             client: edge
                 .listener
                 .clone()
-                .naming(target.start.authority())
-                .up_to(MAX_BODY.to_usize()),
+                .with_host(target.start.authority())
+                .with_max_size(MAX_BODY.to_usize()),
             headers: headers
                 .into_iter()
                 .map(|(name, value)| (name, HeaderValue::from_static(value)))
@@ -150,10 +150,10 @@ fn adapt_site(
 ) -> Result<Site, CommandError> {
     // The application must write the crawled host into its links.
     let mut site = Site { preserve_host: true, default_host: None, ..site.clone() };
-    let of_rules = site.rule.iter_mut().flat_map(|rule| &mut rule.origin);
-    site.origin.iter_mut().chain(of_rules).for_each(|origin| origin.clone_from(link));
+    let rule_origins = site.rule.iter_mut().flat_map(|rule| &mut rule.origin);
+    site.origin.iter_mut().chain(rule_origins).for_each(|origin| origin.clone_from(link));
     if let Some(time) = last_resort {
-        // Without a condition, the check would refuse it for overriding an earlier rule.
+        // Without a condition, validation would reject this rule for overriding an earlier one.
         let rule = "name = \"demo-last-resort\"\nwhen.path_regex = [\"^\"]";
         site.rule.push(parse_toml(&format!("{rule}\nlast_resort = \"{time}\""))?);
     }

@@ -21,7 +21,7 @@ use crate::demo::own_site::robots::Robots;
 use crate::demo::own_site::target::{Target, extract_path};
 use crate::error::CommandError;
 use crate::load::paths::{SITEMAPS, parse_robots};
-use crate::output::notice;
+use crate::output::print_notice;
 use crate::seed::sitemap;
 
 /// Half of the edge's cache, so that nothing is evicted.
@@ -41,7 +41,7 @@ pub(super) struct Fetcher<'a> {
     deadline: Instant,
     requests: usize,
     bytes: usize,
-    /// Why it sends no more requests.
+    /// Why the fetcher has stopped sending requests.
     pub(super) stopped: Option<String>,
 }
 
@@ -90,23 +90,23 @@ impl<'a> Fetcher<'a> {
         self.last = Instant::now();
         self.requests = self.requests + 1;
         if self.requests.is_multiple_of(PROGRESS_STEP) {
-            notice(&format!("  {} requests", self.requests));
+            print_notice(&format!("  {} requests", self.requests));
         }
         self.cdn.get(path).await
     }
 }
 
-/// A URL as it was while the origin worked.
+/// A URL and its response before the outage.
 pub(super) struct Resource {
-    /// With the query.
+    /// Includes the query string.
     pub(super) path: String,
     pub(super) status: StatusCode,
-    /// Only for a success.
+    /// Only set for a successful response.
     pub(super) syntax: Option<Syntax>,
     pub(super) cache_control: String,
     location: String,
     /// The paths that it loads, or redirects to.
-    pub(super) needs: BTreeSet<String>,
+    pub(super) dependencies: BTreeSet<String>,
 }
 
 /// The result of a crawl.
@@ -122,11 +122,11 @@ struct Crawler<'a> {
     fetcher: Fetcher<'a>,
     robots: Robots,
     pages: VecDeque<String>,
-    /// All that ever were in `pages`.
+    /// Every path that was ever queued in `pages`.
     queued: BTreeSet<String>,
     visited: BTreeSet<String>,
     resources: Vec<Resource>,
-    /// Paths by the cause.
+    /// Skipped paths, grouped by cause.
     skipped: BTreeMap<String, BTreeSet<String>>,
 }
 
@@ -147,9 +147,9 @@ pub(super) async fn crawl_site(
     };
     let sitemaps = match crawler.visit_start(args.ignore_robots).await {
         Ok(sitemaps) => sitemaps,
-        // The edge sees only the link, so it cannot name a wrong address.
+        // The edge only connects to the relay, so its error cannot point out a wrong address.
         Err(cause) => {
-            let diagnosis = target.server.complaint().await.map(|text| format!("\n{text}"));
+            let diagnosis = target.server.check_reachable().await.map(|text| format!("\n{text}"));
             let text =
                 format!("cannot crawl {}: {cause}{}", target.start, diagnosis.unwrap_or_default());
             return Err(CommandError::Failed(text));
@@ -187,7 +187,7 @@ impl Crawler<'_> {
         }
         if self.robots.delay > self.fetcher.interval {
             self.fetcher.interval = self.robots.delay;
-            notice(&format!(
+            print_notice(&format!(
                 "  robots.txt sets a Crawl-delay of {:?} (see --ignore-robots)",
                 self.robots.delay
             ));
@@ -234,11 +234,11 @@ impl Crawler<'_> {
         next.filter(|next| response.status.is_redirection() && next != path)
     }
 
-    /// Queues the pages of the `named` sitemaps, or else of the first default one that exists.
+    /// Queues the pages of the `declared` sitemaps, or else of the first default one that exists.
 
-    async fn read_sitemaps(&mut self, named: Vec<String>) {
-        let mut guesses = if named.is_empty() { VecDeque::from(SITEMAPS) } else { VecDeque::new() };
-        let mut maps = VecDeque::from(named);
+    async fn read_sitemaps(&mut self, declared: Vec<String>) {
+        let mut guesses = if declared.is_empty() { VecDeque::from(SITEMAPS) } else { VecDeque::new() };
+        let mut maps = VecDeque::from(declared);
         let mut seen = BTreeSet::new();
         loop {
             let is_guess = maps.is_empty();
@@ -256,10 +256,10 @@ impl Crawler<'_> {
                 continue;
             }
             let text = self.fetch_text(&path).await.ok().flatten();
-            match text.and_then(|text| sitemap::read(&text).ok()) {
+            match text.and_then(|text| sitemap::parse_sitemap(&text).ok()) {
                 Some(map) => {
                     guesses.clear();
-                    maps.extend(map.maps.into_iter().take(MAX_REQUESTS));
+                    maps.extend(map.nested.into_iter().take(MAX_REQUESTS));
                     for page in &map.pages {
                         if let Some(path) = self.resolve_or_skip("/", &page.url) {
                             self.queue_page(path);
@@ -293,7 +293,7 @@ impl Crawler<'_> {
         self.skipped.entry(cause.to_owned()).or_default().insert(path);
     }
 
-    /// Requests a page and all that it loads.
+    /// Requests a page and all its subresources.
     async fn visit_page(&mut self, path: String) {
         let mut queue = VecDeque::from([(path, 0)]);
         while let Some((path, redirects)) = queue.pop_front() {
@@ -314,7 +314,7 @@ impl Crawler<'_> {
                     let resource = self.read_response(path, &response);
                     let redirects =
                         if response.status.is_redirection() { redirects + 1 } else { 0 };
-                    queue.extend(resource.needs.iter().map(|path| (path.clone(), redirects)));
+                    queue.extend(resource.dependencies.iter().map(|path| (path.clone(), redirects)));
                     self.resources.push(resource);
                 }
                 Err(cause) => self.skip_path(path, &cause),
@@ -322,23 +322,23 @@ impl Crawler<'_> {
         }
     }
 
-    /// Also queues its links.
+    /// Builds the resource for a response, and queues its links.
     fn read_response(&mut self, path: String, response: &Response) -> Resource {
         let syntax = Syntax::from_content_type(&response.read_header("content-type"));
         let syntax = syntax.filter(|_| response.status.is_success());
-        let mut needs: BTreeSet<_> = self.resolve_redirect(&path, response).into_iter().collect();
+        let mut dependencies: BTreeSet<_> = self.resolve_redirect(&path, response).into_iter().collect();
         let base = path.split('?').next().unwrap_or_default();
         let references = syntax
             .map(|syntax| list_references(syntax, base, &String::from_utf8_lossy(&response.body)));
         for reference in references.into_iter().flatten().take(MAX_REQUESTS) {
             if !reference.is_link {
-                needs.extend(self.resolve_or_skip(&reference.base, &reference.url));
+                dependencies.extend(self.resolve_or_skip(&reference.base, &reference.url));
             } else if let Some(page) = self.target.resolve_url(&reference.base, &reference.url) {
                 self.queue_page(page);
             }
         }
         let cache_control = response.read_header("cache-control");
         let location = response.read_header("location");
-        Resource { path, status: response.status, syntax, cache_control, location, needs }
+        Resource { path, status: response.status, syntax, cache_control, location, dependencies }
     }
 }

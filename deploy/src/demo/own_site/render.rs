@@ -26,7 +26,7 @@ pub(super) fn format_text(report: &Report) -> String {
         row.pop(); // Cache-Control
         row.rotate_left(1); // a long URL would push the other columns off the screen
     }
-    let tables = [count_answered(report), lost, list_causes(report), list_damaged(report)];
+    let tables = [count_served(report), lost, list_causes(report), list_degraded_pages(report)];
     let mut parts: Vec<_> = tables.iter().filter_map(|cells| format_table(cells)).collect();
     parts.push([report.notes.clone(), summarize_outcome(report)].concat().join("\n"));
     parts.extend(suggest_rule(report));
@@ -35,8 +35,8 @@ pub(super) fn format_text(report: &Report) -> String {
 
 fn format_table(cells: &[Vec<String>]) -> Option<String> {
     let (header, rows) = cells.split_first().filter(|(_, rows)| !rows.is_empty())?;
-    let mut table = header.iter().fold(Table::default(), |table, title| table.words(title));
-    rows.iter().take(MAX_ROWS).for_each(|row| table.row(row.clone()));
+    let mut table = header.iter().fold(Table::default(), |table, title| table.text_col(title));
+    rows.iter().take(MAX_ROWS).for_each(|row| table.add_row(row.clone()));
     Some(match rows.len().saturating_sub(MAX_ROWS) {
         0 => table.to_string(),
         more => format!("{table}and {more} more\n"),
@@ -49,10 +49,10 @@ pub(super) fn format_page(report: &Report) -> String {
     let headline = text(&summary.remove(0));
     let mut body = format!("<p class=\"{class}\">{headline}</p>\n{}", paragraphs(&summary));
     body.extend(suggest_rule(report).map(|rule| format!("<pre>{}</pre>\n", text(&rule))));
-    body.push_str(&table(1, &count_answered(report)));
+    body.push_str(&table(1, &count_served(report)));
     let tables = [
         ("Why URLs fail", list_causes(report)),
-        ("Pages that lose styles or scripts", list_damaged(report)),
+        ("Pages that lose styles or scripts", list_degraded_pages(report)),
         ("URLs that fail", list_urls(report, Row::is_lost)),
         ("URLs that survive", list_urls(report, |row| row.survives)),
         ("URLs that failed before the outage", list_urls(report, |row| row.kind == Kind::Broken)),
@@ -73,7 +73,7 @@ pub(super) fn format_page(report: &Report) -> String {
     document(&format!("If {} goes down", report.site), &body)
 }
 
-/// At least one sentence.
+/// Returns at least one sentence.
 fn summarize_outcome(report: &Report) -> Vec<String> {
     let count =
         |is_counted: fn(&Row) -> bool| report.urls.iter().filter(|row| is_counted(row)).count();
@@ -103,15 +103,15 @@ fn build_cells<const N: usize>(
     once(header.map(str::to_owned)).chain(rows).map(Vec::from).collect()
 }
 
-fn count_answered(report: &Report) -> Cells {
+fn count_served(report: &Report) -> Cells {
     let kinds =
         [(Kind::Page, "pages"), (Kind::Asset, "styles and scripts"), (Kind::Other, "other URLs")];
     let rows = kinds.into_iter().map(|(kind, name)| {
-        let count = |is_answered: fn(&Row) -> bool| {
+        let count = |is_served: fn(&Row) -> bool| {
             report
                 .urls
                 .iter()
-                .filter(|row| row.kind == kind && is_answered(row))
+                .filter(|row| row.kind == kind && is_served(row))
                 .count()
                 .to_string()
         };
@@ -206,10 +206,10 @@ fn describe_fix(report: &Report, row: &Row) -> String {
     fix.to_owned()
 }
 
-fn list_damaged(report: &Report) -> Cells {
-    let damaged = report.urls.iter().filter(|row| !row.lost_assets.is_empty());
+fn list_degraded_pages(report: &Report) -> Cells {
+    let degraded = report.urls.iter().filter(|row| !row.lost_assets.is_empty());
     build_cells(
         ["page", "loads without"],
-        damaged.map(|row| [row.url.clone(), row.lost_assets.join("  ")]),
+        degraded.map(|row| [row.url.clone(), row.lost_assets.join("  ")]),
     )
 }

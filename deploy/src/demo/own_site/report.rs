@@ -19,7 +19,7 @@ pub(super) struct Report {
     /// The value that was tried.
     pub(super) last_resort: HumanDuration,
     pub(super) urls: Vec<Row>,
-    /// What was left out.
+    /// Notes about skipped URLs.
     pub(super) notes: Vec<String>,
 }
 
@@ -36,7 +36,7 @@ impl Report {
     }
 }
 
-/// What a URL is, in the order of the report.
+/// The category of a URL, in the order of the report.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Kind {
@@ -59,9 +59,9 @@ pub(super) struct Row {
     pub(super) after: u16,
     /// Only measured for lost URLs.
     pub(super) with_last_resort: Option<u16>,
-    /// Whether it is answered at the end of the outage.
+    /// Whether the URL is still served at the end of the outage.
     pub(super) survives: bool,
-    /// From the start of the outage. `None`: there is no end.
+    /// How long the URL is served, from the start of the outage. `None`: indefinitely.
     pub(super) seconds_left: Option<u64>,
     pub(super) reason: String,
     pub(super) fix: Option<Fix>,
@@ -70,7 +70,7 @@ pub(super) struct Row {
 }
 
 impl Row {
-    pub(super) fn new(resource: &Resource, at_once: &Observation, later: &Observation) -> Self {
+    pub(super) fn new(resource: &Resource, initial: &Observation, later: &Observation) -> Self {
         let before = resource.status.as_u16();
         let kind = match resource.syntax {
             Some(Syntax::Html) => Kind::Page,
@@ -79,17 +79,17 @@ impl Row {
             None => Kind::Broken,
         };
         // The first failure has the most exact reason.
-        let verdict = if at_once.verdict.survives { &later.verdict } else { &at_once.verdict };
+        let verdict = if initial.verdict.survives { &later.verdict } else { &initial.verdict };
         Self {
             url: resource.path.clone(),
             kind,
             cache_control: resource.cache_control.clone(),
             before,
-            at_once: at_once.status,
+            at_once: initial.status,
             after: later.status,
             with_last_resort: None,
             survives: kind != Kind::Broken && later.status == before,
-            seconds_left: at_once.verdict.seconds_left,
+            seconds_left: initial.verdict.seconds_left,
             reason: verdict.reason.clone(),
             fix: None,
             lost_assets: Vec::new(),
@@ -123,7 +123,7 @@ pub(super) fn mark_lost_assets(rows: &mut [Row], resources: &[Resource]) {
     for (_, resource) in rows.iter().zip(resources).filter(|(row, _)| row.is_lost()) {
         if is_code(resource)
             || (resource.status.is_redirection()
-                && list_needed(resource, &by_path).into_iter().any(is_code))
+                && list_dependencies(resource, &by_path).into_iter().any(is_code))
         {
             lost.insert(&resource.path);
         }
@@ -131,20 +131,20 @@ pub(super) fn mark_lost_assets(rows: &mut [Row], resources: &[Resource]) {
     for (row, page) in
         rows.iter_mut().zip(resources).filter(|(row, _)| row.kind == Kind::Page && row.survives)
     {
-        let needed = list_needed(page, &by_path).into_iter().map(|resource| &resource.path);
+        let needed = list_dependencies(page, &by_path).into_iter().map(|resource| &resource.path);
         row.lost_assets = needed.filter(|path| lost.contains(path)).cloned().collect();
     }
 }
 
-/// All that `first` loads, directly or not. Frames are pages of their own.
-fn list_needed<'a>(
+/// All resources that `first` loads, directly or transitively. Frames count as separate pages.
+fn list_dependencies<'a>(
     first: &'a Resource,
     by_path: &BTreeMap<&str, &'a Resource>,
 ) -> Vec<&'a Resource> {
     let mut found = BTreeMap::new();
     let mut next = vec![first];
     while let Some(resource) = next.pop() {
-        for &needed in resource.needs.iter().filter_map(|path| by_path.get(path.as_str())) {
+        for &needed in resource.dependencies.iter().filter_map(|path| by_path.get(path.as_str())) {
             if needed.syntax != Some(Syntax::Html) && found.insert(&needed.path, needed).is_none() {
                 next.push(needed);
             }

@@ -26,7 +26,7 @@ impl Robots {
     /// Merges the groups for `agent`, if there are any.
     fn parse_groups(text: &str, agent: &str) -> Option<Self> {
         let mut robots = Self::default();
-        let mut is_named = false;
+        let mut has_group = false;
         let mut applies = false;
         let mut is_in_agents = false;
         let lines =
@@ -37,7 +37,7 @@ impl Robots {
             match key.as_str() {
                 "user-agent" => {
                     applies = (applies && is_in_agents) || value.eq_ignore_ascii_case(agent);
-                    is_named |= applies;
+                    has_group |= applies;
                 }
                 "allow" | "disallow" if applies && !value.is_empty() => {
                     robots
@@ -56,7 +56,7 @@ impl Robots {
             }
             is_in_agents = key == "user-agent";
         }
-        is_named.then_some(robots)
+        has_group.then_some(robots)
     }
 
     /// The longest matching rule decides, and `Allow` wins a tie.

@@ -24,7 +24,7 @@ impl Target {
         let origin = url.origin().ascii_serialization();
         let mut server = WebServer::parse(&origin).map_err(CommandError::Usage)?;
         if let Some(file) = &args.origin_ca {
-            server.trust(file).map_err(CommandError::Usage)?;
+            server.set_ca_file(file).map_err(CommandError::Usage)?;
         }
         let origin: OriginUrl = origin.parse().map_err(CommandError::Usage)?;
         let site = build_site(args.site.as_deref(), Some(&origin), args.preset)?;
@@ -46,9 +46,9 @@ impl Target {
     /// The path and query of `url` in a document at `base`, or `None` if it leaves the site.
     pub(super) fn resolve_url(&self, base: &str, url: &str) -> Option<String> {
         let url = self.start.join(base).ok()?.join(url).ok()?;
-        let is_own =
+        let is_same_site =
             matches!(url.scheme(), "http" | "https") && url.authority() == self.start.authority();
-        is_own.then(|| extract_path(&url))
+        is_same_site.then(|| extract_path(&url))
     }
 }
 
@@ -61,7 +61,7 @@ fn parse_url(text: &str) -> Result<Url, &'static str> {
     Ok(url)
 }
 
-/// With the query. It is percent-encoded, so a terminal can print it.
+/// Returns the path and query, percent-encoded and so safe to print in a terminal.
 pub(super) fn extract_path(url: &Url) -> String {
     url[Position::BeforePath..Position::AfterQuery].to_owned()
 }

@@ -14,8 +14,8 @@ use tokio::time::sleep;
 use crate::cli::join::{InviteArgs, NodeCommand, NodeNameArgs, NodesArgs};
 use crate::cli::target::TargetArgs;
 use crate::client::error::ClientError;
-use crate::error::{CommandError, chain};
-use crate::output::{Format, notice, write_result};
+use crate::error::{CommandError, error_chain};
+use crate::output::{Format, print_notice, write_result};
 use crate::run::runtime;
 use crate::table::Table;
 use crate::target::Target;
@@ -23,30 +23,30 @@ use crate::target::Target;
 /// Covers the start of a replica, or several elections.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The pause doubles, so that many nodes that start together do not keep a replica overloaded.
-const MIN_PAUSE: Duration = Duration::from_millis(500);
-const MAX_PAUSE: Duration = Duration::from_secs(8);
+/// The delay doubles, so that many nodes that start together do not keep a replica overloaded.
+const MIN_BACKOFF: Duration = Duration::from_millis(500);
+const MAX_BACKOFF: Duration = Duration::from_secs(8);
 
 /// Repeats a call while the control plane is unavailable.
 pub(super) async fn retry_call<T>(
     mut call: impl AsyncFnMut() -> Result<T, ClientError>,
 ) -> Result<T, ClientError> {
     let deadline = sys::now() + RETRY_TIMEOUT;
-    let mut backoff = Backoff::new(MIN_PAUSE, MAX_PAUSE);
+    let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF);
     loop {
         match call().await {
             // A failed TLS handshake.
             Err(ClientError::Unreachable { url, source })
                 if source.kind() == ErrorKind::InvalidData =>
             {
-                return Err(ClientError::Unproven { url, reason: source.to_string() });
+                return Err(ClientError::Tls { url, reason: source.to_string() });
             }
-            Err(error) if error.may_pass() && sys::now() < deadline => {
-                let pause = backoff.next_delay();
-                if pause == MIN_PAUSE {
-                    notice(&format!("retrying for {RETRY_TIMEOUT:?}: {}", chain(&error)));
+            Err(error) if error.is_retryable() && sys::now() < deadline => {
+                let backoff = backoff.next_delay();
+                if backoff == MIN_BACKOFF {
+                    print_notice(&format!("retrying for {RETRY_TIMEOUT:?}: {}", error_chain(&error)));
                 }
-                sleep(sys::jittered(pause)).await;
+                sleep(sys::jittered(backoff)).await;
             }
             outcome => return outcome,
         }
@@ -60,12 +60,12 @@ pub(crate) fn invite_node(args: &InviteArgs) -> Result<(), CommandError> {
     let valid_seconds = valid_seconds
         .ok_or_else(|| CommandError::Usage("--expires must be at least 1s".to_owned()))?;
     let (region, name) = (args.region.clone(), args.name.clone());
-    let order = InviteRequest { role: args.role, region, name, uses: args.uses, valid_seconds };
+    let request = InviteRequest { role: args.role, region, name, uses: args.uses, valid_seconds };
     let control = Target::find(&args.target)?.control;
     let invited: InviteResponse =
-        runtime(1)?.block_on(retry_call(async || control.post("/v1/invitations", &order).await))?;
-    write_result(&invited, Format::of(args.target.json), |InviteResponse { id, url, token, expires }| {
-        notice(&format!(
+        runtime(1)?.block_on(retry_call(async || control.post("/v1/invitations", &request).await))?;
+    write_result(&invited, Format::from_flag(args.target.json), |InviteResponse { id, url, token, expires }| {
+        print_notice(&format!(
             "{id} is valid until {expires} (uses: {}). Run this on the new host:",
             args.uses
         ));
@@ -97,11 +97,11 @@ pub(crate) fn manage_nodes(args: &NodesArgs) -> Result<(), CommandError> {
 
 async fn list_nodes(target: &TargetArgs) -> Result<(), CommandError> {
     let nodes: Nodes = Target::find(target)?.control.get("/v1/nodes").await?;
-    write_result(&nodes, Format::of(target.json), |nodes| {
+    write_result(&nodes, Format::from_flag(target.json), |nodes| {
         let mut table =
-            Table::default().words("name").words("role").words("state").words("expires");
+            Table::default().text_col("name").text_col("role").text_col("state").text_col("expires");
         for NodeView { name, role, state, expires } in &nodes.nodes {
-            table.row(
+            table.add_row(
                 [name.as_str(), role.as_str(), state, expires.as_deref().unwrap_or("-")]
                     .map(str::to_owned),
             );
@@ -112,9 +112,9 @@ async fn list_nodes(target: &TargetArgs) -> Result<(), CommandError> {
 
 async fn set_intent(args: &NodeNameArgs, state: Intent) -> Result<(), CommandError> {
     let (control, name) = (Target::find(&args.target)?.control, &args.name);
-    let (path, order) = (format!("/v1/edges/{name}/intent"), json!(IntentRequest { state }));
-    retry_call(async || control.put(&path, &order).await).await?;
-    write_result(&json!({"name": name, "intent": state}), Format::of(args.target.json), |_| {
+    let (path, request) = (format!("/v1/edges/{name}/intent"), json!(IntentRequest { state }));
+    retry_call(async || control.put(&path, &request).await).await?;
+    write_result(&json!({"name": name, "intent": state}), Format::from_flag(args.target.json), |_| {
         match state {
             Intent::Drained => format!("{name} is drained: front doors send it no new requests"),
             Intent::Active => format!("{name} is active, unless its region is drained"),
@@ -126,11 +126,11 @@ async fn remove_node(args: &NodeNameArgs) -> Result<(), CommandError> {
     let (control, name) = (Target::find(&args.target)?.control, &args.name);
     let (path, mut may_be_removed) = (format!("/v1/nodes/{name}"), false);
     let remove = async || match control.delete_if(&path, None).await {
-        Err(error) if error.is_missing() && may_be_removed => Ok(()),
-        outcome => outcome.inspect_err(|error| may_be_removed |= error.may_have_happened()),
+        Err(error) if error.is_not_found() && may_be_removed => Ok(()),
+        outcome => outcome.inspect_err(|error| may_be_removed |= error.may_have_applied()),
     };
     retry_call(remove).await?;
-    write_result(&json!({"removed": name}), Format::of(args.target.json), |_| {
+    write_result(&json!({"removed": name}), Format::from_flag(args.target.json), |_| {
         format!(
             "removed {name}\nIf it is a node, stop it and delete its directory: its certificate and secrets stay valid."
         )

@@ -15,13 +15,13 @@ use serde_json::{Map, Value, json};
 
 use crate::cli::join::{InitArgs, JoinArgs};
 use crate::error::CommandError;
-use crate::fileless::read_listener;
+use crate::edge_flags::read_listener;
 
 pub(super) const FIRST_REPLICA: &str = "control-1";
 pub(super) const ACME_ROOTS: &str = "acme-roots.pem";
 const ENCRYPTION_KEY: &str = "secrets/encryption-key";
 
-pub(super) fn fail(error: impl Display) -> CommandError {
+pub(super) fn to_failure(error: impl Display) -> CommandError {
     CommandError::Failed(error.to_string())
 }
 
@@ -45,10 +45,10 @@ impl Listeners {
         Ok(Self {
             http: read_listener("--listen", args.listen.as_deref().unwrap_or(":80"))?
                 .parse()
-                .map_err(fail)?,
+                .map_err(to_failure)?,
             https: read_listener("--https", args.https.as_deref().unwrap_or(":443"))?
                 .parse()
-                .map_err(fail)?,
+                .map_err(to_failure)?,
             public_url: args.public_url.as_ref().map(ToString::to_string),
         })
     }
@@ -85,14 +85,14 @@ fn build_common(name: &str) -> Value {
 fn render<C: Role>(layers: &[Value]) -> Result<String, CommandError> {
     let keys: Map<String, Value> =
         layers.iter().filter_map(Value::as_object).flat_map(Map::clone).collect();
-    let text = toml::to_string(&keys).map_err(fail)?;
+    let text = toml::to_string(&keys).map_err(to_failure)?;
     let text = format!("# `meridian config example {}` explains every key.\n{text}", C::NAME);
     parse::<C>(&text, Path::new(&format!("{}.toml", C::NAME)))?;
     Ok(text)
 }
 
-pub(super) fn render_first(args: &InitArgs, address: &Address) -> Result<String, CommandError> {
-    let own = json!({
+pub(super) fn render_first_replica(args: &InitArgs, address: &Address) -> Result<String, CommandError> {
+    let specific = json!({
         "region": args.region,
         "listen": choose_listener(address),
         "data": "data",
@@ -127,7 +127,7 @@ pub(super) fn render_first(args: &InitArgs, address: &Address) -> Result<String,
         let keys = keys.into_iter().chain(roots.as_deref().map(|roots| ("roots", roots)));
         json!({"acme": keys.collect::<Value>()})
     });
-    render::<Control>(&[build_common(FIRST_REPLICA), own, acme.unwrap_or_default()])
+    render::<Control>(&[build_common(FIRST_REPLICA), specific, acme.unwrap_or_default()])
 }
 
 pub(super) fn render_joined(
@@ -149,7 +149,7 @@ pub(super) fn render_joined(
                 }
                 None => format!("http://{}", listeners.http),
             };
-            let own = json!({
+            let specific = json!({
                 "region": region,
                 "listen": listeners.http,
                 "public_url": url,
@@ -164,10 +164,10 @@ pub(super) fn render_joined(
                     "state": "state",
                 },
             });
-            render::<Edge>(&[build_common(name.as_str()), serving, own])
+            render::<Edge>(&[build_common(name.as_str()), serving, specific])
         }
         JoinRole::Front => {
-            let own = json!({
+            let specific = json!({
                 "listen": "127.0.0.1:0", // the redirecting listener is required, but not used
                 "site": listeners.http,
                 "default_from": region,
@@ -176,16 +176,16 @@ pub(super) fn render_joined(
                 "encryption_key_file": ENCRYPTION_KEY,
                 "state": "state",
             });
-            render::<Front>(&[build_common(name.as_str()), serving, own])
+            render::<Front>(&[build_common(name.as_str()), serving, specific])
         }
         JoinRole::Control => {
             let leader =
-                toml::from_str(joined.control_file.as_deref().unwrap_or_default()).map_err(fail)?;
+                toml::from_str(joined.control_file.as_deref().unwrap_or_default()).map_err(to_failure)?;
             // Last, because the first replica of the list creates a cluster.
             let names: Vec<_> = names.into_iter().chain([name]).collect();
             let mut peers = replicas.clone();
             peers.insert(name.clone(), address.clone());
-            let own = json!({
+            let specific = json!({
                 "name": name,
                 "region": region,
                 "listen": choose_listener(address),
@@ -193,7 +193,7 @@ pub(super) fn render_joined(
                 "replicas": names,
                 "peers": peers,
             });
-            render::<Control>(&[leader, own])
+            render::<Control>(&[leader, specific])
         }
     }
 }

@@ -4,7 +4,7 @@ use clap::builder::StyledStr;
 use clap::{Arg, Command};
 
 use crate::cli::groups::GROUPS;
-use crate::cli::help::command;
+use crate::cli::help::build_command;
 use crate::manual::generated::markdown::{
     escape_text, format_names, format_sentence, format_table,
 };
@@ -21,7 +21,7 @@ The exit status is 0 on success, 1 on failure, 2 for a usage error and 78 for in
 ";
 
 pub(super) fn generate_page() -> String {
-    let mut root = command();
+    let mut root = build_command();
     root.build();
     let mut overview = Vec::new();
     let mut details = String::new();

@@ -218,8 +218,8 @@ impl Cluster {
         let file = fs::read(self.home.path().join(".meridian/prometheus.json")).unwrap();
         for node in serde_json::from_slice::<Vec<Value>>(&file).unwrap() {
             let url = format!("http://{}", node["targets"][0].as_str().unwrap());
-            let client = Client::new(&url, None).unwrap().within(DEADLINE);
-            let text = client.bytes("/metrics").await.unwrap();
+            let client = Client::new(&url, None).unwrap().with_timeout(DEADLINE);
+            let text = client.get_bytes("/metrics").await.unwrap();
             let role = node["labels"]["role"].as_str().unwrap();
             parse_metrics(role, str::from_utf8(&text).unwrap(), metrics);
         }

@@ -16,8 +16,8 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use crate::client::{Client, query_value};
-use crate::error::{CommandError, chain};
+use crate::client::{Client, encode_query};
+use crate::error::{CommandError, error_chain};
 use crate::site::test::file::TestRequest;
 
 /// The test client acts as a proxy, so that requests can be for HTTPS and from any address.
@@ -31,23 +31,22 @@ accept = { trusted_proxies = ["127.0.0.1"], drain_timeout = "100ms" }
 origin = []
 site = []
 "#;
-/// Longer than the default timeouts of an origin, which report more.
+/// Longer than the default origin timeouts, whose errors are more informative.
 const TIMEOUT: Duration = Duration::from_secs(90);
 const MAX_BODY: usize = 256 << 20;
 
-/// See the module.
 pub(crate) struct TestEdge {
     pub(crate) bench: TestBench,
     pub(crate) listener: Client,
     pub(crate) admin: Client,
-    /// The scheme and the host of paths.
+    /// The scheme and host for requests that give only a path.
     base: (&'static str, String),
     running: JoinSet<Result<(), RunError>>,
     stop: DropGuard,
 }
 
-/// A response, and what the edge has done for it.
-pub(super) struct Observed {
+/// A response, and how the edge produced it.
+pub(super) struct TestResponse {
     pub(super) status: StatusCode,
     pub(super) headers: HeaderMap,
     pub(super) body: Bytes,
@@ -68,7 +67,7 @@ impl TestEdge {
         host: Option<&str>,
         adjust: impl FnOnce(&mut Edge),
     ) -> Result<Self, CommandError> {
-        let failed = |error: &dyn std::error::Error| CommandError::Failed(chain(error));
+        let failed = |error: &dyn std::error::Error| CommandError::Failed(error_chain(error));
         let mut config: Edge = parse_unchecked(SETTINGS, "settings")?;
         config.site.push(Site {
             default: true,
@@ -95,9 +94,9 @@ impl TestEdge {
         Ok(Self {
             bench,
             listener: Client::new(&format!("http://{}", addresses.listen), None)?
-                .within(TIMEOUT)
-                .up_to(MAX_BODY),
-            admin: Client::new(&format!("http://{}", addresses.admin), None)?.within(TIMEOUT),
+                .with_timeout(TIMEOUT)
+                .with_max_size(MAX_BODY),
+            admin: Client::new(&format!("http://{}", addresses.admin), None)?.with_timeout(TIMEOUT),
             base: (if site.https == ClearText::Allow { "http" } else { "https" }, host.to_owned()),
             running,
             stop: stop.drop_guard(),
@@ -107,8 +106,8 @@ impl TestEdge {
     pub(crate) async fn stop(mut self) -> Result<(), CommandError> {
         drop(self.stop);
         match self.running.join_next().await {
-            Some(Ok(Err(error))) => Err(CommandError::Failed(chain(&error))),
-            Some(Err(error)) => Err(CommandError::Failed(chain(&error))),
+            Some(Ok(Err(error))) => Err(CommandError::Failed(error_chain(&error))),
+            Some(Err(error)) => Err(CommandError::Failed(error_chain(&error))),
             Some(Ok(Ok(()))) | None => Ok(()),
         }
     }
@@ -134,8 +133,8 @@ impl TestEdge {
             .map_err(|_elapsed| "a background fetch does not end".to_owned())
     }
 
-    /// Sends a request, and waits until all that it has started is done.
-    pub(super) async fn send(&self, request: &TestRequest) -> Result<Observed, String> {
+    /// Sends a request, and waits for the background work that it started.
+    pub(super) async fn send(&self, request: &TestRequest) -> Result<TestResponse, String> {
         let ([scheme, host, target], mut headers) =
             (self.complete_url(&request.url), request.headers.clone());
         let named = headers.remove("host");
@@ -143,10 +142,10 @@ impl TestEdge {
         if scheme == "https" {
             headers.insert("x-forwarded-proto", HeaderValue::from_static("https"));
         }
-        let (before, client) = (self.bench.read_totals(), self.listener.clone().naming(host));
+        let (before, client) = (self.bench.read_totals(), self.listener.clone().with_host(host));
         let sent =
             client.exchange(request.method.clone(), target, &headers, request.body.clone().into());
-        let (status, headers, body) = sent.await.map_err(|error| chain(&error))?;
+        let (status, headers, body) = sent.await.map_err(|error| error_chain(&error))?;
         self.wait_idle().await?;
         let EdgeTotals { mut outcomes, stale_for_errors, origin_requests } = self.bench.read_totals();
         outcomes.retain(|name, count| before.outcomes.get(name) != Some(count));
@@ -154,7 +153,7 @@ impl TestEdge {
         if outcomes.contains_key("hit-stale") && origin_requests == before.origin_requests {
             outcomes.insert("stale", 1); // its outcome in a real outage, until the breaker opens
         }
-        Ok(Observed {
+        Ok(TestResponse {
             status,
             headers,
             body,
@@ -167,10 +166,10 @@ impl TestEdge {
     pub(super) async fn explain(&self, request: &TestRequest) -> Result<Explanation, String> {
         let [scheme, host, target] = self.complete_url(&request.url);
         let mut query =
-            format!("/v1/explain?url={}", query_value(&format!("{scheme}://{host}{target}")));
+            format!("/v1/explain?url={}", encode_query(&format!("{scheme}://{host}{target}")));
         for (name, value) in &request.headers {
             let line = format!("{name}: {}", String::from_utf8_lossy(value.as_bytes()));
-            query.extend(["&header=", &query_value(&line)]);
+            query.extend(["&header=", &encode_query(&line)]);
         }
         // Not the error itself: its URL has the headers, which may be secrets.
         self.admin

@@ -12,7 +12,7 @@ use meridian_edge::TestBench;
 use serde::Deserialize;
 use toml::Spanned;
 
-use crate::typed;
+use crate::url_input;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -39,7 +39,7 @@ pub(super) struct Private {
 }
 
 #[derive(Deserialize)]
-#[serde(try_from = "WrittenStep")]
+#[serde(try_from = "RawStep")]
 pub(super) enum Step {
     Request(Box<(TestRequest, Expect)>),
     Purge(PurgeSpec),
@@ -49,7 +49,7 @@ pub(super) enum Step {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct WrittenStep {
+struct RawStep {
     get: Option<Url>,
     /// A method and a URL.
     request: Option<String>,
@@ -97,7 +97,7 @@ impl TryFrom<String> for Url {
     type Error = String;
 
     fn try_from(text: String) -> Result<Self, String> {
-        typed::url(&text)?.parse().map(Self).map_err(|error| format!("{text} is no URL: {error}"))
+        url_input::parse_url(&text)?.parse().map(Self).map_err(|error| format!("{text} is no URL: {error}"))
     }
 }
 
@@ -127,7 +127,8 @@ fn fill_variables(text: &str) -> Result<String, String> {
     let mut filled = parts.next().unwrap_or_default().to_owned();
     for part in parts {
         let (name, rest) = part.split_once('}').ok_or("${ has no }")?;
-        // CI systems set a missing secret to nothing, and the test would then have no user.
+        // CI systems set a missing secret to the empty string, and the test would then run without
+        // a user.
         let value = env::var(name).ok().filter(|value| !value.is_empty());
         filled += &value.ok_or_else(|| format!("the environment variable {name} is not set"))?;
         filled += rest;
@@ -135,11 +136,11 @@ fn fill_variables(text: &str) -> Result<String, String> {
     Ok(filled)
 }
 
-impl TryFrom<WrittenStep> for Step {
+impl TryFrom<RawStep> for Step {
     type Error = String;
 
-    fn try_from(step: WrittenStep) -> Result<Self, String> {
-        let WrittenStep { get, request, headers, body, expect, purge, age, origin } = step;
+    fn try_from(step: RawStep) -> Result<Self, String> {
+        let RawStep { get, request, headers, body, expect, purge, age, origin } = step;
         let is_plain = headers.is_none() && body.is_none() && expect.is_none();
         let (method, Url(url)) = match (get, request, purge, age, origin) {
             (Some(url), None, None, None, None) => (Method::GET, url),
@@ -151,8 +152,8 @@ impl TryFrom<WrittenStep> for Step {
                     parts.ok_or("request must be a method and a URL, such as \"POST /cart\"")?;
                 (method, url.to_owned().try_into()?)
             }
-            (None, None, Some(order), None, None) if is_plain => {
-                return read_patterns(order).map(Self::Purge);
+            (None, None, Some(purge_request), None, None) if is_plain => {
+                return read_patterns(purge_request).map(Self::Purge);
             }
             (None, None, None, Some(age), None) if is_plain => return Ok(Self::Age(age)),
             (None, None, None, None, Some(state)) if is_plain => return Ok(Self::Origin(state)),
@@ -182,14 +183,14 @@ impl TryFrom<WrittenStep> for Step {
 }
 
 /// Reads URLs as `meridian purge` does.
-fn read_patterns(mut order: PurgeSpec) -> Result<PurgeSpec, String> {
+fn read_patterns(mut request: PurgeSpec) -> Result<PurgeSpec, String> {
     let read = |selector| match selector {
-        Selector::Url(url) => typed::urls(&url),
+        Selector::Url(url) => url_input::url_selectors(&url),
         other => Ok(vec![other]),
     };
-    order.selectors =
-        order.selectors.into_iter().map(read).collect::<Result<Vec<_>, _>>()?.concat();
-    Ok(order)
+    request.selectors =
+        request.selectors.into_iter().map(read).collect::<Result<Vec<_>, _>>()?.concat();
+    Ok(request)
 }
 
 /// The line at the byte `offset`.
@@ -214,13 +215,13 @@ impl TestFile {
 }
 
 impl Test {
-    /// Refuses a test that cannot fail.
+    /// Rejects a test that cannot fail.
     fn check(&self) -> Result<(), &'static str> {
-        let asserts = |step: &Spanned<Step>| matches!(step.get_ref(), Step::Request(both) if both.1 != Expect::default());
+        let asserts = |step: &Spanned<Step>| matches!(step.get_ref(), Step::Request(pair) if pair.1 != Expect::default());
         match &self.private {
             Some(Private { urls, clients }) => {
                 let is_repeated =
-                    |one: &Headers| clients.iter().filter(|other| other.0 == one.0).count() > 1;
+                    |client: &Headers| clients.iter().filter(|other| other.0 == client.0).count() > 1;
                 let is_valid =
                     !urls.is_empty() && clients.len() > 1 && !clients.iter().any(is_repeated);
                 is_valid

@@ -26,8 +26,8 @@ pub(super) struct Failure {
 }
 
 /// Replaces control characters, which XML cannot hold and terminals act on.
-fn clean(text: &str) -> String {
-    text.replace(|letter: char| letter.is_control() && letter != '\n', "\u{fffd}")
+fn sanitize(text: &str) -> String {
+    text.replace(|c: char| c.is_control() && c != '\n', "\u{fffd}")
 }
 
 impl Report {
@@ -52,7 +52,7 @@ impl Report {
                 })
                 .collect();
         lines.push(format!("{} passed, {} failed", self.tests.len() - self.failed, self.failed));
-        clean(&lines.join("\n"))
+        sanitize(&lines.join("\n"))
     }
 
     pub(super) fn format_junit(&self) -> String {
@@ -64,7 +64,7 @@ impl Report {
             let (name, failure) = (escape(name), failure.unwrap_or_default());
             format!("<testcase classname=\"{file}\" name=\"{name}\" time=\"{seconds:.3}\">{failure}</testcase>\n")
         });
-        clean(&format!(
+        sanitize(&format!(
             "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n<testsuites>\n\
              <testsuite name=\"{file}\" tests=\"{count}\" failures=\"{failed}\">\n{}</testsuite>\n</testsuites>\n",
             cases.collect::<String>()

@@ -7,22 +7,22 @@ use meridian_config::pattern::glob_match;
 use meridian_control_wire::purge::PurgeSpec;
 use meridian_control_wire::selector::Selector;
 
-use crate::explain::in_words;
-use crate::site::test::edge::{Observed, TestEdge};
+use crate::explain::format_explanation;
+use crate::site::test::edge::{TestResponse, TestEdge};
 use crate::site::test::file::{
     Expect, Headers, OriginState, Private, Step, Test, TestRequest, find_line,
 };
 use crate::site::test::report::Failure;
 
 /// A failure whose line is not known yet.
-pub(super) struct Failed {
-    /// Of its step in the file.
+pub(super) struct StepFailure {
+    /// The byte offset of the step in the file.
     offset: Option<usize>,
     message: String,
     explanation: Option<String>,
 }
 
-impl Failed {
+impl StepFailure {
     /// `start` is the offset of its test in `text`.
     pub(super) fn locate(self, text: &str, start: usize) -> Failure {
         let Self { offset, message, explanation } = self;
@@ -30,19 +30,19 @@ impl Failed {
     }
 }
 
-pub(super) async fn run_test(edge: &TestEdge, test: &Test) -> Result<(), Failed> {
+pub(super) async fn run_test(edge: &TestEdge, test: &Test) -> Result<(), StepFailure> {
     for step in &test.steps {
         match step.get_ref() {
-            Step::Purge(order) => edge.bench.purge(order),
+            Step::Purge(purge) => edge.bench.purge(purge),
             Step::Age(age) => edge.bench.add_age(age.get()),
             Step::Origin(state) => edge.bench.set_origins_down(*state == OriginState::Down),
-            Step::Request(both) => {
-                let (request, expect) = &**both;
+            Step::Request(pair) => {
+                let (request, expect) = &**pair;
                 let before = edge.explain(request).await;
-                check_request(edge, request, expect).await.map_err(|why| Failed {
+                check_request(edge, request, expect).await.map_err(|reason| StepFailure {
                     offset: Some(step.span().start),
-                    message: format!("{} {}: {why}", request.method, request.url),
-                    explanation: before.ok().as_ref().map(in_words),
+                    message: format!("{} {}: {reason}", request.method, request.url),
+                    explanation: before.ok().as_ref().map(format_explanation),
                 })?;
             }
         }
@@ -66,7 +66,7 @@ async fn check_request(
     request: &TestRequest,
     expect: &Expect,
 ) -> Result<(), String> {
-    let Observed { status, headers, body, outcomes, origin_requests, .. } =
+    let TestResponse { status, headers, body, outcomes, origin_requests, .. } =
         edge.send(request).await?;
     let read = |name: &str| {
         let lines =
@@ -76,9 +76,9 @@ async fn check_request(
     let is_stored = read("cache-status")
         .rsplit(',')
         .next()
-        .is_some_and(|own| own.split("; ").any(|part| part == "stored"));
+        .is_some_and(|entry| entry.split("; ").any(|part| part == "stored"));
     let outcome = expect.outcome.clone().filter(|want| !outcomes.contains(&want.as_str()));
-    let mut wrong = vec![
+    let mut mismatches = vec![
         compare("status", expect.status, &status.as_u16()),
         compare("outcome", outcome, &outcomes.join(" and ")),
         compare("stored", expect.stored, &is_stored),
@@ -87,7 +87,7 @@ async fn check_request(
     if let Some(want) = expect.ttl {
         let cached =
             edge.explain(request).await?.stored.into_iter().find(|variant| variant.selected);
-        wrong.push(match cached {
+        mismatches.push(match cached {
             Some(cached) => {
                 compare("ttl in seconds", Some(want.get().as_secs()), &cached.lifetime_seconds)
             }
@@ -98,17 +98,17 @@ async fn check_request(
         let value = read(name);
         let matches =
             glob_match(pattern, &value) && pattern.is_empty() != headers.contains_key(name);
-        wrong.push((!matches).then(|| format!("{name} is {value:?}, expected {pattern:?}")));
+        mismatches.push((!matches).then(|| format!("{name} is {value:?}, expected {pattern:?}")));
     }
     let body = String::from_utf8_lossy(&body);
-    wrong.push(
+    mismatches.push(
         expect
             .body_contains
             .as_ref()
             .filter(|text| !body.contains(*text))
             .map(|text| format!("the body lacks {text:?}")),
     );
-    wrong.push(
+    mismatches.push(
         expect
             .body_lacks
             .as_ref()
@@ -117,10 +117,10 @@ async fn check_request(
     );
     // Otherwise `stored = false` would pass while the application is not running.
     if expect.status.is_none() && status.is_server_error() {
-        wrong.push(Some(format!("status is {status}; Proxy-Status: {:?}", read("proxy-status"))));
+        mismatches.push(Some(format!("status is {status}; Proxy-Status: {:?}", read("proxy-status"))));
     }
-    let wrong: Vec<String> = wrong.into_iter().flatten().collect();
-    if wrong.is_empty() { Ok(()) } else { Err(wrong.join("; ")) }
+    let mismatches: Vec<String> = mismatches.into_iter().flatten().collect();
+    if mismatches.is_empty() { Ok(()) } else { Err(mismatches.join("; ")) }
 }
 
 /// Fetches `url` for one client. The others then request it during an outage, when even stale responses are served.
@@ -129,10 +129,10 @@ async fn check_private(
     url: &Uri,
     clients: &[Headers],
     owner: usize,
-) -> Result<(), Failed> {
-    let fail = |why: String, explanation| Failed {
+) -> Result<(), StepFailure> {
+    let fail = |reason: String, explanation| StepFailure {
         offset: None,
-        message: format!("GET {url}: {why}"),
+        message: format!("GET {url}: {reason}"),
         explanation,
     };
     let get = |client: &Headers| TestRequest {
@@ -146,19 +146,19 @@ async fn check_private(
     if let Some(client) = clients.get(owner) {
         check_request(edge, &get(client), &Expect::default())
             .await
-            .map_err(|why| fail(why, None))?;
+            .map_err(|reason| fail(reason, None))?;
     }
     edge.bench.set_origins_down(true);
     for (index, client) in clients.iter().enumerate().filter(|(index, _)| *index != owner) {
         let request = get(client);
         let before = edge.explain(&request).await;
-        if edge.send(&request).await.map_err(|why| fail(why, None))?.is_from_cache {
-            let why = format!(
+        if edge.send(&request).await.map_err(|reason| fail(reason, None))?.is_from_cache {
+            let reason = format!(
                 "client {} gets the response that was fetched for client {}",
                 index + 1,
                 owner + 1
             );
-            return Err(fail(why, before.ok().as_ref().map(in_words)));
+            return Err(fail(reason, before.ok().as_ref().map(format_explanation)));
         }
     }
     Ok(())

@@ -8,7 +8,7 @@ use crate::numbers::{format_count, format_percent};
 use crate::table::Table;
 use crate::traffic::text::escape_text;
 
-/// Only `--json` has further failures, pages, and assets of a page.
+/// Max failures, pages, and assets per page in the text output; `--json` has all.
 const MAX_ROWS: usize = 10;
 
 /// Rounded down, so that 100.0 % means all.
@@ -50,12 +50,12 @@ pub(super) fn format_report(report: &Report, args: &OutageArgs) -> String {
 }
 
 fn format_regions(report: &Report, args: &OutageArgs) -> Table {
-    let table = Table::default().words("region").numbers("now");
+    let table = Table::default().text_col("region").num_col("now");
     let table = match args.after {
-        Some(after) => table.numbers(&format!("after {after}")),
-        None => table.numbers("after 1h").numbers("after 1d"),
+        Some(after) => table.num_col(&format!("after {after}")),
+        None => table.num_col("after 1h").num_col("after 1d"),
     };
-    let mut table = table.words("");
+    let mut table = table.text_col("");
     for row in &report.regions {
         let mut cells = vec![row.region.clone(), format_share(row.now)];
         match args.after {
@@ -63,7 +63,7 @@ fn format_regions(report: &Report, args: &OutageArgs) -> Table {
             None => cells.extend([row.after_1h, row.after_1d].map(format_share)),
         }
         cells.extend(row.share.is_none().then(|| "no requests".to_owned()));
-        table.row(cells);
+        table.add_row(cells);
     }
     table
 }

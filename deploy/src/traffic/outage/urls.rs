@@ -9,36 +9,37 @@ use meridian_origin_trace::error::TraceError;
 use meridian_origin_trace::reader::Reader;
 
 use crate::cli::outage::OutageArgs;
-use crate::error::{CommandError, chain};
-use crate::output::notice;
+use crate::error::{CommandError, error_chain};
+use crate::output::print_notice;
 use crate::seed::sitemap;
 use crate::traffic::text::escape_text;
-use crate::typed;
+use crate::url_input;
 
-/// URLs in one report.
+/// Max URLs in one report.
 const MAX_CHECKED: usize = 100_000;
 
-/// Different URLs that are counted in a trace. One that first appears later is unlikely to be heavy.
+/// Max distinct URLs counted in a trace. A URL that first appears after that is unlikely to be
+/// popular.
 const MAX_COUNTED: usize = 1_000_000;
 
 /// `None` if the arguments name no URLs.
 pub(super) async fn read_urls(args: &OutageArgs) -> Result<Option<UrlList>, CommandError> {
     let mut list = if let Some(file) = &args.trace {
-        read_trace(file).map_err(|error| CommandError::Usage(escape_text(&chain(&error))))?
-    } else if let Some(place) = &args.sitemap {
-        let pages = sitemap::pages(place, args.ca.as_deref()).await?;
+        read_trace(file).map_err(|error| CommandError::Usage(escape_text(&error_chain(&error))))?
+    } else if let Some(source) = &args.sitemap {
+        let pages = sitemap::read_pages(source, args.ca.as_deref()).await?;
         weigh_equally(pages.into_iter().map(|page| page.url).collect())
     } else if args.urls.is_empty() {
         return Ok(None);
     } else {
-        if args.urls.iter().any(|url| typed::is_prefix(url)) {
-            notice("--url names single URLs: * is not a wildcard here");
+        if args.urls.iter().any(|url| url_input::is_prefix(url)) {
+            print_notice("--url names single URLs: * is not a wildcard here");
         }
-        let urls: Result<_, _> = args.urls.iter().map(|url| typed::url(url)).collect();
+        let urls: Result<_, _> = args.urls.iter().map(|url| url_input::parse_url(url)).collect();
         weigh_equally(urls.map_err(CommandError::Usage)?)
     };
     if list.urls.len() > MAX_CHECKED {
-        notice(&format!("warning: checking only {MAX_CHECKED} of {} URLs", list.urls.len()));
+        print_notice(&format!("warning: checking only {MAX_CHECKED} of {} URLs", list.urls.len()));
         list.urls.truncate(MAX_CHECKED);
     }
     Ok(Some(list))
@@ -66,7 +67,7 @@ fn read_trace(file: &Path) -> Result<UrlList, TraceError> {
     if requests == 0 {
         return Err(reader.without_requests());
     }
-    reader.left_out().notes().iter().for_each(|note| notice(&escape_text(note)));
+    reader.left_out().notes().iter().for_each(|note| print_notice(&escape_text(note)));
     let mut urls: Vec<WeightedUrl> = counts
         .into_iter()
         .map(|(url, requests)| WeightedUrl { url, requests, misses: 0 })

@@ -20,17 +20,17 @@ fn read_variable(names: &[&str]) -> Option<String> {
     names.iter().find_map(|name| std::env::var(name).ok().filter(|value| !value.trim().is_empty()))
 }
 
-/// `None`: SITE is something else.
+/// `None` if SITE is not an `s3://` URL.
 pub(super) fn read_bucket(args: &UpArgs) -> Result<Option<Bucket>, UpError> {
     let site = args.site.as_ref().filter(|site| site.to_ascii_lowercase().starts_with("s3://"));
     let Some(site) = site else {
         let text = "--endpoint needs an s3:// URL as SITE; a site file has endpoint in [s3]";
         return args.endpoint.as_ref().map_or(Ok(None), |_| Err(UpError::Option(text.to_owned())));
     };
-    let refused = |rule: String| UpError::Site { site: site.clone(), rule };
-    let url = site.parse().map_err(refused)?;
+    let invalid = |rule: String| UpError::Site { site: site.clone(), rule };
+    let url = site.parse().map_err(invalid)?;
     let [Some(id), Some(secret), token] = VARIABLES.map(|name| read_variable(&[name])) else {
-        return Err(refused(
+        return Err(invalid(
             "needs a key: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY".to_owned(),
         ));
     };
@@ -46,9 +46,9 @@ pub(super) fn read_bucket(args: &UpArgs) -> Result<Option<Bucket>, UpError> {
         key: Some(format!("{id}\n{secret}\n{}", token.unwrap_or_default()).into()),
         ..defaults
     };
-    let (origin, mut found) = (Upstream { s3: Some(s3), ..Upstream::from_url(url) }, Vec::new());
-    origin.check_bucket(&KeyPath::root(site), &mut found);
-    if let Some(violation) = found.first() {
+    let (origin, mut violations) = (Upstream { s3: Some(s3), ..Upstream::from_url(url) }, Vec::new());
+    origin.check_bucket(&KeyPath::root(site), &mut violations);
+    if let Some(violation) = violations.first() {
         return Err(UpError::Option(violation.to_string()));
     }
     let Upstream { url, s3, .. } = origin.with_endpoint();

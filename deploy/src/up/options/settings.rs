@@ -68,7 +68,7 @@ impl ControlSettings {
             toml::from_str(&text).map_err(|error| reject_file(&self.file, error))?;
         merge_tables(&mut merged, &self.tables);
         parse_merged(&merged, &self.file)
-            .map_err(|found| reject_violations(&self.file, found, UpError::Configuration))
+            .map_err(|violations| reject_violations(&self.file, violations, UpError::Configuration))
     }
 }
 
@@ -83,12 +83,13 @@ pub(super) fn read_origin_settings(file: &Path) -> Result<Table, CommandError> {
     let mut edge: Table = toml::from_str(ANY_EDGE).map_err(|error| reject_file(file, error))?;
     edge.insert("origin".to_owned(), vec![table.clone()].into());
     let edge: Edge = parse_merged(&edge, file)
-        .map_err(|found| reject_violations(file, found, CommandError::from))?;
-    // Its paths start at the folder of this file now, and not at that of the nodes.
+        .map_err(|violations| reject_violations(file, violations, CommandError::from))?;
+    // Makes the paths absolute: they are relative to this file, not to the nodes' configuration
+    // files.
     if let Some(mut tls) = edge.origin.into_iter().find_map(|origin| origin.tls) {
         tls.resolve(&std::env::current_dir().map_err(|error| reject_file(file, error))?);
-        // As without this table, `up` offers HTTP/2.
-        tls.http2 |= table.get("tls").is_some_and(|said| said.get("http2").is_none());
+        // `up` offers HTTP/2 by default, also if there is a `tls` table.
+        tls.http2 |= table.get("tls").is_some_and(|written| written.get("http2").is_none());
         let tls = Value::try_from(&tls).map_err(|error| reject_file(file, error))?;
         table.insert("tls".to_owned(), tls);
     }
@@ -117,15 +118,15 @@ fn parse_merged<R: Role>(config: &Table, file: &Path) -> Result<R, Vec<Violation
         violation.line = None;
         violation
     };
-    parse(&config.to_string(), file).map_err(|found| found.into_iter().map(remove_line).collect())
+    parse(&config.to_string(), file).map_err(|violations| violations.into_iter().map(remove_line).collect())
 }
 
 fn reject_violations<E: From<UpError>>(
     file: &Path,
-    found: Vec<Violation>,
+    violations: Vec<Violation>,
     wrap: impl FnOnce(Violations) -> E,
 ) -> E {
-    Violations::check_empty(found).map_or_else(wrap, |()| reject_file(file, "cannot be read").into())
+    Violations::check_empty(violations).map_or_else(wrap, |()| reject_file(file, "cannot be read").into())
 }
 
 fn reject_file(file: &Path, rule: impl Display) -> UpError {

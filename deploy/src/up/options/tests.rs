@@ -6,14 +6,14 @@ use clap::Parser;
 use meridian_config::units::ByteSize;
 use meridian_control_tls::authority::{Authority, Scope};
 
-use super::{Links, Options, Site};
+use super::{LinkMode, Options, SiteSource};
 use crate::cli::{Cli, Command};
 use crate::error::CommandError;
 
 fn options(words: &[&str]) -> Result<Options, CommandError> {
     let words = ["meridian", "up"].iter().chain(words);
     let Command::Up(args) = Cli::try_parse_from(words).unwrap().command else { panic!() };
-    Options::of(&args)
+    Options::from_args(&args)
 }
 
 fn refusal(words: &[&str]) -> (String, std::process::ExitCode) {
@@ -24,13 +24,13 @@ fn refusal(words: &[&str]) -> (String, std::process::ExitCode) {
 #[test]
 fn rejects_a_folder_inside_the_site() {
     let home = tempfile::tempdir().unwrap();
-    let site = Site::Folder(home.path().canonicalize().unwrap());
+    let site = SiteSource::Dir(home.path().canonicalize().unwrap());
     let rows = [(".meridian", true), ("a/.meridian-2/x", true), ("state", false), (".", false)];
     for (dir, fits) in rows {
-        assert_eq!(super::refuse_inside(&home.path().join(dir), &site).is_ok(), fits, "{dir}");
+        assert_eq!(super::check_outside_site(&home.path().join(dir), &site).is_ok(), fits, "{dir}");
     }
     let beside = tempfile::tempdir().unwrap();
-    assert!(super::refuse_inside(beside.path(), &site).is_ok());
+    assert!(super::check_outside_site(beside.path(), &site).is_ok());
 }
 
 #[test]
@@ -54,7 +54,7 @@ fn defaults_to_three_regions_and_the_sample() {
     let codes: Vec<_> = options.regions.iter().map(|place| place.code).collect();
     assert_eq!(codes, ["iad", "fra", "nrt"]);
     assert_eq!((options.edges_per_region, options.port), (1, 8080));
-    assert_eq!(options.site, Site::Sample);
+    assert_eq!(options.site, SiteSource::Sample);
 }
 
 #[test]
@@ -136,7 +136,7 @@ fn an_https_site_may_have_an_authority_of_its_own() {
     std::fs::write(&settings, "tls = { name = \"a.example\", roots = \"ca.pem\" }").unwrap();
     let (ca, settings) = (ca.to_str().unwrap(), settings.to_str().unwrap());
     let tls = |words: &[&str]| match options(words).unwrap().site {
-        Site::Server(server) => server.tls.unwrap(),
+        SiteSource::Server(server) => server.tls.unwrap(),
         site => panic!("{site:?}"),
     };
     assert_eq!(tls(&["https://a"]).roots_file(), None);
@@ -153,9 +153,9 @@ fn an_https_site_may_have_an_authority_of_its_own() {
 #[test]
 fn delays_need_proxied_links() {
     let links = |words: &[&str]| options(words).unwrap().links;
-    assert_eq!(links(&[]), Links::Near);
-    assert_eq!(links(&["--rtt", "real"]), Links::Real);
-    assert_eq!(links(&["--direct"]), Links::Direct);
+    assert_eq!(links(&[]), LinkMode::NoDelay);
+    assert_eq!(links(&["--rtt", "real"]), LinkMode::RealRtt);
+    assert_eq!(links(&["--direct"]), LinkMode::Direct);
     let (error, code) = refusal(&["--direct", "--rtt", "real"]);
     assert!(error.contains("only one of them"), "{error}");
     assert_eq!(code, 2.into());
@@ -193,8 +193,8 @@ fn a_site_is_a_folder_or_an_http_server() {
     std::fs::write(&file, "hello").unwrap();
     let site = |text: &str| options(&[text]).map(|options| options.site);
 
-    assert_eq!(site(path.to_str().unwrap()).unwrap(), Site::Folder(path.clone()));
-    assert!(matches!(site("http://a:81/"), Ok(Site::Server(_))));
+    assert_eq!(site(path.to_str().unwrap()).unwrap(), SiteSource::Dir(path.clone()));
+    assert!(matches!(site("http://a:81/"), Ok(SiteSource::Server(_))));
     let rows = [
         (file.to_str().unwrap(), "is not a folder"),
         ("./no/such/folder", "the folder does not exist"),
@@ -220,10 +220,10 @@ fn limits_the_number_of_processes() {
 
 #[test]
 fn remembers_options_that_determine_nodes() {
-    let first = options(&["--port", "0"]).unwrap().remembered();
+    let first = options(&["--port", "0"]).unwrap().to_saved();
     let same = ["--port", "9000", "--capacity", "1GiB", "--rtt", "real"];
-    let same = options(&same).unwrap().remembered();
-    let other = options(&["--edges", "2", "--profile", "rfc"]).unwrap().remembered();
+    let same = options(&same).unwrap().to_saved();
+    let other = options(&["--edges", "2", "--profile", "rfc"]).unwrap().to_saved();
     assert_eq!(first.differences(&same), "");
     assert_eq!(first.differences(&other), "edges was 1, now 2; profile was cdn, now rfc");
 }

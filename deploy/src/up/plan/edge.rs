@@ -17,37 +17,37 @@ use meridian_config::shared::traces::Traces;
 use meridian_config::units::{HumanDuration, NodeName, Ratio};
 use meridian_edge_function::sys::HAS_SANDBOX;
 
-use crate::reachable::reachable;
-use crate::up::addresses::{EdgeAddresses, Pair, node_name, region, url};
+use crate::reachable::reachable_addr;
+use crate::up::addresses::{EdgeAddresses, Listeners, node_name, region_label, http_url};
 use crate::up::dir::ClusterDir;
 use crate::up::error::UpError;
-use crate::up::options::{Options, Site};
-use crate::up::plan::{EDGE_DRAIN, Ground, Kind, Node, Planner, node, table};
+use crate::up::options::{Options, SiteSource};
+use crate::up::plan::{EDGE_DRAIN, Layout, NodeKind, Node, Planner, build_node, parse_table};
 
-impl Ground {
+impl Layout {
     /// Plans the running edges again, for a changed site file.
     pub(crate) fn plan_edges(
         &self,
         options: &Options,
         dir: &ClusterDir,
     ) -> Result<Vec<Node>, UpError> {
-        let planner = Planner { options, dir, ground: self };
-        self.addresses.edges.iter().map(|edge| planner.edge(edge)).collect()
+        let planner = Planner { options, dir, layout: self };
+        self.addresses.edges.iter().map(|edge| planner.plan_edge(edge)).collect()
     }
 }
 
 impl Planner<'_> {
-    pub(super) fn edge(&self, edge: &EdgeAddresses) -> Result<Node, UpError> {
+    pub(super) fn plan_edge(&self, edge: &EdgeAddresses) -> Result<Node, UpError> {
         let origin = node_name("origin-1");
         let replicas = self.replicas();
         let dialled = replicas.iter().chain([&origin]);
-        let Pair { listen, admin } = edge.pair;
-        let shields = self.ground.addresses.shields_of(self.options, edge);
+        let Listeners { listen, admin } = edge.listeners;
+        let shields = self.layout.addresses.shields_of(self.options, edge);
         let shields: Vec<NodeName> = shields.map(|shield| shield.name.clone()).collect();
         let trusted_proxies = self.options.trusted_proxies.clone().into();
         let config = Edge {
             name: edge.name.clone(),
-            region: region(edge.place),
+            region: region_label(edge.place),
             watch: false,
             include: Vec::new(),
             metrics: None,
@@ -57,14 +57,14 @@ impl Planner<'_> {
             location: Some(edge.place.location),
             listen,
             admin,
-            public_url: Some(url(listen)),
-            site_url: Some(url(reachable(self.ground.site))),
-            admin_url: Some(url(admin)),
+            public_url: Some(http_url(listen)),
+            site_url: Some(http_url(reachable_addr(self.layout.site))),
+            admin_url: Some(http_url(admin)),
             admin_hosts: Vec::new(),
             require_read_token: false,
             admin_connections: default_admin_connections(),
             cores: None,
-            tls: self.ground.https.as_ref().zip(edge.https).map(|(https, at)| https.tls(at)),
+            tls: self.layout.https.as_ref().zip(edge.https).map(|(https, addr)| https.tls(addr)),
             certificate: Vec::new(),
             acme: None,
             accept: Accept { drain_timeout: EDGE_DRAIN, trusted_proxies, ..Accept::default() },
@@ -78,34 +78,34 @@ impl Planner<'_> {
             functions: Functions { allow_unsandboxed: !HAS_SANDBOX, ..Functions::default() },
             control: Some(ControlPlane {
                 token_file: self.dir.token_file(),
-                state: Some(self.dir.data(&edge.name)),
+                state: Some(self.dir.data_dir(&edge.name)),
                 encryption_key_file: Some(self.dir.encryption_key_file()),
                 replicas: replicas.clone(),
                 origin_networks: self.options.origin_networks.clone(),
-                ..table("replicas = []\ntoken_file = \"\"")
+                ..parse_table("replicas = []\ntoken_file = \"\"")
             }),
             peers: self.peers(&edge.name, dialled.chain(&shields)),
             origin: std::iter::once(Upstream {
-                authority: Some(self.ground.addresses.origin()), // the link has another address
-                tls: self.tls(),
+                authority: Some(self.layout.addresses.origin()), // the link has another address
+                tls: self.origin_tls(),
                 ..self.upstream()
             })
-            .chain(shields.iter().map(shield))
+            .chain(shields.iter().map(shield_upstream))
             .collect(),
             shield: Some(Shield {
                 nodes: shields.clone(),
                 secret_file: self.dir.node_secret_file(), // the front door has it, too
-                ..table("secret_file = \"\"")
+                ..parse_table("secret_file = \"\"")
             }),
             identity: self.identity(&edge.name),
-            site: vec![self.add_bucket_ttl(self.site())],
+            site: vec![self.add_bucket_ttl(self.plan_site())],
             token: self.tokens(),
             log: self.log(),
             telemetry: Traces::default(),
             access_log: None,
         };
         let name = edge.name.clone();
-        node(Kind::Edge, name, Some(edge.place), listen, admin, EDGE_DRAIN, &config)
+        build_node(NodeKind::Edge, name, Some(edge.place), listen, admin, EDGE_DRAIN, &config)
     }
 
     /// Objects seldom have `Cache-Control`, and the heuristic TTL of a new one is almost zero.
@@ -122,14 +122,14 @@ impl Planner<'_> {
         let mut settings = self.options.origin_settings.clone();
         settings.insert("name".to_owned(), "origin-1".into());
         // They were checked with the options.
-        Upstream { s3: self.options.bucket.clone(), ..table(&settings.to_string()) }
+        Upstream { s3: self.options.bucket.clone(), ..parse_table(&settings.to_string()) }
     }
 
     /// TLS to a web server with an `https://` URL.
-    pub(super) fn tls(&self) -> Option<OriginTls> {
+    pub(super) fn origin_tls(&self) -> Option<OriginTls> {
         match &self.options.site {
-            Site::Server(server) => server.tls.clone(),
-            Site::Sample | Site::Folder(_) | Site::Trace(_) => None,
+            SiteSource::Server(server) => server.tls.clone(),
+            SiteSource::Sample | SiteSource::Dir(_) | SiteSource::Trace(_) => None,
         }
     }
 
@@ -137,19 +137,19 @@ impl Planner<'_> {
         self.options.capacity.map(Cache::with_capacity).unwrap_or_default()
     }
 
-    /// What an edge keeps for its next start.
+    /// The disk cache of an edge.
     fn disk(&self, edge: &NodeName) -> Option<Disk> {
         let capacity = self.options.disk?;
-        Some(Disk { capacity, ..Disk::new(self.dir.disk(edge)) })
+        Some(Disk { capacity, ..Disk::new(self.dir.disk_dir(edge)) })
     }
 }
 
-/// The settings for a shield. Edges give up on it earlier than on an origin, since they can ask the
-/// origin instead.
-fn shield(name: &NodeName) -> Upstream {
+/// The upstream settings for a shield. The connect timeout is shorter than for an origin, because
+/// edges can fall back to the origin.
+fn shield_upstream(name: &NodeName) -> Upstream {
     Upstream {
         name: name.clone(),
         connect_timeout: HumanDuration::secs(1),
-        ..table("name = \"shield\"")
+        ..parse_table("name = \"shield\"")
     }
 }

@@ -12,22 +12,22 @@ use meridian_config::role::Role;
 use meridian_config::units::ByteSize;
 use meridian_links::net::LinkSpec;
 
-use super::{Kind, Plan};
+use super::{NodeKind, Plan};
 use crate::cli::{Cli, Command};
 use crate::up::dir::ClusterDir;
 use crate::up::error::UpError;
-use crate::up::options::{Options, Start};
+use crate::up::options::{Options, StartMode};
 use crate::up::ports::Ports;
 
 /// A plan and its folder.
 fn plan(words: &[&str]) -> Result<(Plan, ClusterDir, tempfile::TempDir), UpError> {
     let words = ["meridian", "up", "--port", "0"].iter().chain(words);
     let Command::Up(args) = Cli::try_parse_from(words).unwrap().command else { panic!() };
-    let options = Options::of(&args).unwrap();
+    let options = Options::from_args(&args).unwrap();
     let temp = tempfile::tempdir().unwrap();
-    let dir = ClusterDir::open(temp.path(), Start::Continue, &options.remembered())?;
-    dir.begin(Start::Continue)?;
-    let (mut ports, front) = Ports::from(options.port)?;
+    let dir = ClusterDir::open(temp.path(), StartMode::Continue, &options.to_saved())?;
+    dir.create_dirs(StartMode::Continue)?;
+    let (mut ports, front) = Ports::starting_at(options.port)?;
     let authority = Some(temp.path().join("ca"));
     Ok((Plan::new(&options, &dir, &mut ports, front, authority)?, dir, temp))
 }
@@ -190,7 +190,7 @@ fn distant_replicas_have_longer_timeouts() {
 #[test]
 fn a_foreign_server_is_the_origin_without_a_node() {
     let (plan, dir, _temp) = plan(&["http://localhost:8000", "--profile", "rfc"]).unwrap();
-    assert!(plan.nodes.iter().all(|node| node.kind != Kind::Origin));
+    assert!(plan.nodes.iter().all(|node| node.kind != NodeKind::Origin));
     let edge: Edge = read(&plan, &dir, "iad-1");
     assert_eq!(edge.origin[0].authority.as_ref().unwrap().as_str(), "localhost:8000");
     let links = &plan.links.as_ref().unwrap().links;

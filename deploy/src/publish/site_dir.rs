@@ -1,11 +1,11 @@
-//! Reads the folder to publish.
+//! Reads the directory to publish.
 //!
 //! # Invariants
-//! - Text files that may contain references are kept in memory, up to [`LARGEST_TEXT`] each. Only
+//! - Text files that may contain references are kept in memory, up to [`MAX_TEXT_SIZE`] each. Only
 //!   the hash of other files is kept.
 //! - Text in an encoding other than UTF-8 is published unchanged.
-//! - Files with secrets are left out: by their names, and private keys by their content. The folder
-//!   of a cluster is refused, because its token could purge and publish.
+//! - Files with secrets are skipped: by name, and private keys by content. A cluster's directory is
+//!   rejected, because its token allows purging and publishing.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -21,18 +21,18 @@ use sha2::{Digest as _, Sha256};
 use crate::error::CommandError;
 
 /// Larger texts are published unchanged.
-const LARGEST_TEXT: u64 = 32 << 20;
+const MAX_TEXT_SIZE: u64 = 32 << 20;
 
 /// Starts a sequence of two-byte characters in ISO-2022-JP and similar encodings. Their bytes look
 /// like ASCII, including tags and quotes.
-const ISO_2022: &str = "\u{1b}$";
+const ISO_2022_ESCAPE: &str = "\u{1b}$";
 
 /// Size of a read when hashing a file.
-const CHUNK: usize = 256 << 10;
+const CHUNK_SIZE: usize = 256 << 10;
 
-/// The files of a folder.
+/// The files of a directory.
 #[derive(Debug, Default)]
-pub(crate) struct Folder {
+pub(crate) struct SiteDir {
     pub(crate) site: Site,
     /// Location and size of each file.
     pub(crate) files: BTreeMap<String, (PathBuf, u64)>,
@@ -40,96 +40,97 @@ pub(crate) struct Folder {
     pub(crate) skipped: Vec<String>,
 }
 
-impl Folder {
-    /// Reads everything below `root`. Follows symbolic links to files, but not to folders, which
-    /// may form cycles.
+impl SiteDir {
+    /// Reads everything below `root`. Follows symbolic links to files, but not to directories,
+    /// which may form cycles.
     pub(crate) fn read(root: &Path) -> Result<Self, CommandError> {
         let unreadable = |path: &Path, error: &io::Error| {
             CommandError::Usage(format!("cannot read {}: {error}", path.display()))
         };
-        let mut read = Self::default();
-        let mut folders = vec![(root.to_owned(), String::from("/"))];
-        while let Some((folder, prefix)) = folders.pop() {
-            if holds_cluster(&folder) {
+        let mut result = Self::default();
+        let mut dirs = vec![(root.to_owned(), String::from("/"))];
+        while let Some((dir, prefix)) = dirs.pop() {
+            if is_cluster_dir(&dir) {
                 return Err(CommandError::Usage(format!(
                     "{} is the folder of a cluster, with its token: publish another one",
-                    folder.display()
+                    dir.display()
                 )));
             }
-            let entries = fs::read_dir(&folder).map_err(|error| unreadable(&folder, &error))?;
+            let entries = fs::read_dir(&dir).map_err(|error| unreadable(&dir, &error))?;
             for entry in entries {
-                let entry = entry.map_err(|error| unreadable(&folder, &error))?;
+                let entry = entry.map_err(|error| unreadable(&dir, &error))?;
                 let (path, name) = (entry.path(), entry.file_name());
-                let Some(name) = name.to_str().filter(|name| is_possible(name)) else {
-                    read.skipped.push(format!("{path:?}: the name is not valid in a URL"));
+                let Some(name) = name.to_str().filter(|name| is_valid_name(name)) else {
+                    result.skipped.push(format!("{path:?}: the name is not valid in a URL"));
                     continue;
                 };
                 if is_hidden(name.as_bytes()) {
-                    read.skipped.push(format!("{prefix}{name}: may contain secrets"));
+                    result.skipped.push(format!("{prefix}{name}: may contain secrets"));
                 } else if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
-                    folders.push((path, format!("{prefix}{name}/")));
+                    dirs.push((path, format!("{prefix}{name}/")));
                 } else if fs::metadata(&path).is_ok_and(|file| file.is_file()) {
-                    let known = content(&path, name).map_err(|error| unreadable(&path, &error))?;
-                    let Some((content, size)) = known else {
-                        read.skipped.push(format!("{prefix}{name}: is a private key"));
+                    let loaded = read_content(&path, name).map_err(|error| unreadable(&path, &error))?;
+                    let Some((content, size)) = loaded else {
+                        result.skipped.push(format!("{prefix}{name}: is a private key"));
                         continue;
                     };
-                    read.site.insert(format!("{prefix}{name}"), content);
-                    read.files.insert(format!("{prefix}{name}"), (path, size));
+                    result.site.insert(format!("{prefix}{name}"), content);
+                    result.files.insert(format!("{prefix}{name}"), (path, size));
                 } else {
-                    read.skipped.push(format!("{prefix}{name}: is not a file"));
+                    result.skipped.push(format!("{prefix}{name}: is not a file"));
                 }
             }
         }
-        if read.site.is_empty() {
+        if result.site.is_empty() {
             return Err(CommandError::Usage(format!("{} contains no files", root.display())));
         }
-        Ok(read)
+        Ok(result)
     }
 }
 
-/// Whether requests can name it. macOS keeps icons in files with a carriage return in the name.
-fn is_possible(name: &str) -> bool {
-    !name.contains(|letter: char| letter == '\\' || letter.is_control())
+/// Whether `name` can occur in a URL path. macOS stores icons in files with a carriage return in
+/// the name.
+fn is_valid_name(name: &str) -> bool {
+    !name.contains(|c: char| c == '\\' || c.is_control())
 }
 
-/// Whether an `up`, or `deploy/prepare`, keeps its files in this folder.
-fn holds_cluster(folder: &Path) -> bool {
-    let has = |name: &str| folder.join(name).is_file();
+/// Whether this directory holds the state of an `up` or of `deploy/prepare`.
+fn is_cluster_dir(dir: &Path) -> bool {
+    let has = |name: &str| dir.join(name).is_file();
     has("token") && (has("up.lock") || has("cluster.json"))
 }
 
 /// The content of a file and its size; `None` for a private key.
-fn content(path: &Path, name: &str) -> io::Result<Option<(Content, u64)>> {
+fn read_content(path: &Path, name: &str) -> io::Result<Option<(Content, u64)>> {
     let mut file = File::open(path)?;
     let size = file.metadata()?.len();
-    if refers(name) && size <= LARGEST_TEXT {
+    if refers(name) && size <= MAX_TEXT_SIZE {
         let mut bytes = Vec::with_capacity(usize::try_from(size).unwrap_or_default());
-        file.take(LARGEST_TEXT).read_to_end(&mut bytes)?;
+        file.take(MAX_TEXT_SIZE).read_to_end(&mut bytes)?;
         if is_private_key(&bytes) {
             return Ok(None);
         }
         let size = u64::try_from(bytes.len()).unwrap_or(u64::MAX);
         let content = match String::from_utf8(bytes) {
-            Ok(text) if !text.contains(ISO_2022) => Content::Text(text),
+            Ok(text) if !text.contains(ISO_2022_ESCAPE) => Content::Text(text),
             Ok(text) => Content::Opaque(Sha256::digest(text).into()),
             Err(error) => Content::Opaque(Sha256::digest(error.as_bytes()).into()),
         };
         return Ok(Some((content, size)));
     }
     let (mut digest, mut size) = (Sha256::new(), 0);
-    let mut chunk = vec![0; CHUNK];
+    let mut chunk = vec![0; CHUNK_SIZE];
     loop {
-        let read = file.read(&mut chunk)?;
-        if read == 0 {
+        let len = file.read(&mut chunk)?;
+        if len == 0 {
             return Ok(Some((Content::Opaque(Digest::from(digest.finalize())), size)));
         }
-        let piece = chunk.get(..read).unwrap_or_default();
-        if size == 0 && is_private_key(piece) {
+        let data = chunk.get(..len).unwrap_or_default();
+        if size == 0 && is_private_key(data) {
             return Ok(None);
         }
-        digest.update(piece);
-        size += u64::try_from(read).unwrap_or_default();
+        digest.update(data);
+        size += u64::try_from(len).unwrap_or_default();
     }
 }
 
@@ -140,7 +141,7 @@ mod tests {
 
     use meridian_origin_release::site::Content;
 
-    use super::Folder;
+    use super::SiteDir;
 
     #[test]
     fn leaves_out_keys_and_impossible_names_and_refuses_clusters() {
@@ -153,13 +154,13 @@ mod tests {
         {
             fs::write(at(name), text).unwrap();
         }
-        let read = Folder::read(dir.path()).unwrap();
+        let read = SiteDir::read(dir.path()).unwrap();
         assert_eq!(Vec::from_iter(read.site.keys()), ["/a.txt", "/state/token"]);
         let skipped = read.skipped.join("\n");
         assert!(skipped.contains("/server.crt: is a private key"), "{skipped}");
         assert!(skipped.contains(r"Icon\r") && !skipped.contains('\r'), "{skipped}");
         fs::write(at("state/up.lock"), "1").unwrap();
-        let error = Folder::read(dir.path()).unwrap_err().to_string();
+        let error = SiteDir::read(dir.path()).unwrap_err().to_string();
         assert!(error.contains("state is the folder of a cluster"), "{error}");
     }
 
@@ -181,7 +182,7 @@ mod tests {
         }
         symlink("a/b.css", at("link.css")).unwrap();
         symlink("a", at("circle")).unwrap();
-        let read = Folder::read(dir.path()).unwrap();
+        let read = SiteDir::read(dir.path()).unwrap();
         let found: Vec<&str> = read.site.keys().map(String::as_str).collect();
         assert_eq!(
             found,
@@ -193,6 +194,6 @@ mod tests {
         }
         assert_eq!(read.files["/a/c.png"].1, 1);
         assert_eq!(read.skipped.len(), 3, "{:?}", read.skipped);
-        assert!(Folder::read(&at("a/.git/nothing")).is_err());
+        assert!(SiteDir::read(&at("a/.git/nothing")).is_err());
     }
 }

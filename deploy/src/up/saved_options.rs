@@ -1,14 +1,14 @@
-//! The options of the last run in a folder, as `options.json`.
+//! The options of the last run in a directory, as `options.json`.
 //!
 //! # Invariants
-//! - Only control replicas keep data that others could not read: their number and the way in which
-//!   they agree must not change. Everything else may.
+//! - Only the data of control replicas depends on the options: their number and consistency mode
+//!   must not change. Everything else may.
 
 use serde::{Deserialize, Serialize};
 
-/// The stored options of a folder.
+/// The saved options of a cluster directory.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Remembered {
+pub(crate) struct SavedOptions {
     /// The format version.
     pub(crate) version: u32,
     pub(crate) regions: Vec<String>,
@@ -25,12 +25,12 @@ struct Versioned {
     version: u32,
 }
 
-impl Remembered {
+impl SavedOptions {
     /// The format version that this program writes.
     pub(crate) const VERSION: u32 = 1;
 
-    /// Reads the text of the file; the error says what it is instead.
-    pub(crate) fn read(text: &str) -> Result<Self, String> {
+    /// Parses the file. The error describes what is wrong with it.
+    pub(crate) fn parse(text: &str) -> Result<Self, String> {
         if text.trim().is_empty() {
             return Err("is empty, as after a full disk: remove this file, and the data next to \
                         it is used again"
@@ -48,22 +48,23 @@ impl Remembered {
         serde_json::from_str(text).map_err(malformed)
     }
 
-    /// The options to repeat, if `asked` could not read the data of the control replicas.
-    pub(crate) fn binding(&self, asked: &Self) -> Option<String> {
-        let is_same = self.replicas == asked.replicas && self.consistency == asked.consistency;
+    /// The flags that the data of the control replicas requires, if `requested` is incompatible
+    /// with it.
+    pub(crate) fn required_flags(&self, requested: &Self) -> Option<String> {
+        let is_same = self.replicas == requested.replicas && self.consistency == requested.consistency;
         let Self { replicas, consistency, .. } = self;
         (!is_same).then(|| format!("--replicas {replicas} --consistency {consistency}"))
     }
 
-    /// The differences between the stored options and `asked`.
-    pub(crate) fn differences(&self, asked: &Self) -> String {
+    /// The differences between the stored options and `requested`.
+    pub(crate) fn differences(&self, requested: &Self) -> String {
         let rows = [
-            ("regions", self.regions.join(","), asked.regions.join(",")),
-            ("edges", self.edges.to_string(), asked.edges.to_string()),
-            ("replicas", self.replicas.to_string(), asked.replicas.to_string()),
-            ("consistency", self.consistency.clone(), asked.consistency.clone()),
-            ("profile", self.profile.clone(), asked.profile.clone()),
-            ("site", self.site.clone(), asked.site.clone()),
+            ("regions", self.regions.join(","), requested.regions.join(",")),
+            ("edges", self.edges.to_string(), requested.edges.to_string()),
+            ("replicas", self.replicas.to_string(), requested.replicas.to_string()),
+            ("consistency", self.consistency.clone(), requested.consistency.clone()),
+            ("profile", self.profile.clone(), requested.profile.clone()),
+            ("site", self.site.clone(), requested.site.clone()),
         ];
         let list = rows.into_iter().filter(|(_, before, now)| before != now);
         let list = list.map(|(name, before, now)| format!("{name} was {before}, now {now}"));
@@ -73,13 +74,13 @@ impl Remembered {
 
 #[cfg(test)]
 mod tests {
-    use super::Remembered;
+    use super::SavedOptions;
 
     #[test]
     fn says_what_is_wrong_with_the_file() {
         let valid = r#"{"version":1,"regions":["fra"],"edges":1,"replicas":3,
             "consistency":"cp","profile":"cdn","site":"sample"}"#;
-        assert_eq!(Remembered::read(valid).unwrap().replicas, 3);
+        assert_eq!(SavedOptions::parse(valid).unwrap().replicas, 3);
         let rows = [
             ("", "is empty"),
             (" \n", "is empty"),
@@ -88,7 +89,7 @@ mod tests {
             ("{", "is not valid"),
         ];
         for (text, want) in rows {
-            let error = Remembered::read(text).unwrap_err();
+            let error = SavedOptions::parse(text).unwrap_err();
             assert!(error.contains(want) && !error.contains("--fresh"), "{text}: {error}");
         }
     }

@@ -6,21 +6,21 @@ use meridian_config::renamed::{other_site_name, respell_violation, to_stored_sit
 use serde_json::Value;
 
 use crate::client::error::ClientError;
-use crate::config::assign::assign;
-use crate::config::site::KEY;
+use crate::config::assign::assign_field;
+use crate::config::site::SITE_PREFIX;
 use crate::error::CommandError;
 
 /// `value` as it is sent for the register `key`.
 pub(super) fn to_stored(key: &str, value: &Value) -> Result<Value, CommandError> {
-    if !key.starts_with(KEY) {
+    if !key.starts_with(SITE_PREFIX) {
         return Ok(value.clone());
     }
-    to_stored_site(key, value).map_err(|found| CommandError::Usage(found.to_string()))
+    to_stored_site(key, value).map_err(|violations| CommandError::Usage(violations.to_string()))
 }
 
 /// Makes the violations in `error` name the keys as `written` spells them.
 pub(super) fn respell_error(mut error: ClientError, written: &Value) -> ClientError {
-    if let ClientError::Refused { violations, .. } = &mut error {
+    if let ClientError::Rejected { violations, .. } = &mut error {
         for violation in violations {
             *violation = respell_violation(violation, written);
         }
@@ -37,14 +37,14 @@ pub(super) fn apply_changes(
 ) -> Result<(), String> {
     let names: Vec<&str> =
         changes.iter().filter_map(|text| Some(text.split_once('=')?.0)).collect();
-    for name in names.iter().filter(|_| key.starts_with(KEY)) {
+    for name in names.iter().filter(|_| key.starts_with(SITE_PREFIX)) {
         let Some(other) = other_site_name(name) else { continue };
         if names.contains(&other) {
             return Err(format!("{name} and {other} are the same key: set only one of them"));
         }
-        assign(value, &format!("{other}=null"))?;
+        assign_field(value, &format!("{other}=null"))?;
     }
-    changes.iter().try_for_each(|change| assign(value, change))
+    changes.iter().try_for_each(|change| assign_field(value, change))
 }
 
 #[cfg(test)]

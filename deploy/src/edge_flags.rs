@@ -1,4 +1,5 @@
-//! The configuration of an edge that has no file of its own: `meridian edge --origin URL` and `meridian edge site.toml`.
+//! Builds an edge's configuration from command-line flags: `meridian edge --origin URL` and
+//! `meridian edge site.toml`.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -14,27 +15,27 @@ use crate::cli::node::{EdgeArgs, SiteArgs};
 use crate::error::CommandError;
 use crate::up::web_server::WebServer;
 
-/// What it is called in messages of the checks.
-const NAME: &str = "the command line";
-const LISTEN: &str = "127.0.0.1:8080";
-const ADMIN: &str = "127.0.0.1:9081";
+/// Stands for the file name in validation errors.
+const SOURCE_NAME: &str = "the command line";
+const DEFAULT_LISTEN: &str = "127.0.0.1:8080";
+const DEFAULT_ADMIN: &str = "127.0.0.1:9081";
 
-/// The edge before the web server at `origin`.
+/// The configuration of an edge in front of the web server at `origin`.
 ///
 /// # Errors
-/// If an argument breaks a rule.
-pub(crate) fn edge(origin: &str, args: &SiteArgs) -> Result<Edge, CommandError> {
-    let wrong = |option: &str, text: &str, rule: String| {
+/// If an argument is invalid.
+pub(crate) fn edge_for_origin(origin: &str, args: &SiteArgs) -> Result<Edge, CommandError> {
+    let invalid = |option: &str, text: &str, rule: String| {
         CommandError::Usage(format!("{option} {text}: {rule}"))
     };
     let server = WebServer::parse(&with_scheme(origin));
-    let server = server.map_err(|rule| wrong("--origin", origin, rule))?;
-    let listen = read_listener("--listen", args.listen.as_deref().unwrap_or(LISTEN))?;
-    let admin = read_listener("--admin", args.admin.as_deref().unwrap_or(ADMIN))?;
+    let server = server.map_err(|rule| invalid("--origin", origin, rule))?;
+    let listen = read_listener("--listen", args.listen.as_deref().unwrap_or(DEFAULT_LISTEN))?;
+    let admin = read_listener("--admin", args.admin.as_deref().unwrap_or(DEFAULT_ADMIN))?;
     if server.tls.is_none() && listen.parse().is_ok_and(|listen| server.is_at(listen)) {
-        return Err(wrong("--origin", origin, "points to the edge itself".to_owned()));
+        return Err(invalid("--origin", origin, "points to the edge itself".to_owned()));
     }
-    let mut edge = settings(&server.address, &listen, &admin)?;
+    let mut edge = base_config(&server.address, &listen, &admin)?;
     if let Some(origin) = edge.origin.first_mut() {
         origin.tls.clone_from(&server.tls);
         origin.h2c = server.h2c;
@@ -42,14 +43,14 @@ pub(crate) fn edge(origin: &str, args: &SiteArgs) -> Result<Edge, CommandError> 
     if let Some(capacity) = args.capacity {
         edge.cache = Cache::with_capacity(capacity);
     }
-    check(&edge, NAME)?;
+    check(&edge, SOURCE_NAME)?;
     Ok(edge)
 }
 
-/// The edge for the site files in `args`. It watches them.
+/// The configuration of an edge that serves and watches the site files in `args`.
 ///
 /// # Errors
-/// If an argument or a file breaks a rule.
+/// If an argument or a file is invalid.
 pub(crate) fn load_site_files(args: &EdgeArgs) -> Result<Arc<Reloader<Edge>>, CommandError> {
     let EdgeArgs { files, site, acme, .. } = args;
     if let Some(file) = files.iter().find(|file| !is_site(file)) {
@@ -59,10 +60,10 @@ pub(crate) fn load_site_files(args: &EdgeArgs) -> Result<Arc<Reloader<Edge>>, Co
                 file.display()
             )));
         }
-        load_site(file)?; // names what is missing
+        load_site(file)?; // fails with the specific error
     }
     let listen =
-        site.listen.as_deref().unwrap_or(if acme.email.is_some() { ":80" } else { LISTEN });
+        site.listen.as_deref().unwrap_or(if acme.email.is_some() { ":80" } else { DEFAULT_LISTEN });
     let mut edge = Map::new();
     let mut set = |key: &str, value| edge.insert(key.to_owned(), value);
     set("name", json!("edge"));
@@ -70,7 +71,7 @@ pub(crate) fn load_site_files(args: &EdgeArgs) -> Result<Arc<Reloader<Edge>>, Co
     set("watch", json!(true));
     set("include", json!(files.iter().map(|file| file.to_string_lossy()).collect::<Vec<_>>()));
     set("listen", json!(read_listener("--listen", listen)?));
-    set("admin", json!(read_listener("--admin", site.admin.as_deref().unwrap_or(ADMIN))?));
+    set("admin", json!(read_listener("--admin", site.admin.as_deref().unwrap_or(DEFAULT_ADMIN))?));
     set("cache", json!(site.capacity.map(Cache::with_capacity).unwrap_or_default()));
     if acme.email.is_some() {
         let keys = [
@@ -89,22 +90,22 @@ pub(crate) fn load_site_files(args: &EdgeArgs) -> Result<Arc<Reloader<Edge>>, Co
         );
     }
     let text =
-        toml::to_string(&edge).map_err(|error| CommandError::Failed(format!("{NAME}: {error}")))?;
-    Ok(Reloader::from_text(text, Path::new(NAME))?)
+        toml::to_string(&edge).map_err(|error| CommandError::Failed(format!("{SOURCE_NAME}: {error}")))?;
+    Ok(Reloader::from_text(text, Path::new(SOURCE_NAME))?)
 }
 
 pub(crate) fn read_listener(option: &str, text: &str) -> Result<String, CommandError> {
-    listener(text).map_err(|rule| CommandError::Usage(format!("{option} {text}: {rule}")))
+    normalize_listener(text).map_err(|rule| CommandError::Usage(format!("{option} {text}: {rule}")))
 }
 
-/// A web server by its name and port: `app:3000`.
+/// Adds `http://` to a bare host and port, such as `app:3000`.
 fn with_scheme(origin: &str) -> String {
     let origin = origin.trim();
     if origin.contains("://") { origin.to_owned() } else { format!("http://{origin}") }
 }
 
-/// The address of a listener as people write it.
-fn listener(text: &str) -> Result<String, String> {
+/// Expands shorthand listen addresses, such as `:8080` or `localhost:8080`.
+fn normalize_listener(text: &str) -> Result<String, String> {
     let text = text.trim();
     let full = match text.rsplit_once(':') {
         Some(("" | "*", port)) => format!("0.0.0.0:{port}"),
@@ -120,7 +121,7 @@ fn listener(text: &str) -> Result<String, String> {
     }
 }
 
-fn settings(origin: &Address, listen: &str, admin: &str) -> Result<Edge, CommandError> {
+fn base_config(origin: &Address, listen: &str, admin: &str) -> Result<Edge, CommandError> {
     let mut peers = Table::new();
     peers.insert("origin".to_owned(), origin.as_str().into());
     let mut edge: Table = toml::from_str(
@@ -131,7 +132,7 @@ fn settings(origin: &Address, listen: &str, admin: &str) -> Result<Edge, Command
     edge.insert("listen".to_owned(), listen.into());
     edge.insert("admin".to_owned(), admin.into());
     edge.insert("peers".to_owned(), peers.into());
-    Ok(parse_unchecked(&edge.to_string(), NAME)?)
+    Ok(parse_unchecked(&edge.to_string(), SOURCE_NAME)?)
 }
 
 #[cfg(test)]
@@ -139,14 +140,14 @@ mod tests {
     use clap::Parser;
     use meridian_config::edge::Edge;
 
-    use super::edge;
+    use super::edge_for_origin;
     use crate::cli::{Cli, Command};
     use crate::error::CommandError;
 
     fn with(words: &str) -> Result<Edge, CommandError> {
         let words = ["meridian", "edge"].into_iter().chain(words.split(' '));
         let Command::Edge(args) = Cli::try_parse_from(words).unwrap().command else { panic!() };
-        edge(args.site.origin.as_deref().unwrap(), &args.site)
+        edge_for_origin(args.site.origin.as_deref().unwrap(), &args.site)
     }
 
     #[test]

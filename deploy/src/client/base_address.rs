@@ -1,14 +1,14 @@
-//! The address of a listener, as people write it.
+//! Parses the base URL of a listener.
 
 /// The address of a listener: `http://host:port`, or the same with `https`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Base {
+pub(crate) struct BaseAddress {
     pub(super) authority: String,
-    pub(super) dial: String,
+    pub(super) host_port: String,
     pub(super) is_https: bool,
 }
 
-impl Base {
+impl BaseAddress {
     /// Parses the URL of a listener.
     pub(crate) fn parse(url: &str) -> Result<Self, String> {
         let uri: http::Uri = url.parse().map_err(|error| format!("is not a URL: {error}"))?;
@@ -25,8 +25,8 @@ impl Base {
             return Err("must be http://host:port, without a user".to_owned());
         }
         let host = uri.host().unwrap_or_default();
-        let dial = format!("{host}:{}", uri.port_u16().unwrap_or(if is_https { 443 } else { 80 }));
-        Ok(Self { authority, dial, is_https })
+        let host_port = format!("{host}:{}", uri.port_u16().unwrap_or(if is_https { 443 } else { 80 }));
+        Ok(Self { authority, host_port, is_https })
     }
 
     pub(crate) fn is_https(&self) -> bool {
@@ -35,13 +35,13 @@ impl Base {
 
     /// `host:port` for the connection.
     pub(crate) fn address(&self) -> &str {
-        &self.dial
+        &self.host_port
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::Base;
+    use super::BaseAddress;
 
     #[test]
     fn accepts_only_listeners() {
@@ -57,8 +57,8 @@ mod tests {
             ("control:8082", Err("must be http://host:port")),
         ];
         for (url, want) in rows {
-            let base = Base::parse(url);
-            let got = base.as_ref().map(Base::address).map_err(String::as_str);
+            let base = BaseAddress::parse(url);
+            let got = base.as_ref().map(BaseAddress::address).map_err(String::as_str);
             assert_eq!(got, want, "{url}");
         }
     }

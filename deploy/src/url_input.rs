@@ -1,7 +1,7 @@
-//! What a person types as a URL, a prefix or a tag, and what it means.
+//! Interprets URLs, prefixes and tags as users type them on the command line.
 //!
-//! The API takes every text literally; only the command line reads it as people mean it. Where a
-//! text has two meanings, a purge covers both, because it costs only a fetch.
+//! The API takes all input literally; only the command line is lenient. If an input is ambiguous, a
+//! purge covers both meanings, because that costs only an extra fetch.
 
 use std::net::Ipv4Addr;
 
@@ -9,8 +9,9 @@ use meridian_config::units::Host;
 use meridian_control_wire::pattern::{Prefix, wildcard_prefix};
 use meridian_control_wire::selector::Selector;
 
-/// Endings that make `index.html` a file and not a host. None of them is a top-level domain.
-const FILES: [&str; 26] = [
+/// Extensions that identify `index.html` as a file rather than a host. None of them is a top-level
+/// domain.
+const FILE_EXTENSIONS: [&str; 26] = [
     "avif",
     "css",
     "csv",
@@ -45,20 +46,20 @@ pub(crate) fn is_prefix(text: &str) -> bool {
 }
 
 /// The selectors for `--url`. A `*` or `.*` makes it a prefix.
-pub(crate) fn urls(text: &str) -> Result<Vec<Selector>, String> {
+pub(crate) fn url_selectors(text: &str) -> Result<Vec<Selector>, String> {
     match text.trim() {
-        "*" => Err(everything("--url")),
-        text if text.contains('*') => prefixes(text),
-        text => readings(text)?.into_iter().map(Selector::url).collect(),
+        "*" => Err(use_all_hint("--url")),
+        text if text.contains('*') => prefix_selectors(text),
+        text => candidate_urls(text)?.into_iter().map(Selector::url).collect(),
     }
 }
 
 /// The selectors for `--prefix`, with or without a wildcard.
-pub(crate) fn prefixes(text: &str) -> Result<Vec<Selector>, String> {
+pub(crate) fn prefix_selectors(text: &str) -> Result<Vec<Selector>, String> {
     let prefix = find_prefix(text);
     match prefix.as_ref().map_or(text.trim(), |prefix| &prefix.text) {
-        "" if text.contains('*') => Err(everything("--prefix")),
-        start => readings(start)?.iter().map(|start| Selector::prefix(start)).collect(),
+        "" if text.contains('*') => Err(use_all_hint("--prefix")),
+        start => candidate_urls(start)?.iter().map(|start| Selector::prefix(start)).collect(),
     }
 }
 
@@ -83,51 +84,52 @@ pub(crate) fn describe_widening(text: &str) -> Option<String> {
 }
 
 /// The selector for `--tag`.
-pub(crate) fn tag(text: &str) -> Result<Selector, String> {
-    if text.trim() == "*" { Err(everything("--tag")) } else { Selector::tag(text) }
+pub(crate) fn tag_selector(text: &str) -> Result<Selector, String> {
+    if text.trim() == "*" { Err(use_all_hint("--tag")) } else { Selector::tag(text) }
 }
 
-fn everything(option: &str) -> String {
+fn use_all_hint(option: &str) -> String {
     format!("{option} '*': use --all to purge everything")
 }
 
-/// Why `selector` may match less than its author expects.
-pub(crate) fn doubt(selector: &Selector) -> Option<String> {
+/// A warning if `selector` may match less than the user expects.
+pub(crate) fn selector_warning(selector: &Selector) -> Option<String> {
     let Selector::Tag(text) = selector else { return None };
     let rule = "is an ordinary character in a tag";
     text.contains('*').then(|| format!("{text}: the * {rule}"))
 }
 
 /// One URL for `explain` and `seed`: a path, or a URL with scheme and host.
-pub(crate) fn url(text: &str) -> Result<String, String> {
-    let first = readings(text)?.into_iter().next().unwrap_or_default();
-    let is_whole = first.starts_with('/') || first.contains("://");
-    Ok(if is_whole { first } else { format!("http://{first}") })
+pub(crate) fn parse_url(text: &str) -> Result<String, String> {
+    let first = candidate_urls(text)?.into_iter().next().unwrap_or_default();
+    let is_absolute = first.starts_with('/') || first.contains("://");
+    Ok(if is_absolute { first } else { format!("http://{first}") })
 }
 
-/// `index.html` is a path and `shop.example/a` has a host. `web/a` can be both: the path first.
-fn readings(text: &str) -> Result<Vec<String>, String> {
+/// The possible meanings of `text`: `index.html` is a path and `shop.example/a` has a host. `web/a`
+/// can be both; the path comes first.
+fn candidate_urls(text: &str) -> Result<Vec<String>, String> {
     let text = text.trim();
     if text.is_empty() || text.starts_with('/') {
-        return Ok(vec![encoded(text)]);
+        return Ok(vec![percent_encode(text)]);
     }
     let (scheme, rest) = text.split_once("://").unwrap_or(("", text));
     let end = rest.find(['/', '?', '#']).unwrap_or(rest.len());
     let (first, rest) = rest.split_at(end);
     if !scheme.is_empty() || is_host(first) {
         if first.is_ascii() {
-            return Ok(vec![encoded(text)]);
+            return Ok(vec![percent_encode(text)]);
         }
         // Browsers send an international name in Punycode.
         let (name, port) = first.split_at(first.find(':').unwrap_or(first.len()));
         let name: Host = name.parse().map_err(|rule| format!("{text}: the host {rule}"))?;
         let separator = if scheme.is_empty() { "" } else { "://" };
-        return Ok(vec![encoded(&format!("{scheme}{separator}{name}{port}{rest}"))]);
+        return Ok(vec![percent_encode(&format!("{scheme}{separator}{name}{port}{rest}"))]);
     }
-    let path = encoded(&format!("/{text}"));
+    let path = percent_encode(&format!("/{text}"));
     let may_be_host = !first.contains('.') && first.is_ascii() && rest.len() > 1;
     let is_both = may_be_host && rest.starts_with('/');
-    Ok(if is_both { vec![path, encoded(text)] } else { vec![path] })
+    Ok(if is_both { vec![path, percent_encode(text)] } else { vec![path] })
 }
 
 /// Whether the text before the first slash is surely a host.
@@ -136,38 +138,38 @@ fn is_host(text: &str) -> bool {
         return true;
     }
     let text = text.strip_suffix('.').unwrap_or(text);
-    let Some((name, ending)) = text.rsplit_once('.') else { return false };
-    let ending = ending.to_ascii_lowercase();
-    let is_domain = ending.starts_with("xn--") || ending.bytes().all(|b| b.is_ascii_alphabetic());
-    !name.is_empty() && is_domain && !ending.is_empty() && !FILES.contains(&ending.as_str())
+    let Some((name, suffix)) = text.rsplit_once('.') else { return false };
+    let suffix = suffix.to_ascii_lowercase();
+    let is_domain = suffix.starts_with("xn--") || suffix.bytes().all(|b| b.is_ascii_alphabetic());
+    !name.is_empty() && is_domain && !suffix.is_empty() && !FILE_EXTENSIONS.contains(&suffix.as_str())
 }
 
-/// Percent-encodes what browsers encode in every part of a URL. Control characters stay: they are
-/// refused.
-fn encoded(text: &str) -> String {
-    let mut into = String::with_capacity(text.len());
-    for letter in text.chars() {
-        if letter.is_control() || letter.is_ascii() && !matches!(letter, ' ' | '"' | '<' | '>') {
-            into.push(letter);
+/// Percent-encodes what browsers encode in every part of a URL. Control characters are left as they
+/// are, to be rejected later.
+fn percent_encode(text: &str) -> String {
+    let mut encoded = String::with_capacity(text.len());
+    for c in text.chars() {
+        if c.is_control() || c.is_ascii() && !matches!(c, ' ' | '"' | '<' | '>') {
+            encoded.push(c);
             continue;
         }
-        for byte in letter.encode_utf8(&mut [0; 4]).bytes() {
-            into.push_str(&format!("%{byte:02X}"));
+        for byte in c.encode_utf8(&mut [0; 4]).bytes() {
+            encoded.push_str(&format!("%{byte:02X}"));
         }
     }
-    into
+    encoded
 }
 
 #[cfg(test)]
 mod tests {
     use meridian_control_wire::selector::Selector;
 
-    use super::{doubt, prefixes, tag, url, urls};
-    use crate::purge::words::listed;
+    use super::{selector_warning, prefix_selectors, tag_selector, parse_url, url_selectors};
+    use crate::purge::format::format_selectors;
 
     /// What `meridian purge` prints for the selectors, or the error.
     fn shown(selectors: Result<Vec<Selector>, String>) -> String {
-        selectors.map_or_else(|error| error, |selectors| listed(&selectors))
+        selectors.map_or_else(|error| error, |selectors| format_selectors(&selectors))
     }
 
     #[test]
@@ -201,7 +203,7 @@ mod tests {
             ("*", "--url '*': use --all to purge everything"),
         ];
         for (text, want) in rows {
-            assert_eq!(shown(urls(text)), want, "{text}");
+            assert_eq!(shown(url_selectors(text)), want, "{text}");
         }
     }
 
@@ -217,12 +219,12 @@ mod tests {
             ("*", "--prefix '*': use --all to purge everything"),
         ];
         for (text, want) in rows {
-            assert_eq!(shown(prefixes(text)), want, "{text}");
+            assert_eq!(shown(prefix_selectors(text)), want, "{text}");
         }
-        assert!(prefixes("shop.example").unwrap_err().contains("must contain a path"));
-        assert!(prefixes("").is_err() && urls("").is_err());
-        assert_eq!(tag("*").unwrap_err(), "--tag '*': use --all to purge everything");
-        assert_eq!(shown(tag(" sale ").map(|tag| vec![tag])), "tag:sale");
+        assert!(prefix_selectors("shop.example").unwrap_err().contains("must contain a path"));
+        assert!(prefix_selectors("").is_err() && url_selectors("").is_err());
+        assert_eq!(tag_selector("*").unwrap_err(), "--tag '*': use --all to purge everything");
+        assert_eq!(shown(tag_selector(" sale ").map(|tag| vec![tag])), "tag:sale");
     }
 
     #[test]
@@ -230,8 +232,8 @@ mod tests {
         for (text, doubted) in [("/*.css", true), ("/a", false), ("/a/*", false)] {
             assert_eq!(super::describe_widening(text).is_some(), doubted, "{text}");
         }
-        assert!(doubt(&tag("sale-*").unwrap()).is_some());
-        assert!(doubt(&Selector::All).is_none());
+        assert!(selector_warning(&tag_selector("sale-*").unwrap()).is_some());
+        assert!(selector_warning(&Selector::All).is_none());
     }
 
     #[test]
@@ -244,7 +246,7 @@ mod tests {
             ("/über uns.html", "/%C3%BCber%20uns.html"),
         ];
         for (text, want) in rows {
-            assert_eq!(url(text).unwrap(), want);
+            assert_eq!(parse_url(text).unwrap(), want);
         }
     }
 }

@@ -1,6 +1,6 @@
-//! Compares the register of the control plane with the edges that run.
+//! Reconciles the control plane's edge registry with the running edges.
 //!
-//! Edges that were killed are still in it, and purges would wait for them.
+//! Edges that were killed are still registered, and purges would wait for them.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -13,13 +13,12 @@ use crate::cluster::Cluster;
 use crate::error::CommandError;
 use crate::target::Target;
 
-/// Time limit for each answer.
-const PATIENCE: Duration = Duration::from_secs(5);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Removes edges that are not in `cluster`, and returns the regions that are drained.
-pub(super) async fn tidy(cluster: &Cluster, dir: &Path) -> Result<BTreeSet<String>, CommandError> {
-    let target = Target::of(cluster.clone(), dir.to_owned())?;
-    let control = target.control.within(PATIENCE);
+pub(super) async fn remove_stale_edges(cluster: &Cluster, dir: &Path) -> Result<BTreeSet<String>, CommandError> {
+    let target = Target::from_cluster(cluster.clone(), dir.to_owned())?;
+    let control = target.control.with_timeout(REQUEST_TIMEOUT);
     let registered: Edges = control.get_edge_state("/v1/edges").await?;
     let Regions { regions } = control.get_edge_state("/v1/regions").await?;
     let mut drained = BTreeSet::new();
@@ -27,13 +26,13 @@ pub(super) async fn tidy(cluster: &Cluster, dir: &Path) -> Result<BTreeSet<Strin
         if cluster.edges.iter().any(|running| running.name == edge.name) {
             let is_drained = regions
                 .iter()
-                .any(|one| one.region == edge.region && one.intent == Intent::Drained);
+                .any(|view| view.region == edge.region && view.intent == Intent::Drained);
             drained.extend(is_drained.then(|| edge.region.to_string()));
             continue;
         }
         match control.delete::<Value>(&format!("/v1/edges/{}", edge.name)).await {
             Ok(_) => {}
-            Err(error) if error.is_missing() => {} // it has expired
+            Err(error) if error.is_not_found() => {} // it has expired
             Err(error) => return Err(error.into()),
         }
     }

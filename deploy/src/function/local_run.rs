@@ -1,6 +1,6 @@
-//! `meridian function test`: one request, without a cluster.
+//! `meridian function test`: runs one request, without a cluster.
 //!
-//! What the function logs and costs goes to standard error, its answer to standard output.
+//! The function's log and CPU time go to standard error, its response to standard output.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -24,59 +24,58 @@ use parking_lot::Mutex;
 
 use crate::cli::function::FunctionTestArgs;
 use crate::client::Client;
-use crate::error::{CommandError, chain};
-use crate::function::module::{Module, values};
-use crate::output::{notice, write_text};
+use crate::error::{CommandError, error_chain};
+use crate::function::module::{Module, parse_env};
+use crate::output::{print_notice, write_text};
 use crate::run::runtime;
-use crate::typed;
+use crate::url_input;
 
-/// The host of a request that names none.
-const HERE: &str = "http://localhost";
-/// A request body is sent in one piece here.
+/// Used if the URL is only a path.
+const DEFAULT_BASE_URL: &str = "http://localhost";
+/// Max size of a request body, which is buffered here.
 const MAX_UPLOAD: usize = 256 << 20;
-/// Time limit for a web server.
-const ASK: Duration = Duration::from_secs(30);
+const FETCH_TIMEOUT: Duration = Duration::from_secs(30);
 
-pub(super) fn trial(args: &FunctionTestArgs) -> Result<(), CommandError> {
+pub(super) fn run_test(args: &FunctionTestArgs) -> Result<(), CommandError> {
     let module = Module::read(&args.file)?;
-    let code = module.code(values(&args.env)?);
-    let call = call(args)?;
-    let origin = args.origin.as_deref().map(|url| Client::of_site(url, None)).transpose()?;
-    let around = Arc::new(Around {
-        origin: origin.map(|origin| origin.within(ASK)),
+    let code = module.code(parse_env(&args.env)?);
+    let call = build_call(args)?;
+    let origin = args.origin.as_deref().map(|url| Client::for_site(url, None)).transpose()?;
+    let host = Arc::new(TestHost {
+        origin: origin.map(|origin| origin.with_timeout(FETCH_TIMEOUT)),
         bodies: Mutex::default(),
         fetch_origins: args.fetch_origins.clone(),
-        client: call.headers.clone(),
+        client_headers: call.headers.clone(),
         cache: Mutex::default(),
     });
     runtime(1)?.block_on(async {
         module.check().await?;
         let functions = FunctionPool::new(Options::new(Limits::default()));
-        let CallOutcome { result, cost } = functions.call(&code, call, Arc::clone(&around) as _).await;
-        notice(&format!("{:.2} ms of CPU time", cost.cpu.as_secs_f64() * 1e3));
-        let reply = result.map_err(|failure| CommandError::Failed(failed(&failure)))?;
-        print_reply(reply, &around).await?;
+        let CallOutcome { result, cost } = functions.call(&code, call, Arc::clone(&host) as _).await;
+        print_notice(&format!("{:.2} ms of CPU time", cost.cpu.as_secs_f64() * 1e3));
+        let reply = result.map_err(|failure| CommandError::Failed(format_failure(&failure)))?;
+        print_reply(reply, &host).await?;
         functions.finish().await;
         Ok(())
     })
 }
 
-fn failed(failure: &FunctionError) -> String {
+fn format_failure(failure: &FunctionError) -> String {
     format!("the function returned no response ({}): {failure}", failure.label())
 }
 
-/// The request that the arguments mean.
-fn call(args: &FunctionTestArgs) -> Result<FunctionRequest, CommandError> {
-    let url = typed::url(&args.url).map_err(CommandError::Usage)?;
-    let url = if url.starts_with('/') { format!("{HERE}{url}") } else { url };
+/// Builds the request from the arguments.
+fn build_call(args: &FunctionTestArgs) -> Result<FunctionRequest, CommandError> {
+    let url = url_input::parse_url(&args.url).map_err(CommandError::Usage)?;
+    let url = if url.starts_with('/') { format!("{DEFAULT_BASE_URL}{url}") } else { url };
     let parsed: http::Uri =
         url.parse().map_err(|error| CommandError::Usage(format!("{url}: {error}")))?;
     let mut headers = HeaderMap::new();
     let host = parsed.authority().map(|authority| authority.as_str()).unwrap_or_default();
     headers.extend(HeaderValue::from_str(host).map(|host| (HOST, host)));
-    for field in &args.headers {
-        let (name, value) = parsed_field(field).ok_or_else(|| {
-            CommandError::Usage(format!("--header {field:?}: must be \"Name: value\""))
+    for header in &args.headers {
+        let (name, value) = parse_header(header).ok_or_else(|| {
+            CommandError::Usage(format!("--header {header:?}: must be \"Name: value\""))
         })?;
         headers.append(name, value);
     }
@@ -91,44 +90,44 @@ fn call(args: &FunctionTestArgs) -> Result<FunctionRequest, CommandError> {
     Ok(FunctionRequest { method, url, headers, body, client, cf, options: FetchOptions::default() })
 }
 
-fn parsed_field(field: &str) -> Option<(HeaderName, HeaderValue)> {
-    let (name, value) = field.split_once(':')?;
+fn parse_header(header: &str) -> Option<(HeaderName, HeaderValue)> {
+    let (name, value) = header.split_once(':')?;
     Some((name.trim().parse().ok()?, value.trim().parse().ok()?))
 }
 
-/// What is around the function: an edge has its cache there.
-struct Around {
-    /// What answers its requests.
+/// The function's host environment, which stands in for an edge and its cache.
+struct TestHost {
+    /// The server that handles the function's `fetch()` calls.
     origin: Option<Client>,
     fetch_origins: Vec<OriginUrl>,
-    /// The headers of the request.
-    client: HeaderMap,
+    /// The headers of the client's request.
+    client_headers: HeaderMap,
     cache: Mutex<LocalCache>,
-    /// Bodies of responses, by number.
+    /// Response bodies, by id.
     bodies: Mutex<BTreeMap<u32, Bytes>>,
 }
 
-impl Around {
-    fn body(&self, number: u32) -> Option<Bytes> {
-        self.bodies.lock().get(&number).cloned()
+impl TestHost {
+    fn body(&self, id: u32) -> Option<Bytes> {
+        self.bodies.lock().get(&id).cloned()
     }
 
-    /// Keeps a body, which the function may pass on.
-    fn keep(&self, body: Bytes) -> FunctionBody {
+    /// Stores a body, which the function may pass on.
+    fn store_body(&self, body: Bytes) -> FunctionBody {
         if body.is_empty() {
             return FunctionBody::Empty;
         }
         let mut bodies = self.bodies.lock();
-        let number = u32::try_from(bodies.len()).unwrap_or(u32::MAX);
-        bodies.insert(number, body);
-        FunctionBody::Handle(number)
+        let id = u32::try_from(bodies.len()).unwrap_or(u32::MAX);
+        bodies.insert(id, body);
+        FunctionBody::Handle(id)
     }
 
-    fn open(&self, body: FunctionBody) -> BodyStream {
+    fn stream_body(&self, body: FunctionBody) -> BodyStream {
         match body {
             FunctionBody::Empty => Bytes::new().into(),
             FunctionBody::Bytes(bytes) => bytes.into(),
-            FunctionBody::Handle(number) => self.body(number).unwrap_or_default().into(),
+            FunctionBody::Handle(id) => self.body(id).unwrap_or_default().into(),
             FunctionBody::Stream(stream) => stream,
         }
     }
@@ -136,12 +135,12 @@ impl Around {
     /// The client for `url`, if `--fetch-origin` names its server.
     fn open_external(&self, url: &http::Uri) -> Result<Option<Client>, String> {
         if let Some(origin) = self.fetch_origins.iter().find(|origin| is_at_origin(url, origin)) {
-            let client = Client::of_site(origin.as_str(), None).map_err(|error| chain(&error))?;
-            return Ok(Some(client.within(ASK)));
+            let client_headers = Client::for_site(origin.as_str(), None).map_err(|error| error_chain(&error))?;
+            return Ok(Some(client_headers.with_timeout(FETCH_TIMEOUT)));
         }
         if let Some(host) = url
             .authority()
-            .filter(|host| self.client.get(HOST).is_none_or(|own| own != host.as_str()))
+            .filter(|host| self.client_headers.get(HOST).is_none_or(|own| own != host.as_str()))
         {
             print_warning(&format!(
                 "{host} is treated as a site of the CDN: to reach it, use --fetch-origin"
@@ -150,53 +149,53 @@ impl Around {
         Ok(None)
     }
 
-    async fn fetched(&self, mut call: FunctionRequest) -> Result<FunctionResponse, String> {
-        notice(&format!("fetch {} {}", call.method, call.url));
+    async fn send_fetch(&self, mut call: FunctionRequest) -> Result<FunctionResponse, String> {
+        print_notice(&format!("fetch {} {}", call.method, call.url));
         let url: http::Uri = call.url.parse().map_err(|error| format!("{}: {error}", call.url))?;
         check_options(&call, &print_warning)?;
         let external = self.open_external(&url)?;
         if external.is_some() {
-            remove_client_headers(&mut call, &self.client, &print_warning);
+            remove_client_headers(&mut call, &self.client_headers, &print_warning);
         }
         let FunctionRequest { method, mut headers, body, .. } = call;
         let target = url.path_and_query().map_or("/", |target| target.as_str());
-        let body = self.open(body).read_all(MAX_UPLOAD).await?;
-        let (status, mut fields, body) = match external.as_ref().or(self.origin.as_ref()) {
-            None => shown(&method, &url, &headers, &body),
+        let body = self.stream_body(body).read_all(MAX_UPLOAD).await?;
+        let (status, mut response_headers, body) = match external.as_ref().or(self.origin.as_ref()) {
+            None => echo_response(&method, &url, &headers, &body),
             Some(origin) => {
-                headers.remove(HOST); // the client names the web server
+                headers.remove(HOST); // the HTTP client sets the origin's host
                 headers.remove(CONTENT_LENGTH);
                 origin
                     .exchange(method, target, &headers, body)
                     .await
-                    .map_err(|error| chain(&error))?
+                    .map_err(|error| error_chain(&error))?
             }
         };
-        fields.remove(http::header::TRANSFER_ENCODING);
-        Ok(FunctionResponse { status, headers: fields, body: self.keep(body) })
+        response_headers.remove(http::header::TRANSFER_ENCODING);
+        Ok(FunctionResponse { status, headers: response_headers, body: self.store_body(body) })
     }
 }
 
 fn print_warning(text: &str) {
-    notice(&format!("warn: {text}"));
+    print_notice(&format!("warn: {text}"));
 }
 
-/// A page that shows a request.
-fn shown(
+/// A response that echoes the request.
+fn echo_response(
     method: &Method,
     url: &http::Uri,
     headers: &HeaderMap,
     body: &Bytes,
 ) -> (StatusCode, HeaderMap, Bytes) {
-    let mut page = format!("{method} {url}\n{}", lines(headers));
+    let mut page = format!("{method} {url}\n{}", format_headers(headers));
     if !body.is_empty() {
         page.push_str(&format!("\n{}\n", String::from_utf8_lossy(body)));
     }
-    let fields = [(CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"))];
-    (StatusCode::OK, fields.into_iter().collect(), page.into())
+    let response_headers = [(CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"))];
+    (StatusCode::OK, response_headers.into_iter().collect(), page.into())
 }
 
-fn lines(headers: &HeaderMap) -> String {
+fn format_headers(headers: &HeaderMap) -> String {
     let line = |(name, value): (&HeaderName, &HeaderValue)| {
         format!("{name}: {}\n", String::from_utf8_lossy(value.as_bytes()))
     };
@@ -204,9 +203,9 @@ fn lines(headers: &HeaderMap) -> String {
 }
 
 /// Prints the response as HTTP/1.1 writes it, and its body line by line as it arrives.
-async fn print_reply(reply: FunctionResponse, around: &Around) -> Result<(), CommandError> {
-    write_text(&format!("{}\n{}", reply.status, lines(&reply.headers)))?;
-    let mut body = around.open(reply.body);
+async fn print_reply(reply: FunctionResponse, host: &TestHost) -> Result<(), CommandError> {
+    write_text(&format!("{}\n{}", reply.status, format_headers(&reply.headers)))?;
+    let mut body = host.stream_body(reply.body);
     let mut pending = if body.remaining() == Some(0) { Vec::new() } else { vec![b'\n'] };
     while let Some(chunk) = body.read_chunk().await.map_err(CommandError::Failed)? {
         let end = chunk.iter().rposition(|byte| *byte == b'\n').map(|at| pending.len() + at + 1);
@@ -218,28 +217,28 @@ async fn print_reply(reply: FunctionResponse, around: &Around) -> Result<(), Com
     if pending.is_empty() { Ok(()) } else { write_text(&String::from_utf8_lossy(&pending)) }
 }
 
-impl Host for Around {
+impl Host for TestHost {
     fn fetch(&self, call: FunctionRequest) -> HostFuture<'_, Result<FunctionResponse, String>> {
-        Box::pin(self.fetched(call))
+        Box::pin(self.send_fetch(call))
     }
 
     fn use_cache(&self, call: CacheCall) -> HostFuture<'_, Result<Option<FunctionResponse>, String>> {
         let found = self.cache.lock().run(call, &print_warning).map(|reply| match reply.body {
-            FunctionBody::Bytes(bytes) => FunctionResponse { body: self.keep(bytes), ..reply },
+            FunctionBody::Bytes(bytes) => FunctionResponse { body: self.store_body(bytes), ..reply },
             _ => reply,
         });
         Box::pin(async { Ok(found) })
     }
 
-    fn open_body(&self, number: u32) -> Result<BodyStream, String> {
-        Ok(self.body(number).ok_or("there is no such body")?.into())
+    fn open_body(&self, id: u32) -> Result<BodyStream, String> {
+        Ok(self.body(id).ok_or("there is no such body")?.into())
     }
 
     fn log(&self, level: LogLevel, line: String) {
         match level {
-            LogLevel::Info => notice(&line),
+            LogLevel::Info => print_notice(&line),
             LogLevel::Debug | LogLevel::Warn | LogLevel::Error => {
-                notice(&format!("{}: {line}", level.label()))
+                print_notice(&format!("{}: {line}", level.label()))
             }
         }
     }
@@ -257,7 +256,7 @@ mod tests {
         let words = ["meridian", "function", "test", "a.js"].iter().chain(words);
         let Command::Function(args) = Cli::try_parse_from(words).unwrap().command else { panic!() };
         let FunctionCommand::Test(args) = &args.command else { panic!() };
-        call(args)
+        build_call(args)
     }
 
     #[test]

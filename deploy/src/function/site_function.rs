@@ -1,4 +1,4 @@
-//! Which function a site uses: `function` in the register `site/NAME`.
+//! Reads and changes which function a site uses: `function` in the register `site/NAME`.
 
 use std::collections::BTreeMap;
 
@@ -9,18 +9,18 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::cli::function::OnErrorArg;
-use crate::config::{current, write};
+use crate::config::{fetch_effective, write_register};
 use crate::error::CommandError;
 use crate::target::Target;
 
-/// The site as it is.
+/// The current configuration of a site, read in order to change its function.
 #[derive(Debug)]
-pub(super) struct Switch<'t> {
+pub(super) struct SiteFunction<'t> {
     target: &'t Target,
     key: String,
     site: Value,
     /// The entity tag of the register.
-    seen: Option<String>,
+    etag: Option<String>,
 }
 
 /// What to change.
@@ -35,23 +35,23 @@ pub(super) struct Change<'c> {
     pub(super) on_error: Option<OnErrorArg>,
 }
 
-static NO_VALUES: BTreeMap<String, String> = BTreeMap::new();
+static EMPTY_ENV: BTreeMap<String, String> = BTreeMap::new();
 
 impl<'c> Change<'c> {
-    /// All clients get this version; the rest stays.
-    pub(super) fn all_to(code: &'c CodeName) -> Self {
+    /// Gives this version to all clients, and leaves the other settings unchanged.
+    pub(super) fn for_all_clients(code: &'c CodeName) -> Self {
         Self {
             code,
             regions: &[],
             share: None,
-            env: &NO_VALUES,
+            env: &EMPTY_ENV,
             fetch_origins: &[],
             on_error: None,
         }
     }
 
     /// The function of a site after the change.
-    fn applied(&self, function: Option<&Value>) -> Value {
+    fn apply_to(&self, function: Option<&Value>) -> Value {
         let mut function = function.and_then(Value::as_object).cloned().unwrap_or_default();
         let mut set = |name: &str, value: Value| function.insert(name.to_owned(), value);
         if self.regions.is_empty() && self.share.is_none() {
@@ -63,7 +63,7 @@ impl<'c> Change<'c> {
             set("canary", json!([canary]));
         }
         if let Some(on_error) = self.on_error {
-            set("on_error", on_error.word().into());
+            set("on_error", on_error.as_str().into());
         }
         if !self.env.is_empty() {
             let mut env =
@@ -82,32 +82,32 @@ impl<'c> Change<'c> {
     }
 }
 
-impl<'t> Switch<'t> {
+impl<'t> SiteFunction<'t> {
     /// Reads the site from the control plane, or from the edges if only their files have it.
-    pub(super) async fn open(target: &'t Target, site: &str) -> Result<Self, CommandError> {
+    pub(super) async fn fetch(target: &'t Target, site: &str) -> Result<Self, CommandError> {
         let key = format!("site/{site}");
-        let (value, seen) = current(target, &key).await?;
+        let (value, etag) = fetch_effective(target, &key).await?;
         if value.get("origins").is_none() {
             let text =
                 format!("there is no site {site}; the site of `meridian up` is called default");
             return Err(CommandError::Usage(text));
         }
-        Ok(Self { target, key, site: value, seen })
+        Ok(Self { target, key, site: value, etag })
     }
 
     fn function(&self) -> Option<Function> {
         Function::deserialize(self.site.get("function")?).ok()
     }
 
-    /// The version for all clients without another one, if it is in the control plane.
+    /// The version for clients outside of any canary, if it is stored in the control plane.
     pub(super) fn code(&self) -> Option<CodeName> {
         self.function()?.code
     }
 
     /// The clients that get a version.
-    pub(super) fn clients_of(&self, code: &CodeName) -> Option<String> {
+    pub(super) fn describe_clients(&self, code: &CodeName) -> Option<String> {
         let function = self.function()?;
-        let canaries = function.canary.iter().filter(|canary| canary.code == *code).map(clients);
+        let canaries = function.canary.iter().filter(|canary| canary.code == *code).map(describe_canary);
         let canaries: Vec<String> = canaries.collect();
         match (function.code.as_ref() == Some(code), function.canary.is_empty()) {
             (true, true) => Some("all".to_owned()),
@@ -116,18 +116,18 @@ impl<'t> Switch<'t> {
         }
     }
 
-    /// Switches all edges. What another writer has changed meanwhile is not overwritten.
-    pub(super) async fn to(mut self, change: &Change<'_>) -> Result<(), CommandError> {
-        let function = change.applied(self.site.get("function"));
+    /// Writes the change for all edges, without overwriting concurrent changes.
+    pub(super) async fn apply(mut self, change: &Change<'_>) -> Result<(), CommandError> {
+        let function = change.apply_to(self.site.get("function"));
         if let Some(site) = self.site.as_object_mut() {
             site.insert("function".to_owned(), function);
         }
-        write(&self.target.control, &self.key, &self.site, self.seen.as_deref()).await?;
+        write_register(&self.target.control, &self.key, &self.site, self.etag.as_deref()).await?;
         Ok(())
     }
 }
 
-fn clients(canary: &Canary) -> String {
+fn describe_canary(canary: &Canary) -> String {
     let share = canary.share.map(|share| format!("{}%", (share.get() * 1e4).round() / 1e2));
     let regions: Vec<&str> = canary.regions.iter().map(Region::as_str).collect();
     let regions = (!regions.is_empty()).then(|| regions.join(", "));
@@ -146,7 +146,7 @@ mod tests {
         let name = |n: u8| CodeName::from_digest(&[n; 32]);
         let (one, two) = (name(1), name(2));
         let first =
-            Change { on_error: Some(OnErrorArg::Pass), ..Change::all_to(&one) }.applied(None);
+            Change { on_error: Some(OnErrorArg::Pass), ..Change::for_all_clients(&one) }.apply_to(None);
         assert_eq!(first, json!({"code": one, "canary": [], "file": null, "on_error": "pass"}));
 
         let (env, regions) = ([("A".to_owned(), "b".to_owned())].into(), ["nrt".parse().unwrap()]);
@@ -154,14 +154,14 @@ mod tests {
             env: &env,
             regions: &regions,
             share: Some(Ratio::new(0.5)),
-            ..Change::all_to(&two)
+            ..Change::for_all_clients(&two)
         };
-        let canary = canary.applied(Some(&first));
+        let canary = canary.apply_to(Some(&first));
         let function = Function::deserialize(&canary).unwrap();
         assert_eq!((function.code.as_ref(), &function.env), (Some(&one), &env));
-        assert_eq!(clients(&function.canary[0]), "50% in nrt");
+        assert_eq!(describe_canary(&function.canary[0]), "50% in nrt");
 
-        let all = Function::deserialize(Change::all_to(&two).applied(Some(&canary))).unwrap();
+        let all = Function::deserialize(Change::for_all_clients(&two).apply_to(Some(&canary))).unwrap();
         assert_eq!((all.code, all.canary, all.env), (Some(two), vec![], env));
     }
 }
