@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use meridian_config::hex;
 use meridian_config::shared::Log;
-use meridian_console::cluster::{Cluster as Shown, Describe, Node, Role};
-use meridian_console::loads::LoadCommand;
+use meridian_console::cluster::{Cluster as Shown, DescribeCluster, Node, Role};
+use meridian_console::load_tests::LoadCommand;
 use meridian_console::{Settings, bind};
 use meridian_control::joins::directory::NodeDirectory;
 use meridian_control_node::tokens::read_secret;
@@ -54,13 +54,13 @@ pub(crate) fn run_console(args: &ConsoleArgs) -> Result<(), CommandError> {
         hosts: args.host.clone(),
         key: key.clone(),
         describe,
-        web: args.web.clone(),
+        web_dir: args.web.clone(),
         describe_at: Arc::new(describe_local),
-        left: args.supervised.then(|| args.dir.join("data/console.json")), // `up` restarts the console
+        recovery_file: args.supervised.then(|| args.dir.join("data/console.json")), // `up` restarts the console
         load: load_command(args),
         // The nodes of `up` use plain HTTP with the console, so a CA variable meant for other
         // clusters must not prevent its start.
-        trusted: if args.supervised { None } else { load_cluster_ca().map_err(CommandError::Usage)? },
+        ca: if args.supervised { None } else { load_cluster_ca().map_err(CommandError::Usage)? },
     };
     runtime(1)?.block_on(async {
         let mut signals =
@@ -114,7 +114,7 @@ pub(crate) fn new_key() -> String {
 }
 
 /// Returns the callback that describes the cluster to the console.
-fn cluster_source(args: &ConsoleArgs) -> Result<Describe, CommandError> {
+fn cluster_source(args: &ConsoleArgs) -> Result<DescribeCluster, CommandError> {
     if args.supervised {
         let dir = args.dir.clone(); // `cluster.json` appears once all nodes are ready
         return Ok(Arc::new(move || describe_local(&dir)));
@@ -124,7 +124,7 @@ fn cluster_source(args: &ConsoleArgs) -> Result<Describe, CommandError> {
 
 /// Returns the callback that describes a running cluster: the one in the directory `dir`, or behind
 /// `controls`.
-pub(crate) fn running_source(dir: &Path, controls: &[String]) -> Result<Describe, CommandError> {
+pub(crate) fn running_source(dir: &Path, controls: &[String]) -> Result<DescribeCluster, CommandError> {
     if !controls.is_empty() {
         let cluster = describe_replicas(controls)?;
         return Ok(Arc::new(move || Some(cluster.clone())));

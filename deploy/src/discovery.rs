@@ -10,7 +10,7 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use meridian_console::cluster::LAB_HOME;
+use meridian_console::cluster::LAB_DIR_PREFIX;
 use meridian_control_node::sys::platform::list_open_files;
 
 use crate::cli::target::DEFAULT_DIR;
@@ -55,7 +55,7 @@ fn cluster_dirs(files: &[PathBuf]) -> BTreeSet<PathBuf> {
 
 fn is_lab_dir(dir: &Path) -> bool {
     let home = dir.parent().and_then(Path::file_name);
-    home.is_some_and(|name| name.to_string_lossy().starts_with(LAB_HOME))
+    home.is_some_and(|name| name.to_string_lossy().starts_with(LAB_DIR_PREFIX))
 }
 
 #[cfg(test)]

@@ -1,16 +1,16 @@
-//! What has changed between two looks at the cluster: the events `change`. Pure.
+//! Computes the `change` events from two snapshots of the cluster. No I/O.
 
 use std::collections::BTreeMap;
 
 use meridian_control_wire::EdgeView;
 use serde::Serialize;
 
-use crate::view::View;
+use crate::view::ClusterView;
 
-/// A change.
+/// A state change in the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Change {
-    /// `breaker`, `node`, `region`, `purge` or `config`.
+    /// `breaker_state`, `node`, `region`, `purge` or `config`.
     pub what: &'static str,
     /// The edge, node, region, purge or register.
     pub of: String,
@@ -24,31 +24,31 @@ impl Change {
     }
 }
 
-/// The changes of nodes and regions. One that is new has not changed.
-pub(crate) fn changes(before: &View, now: &View) -> Vec<Change> {
-    let mut found = Vec::new();
+/// The changes of nodes and regions. A new node or region is not reported.
+pub(crate) fn diff_views(before: &ClusterView, now: &ClusterView) -> Vec<Change> {
+    let mut changes = Vec::new();
     for node in &now.nodes {
-        let known = before.nodes.iter().find(|known| known.name == node.name);
-        if known.is_some_and(|known| known.state != node.state) {
-            found.push(Change::new("node", &node.name, node.state.word()));
+        let previous = before.nodes.iter().find(|previous| previous.name == node.name);
+        if previous.is_some_and(|previous| previous.state != node.state) {
+            changes.push(Change::new("node", &node.name, node.state.as_str()));
         }
     }
     for region in &now.regions {
-        let known = before.regions.iter().find(|known| known.region == region.region);
-        let Some(known) = known else { continue };
-        if known.intent != region.intent {
-            found.push(Change::new("region", &region.region, region.intent));
+        let previous = before.regions.iter().find(|previous| previous.region == region.region);
+        let Some(previous) = previous else { continue };
+        if previous.intent != region.intent {
+            changes.push(Change::new("region", &region.region, region.intent));
         }
-        if known.cut != region.cut {
+        if previous.cut != region.cut {
             let to = if region.cut { "cut" } else { "healed" };
-            found.push(Change::new("region", &region.region, to));
+            changes.push(Change::new("region", &region.region, to));
         }
     }
-    found
+    changes
 }
 
-/// The state of the breakers of an edge in one word; `None` if it does not tell it.
-fn breaker(edge: &EdgeView) -> Option<&'static str> {
+/// The combined state of an edge's breakers; `None` if the edge does not report it.
+fn breaker_state(edge: &EdgeView) -> Option<&'static str> {
     Some(match (edge.breakers_open?, edge.breakers_half_open?) {
         (1.., _) => "open",
         (0, 1..) => "half_open",
@@ -57,12 +57,12 @@ fn breaker(edge: &EdgeView) -> Option<&'static str> {
 }
 
 /// The changes of breakers.
-pub(crate) fn breakers(
+pub(crate) fn diff_breakers(
     before: &BTreeMap<String, EdgeView>,
     now: &BTreeMap<String, EdgeView>,
 ) -> Vec<Change> {
     let changed = now.iter().filter_map(|(name, edge)| {
-        let (before, now) = (breaker(before.get(name)?)?, breaker(edge)?);
+        let (before, now) = (breaker_state(before.get(name)?)?, breaker_state(edge)?);
         (before != now).then(|| Change::new("breaker", name, now))
     });
     changed.collect()
@@ -70,10 +70,10 @@ pub(crate) fn breakers(
 
 #[cfg(test)]
 mod tests {
-    use super::{Change, changes};
-    use crate::view::{NodeState, NodeView, RegionView, Spot, View};
+    use super::{Change, diff_views};
+    use crate::view::{NodeState, NodeView, RegionView, GeoLocation, ClusterView};
 
-    fn cluster(state: NodeState, intent: &'static str, cut: bool) -> View {
+    fn cluster(state: NodeState, intent: &'static str, cut: bool) -> ClusterView {
         let node = NodeView {
             name: "fra-1".to_owned(),
             role: "edge",
@@ -83,23 +83,23 @@ mod tests {
             admin: None,
         };
         let region = "fra".to_owned();
-        let region = RegionView { region, spot: Spot::default(), state: "healthy", intent, cut };
-        View { nodes: vec![node], regions: vec![region], ..View::default() }
+        let region = RegionView { region, spot: GeoLocation::default(), state: "healthy", intent, cut };
+        ClusterView { nodes: vec![node], regions: vec![region], ..ClusterView::default() }
     }
 
     #[test]
     fn tells_what_has_changed() {
         let usual = || cluster(NodeState::Healthy, "active", false);
-        assert_eq!(changes(&View::default(), &usual()), [], "it was only not known");
-        assert_eq!(changes(&usual(), &usual()), []);
+        assert_eq!(diff_views(&ClusterView::default(), &usual()), [], "it was only not known");
+        assert_eq!(diff_views(&usual(), &usual()), []);
         let now = cluster(NodeState::Unreachable, "drained", true);
         let want = [
             ("node", "fra-1", "unreachable"),
             ("region", "fra", "drained"),
             ("region", "fra", "cut"),
         ];
-        assert_eq!(changes(&usual(), &now), want.map(|(what, of, to)| Change::new(what, of, to)));
-        let healed = changes(&now, &usual());
+        assert_eq!(diff_views(&usual(), &now), want.map(|(what, of, to)| Change::new(what, of, to)));
+        let healed = diff_views(&now, &usual());
         assert_eq!(healed.last(), Some(&Change::new("region", "fra", "healed")));
     }
 }

@@ -1,13 +1,14 @@
-//! What the program knows of the cluster: its nodes, and where they are. Their state comes from the nodes.
+//! The topology of the cluster: its nodes and their addresses. Their state is fetched from the
+//! nodes.
 
 use std::fmt;
 use std::path::Path;
 use std::sync::Arc;
 
-/// How the names of folders begin in which experiments have clusters of their own.
-pub const LAB_HOME: &str = "meridian-lab-";
+/// Name prefix of the directories in which experiments run their own clusters.
+pub const LAB_DIR_PREFIX: &str = "meridian-lab-";
 
-/// The cluster.
+/// The topology and tokens of a cluster.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Cluster {
     /// `cp`, `ap`, or both by class of data.
@@ -22,17 +23,18 @@ pub struct Cluster {
     pub edge_token: Option<String>,
     /// The token for edges that require one for reads.
     pub read_token: Option<String>,
-    /// The nodes that are known beforehand. Edges may be missing: control replicas know them, too.
+    /// The nodes that are known in advance. Edges may be missing: they are also discovered through
+    /// the control replicas.
     pub nodes: Vec<Node>,
 }
 
 /// Describes the cluster as it is now; `None` while it is not known.
-pub type Describe = Arc<dyn Fn() -> Option<Cluster> + Send + Sync>;
+pub type DescribeCluster = Arc<dyn Fn() -> Option<Cluster> + Send + Sync>;
 
-/// Describes the cluster that `meridian up --dir` runs in a folder; `None` until it is ready.
-pub type DescribeAt = Arc<dyn Fn(&Path) -> Option<Cluster> + Send + Sync>;
+/// Describes the cluster that `meridian up --dir` runs in a directory; `None` until it is ready.
+pub type DescribeClusterAt = Arc<dyn Fn(&Path) -> Option<Cluster> + Send + Sync>;
 
-/// Without the tokens, which no log may contain.
+/// Omits the tokens, which must not be logged.
 impl fmt::Debug for Cluster {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Cluster").field("nodes", &self.nodes).finish_non_exhaustive()
@@ -57,19 +59,19 @@ pub struct Node {
 /// The role of a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Role {
-    /// It sends clients to the nearest edge.
+    /// A front door, which sends clients to the nearest edge.
     Front,
     /// A control replica.
     Control,
-    /// It has the content.
+    /// An origin server.
     Origin,
-    /// It caches.
+    /// An edge cache.
     Edge,
 }
 
 impl Role {
-    /// The word in JSON and on the command line.
-    pub const fn word(self) -> &'static str {
+    /// Its name in JSON and on the command line.
+    pub const fn as_str(self) -> &'static str {
         match self {
             Self::Front => "front",
             Self::Control => "control",

@@ -15,12 +15,12 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::task::JoinSet;
 
-use crate::calls::{Calls, State};
+use crate::node_client::{NodeClient, ReadConsistency};
 use crate::cluster::Role;
 use crate::nodes::Nodes;
 use crate::outage::{Edge, EdgeApi};
 
-/// The largest response of one edge, in bytes.
+/// Max response size of one edge, in bytes.
 const MAX_RESPONSE: usize = 8 << 20;
 
 const NO_LISTENER: &str = "it has no admin listener";
@@ -28,7 +28,7 @@ const NO_LISTENER: &str = "it has no admin listener";
 /// The admin listener of one edge.
 #[derive(Clone)]
 pub(crate) struct EdgeAdmin {
-    calls: Arc<Calls>,
+    client: Arc<NodeClient>,
     url: Option<String>,
     token: Option<HeaderValue>,
     timeout: Duration,
@@ -42,7 +42,7 @@ pub(crate) fn list_edges(nodes: &Nodes, timeout: Duration) -> Vec<Edge<EdgeAdmin
         name: node.name.clone(),
         region: node.region.as_ref().unwrap_or(&node.name).clone(),
         api: EdgeAdmin {
-            calls: nodes.calls.clone(),
+            client: nodes.client.clone(),
             url: node.api.clone(),
             token: token.clone(),
             timeout,
@@ -54,7 +54,7 @@ pub(crate) fn list_edges(nodes: &Nodes, timeout: Duration) -> Vec<Edge<EdgeAdmin
 /// The response or the error of each edge, sorted by name.
 pub(crate) type Responses<T> = Vec<(String, Result<T, String>)>;
 
-/// Runs `call` for all edges at once.
+/// Runs `call` for all edges concurrently.
 pub(crate) async fn call_edges<T, F>(
     nodes: &Nodes,
     timeout: Duration,
@@ -82,8 +82,8 @@ impl EdgeAdmin {
     /// Needs at most the read token.
     pub(crate) async fn get_status(&self) -> Result<EdgeStatus, String> {
         let url = self.url.as_ref().ok_or(NO_LISTENER)?;
-        let status = self.calls.get(Role::Edge, url, "/v1/status", State::Own, self.timeout).await;
-        status.map_err(|failure| failure.to_string())
+        let status = self.client.get_json(Role::Edge, url, "/v1/status", ReadConsistency::Local, self.timeout).await;
+        status.map_err(|error| error.to_string())
     }
 
     pub(crate) async fn call<T: DeserializeOwned>(
@@ -98,8 +98,8 @@ impl EdgeAdmin {
             head = head.header(AUTHORIZATION, token);
         }
         let request = head.body(body).map_err(|error| error.to_string())?;
-        let response = self.calls.send(Role::Edge, url, request, MAX_RESPONSE, self.timeout).await;
-        let response = response.map_err(|failure| failure.to_string())?;
+        let response = self.client.send(Role::Edge, url, request, MAX_RESPONSE, self.timeout).await;
+        let response = response.map_err(|error| error.to_string())?;
         if response.status() == StatusCode::UNAUTHORIZED && self.token.is_none() {
             return Err(
                 "it requires a token: start the console with MERIDIAN_ADMIN_TOKEN".to_owned()

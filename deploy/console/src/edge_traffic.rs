@@ -24,7 +24,7 @@ use crate::traffic::{Report, Unreachable, merge};
 /// Well below the five seconds after which an edge stops recording its tail.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Lines in one response of the tail. Older ones count as lost.
+/// Max lines in one response of the tail. Older lines are reported as lost.
 const MAX_LINES: usize = 500;
 
 const FILTERS: [&str; 6] = ["site", "outcome", "cause", "status", "path", "client"];
@@ -54,15 +54,15 @@ struct EdgeLine {
 pub(crate) async fn fetch_report(nodes: &Nodes, query: &str) -> Result<Report, Problem> {
     let mut parameters = parse_query(query, &["site", "top", "minutes"])?;
     for (name, value) in parameters.iter().filter(|(name, _)| **name != "site") {
-        value.parse::<u16>().map_err(|error| refuse_query(format!("{name}={value}: {error}")))?;
+        value.parse::<u16>().map_err(|error| bad_query(format!("{name}={value}: {error}")))?;
     }
-    let mut responses = ask_edges(nodes, |_| build_target("/v1/traffic", &parameters)).await;
+    let mut responses = query_edges(nodes, |_| build_target("/v1/traffic", &parameters)).await;
     // Edges report the evidence that advice needs only for a named site.
     if !parameters.contains_key("site")
         && let Some(site) = find_only_site(&responses)
     {
         parameters.insert("site", site);
-        responses = ask_edges(nodes, |_| build_target("/v1/traffic", &parameters)).await;
+        responses = query_edges(nodes, |_| build_target("/v1/traffic", &parameters)).await;
     }
     Ok(merge(responses, parameters.get("site").map(String::as_str)))
 }
@@ -71,7 +71,7 @@ pub(crate) async fn fetch_report(nodes: &Nodes, query: &str) -> Result<Report, P
 pub(crate) async fn poll_tail(nodes: &Nodes, query: &str) -> Result<Tail, Problem> {
     let mut filters = parse_query(query, &[FILTERS.as_slice(), &["from"]].concat())?;
     let positions = parse_positions(&filters.remove("from").unwrap_or_default())?;
-    let responses = ask_edges(nodes, |edge| {
+    let responses = query_edges(nodes, |edge| {
         let mut parameters = filters.clone();
         parameters.extend(positions.get(edge).map(|position| ("from", position.to_string())));
         build_target("/v1/traffic/tail", &parameters)
@@ -79,11 +79,11 @@ pub(crate) async fn poll_tail(nodes: &Nodes, query: &str) -> Result<Tail, Proble
     Ok(merge_tails(responses.await, &positions))
 }
 
-/// What the edges would answer during an origin outage, for the URLs in their top lists.
+/// What the edges would serve during an origin outage, for the URLs in their top lists.
 pub(crate) async fn fetch_outage(nodes: &Nodes, query: &str) -> Result<outage::Report, Problem> {
     let mut parameters = parse_query(query, &["site", "after"])?;
     let after = parameters.get("after").map(|text| humantime::parse_duration(text)).transpose();
-    let after = after.map_err(|error| refuse_query(format!("after: {error}")))?;
+    let after = after.map_err(|error| bad_query(format!("after: {error}")))?;
     let options = Options {
         site: parameters.remove("site"),
         after_seconds: after.unwrap_or_default().as_secs(),
@@ -93,7 +93,7 @@ pub(crate) async fn fetch_outage(nodes: &Nodes, query: &str) -> Result<outage::R
     Ok(build_report(&list_edges(nodes, QUERY_TIMEOUT), options).await)
 }
 
-/// Unknown names are refused, as a misspelt filter would silently match everything.
+/// Unknown names are rejected, as a misspelt filter would silently match everything.
 pub(crate) fn parse_query<'n>(
     query: &str,
     names: &[&'n str],
@@ -102,7 +102,7 @@ pub(crate) fn parse_query<'n>(
     for param in parse_params(query) {
         let name = param.name;
         let name = names.iter().find(|known| **known == name).ok_or_else(|| {
-            refuse_query(format!("unknown parameter {name:?}: use {}", names.join(", ")))
+            bad_query(format!("unknown parameter {name:?}: use {}", names.join(", ")))
         })?;
         let value = param.decode_value_lossy(Plus::Space);
         if !value.is_empty() {
@@ -119,10 +119,10 @@ fn parse_positions(from: &str) -> Result<BTreeMap<String, u64>, Problem> {
         Some((edge.to_owned(), position.parse().ok()?))
     };
     let positions: Option<_> = from.split_terminator(',').map(parse).collect();
-    positions.ok_or_else(|| refuse_query("from must be the `next` of the last response".to_owned()))
+    positions.ok_or_else(|| bad_query("from must be the `next` of the last response".to_owned()))
 }
 
-fn refuse_query(detail: String) -> Problem {
+fn bad_query(detail: String) -> Problem {
     Problem::new(Code::BadRequest, detail)
 }
 
@@ -134,7 +134,7 @@ fn build_target(path: &str, parameters: &BTreeMap<&str, String>) -> String {
     if query.is_empty() { path.to_owned() } else { format!("{path}?{query}") }
 }
 
-async fn ask_edges<T>(nodes: &Nodes, target_for: impl Fn(&str) -> String) -> Responses<T>
+async fn query_edges<T>(nodes: &Nodes, target_for: impl Fn(&str) -> String) -> Responses<T>
 where
     T: DeserializeOwned + Send + 'static,
 {
@@ -169,7 +169,7 @@ fn merge_tails(responses: Responses<TailPage>, positions: &BTreeMap<String, u64>
             }
         }
     }
-    tail.lines.sort_by_key(|one| one.line.at_ms);
+    tail.lines.sort_by_key(|entry| entry.line.at_ms);
     let excess = tail.lines.len().saturating_sub(MAX_LINES);
     tail.lines.drain(..excess);
     tail.lost = tail.lost.saturating_add(excess as u64);

@@ -1,4 +1,4 @@
-//! What the pages show of all edges together: their stores, and the origins as they see them.
+//! Views that combine all edges: their cache usage, and the state of the origins as they see it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,15 +8,15 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use tokio::task::JoinSet;
 
-use crate::calls::State;
+use crate::node_client::ReadConsistency;
 use crate::cluster::Role;
-use crate::nodes::{Known, Nodes};
+use crate::nodes::{Topology, Nodes};
 
-/// Edges that are asked for their view of the origins.
+/// Max edges that are queried for their view of the origins.
 const MAX_EDGES: usize = 12;
 
-/// Time limit for all of them.
-const PATIENCE: Duration = Duration::from_millis(900);
+/// Timeout of these queries, which run concurrently.
+const TIMEOUT: Duration = Duration::from_millis(900);
 
 /// The caches of the edges.
 #[derive(Debug, Serialize, JsonSchema)]
@@ -42,36 +42,36 @@ struct EdgeOrigins {
     origins: Vec<OriginStatus>,
 }
 
-/// What each edge has stored, by its last heartbeat.
-pub(crate) fn stores(nodes: &Nodes) -> StoresView {
-    let Known { edges, .. } = nodes.known();
+/// The cache usage of each edge, from its last heartbeat.
+pub(crate) fn cache_usage(nodes: &Nodes) -> StoresView {
+    let Topology { edges, .. } = nodes.topology();
     StoresView {
         stores: edges.iter().map(|(name, edge)| (name.clone(), edge.store_bytes)).collect(),
     }
 }
 
-/// Asks edges for their view of the origins. Those that do not answer are absent.
-pub(crate) async fn origins(nodes: &Nodes) -> OriginsView {
-    let Known { cluster, edges, .. } = nodes.known();
+/// Queries edges for their view of the origins. Edges that do not respond are omitted.
+pub(crate) async fn fetch_origins(nodes: &Nodes) -> OriginsView {
+    let Topology { cluster, edges, .. } = nodes.topology();
     let is_open = |name: &str| {
         let open = edges.get(name).and_then(|edge| edge.breakers_open);
         open.is_some_and(|open| open > 0)
     };
-    let mut asked: Vec<_> = cluster.nodes.iter().filter(|node| node.role == Role::Edge).collect();
-    asked.sort_by_key(|node| !is_open(&node.name)); // else in their order
-    let more = asked.len().saturating_sub(MAX_EDGES);
-    let mut asking = JoinSet::new();
-    for (at, node) in asked.into_iter().take(MAX_EDGES).enumerate() {
-        let (calls, api) = (nodes.calls.clone(), node.api.clone().unwrap_or_default());
-        asking.spawn(async move {
+    let mut targets: Vec<_> = cluster.nodes.iter().filter(|node| node.role == Role::Edge).collect();
+    targets.sort_by_key(|node| !is_open(&node.name)); // open breakers first, otherwise in order
+    let more = targets.len().saturating_sub(MAX_EDGES);
+    let mut tasks = JoinSet::new();
+    for (index, node) in targets.into_iter().take(MAX_EDGES).enumerate() {
+        let (client, api) = (nodes.client.clone(), node.api.clone().unwrap_or_default());
+        tasks.spawn(async move {
             let path = "/v1/status";
-            let status = calls.get::<EdgeStatus>(Role::Edge, &api, path, State::Own, PATIENCE);
-            (at, status.await.ok())
+            let status = client.get_json::<EdgeStatus>(Role::Edge, &api, path, ReadConsistency::Local, TIMEOUT);
+            (index, status.await.ok())
         });
     }
-    let mut answers: Vec<_> = asking.join_all().await;
-    answers.sort_by_key(|(at, _)| *at);
-    let answers = answers.into_iter().filter_map(|(_, status)| status);
-    let edges = answers.map(|EdgeStatus { name, origins, .. }| EdgeOrigins { edge: name, origins });
+    let mut responses: Vec<_> = tasks.join_all().await;
+    responses.sort_by_key(|(index, _)| *index);
+    let responses = responses.into_iter().filter_map(|(_, status)| status);
+    let edges = responses.map(|EdgeStatus { name, origins, .. }| EdgeOrigins { edge: name, origins });
     OriginsView { edges: edges.collect(), more }
 }

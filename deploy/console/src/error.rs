@@ -3,10 +3,10 @@
 use std::io;
 use std::net::SocketAddr;
 
-/// See the module.
+/// An error that prevents the console from starting.
 #[derive(Debug, thiserror::Error)]
 pub enum ConsoleError {
-    /// Its address cannot be used.
+    /// The listen address cannot be bound.
     #[error("cannot listen at {address}")]
     Listen {
         /// The address.

@@ -35,9 +35,9 @@ use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 use tokio_util::task::TaskTracker;
 
-use crate::answers::Answers;
-use crate::cluster::{LAB_HOME, Role};
-use crate::feed::Feed;
+use crate::subscriptions::Subscriptions;
+use crate::cluster::{LAB_DIR_PREFIX, Role};
+use crate::event_feed::EventFeed;
 use crate::lab::breaker::Breaker;
 use crate::lab::cluster::{LabCluster, Launcher};
 use crate::lab::experiment::{Experiment, unknown_step};
@@ -47,7 +47,7 @@ use crate::lab::record::{Cell, LabView, Note, Record};
 use crate::lab::stale_pages::StalePages;
 use crate::lab::undo::UndoFile;
 use crate::nodes::Nodes;
-use crate::view::Broken;
+use crate::view::ActiveFault;
 
 /// An experiment ends when no page has shown it for this long.
 const UNVIEWED_TIMEOUT: Duration = Duration::from_secs(45);
@@ -55,7 +55,7 @@ const UNVIEWED_TIMEOUT: Duration = Duration::from_secs(45);
 /// An experiment ends this long after its last step.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// Between checks of these timeouts, and between attempts to undo faults.
+/// Interval between checks of these timeouts, and between attempts to undo faults.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Polls between two removals of the directories that killed consoles have left.
@@ -64,7 +64,7 @@ const CLEANUP_EVERY: u32 = 10;
 /// Attempts to undo a fault: a busy node responds late, and a killed one restarts.
 const MAX_TRIES: u32 = 5;
 
-/// An experiment, its variants, and the rows of its notes.
+/// An experiment, its variants, and the row labels of its findings table.
 struct Spec {
     name: &'static str,
     variants: &'static [&'static str],
@@ -81,7 +81,7 @@ const EXPERIMENTS: [Spec; 4] = [
 /// The body of `POST /v1/lab`.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct LabOrder {
+#[schemars(rename = "LabOrder")] pub(crate) struct StartRequest {
     /// `cap`, `copies`, `orders` or `breaker`.
     experiment: String,
     /// The variant to run, such as `ap`; the first one by default.
@@ -92,13 +92,13 @@ pub(crate) struct LabOrder {
 /// The body of `POST /v1/lab/ID/steps`.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct StepOrder {
+#[schemars(rename = "StepOrder")] pub(crate) struct StepRequest {
     /// The name of one of its steps.
     step: String,
 }
 
 enum Command {
-    Start(LabOrder),
+    Start(StartRequest),
     Step(String),
     End,
 }
@@ -108,8 +108,8 @@ pub(crate) struct Lab {
     launcher: Launcher,
     /// The console's main cluster.
     nodes: Arc<Nodes>,
-    feed: Arc<Feed>,
-    answers: Arc<Answers>,
+    feed: Arc<EventFeed>,
+    subscriptions: Arc<Subscriptions>,
     /// Tasks that run a [`Command`].
     steps: TaskTracker,
     /// Background traffic of experiments.
@@ -120,7 +120,7 @@ pub(crate) struct Lab {
 
 #[derive(Default)]
 struct State {
-    /// Of the last experiment, also after its end.
+    /// The record of the last experiment; it stays after the experiment ends.
     record: Option<Arc<Record>>,
     /// Taken out while a step runs.
     running: Option<Running>,
@@ -128,8 +128,8 @@ struct State {
     is_busy: bool,
     viewed_at: Option<Instant>,
     stepped_at: Option<Instant>,
-    broken: Vec<Broken>,
-    /// The notes of each experiment.
+    faults: Vec<ActiveFault>,
+    /// The findings table of each experiment.
     notes: BTreeMap<&'static str, Vec<Note>>,
 }
 
@@ -159,15 +159,15 @@ impl Lab {
     pub(crate) fn new(
         launcher: Launcher,
         nodes: Arc<Nodes>,
-        feed: Arc<Feed>,
-        answers: Arc<Answers>,
+        feed: Arc<EventFeed>,
+        subscriptions: Arc<Subscriptions>,
         undo_path: Option<PathBuf>,
     ) -> Arc<Self> {
         Arc::new(Self {
             launcher,
             nodes,
             feed,
-            answers,
+            subscriptions,
             steps: TaskTracker::new(),
             clients: TaskTracker::new(),
             undo_file: UndoFile(undo_path),
@@ -180,8 +180,8 @@ impl Lab {
     }
 
     /// The faults that the running experiment has injected into the main cluster.
-    pub(crate) fn active_faults(&self) -> Vec<Broken> {
-        self.state().broken.clone()
+    pub(crate) fn active_faults(&self) -> Vec<ActiveFault> {
+        self.state().faults.clone()
     }
 
     /// Call after all links were healed outside the lab, so that an experiment learns that its cut
@@ -224,14 +224,14 @@ impl Lab {
     }
 
     /// Ends the running experiment first.
-    pub(crate) async fn start(self: &Arc<Self>, request: LabOrder) -> Result<LabView, Problem> {
+    pub(crate) async fn start(self: &Arc<Self>, request: StartRequest) -> Result<LabView, Problem> {
         self.run_exclusive(Command::Start(request)).await
     }
 
     pub(crate) async fn step(
         self: &Arc<Self>,
         id: &str,
-        request: StepOrder,
+        request: StepRequest,
     ) -> Result<LabView, Problem> {
         self.view_by_id(id)?;
         self.run_exclusive(Command::Step(request.step)).await
@@ -267,7 +267,7 @@ impl Lab {
         self.view().ok_or_else(|| Problem::new(Code::NotFound, "there is no experiment"))
     }
 
-    async fn start_experiment(&self, request: &LabOrder) -> Result<(), Problem> {
+    async fn start_experiment(&self, request: &StartRequest) -> Result<(), Problem> {
         let spec = EXPERIMENTS.iter().find(|spec| spec.name == request.experiment.trim());
         let names = || EXPERIMENTS.map(|spec| spec.name).join(", ");
         let unknown =
@@ -309,14 +309,14 @@ impl Lab {
     /// The main cluster if it suits the experiment, or else a new private one.
     async fn select_cluster(&self, spec: &Spec, variant: &str) -> Result<LabCluster, Problem> {
         let main = self.nodes.cluster();
-        let has =
+        let count_role =
             |role| main.nodes.iter().filter(|node| node.role == role && node.api.is_some()).count();
-        let fits = match spec.name {
-            "cap" => main.consistency == variant && main.net.is_some() && has(Role::Control) >= 3,
-            "orders" => has(Role::Origin) > 0 && has(Role::Edge) > 0,
-            _ => false, // real visitors would get old pages and errors
+        let is_suitable = match spec.name {
+            "cap" => main.consistency == variant && main.net.is_some() && count_role(Role::Control) >= 3,
+            "orders" => count_role(Role::Origin) > 0 && count_role(Role::Edge) > 0,
+            _ => false, // real visitors would get stale pages and errors
         };
-        if fits {
+        if is_suitable {
             return Ok(LabCluster::attach(Arc::clone(&self.nodes)));
         }
         let is_cap = spec.name == "cap";
@@ -327,7 +327,7 @@ impl Lab {
                 "breaker" => breaker::prepare_cluster(dir, variant)?,
                 _ => Vec::new(),
             };
-            let replicas = if is_cap { "3" } else { "1" }; // one is ready sooner
+            let replicas = if is_cap { "3" } else { "1" }; // a single replica starts faster
             let size = ["--replicas", replicas, "--consistency"].map(str::to_owned);
             Ok(size.into_iter().chain([consistency]).chain(extra).collect())
         })
@@ -358,7 +358,7 @@ impl Lab {
             next: None,
             notes,
         };
-        Record::new(Arc::clone(&self.answers), column, view)
+        Record::new(Arc::clone(&self.subscriptions), column, view)
     }
 
     async fn create_experiment(
@@ -390,13 +390,13 @@ impl Lab {
                 step.command += &format!(" --dir {dir}");
             }
         }
-        let broken = if running.cluster.is_private() {
+        let faults = if running.cluster.is_private() {
             Vec::new()
         } else {
             running.experiment.active_faults()
         };
         let mut state = self.state();
-        state.broken = broken;
+        state.faults = faults;
         state.running = Some(running);
         let record = state.record.clone();
         drop(state);
@@ -456,7 +456,7 @@ impl Lab {
         drop(running.experiment); // stops its background traffic
         running.cluster.stop().await;
         let mut state = self.state();
-        state.broken.clear();
+        state.faults.clear();
         let record = state.record.clone();
         if let Some(record) = record {
             record.update(|view| (view.running, view.steps, view.next) = (false, Vec::new(), None));
@@ -505,7 +505,7 @@ impl Lab {
         for tick in 0_u32.. {
             if tick % CLEANUP_EVERY == 0
                 && let Err(error) =
-                    spawn_blocking(|| remove_abandoned(&env::temp_dir(), LAB_HOME)).await
+                    spawn_blocking(|| remove_abandoned(&env::temp_dir(), LAB_DIR_PREFIX)).await
             {
                 tracing::error!(%error, "removing old folders failed");
             }

@@ -1,43 +1,45 @@
-//! The console: a web page that shows the running cluster and changes it.
+//! The console: a web UI that shows the running cluster and changes it.
 //!
-//! - [`cluster`] what the program knows of the cluster · [`error`] why the console cannot start
-//! - [`mod@watch`] looks at the cluster each second: `gather` asks the nodes · [`view`] their state ·
-//!   [`figures`] what clients got · [`changes`] what is new
-//! - `service` answers requests by the table in `routes` · `access` who may ask · `files` the page · `state` what
-//!   requests share
-//! - `feed` the live stream · `answers` what it repeats of the API · `ask` a request as a client · `nodes` hands
-//!   requests on to nodes · `edges` what they say together · `cuts` the links between regions · [`loads`] load
-//!   tests · `lab` experiments · `calls` connections to nodes
-//! - `edge_traffic` fetches the traffic reports and the tails of all edges, through `edge_admin` · [`outage`] what
-//!   survives an origin outage · `sites` the editor of sites
+//! - [`cluster`] the topology · [`error`] startup errors
+//! - [`mod@watch`] samples the cluster each second: `poller` polls the nodes · [`view`] their state
+//!   · [`request_rates`] requests per second · [`changes`] state changes
+//! - `service` handles requests by the table in `routes` · `access` access control · `assets`
+//!   static files · `state` shared state
+//! - `event_feed` the event stream · `subscriptions` API paths that streams watch · `test_request`
+//!   a request as a client · `nodes` proxies requests to nodes · `edges` views of all edges ·
+//!   `partitions` the links between regions · [`load_tests`] load tests · `lab` experiments ·
+//!   `node_client` connections to nodes
+//! - `edge_traffic` fetches the traffic reports and the tails of all edges, through `edge_admin` ·
+//!   [`outage`] what survives an origin outage · `sites` the site editor
 //!
 //! # Invariants
-//! - Every change needs the key of this start. Without it only a browser on this machine may read.
-//! - The token of the cluster never leaves this process towards a browser.
+//! - Every change needs the key of this console process. Without it, only a browser on this machine
+//!   may read.
+//! - The cluster's token is never sent to a browser.
 //!
-//! Absent on purpose: data of its own. All that it shows comes from the nodes.
+//! The console stores no data of its own: everything that it shows comes from the nodes.
 
 pub mod changes;
 pub mod cluster;
 pub mod error;
-pub mod figures;
-pub mod loads;
+pub mod request_rates;
+pub mod load_tests;
 pub mod outage;
 pub mod traffic;
 pub mod view;
 pub mod watch;
 
 mod access;
-mod answers;
-mod ask;
-mod calls;
-mod cuts;
+mod subscriptions;
+mod test_request;
+mod node_client;
+mod partitions;
 mod edge_admin;
 mod edge_traffic;
 mod edges;
-mod feed;
-mod files;
-mod gather;
+mod event_feed;
+mod assets;
+mod poller;
 mod lab;
 mod nodes;
 mod routes;
@@ -60,66 +62,67 @@ use meridian_control_node::sys::{self, TcpListener};
 use serde::Serialize;
 use tokio_util::sync::CancellationToken;
 
-use crate::access::Access;
-use crate::answers::Answers;
-use crate::calls::Calls;
+use crate::access::AccessControl;
+use crate::subscriptions::Subscriptions;
+use crate::node_client::NodeClient;
 use crate::changes::Change;
-use crate::cluster::{Describe, DescribeAt};
+use crate::cluster::{DescribeCluster, DescribeClusterAt};
 use crate::error::ConsoleError;
-use crate::feed::{CHANGE, CLUSTER, Feed, SECOND};
-use crate::figures::Counts;
-use crate::files::Files;
+use crate::event_feed::{CHANGE_EVENT, CLUSTER_EVENT, EventFeed, SECOND_EVENT};
+use crate::request_rates::RequestCounts;
+use crate::assets::Assets;
 use crate::lab::Lab;
 use crate::lab::cluster::Launcher;
-use crate::loads::{LoadCommand, Loads};
+use crate::load_tests::{LoadCommand, LoadTests};
 use crate::nodes::Nodes;
 use crate::service::Service;
 use crate::state::Console;
-use crate::view::View;
-use crate::watch::Watch;
+use crate::view::ClusterView;
+use crate::watch::ClusterWatcher;
 
-/// Open connections: of a browser with several tabs, of phones, of scripts.
+/// Max open connections, enough for several tabs, phones and scripts.
 const MAX_CONNECTIONS: usize = 256;
 
-/// Size limit of the head of a request.
-const LARGEST_HEAD: usize = 64 << 10;
+/// Max size of a request head.
+const MAX_HEAD_SIZE: usize = 64 << 10;
 
-/// Header fields of a request; browsers send about 20.
-const HEAD_FIELDS: usize = 100;
+/// Max headers of a request; browsers send about 20.
+const MAX_HEADERS: usize = 100;
 
-/// Streams of one HTTP/2 connection.
-const STREAMS: u32 = 100;
+/// Max streams of one HTTP/2 connection.
+const MAX_STREAMS: u32 = 100;
 
-/// Time limit for the head of a request, and for a client that reads nothing.
-const PATIENCE: Duration = Duration::from_secs(10);
+/// Timeout for reading a request head, and for a client that stops reading.
+const CLIENT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long a connection stays open without a request.
-const IDLE: Duration = Duration::from_secs(60);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Time for running requests after the stop.
-const DRAIN: Duration = Duration::from_secs(1);
+/// Time for requests in flight after shutdown begins.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// What the console needs to know.
+/// The configuration of the console.
 #[derive(Clone)]
 pub struct Settings {
-    /// Where it listens. Port 0 takes any free port.
+    /// The listen address. Port 0 selects any free port.
     pub listen: SocketAddr,
-    /// Names that it answers to, besides addresses and `localhost`.
+    /// Accepted host names, besides IP addresses and `localhost`.
     pub hosts: Vec<Host>,
-    /// What changes need, and, beyond loopback, everything.
+    /// The key that changes require. Beyond loopback, reads require it too.
     pub key: String,
     /// Describes the cluster; `None` while it is not known. Called once a second.
-    pub describe: Describe,
-    /// A folder with the files of the page, in place of those in the program: to work on them.
-    pub web: Option<PathBuf>,
-    /// Describes clusters that experiments start by the program of the load tests.
-    pub describe_at: DescribeAt,
-    /// A file for what a killed console has left to be healed after its restart.
-    pub left: Option<PathBuf>,
+    pub describe: DescribeCluster,
+    /// A directory that replaces the embedded static files, for development.
+    pub web_dir: Option<PathBuf>,
+    /// Describes the clusters that experiments start, with the same program as load tests.
+    pub describe_at: DescribeClusterAt,
+    /// A file that records injected faults, so that a killed console can heal them after its
+    /// restart.
+    pub recovery_file: Option<PathBuf>,
     /// How to run a load test.
     pub load: LoadCommand,
-    /// The authority of the cluster, if its nodes speak HTTPS.
-    pub trusted: Option<ClusterCa>,
+    /// The cluster's CA, if its nodes use HTTPS.
+    pub ca: Option<ClusterCa>,
 }
 
 impl fmt::Debug for Settings {
@@ -128,9 +131,9 @@ impl fmt::Debug for Settings {
     }
 }
 
-/// A console that listens, but does not answer yet.
+/// A console that has bound its listener, but does not serve yet.
 #[derive(Debug)]
-pub struct Bound {
+pub struct BoundConsole {
     listener: TcpListener,
     address: SocketAddr,
     settings: Settings,
@@ -138,67 +141,67 @@ pub struct Bound {
 
 /// The OpenAPI document of the console.
 pub fn openapi() -> serde_json::Value {
-    routes::document()
+    routes::build_openapi()
 }
 
 /// Opens the listener.
 ///
 /// # Errors
 /// If the address cannot be used.
-pub async fn bind(settings: Settings) -> Result<Bound, ConsoleError> {
+pub async fn bind(settings: Settings) -> Result<BoundConsole, ConsoleError> {
     let listen = settings.listen;
-    let failed = |source| ConsoleError::Listen { address: listen, source };
-    let listener = sys::listen(listen).await.map_err(failed)?;
-    let address = listener.local_addr().map_err(failed)?;
-    Ok(Bound { listener, address, settings })
+    let to_error = |source| ConsoleError::Listen { address: listen, source };
+    let listener = sys::listen(listen).await.map_err(to_error)?;
+    let address = listener.local_addr().map_err(to_error)?;
+    Ok(BoundConsole { listener, address, settings })
 }
 
-impl Bound {
+impl BoundConsole {
     /// The address with its actual port.
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// Answers until `stop`.
+    /// Serves requests until `stop`.
     pub async fn serve(self, stop: CancellationToken) {
         tracing::info!(address = %self.address, "console ready");
         let settings = self.settings;
-        let calls = Arc::new(Calls::new(settings.trusted));
-        let feed = Feed::new(stop.clone());
-        let nodes = Arc::new(Nodes::new(Arc::clone(&calls)));
-        let answers = Arc::new(Answers::new(Arc::clone(&feed), stop.clone()));
+        let client = Arc::new(NodeClient::new(settings.ca));
+        let feed = EventFeed::new(stop.clone());
+        let nodes = Arc::new(Nodes::new(Arc::clone(&client)));
+        let subscriptions = Arc::new(Subscriptions::new(Arc::clone(&feed), stop.clone()));
         let launcher = Launcher {
             program: settings.load.program.clone(),
             describe_at: settings.describe_at,
-            calls: Arc::clone(&calls),
+            calls: Arc::clone(&client),
         };
         let lab = Lab::new(
             launcher,
             Arc::clone(&nodes),
             Arc::clone(&feed),
-            Arc::clone(&answers),
-            settings.left,
+            Arc::clone(&subscriptions),
+            settings.recovery_file,
         );
         let console = Arc::new(Console {
-            access: Access::new(self.address, &settings.hosts, &settings.key),
-            files: Files::new(settings.web),
+            access: AccessControl::new(self.address, &settings.hosts, &settings.key),
+            assets: Assets::new(settings.web_dir),
             nodes,
-            answers,
-            loads: Arc::new(Loads::new(settings.load, Arc::clone(&feed), stop.clone())),
+            subscriptions,
+            loads: Arc::new(LoadTests::new(settings.load, Arc::clone(&feed), stop.clone())),
             feed,
             lab,
         });
-        let watching = watch(&console, Watch::with(calls, settings.describe));
+        let publishing = publish_cluster(&console, ClusterWatcher::with_client(client, settings.describe));
         let service = Arc::new(Service(Arc::clone(&console)));
         tokio::join!(
-            stop.run_until_cancelled(watching),
+            stop.run_until_cancelled(publishing),
             stop.run_until_cancelled(console.lab.run_cleanup()),
             serve_api(self.listener, limits(), service, stop.clone()),
         );
         tokio::join!(
-            console.feed.ended(),
-            console.answers.ended(),
-            console.loads.ended(),
+            console.feed.join(),
+            console.subscriptions.join(),
+            console.loads.join(),
             console.lab.shutdown(),
         );
     }
@@ -208,52 +211,52 @@ impl Bound {
 fn limits() -> Limits {
     Limits {
         connections: MAX_CONNECTIONS,
-        head_size: LARGEST_HEAD,
-        max_headers: HEAD_FIELDS,
-        streams: STREAMS,
-        head_timeout: PATIENCE,
-        idle_timeout: IDLE,
-        send_timeout: PATIENCE,
+        head_size: MAX_HEAD_SIZE,
+        max_headers: MAX_HEADERS,
+        streams: MAX_STREAMS,
+        head_timeout: CLIENT_TIMEOUT,
+        idle_timeout: IDLE_TIMEOUT,
+        send_timeout: CLIENT_TIMEOUT,
         lame_duck: Duration::ZERO,
-        drain_timeout: DRAIN,
+        drain_timeout: DRAIN_TIMEOUT,
         tls: None,
     }
 }
 
-/// The event `second`.
+/// The payload of a `second` event.
 #[derive(Serialize)]
-struct Second<'s> {
+struct SecondEvent<'s> {
     at: f64,
-    edges: &'s BTreeMap<String, Counts>,
+    edges: &'s BTreeMap<String, RequestCounts>,
 }
 
-/// The event `change`.
+/// The payload of a `change` event.
 #[derive(Serialize)]
-struct Changed<'c> {
+struct ChangeEvent<'c> {
     at: f64,
     #[serde(flatten)]
     change: &'c Change,
 }
 
-/// Tells the page each second of the cluster.
-async fn watch(console: &Console, mut watch: Watch) {
-    let mut told = View::default();
+/// Publishes the state and the statistics of the cluster every second.
+async fn publish_cluster(console: &Console, mut watcher: ClusterWatcher) {
+    let mut published = ClusterView::default();
     loop {
-        let moment = watch.next().await;
-        console.nodes.know(watch.known());
-        let mut view = moment.view;
+        let tick = watcher.next_tick().await;
+        console.nodes.set_topology(watcher.topology());
+        let mut view = tick.view;
         if view.nodes.is_empty() {
             continue; // the cluster is not known yet
         }
         view.broken.extend(console.lab.active_faults());
         let feed = &console.feed;
-        if view != told {
-            feed.tell(CLUSTER, None, &view);
-            told = view;
+        if view != published {
+            feed.publish(CLUSTER_EVENT, None, &view);
+            published = view;
         }
-        for change in &moment.changes {
-            feed.tell(CHANGE, None, &Changed { at: feed.at(), change });
+        for change in &tick.changes {
+            feed.publish(CHANGE_EVENT, None, &ChangeEvent { at: feed.uptime(), change });
         }
-        feed.tell(SECOND, None, &Second { at: feed.at(), edges: &moment.edges });
+        feed.publish(SECOND_EVENT, None, &SecondEvent { at: feed.uptime(), edges: &tick.edges });
     }
 }

@@ -1,10 +1,11 @@
-//! `/v1/nodes/NAME/PATH`: hands requests on to nodes, with the token that no browser gets.
+//! `/v1/nodes/NAME/PATH`: proxies requests to nodes, and adds the token, which no browser receives.
 //!
 //! # Invariants
-//! - Only the methods and paths of the table are handed on: those that the pages use. `*` is one step of a path,
-//!   `**` one or more.
-//! - Bodies, answers and waits have limits.
-//! - Callers without the key get what the nodes tell everyone: the token is not used for them.
+//! - Only the methods and paths that the pages use are proxied. In the table, `*` matches one path
+//!   segment, and `**` one or more.
+//! - Request size, response size and time are limited.
+//! - Callers without the key get only what the nodes serve publicly: the token is not added for
+//!   them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,12 +25,12 @@ use meridian_control_wire::EdgeView;
 use meridian_control_wire::uncounted::UncountedMark;
 use parking_lot::RwLock;
 
-use crate::access::{Caller, no_key};
-use crate::calls::{Calls, Failure, State, UNCOUNTED};
+use crate::access::{Caller, key_required};
+use crate::node_client::{NodeClient, NodeError, ReadConsistency, UNCOUNTED};
 use crate::cluster::{Cluster, Node, Role};
 
-/// What is handed on.
-const ROWS: &[(Role, &str, &[&str])] = &[
+/// The allowed methods and paths, by role.
+const PROXIED_ROUTES: &[(Role, &str, &[&str])] = &[
     (
         Role::Control,
         "GET",
@@ -64,8 +65,8 @@ const ROWS: &[(Role, &str, &[&str])] = &[
     (Role::Origin, "PUT", &["/v1/faults"]),
 ];
 
-/// Fields of a request that are handed on.
-const ASKED: [HeaderName; 5] = [
+/// Request headers that are forwarded.
+const REQUEST_HEADERS: [HeaderName; 5] = [
     CONTENT_TYPE,
     IF_MATCH,
     IF_NONE_MATCH,
@@ -73,103 +74,102 @@ const ASKED: [HeaderName; 5] = [
     HeaderName::from_static("consistency"),
 ];
 
-/// Fields of an answer that are handed on.
-const ANSWERED: [HeaderName; 4] =
+/// Response headers that are forwarded.
+const RESPONSE_HEADERS: [HeaderName; 4] =
     [CONTENT_TYPE, ETAG, RETRY_AFTER, HeaderName::from_static("meridian-consistency")];
 
-/// The largest answer that is handed on. A page of registers may exceed 4 MiB.
-const LARGEST: usize = 8 << 20;
+/// Max size of a proxied response. A page of registers may exceed 4 MiB.
+const MAX_RESPONSE_SIZE: usize = 8 << 20;
 
-/// Time limit for an answer: a purge may wait for edges.
-const PATIENCE: Duration = Duration::from_secs(15);
+/// Timeout of a proxied request: a purge may wait for edges.
+const PROXY_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Time limit for the mark of an edge.
-const MARKED_WITHIN: Duration = Duration::from_secs(1);
+/// Timeout for fetching the `uncounted` mark of an edge.
+const MARK_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// What is known of the nodes now.
+/// The current nodes and leader.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Known {
+pub(crate) struct Topology {
     pub(crate) cluster: Arc<Cluster>,
-    /// The control replica to ask.
+    /// The control replica that receives requests.
     pub(crate) leader: Option<String>,
-    /// What the control plane says of the edges, by name.
+    /// The control plane's view of the edges, by name.
     pub(crate) edges: Arc<BTreeMap<String, EdgeView>>,
 }
 
-/// What a node has answered like to a client.
-pub(crate) struct Visited {
-    pub(crate) answer: Result<http::Response<Bytes>, Failure>,
-    /// To the last byte.
-    pub(crate) took: Duration,
-    /// The figures of the edge have it, too: it is of an earlier version.
+/// The result of a request to a node's client listener.
+pub(crate) struct ClientFetch {
+    pub(crate) response: Result<http::Response<Bytes>, NodeError>,
+    /// Time to the last byte.
+    pub(crate) elapsed: Duration,
+    /// The edge has counted the request in its statistics, because it runs an earlier version.
     pub(crate) is_counted: bool,
 }
 
-/// The nodes, and the way to them.
+/// The nodes of the cluster, and the client for them.
 #[derive(Debug)]
 pub(crate) struct Nodes {
-    pub(crate) calls: Arc<Calls>,
-    known: RwLock<Known>,
+    pub(crate) client: Arc<NodeClient>,
+    topology: RwLock<Topology>,
 }
 
 impl Nodes {
-    pub(crate) fn new(calls: Arc<Calls>) -> Self {
-        Self { calls, known: RwLock::default() }
+    pub(crate) fn new(client: Arc<NodeClient>) -> Self {
+        Self { client, topology: RwLock::default() }
     }
 
-    /// Replaces what is known.
-    pub(crate) fn know(&self, known: Known) {
-        *self.known.write() = known;
+    pub(crate) fn set_topology(&self, topology: Topology) {
+        *self.topology.write() = topology;
     }
 
-    /// What is known.
-    pub(crate) fn known(&self) -> Known {
-        self.known.read().clone()
+    pub(crate) fn topology(&self) -> Topology {
+        self.topology.read().clone()
     }
 
-    /// The cluster.
     pub(crate) fn cluster(&self) -> Arc<Cluster> {
-        self.known().cluster
+        self.topology().cluster
     }
 
-    /// The node with this name; `control` is the replica that leads, or else the first one.
-    pub(crate) fn named(&self, name: &str) -> Option<Node> {
-        let Known { cluster, leader, .. } = self.known();
-        let exactly = |name: &str| cluster.nodes.iter().find(|node| node.name == name);
-        let led = || leader.as_deref().and_then(exactly);
+    /// The node with this name; `control` means the leader, or else the first replica.
+    pub(crate) fn find(&self, name: &str) -> Option<Node> {
+        let Topology { cluster, leader, .. } = self.topology();
+        let by_name = |name: &str| cluster.nodes.iter().find(|node| node.name == name);
+        let find_leader = || leader.as_deref().and_then(by_name);
         let first = || cluster.nodes.iter().find(|node| node.role == Role::Control);
         match name {
-            "control" => led().or_else(first).cloned(),
-            name => exactly(name).cloned(),
+            "control" => find_leader().or_else(first).cloned(),
+            name => by_name(name).cloned(),
         }
     }
 
-    /// Asks a node as a client does, for an answer of at most `largest` bytes. Edges leave it out of all figures.
-    pub(crate) async fn visit(
+    /// Sends a request to a node's client listener, and reads at most `max_size` bytes. Edges
+    /// exclude it from their statistics.
+    pub(crate) async fn fetch_as_client(
         &self,
         node: &Node,
         mut request: Request<Bytes>,
-        largest: usize,
-        patience: Duration,
-    ) -> Visited {
+        max_size: usize,
+        timeout: Duration,
+    ) -> ClientFetch {
         let mark = match &node.api {
-            Some(api) if node.role == Role::Edge => self.mark(api).await,
+            Some(api) if node.role == Role::Edge => self.fetch_mark(api).await,
             _ => None,
         };
         let is_counted = node.role == Role::Edge && mark.is_none();
         if let Some(mark) = mark {
             request.headers_mut().insert(UNCOUNTED, mark);
         }
-        let began = sys::now();
-        let answer = self.calls.send(node.role, &node.url, request, largest, patience).await;
-        Visited { answer, took: sys::now().saturating_duration_since(began), is_counted }
+        let started_at = sys::now();
+        let response = self.client.send(node.role, &node.url, request, max_size, timeout).await;
+        ClientFetch { response, elapsed: sys::now().saturating_duration_since(started_at), is_counted }
     }
 
-    /// What keeps a request out of the figures of the edge with this API, until it starts again.
-    async fn mark(&self, api: &str) -> Option<HeaderValue> {
+    /// The header value that excludes a request from the statistics of this edge. Valid until the
+    /// edge restarts.
+    async fn fetch_mark(&self, api: &str) -> Option<HeaderValue> {
         let (role, path) = (Role::Edge, "/v1/uncounted");
-        let told = self.calls.get::<UncountedMark>(role, api, path, State::Own, MARKED_WITHIN);
-        HeaderValue::try_from(told.await.ok()?.mark).ok()
+        let response = self.client.get_json::<UncountedMark>(role, api, path, ReadConsistency::Local, MARK_TIMEOUT);
+        HeaderValue::try_from(response.await.ok()?.mark).ok()
     }
 
     /// Sends a request to the API of a node, with the token that it needs.
@@ -177,17 +177,18 @@ impl Nodes {
         &self,
         node: &Node,
         mut request: Request<Bytes>,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<http::Response<Bytes>, Problem> {
         if let (Role::Edge, Some(url), true) = (node.role, &node.api, request.method().is_safe()) {
-            let answer = self.calls.read(node.role, url, request, LARGEST, patience).await;
-            return answer.map_err(|failure| unanswered(&node.name, &failure));
+            let response = self.client.send_read(node.role, url, request, MAX_RESPONSE_SIZE, timeout).await;
+            return response.map_err(|error| unreachable_error(&node.name, &error));
         }
         let cluster = self.cluster();
         let mut token = token_for(&cluster, node.role, request.method());
         if node.role == Role::Edge && token.is_none() {
-            // Released setups switch breakers with one token for all nodes. A 401 has changed nothing.
-            let response = self.send_bare(node, request.clone(), patience).await?;
+            // Setups of earlier releases switch breakers with one token for all nodes. A retry is
+            // safe: a 401 has changed nothing.
+            let response = self.send_without_token(node, request.clone(), timeout).await?;
             if response.status() != StatusCode::UNAUTHORIZED {
                 return Ok(response);
             }
@@ -196,26 +197,26 @@ impl Nodes {
         if let Some(token) = token.and_then(format_bearer) {
             request.headers_mut().insert(AUTHORIZATION, token);
         }
-        self.send_bare(node, request, patience).await
+        self.send_without_token(node, request, timeout).await
     }
 
-    /// The same without the token.
-    async fn send_bare(
+    /// Like `send`, but adds no token.
+    async fn send_without_token(
         &self,
         node: &Node,
         request: Request<Bytes>,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<http::Response<Bytes>, Problem> {
         let Some(url) = &node.api else {
             let detail = format!("{} is not a node of the cluster: it has no API", node.name);
             return Err(Problem::new(Code::Conflict, detail));
         };
-        let answer = self.calls.send(node.role, url, request, LARGEST, patience).await;
-        answer.map_err(|failure| unanswered(&node.name, &failure))
+        let response = self.client.send(node.role, url, request, MAX_RESPONSE_SIZE, timeout).await;
+        response.map_err(|error| unreachable_error(&node.name, &error))
     }
 
-    /// Answers a request for `/v1/nodes/` and `rest`, which is a name and a path.
-    pub(crate) async fn hand_on(
+    /// Proxies a request below `/v1/nodes/`; `rest` is the node name followed by a path.
+    pub(crate) async fn proxy(
         &self,
         rest: &str,
         head: &Parts,
@@ -225,8 +226,8 @@ impl Nodes {
         let (name, _) = rest.split_once('/').unwrap_or((rest, ""));
         let path = rest.get(name.len()..).unwrap_or_default();
         let unknown = || Problem::new(Code::NotFound, format!("no node {name}"));
-        let node = self.named(name).ok_or_else(unknown)?;
-        if !is_handed_on(node.role, &head.method, path) {
+        let node = self.find(name).ok_or_else(unknown)?;
+        if !is_proxied(node.role, &head.method, path) {
             let detail = format!(
                 "{} {path} of {name} is not proxied: send the request to the node itself",
                 head.method
@@ -240,24 +241,24 @@ impl Nodes {
         let request = Request::builder().method(&head.method).uri(target).body(body);
         let mut request =
             request.map_err(|error| Problem::new(Code::BadRequest, error.to_string()))?;
-        copy(&ASKED, &head.headers, request.headers_mut());
-        let told = match caller {
-            Caller::Changes => self.send(&node, request, PATIENCE).await?,
-            Caller::Reads => self.send_bare(&node, request, PATIENCE).await?,
+        copy_headers(&REQUEST_HEADERS, &head.headers, request.headers_mut());
+        let upstream = match caller {
+            Caller::Admin => self.send(&node, request, PROXY_TIMEOUT).await?,
+            Caller::ReadOnly => self.send_without_token(&node, request, PROXY_TIMEOUT).await?,
         };
-        if caller == Caller::Reads && told.status() == StatusCode::UNAUTHORIZED {
-            return Err(no_key("reading this requires the current console key"));
+        if caller == Caller::ReadOnly && upstream.status() == StatusCode::UNAUTHORIZED {
+            return Err(key_required("reading this requires the current console key"));
         }
-        let (told, body) = told.into_parts();
-        let mut answer = ApiResponse::new(Body::from(body));
-        *answer.status_mut() = told.status;
-        copy(&ANSWERED, &told.headers, answer.headers_mut());
-        Ok(answer)
+        let (upstream, body) = upstream.into_parts();
+        let mut response = ApiResponse::new(Body::from(body));
+        *response.status_mut() = upstream.status;
+        copy_headers(&RESPONSE_HEADERS, &upstream.headers, response.headers_mut());
+        Ok(response)
     }
 }
 
-/// The token for a request to a node. Edges tell everyone how they are, and say themselves where they are: they get
-/// none that could do more than they need.
+/// The token for a request to a node. The status of edges is public, and they report their own
+/// addresses, so they never get a token with more rights than they need.
 fn token_for<'c>(cluster: &'c Cluster, role: Role, method: &Method) -> Option<&'c str> {
     match role {
         Role::Edge if method.is_safe() => None,
@@ -266,12 +267,12 @@ fn token_for<'c>(cluster: &'c Cluster, role: Role, method: &Method) -> Option<&'
     }
 }
 
-/// Why a node gave no answer.
-pub(crate) fn unanswered(name: &str, failure: &Failure) -> Problem {
-    Problem::new(Code::Unreachable, format!("{name} does not answer: {failure}"))
+/// The error for a node that did not respond.
+pub(crate) fn unreachable_error(name: &str, error: &NodeError) -> Problem {
+    Problem::new(Code::Unreachable, format!("{name} does not answer: {error}"))
 }
 
-fn copy(names: &[HeaderName], from: &HeaderMap, to: &mut HeaderMap) {
+fn copy_headers(names: &[HeaderName], from: &HeaderMap, to: &mut HeaderMap) {
     for name in names {
         for value in from.get_all(name) {
             to.append(name, value.clone());
@@ -279,25 +280,25 @@ fn copy(names: &[HeaderName], from: &HeaderMap, to: &mut HeaderMap) {
     }
 }
 
-fn is_handed_on(role: Role, method: &Method, path: &str) -> bool {
+fn is_proxied(role: Role, method: &Method, path: &str) -> bool {
     let method = if *method == Method::HEAD { "GET" } else { method.as_str() };
-    let rows = ROWS.iter().filter(|(of, with, _)| *of == role && *with == method);
-    rows.flat_map(|(_, _, paths)| *paths).any(|pattern| matches(pattern, path))
+    let rows = PROXIED_ROUTES.iter().filter(|(row_role, row_method, _)| *row_role == role && *row_method == method);
+    rows.flat_map(|(_, _, paths)| *paths).any(|pattern| matches_pattern(pattern, path))
 }
 
-/// Whether a path has the form of `pattern`.
-fn matches(pattern: &str, path: &str) -> bool {
-    let (mut steps, mut wanted) = (path.split('/'), pattern.split('/'));
+/// Whether a path matches `pattern`.
+fn matches_pattern(pattern: &str, path: &str) -> bool {
+    let (mut segments, mut expected) = (path.split('/'), pattern.split('/'));
     loop {
-        match (wanted.next(), steps.next()) {
+        match (expected.next(), segments.next()) {
             (None, None) => return true,
-            (Some("**"), Some(step)) => {
-                return std::iter::once(step)
-                    .chain(steps)
-                    .all(|step| !matches!(step, "" | "." | ".."));
+            (Some("**"), Some(segment)) => {
+                return std::iter::once(segment)
+                    .chain(segments)
+                    .all(|segment| !matches!(segment, "" | "." | ".."));
             }
-            (Some("*"), Some(step)) if !matches!(step, "" | "." | "..") => {}
-            (Some(want), Some(step)) if want == step => {}
+            (Some("*"), Some(segment)) if !matches!(segment, "" | "." | "..") => {}
+            (Some(want), Some(segment)) if want == segment => {}
             _ => return false,
         }
     }
@@ -307,7 +308,7 @@ fn matches(pattern: &str, path: &str) -> bool {
 mod tests {
     use http::Method;
 
-    use super::{is_handed_on, token_for};
+    use super::{is_proxied, token_for};
     use crate::cluster::{Cluster, Role};
 
     #[test]
@@ -345,7 +346,7 @@ mod tests {
             (Role::Front, Method::GET, "/metrics", false),
         ];
         for (role, method, path, want) in rows {
-            assert_eq!(is_handed_on(role, &method, path), want, "{role:?} {method} {path}");
+            assert_eq!(is_proxied(role, &method, path), want, "{role:?} {method} {path}");
         }
     }
 }

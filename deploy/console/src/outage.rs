@@ -1,10 +1,11 @@
-//! What all edges would answer if the origins failed now, for the console and `meridian outage`.
+//! What all edges would serve if the origins failed now, for the console and `meridian outage`.
 //!
 //! - `survey` queries the edges and their shields · [`report`] adds up the verdicts · `advice`
 //!   describes the failures and their fixes · `steering` assigns URLs to the edges of a region
 //!
 //! # Invariants
-//! - What is unknown counts as failing. An edge with any failed call is left out and named.
+//! - An unknown result is treated as a failure. An edge with any failed call is omitted and listed
+//!   as unreachable.
 //!
 //! Text in a report comes from clients and origins: escape it before showing it.
 
@@ -61,7 +62,7 @@ pub struct Options {
     pub urls: Option<UrlList>,
     /// Request headers, each as `Name: value`.
     pub headers: Vec<String>,
-    /// For how many seconds a URL must be answered to survive.
+    /// For how many seconds a URL must be served to survive.
     pub after_seconds: u64,
     /// The words of the command that seeds these edges, without URLs. Empty if there is none.
     pub seed_command: Vec<String>,

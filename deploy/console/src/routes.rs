@@ -4,30 +4,30 @@ use meridian_control_wire::endpoint::{Access, Endpoint, Parameter};
 use meridian_control_wire::openapi;
 use serde_json::Value;
 
-use crate::ask::{Asked, Question};
-use crate::cuts::{ChangedLinks, CutOrder};
+use crate::test_request::{TestResult, TestRequest};
+use crate::partitions::{ChangedLinks, CutRequest};
 use crate::edge_traffic::Tail;
 use crate::edges::{OriginsView, StoresView};
 use crate::lab::record::LabView;
-use crate::lab::{LabOrder, StepOrder};
-use crate::loads::{LoadList, LoadOrder, LoadView};
+use crate::lab::{StartRequest, StepRequest};
+use crate::load_tests::{LoadList, LoadRequest, LoadView};
 use crate::outage;
-use crate::sites::at_edges::Trial;
+use crate::sites::edge_queries::Trial;
 use crate::sites::stored::SiteList;
 use crate::sites::{RolloutStart, SiteCheck, SiteEdit, SiteSaved, SiteState, SiteText, TrialStart};
 use crate::traffic::Report;
 
-/// An endpoint, and what it does.
+/// An endpoint and its operation.
 pub(crate) struct Route {
     pub(crate) endpoint: Endpoint,
-    pub(crate) does: Does,
+    pub(crate) operation: Operation,
 }
 
-/// What a request is for.
+/// The operation that a route performs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Does {
+pub(crate) enum Operation {
     Live,
-    Ask,
+    TestRequest,
     Cut,
     HealCuts,
     ListLoads,
@@ -35,21 +35,21 @@ pub(crate) enum Does {
     ShowLoad,
     StopLoad,
     ShowLab,
-    BeginLab,
+    StartExperiment,
     ShowExperiment,
     EndExperiment,
-    MakeStep,
+    RunStep,
     ShowOrigins,
-    ShowStores,
+    ShowCaches,
     ShowTraffic,
     PollTail,
     ShowOutage,
     Site(SiteAction),
-    HandOn,
-    Describe,
+    Proxy,
+    OpenApi,
 }
 
-/// What a request below `/v1/sites` is for.
+/// The operation of a route below `/v1/sites`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum SiteAction {
     List,
@@ -70,7 +70,7 @@ impl AsRef<Endpoint> for Route {
 }
 
 /// The OpenAPI document of the console.
-pub(crate) fn document() -> Value {
+pub(crate) fn build_openapi() -> Value {
     openapi::build_document("Meridian console API", ROUTES.iter().map(|route| &route.endpoint))
 }
 
@@ -104,69 +104,69 @@ pub(crate) static ROUTES: &[Route] = &[
             ),
         ])
         .returns_content("text/event-stream"),
-        does: Does::Live,
+        operation: Operation::Live,
     },
     Route {
         endpoint: change("POST", "/v1/ask", "Requests a page like a client in a region")
-            .takes::<Question>()
-            .returns::<Asked>(),
-        does: Does::Ask,
+            .takes::<TestRequest>()
+            .returns::<TestResult>(),
+        operation: Operation::TestRequest,
     },
     Route {
         endpoint: change("POST", "/v1/cuts", "Cuts a region off from the others")
-            .takes::<CutOrder>()
+            .takes::<CutRequest>()
             .returns::<ChangedLinks>(),
-        does: Does::Cut,
+        operation: Operation::Cut,
     },
     Route {
         endpoint: change("DELETE", "/v1/cuts", "Heals all links").returns::<ChangedLinks>(),
-        does: Does::HealCuts,
+        operation: Operation::HealCuts,
     },
     Route {
         endpoint: get("/v1/loads", "Lists the load tests since the console started")
             .returns::<LoadList>(),
-        does: Does::ListLoads,
+        operation: Operation::ListLoads,
     },
     Route {
         endpoint: change("POST", "/v1/loads", "Runs `meridian load`, one at a time")
-            .takes::<LoadOrder>()
+            .takes::<LoadRequest>()
             .statuses(&[201])
             .returns::<LoadView>(),
-        does: Does::StartLoad,
+        operation: Operation::StartLoad,
     },
     Route {
         endpoint: get("/v1/loads/{id}", "Shows a load test, with its report").returns::<LoadView>(),
-        does: Does::ShowLoad,
+        operation: Operation::ShowLoad,
     },
     Route {
         endpoint: change("DELETE", "/v1/loads/{id}", "Stops a load test").returns::<LoadView>(),
-        does: Does::StopLoad,
+        operation: Operation::StopLoad,
     },
     Route {
         endpoint: get("/v1/lab", "Shows the last experiment; null if there was none")
             .returns::<Option<LabView>>(),
-        does: Does::ShowLab,
+        operation: Operation::ShowLab,
     },
     Route {
         endpoint: change("POST", "/v1/lab", "Starts an experiment, and ends the previous one")
-            .takes::<LabOrder>()
+            .takes::<StartRequest>()
             .returns::<LabView>(),
-        does: Does::BeginLab,
+        operation: Operation::StartExperiment,
     },
     Route {
         endpoint: get("/v1/lab/{id}", "Shows an experiment").returns::<LabView>(),
-        does: Does::ShowExperiment,
+        operation: Operation::ShowExperiment,
     },
     Route {
         endpoint: change("DELETE", "/v1/lab/{id}", "Ends an experiment, and undoes its faults")
             .returns::<LabView>(),
-        does: Does::EndExperiment,
+        operation: Operation::EndExperiment,
     },
     Route {
         endpoint: change("POST", "/v1/lab/{id}/steps", "Runs a step of an experiment")
-            .takes::<StepOrder>()
+            .takes::<StepRequest>()
             .returns::<LabView>(),
-        does: Does::MakeStep,
+        operation: Operation::RunStep,
     },
     Route {
         endpoint: get(
@@ -174,11 +174,11 @@ pub(crate) static ROUTES: &[Route] = &[
             "Shows the origins as the edges see them, the failing ones first",
         )
         .returns::<OriginsView>(),
-        does: Does::ShowOrigins,
+        operation: Operation::ShowOrigins,
     },
     Route {
         endpoint: get("/v1/stores", "Shows the cache usage of each edge").returns::<StoresView>(),
-        does: Does::ShowStores,
+        operation: Operation::ShowCaches,
     },
     Route {
         endpoint: get(
@@ -192,7 +192,7 @@ pub(crate) static ROUTES: &[Route] = &[
             Parameter::query("minutes", "The length of the history, up to 1440"),
         ])
         .returns::<Report>(),
-        does: Does::ShowTraffic,
+        operation: Operation::ShowTraffic,
     },
     Route {
         endpoint: get("/v1/traffic/tail", "Lists the requests at all edges since the last poll")
@@ -207,7 +207,7 @@ pub(crate) static ROUTES: &[Route] = &[
                 Parameter::query("client", "Only this client address"),
             ])
             .returns::<Tail>(),
-        does: Does::PollTail,
+        operation: Operation::PollTail,
     },
     Route {
         endpoint: get(
@@ -220,60 +220,60 @@ pub(crate) static ROUTES: &[Route] = &[
             Parameter::query("after", "How long the outage has lasted, such as `1h`"),
         ])
         .returns::<outage::Report>(),
-        does: Does::ShowOutage,
+        operation: Operation::ShowOutage,
     },
     Route {
         endpoint: get("/v1/sites", "Lists the sites").access(KEY).returns::<SiteList>(),
-        does: Does::Site(SiteAction::List),
+        operation: Operation::Site(SiteAction::List),
     },
     Route {
         endpoint: get("/v1/sites/{name}", "Shows a site as a site file")
             .access(KEY)
             .returns::<SiteText>(),
-        does: Does::Site(SiteAction::Read),
+        operation: Operation::Site(SiteAction::Read),
     },
     Route {
         endpoint: change("PUT", "/v1/sites/{name}", "Saves a site file")
             .takes::<SiteEdit>()
             .returns::<SiteSaved>(),
-        does: Does::Site(SiteAction::Save),
+        operation: Operation::Site(SiteAction::Save),
     },
     Route {
         endpoint: change("POST", "/v1/sites/{name}/check", "Validates a site file, with a diff")
             .takes::<SiteEdit>()
             .returns::<SiteCheck>(),
-        does: Does::Site(SiteAction::Check),
+        operation: Operation::Site(SiteAction::Check),
     },
     Route {
         endpoint: get("/v1/sites/{name}/state", "Shows which edges use a site, and its rollout")
             .access(KEY)
             .returns::<SiteState>(),
-        does: Does::Site(SiteAction::ShowState),
+        operation: Operation::Site(SiteAction::ShowState),
     },
     Route {
         endpoint: change("POST", "/v1/sites/{name}/rollout", "Rolls a site file out in stages")
             .takes::<RolloutStart>()
             .returns::<SiteSaved>(),
-        does: Does::Site(SiteAction::RollOut),
+        operation: Operation::Site(SiteAction::RollOut),
     },
     Route {
         endpoint: get("/v1/sites/{name}/trial", "Shows a trial")
             .access(KEY)
             .parameters(TRIAL_ID)
             .returns::<Trial>(),
-        does: Does::Site(SiteAction::PollTrial),
+        operation: Operation::Site(SiteAction::PollTrial),
     },
     Route {
         endpoint: change("PUT", "/v1/sites/{name}/trial", "Tries a site file on live traffic")
             .takes::<TrialStart>()
             .returns::<Trial>(),
-        does: Does::Site(SiteAction::StartTrial),
+        operation: Operation::Site(SiteAction::StartTrial),
     },
     Route {
         endpoint: change("DELETE", "/v1/sites/{name}/trial", "Stops a trial")
             .parameters(TRIAL_ID)
             .returns::<Trial>(),
-        does: Does::Site(SiteAction::StopTrial),
+        operation: Operation::Site(SiteAction::StopTrial),
     },
     Route {
         endpoint: get(
@@ -282,22 +282,22 @@ pub(crate) static ROUTES: &[Route] = &[
              the leader",
         )
         .returns::<Value>(),
-        does: Does::HandOn,
+        operation: Operation::Proxy,
     },
     Route {
         endpoint: change("POST", "/v1/nodes/{path}", "Proxies a request that changes something")
             .takes::<Value>()
             .returns::<Value>(),
-        does: Does::HandOn,
+        operation: Operation::Proxy,
     },
     Route {
         endpoint: change("PUT", "/v1/nodes/{path}", "Proxies a request that changes something")
             .takes::<Value>()
             .returns::<Value>(),
-        does: Does::HandOn,
+        operation: Operation::Proxy,
     },
     Route {
         endpoint: get("/v1/openapi.json", "Describes this API").returns::<Value>(),
-        does: Does::Describe,
+        operation: Operation::OpenApi,
     },
 ];

@@ -1,8 +1,8 @@
-//! Answers requests: the files of the page, and the API below `/v1/`.
+//! Handles requests: static files, and the API below `/v1/`.
 //!
 //! # Invariants
-//! - Every answer forbids scripts and requests to other sites, and to be stored. None allows another site to
-//!   read it: there is no CORS.
+//! - Every response forbids caching, and scripts from or requests to other sites. No other site may
+//!   read a response: there is no CORS.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,17 +27,17 @@ use serde_json::Value;
 use tokio::time::timeout;
 
 use crate::access::Caller;
-use crate::answers::Told;
-use crate::ask::ask;
-use crate::feed::Viewer;
-use crate::routes::{Does, ROUTES, Route, SiteAction};
-use crate::sites::at_edges::poll_trial;
+use crate::subscriptions::PolledResponse;
+use crate::test_request::send_test_request;
+use crate::event_feed::Subscriber;
+use crate::routes::{Operation, ROUTES, Route, SiteAction};
+use crate::sites::edge_queries::poll_trial;
 use crate::sites::stored::list_sites;
 use crate::state::Console;
-use crate::{cuts, edge_traffic, edges, routes, sites};
+use crate::{partitions, edge_traffic, edges, routes, sites};
 
-/// What the page may do: load its own files, and ask the console.
-const POLICY: HeaderValue = HeaderValue::from_static(
+/// The Content Security Policy: the page may only load its own files and call the console.
+const CSP: HeaderValue = HeaderValue::from_static(
     "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
      base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'",
 );
@@ -45,14 +45,14 @@ const POLICY: HeaderValue = HeaderValue::from_static(
 /// Keeps other sites from embedding the files.
 const RESOURCE_POLICY: HeaderName = HeaderName::from_static("cross-origin-resource-policy");
 
-/// Paths that one stream watches: a page shows some tables.
+/// Max paths that one stream watches; a page has only a few tables.
 const MAX_WATCHED: usize = 16;
 
-/// The largest body of a request.
-const LARGEST_BODY: usize = 1 << 20;
+/// Max size of a request body.
+const MAX_BODY_SIZE: usize = 1 << 20;
 
-/// Time limit for it.
-const PATIENCE: Duration = Duration::from_secs(10);
+/// Timeout for reading a request body.
+const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The service behind the listener.
 #[derive(Debug)]
@@ -66,99 +66,99 @@ impl ApiHandler for Service {
     ) -> BoxFuture<'_, ApiResponse> {
         Box::pin(async move {
             let is_head = *request.method() == Method::HEAD;
-            let answer = self.0.answer(request).await.unwrap_or_else(|problem| problem.to_response());
-            let mut answer = if is_head { without_body(answer) } else { answer };
-            protect(answer.headers_mut());
-            answer
+            let response = self.0.route_request(request).await.unwrap_or_else(|problem| problem.to_response());
+            let mut response = if is_head { without_body(response) } else { response };
+            add_security_headers(response.headers_mut());
+            response
         })
     }
 }
 
-fn protect(fields: &mut HeaderMap) {
-    fields.insert(CONTENT_SECURITY_POLICY, POLICY);
-    fields.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
-    fields.insert(REFERRER_POLICY, HeaderValue::from_static("no-referrer"));
-    fields.insert(RESOURCE_POLICY, HeaderValue::from_static("same-origin"));
+fn add_security_headers(headers: &mut HeaderMap) {
+    headers.insert(CONTENT_SECURITY_POLICY, CSP);
+    headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    headers.insert(REFERRER_POLICY, HeaderValue::from_static("no-referrer"));
+    headers.insert(RESOURCE_POLICY, HeaderValue::from_static("same-origin"));
 }
 
 impl Console {
-    async fn answer(self: &Arc<Self>, request: Request<ClientBody>) -> Result<ApiResponse, Problem> {
+    async fn route_request(self: &Arc<Self>, request: Request<ClientBody>) -> Result<ApiResponse, Problem> {
         let (head, body) = request.into_parts();
         self.access.check_host(&head)?;
         if !head.uri.path().starts_with("/v1/") {
-            return self.file(&head);
+            return self.serve_file(&head);
         }
-        let caller = self.access.caller(&head.headers)?;
-        let (route, name) = found(&head)?;
-        if route.does == Does::Live {
+        let caller = self.access.authenticate(&head.headers)?;
+        let (route, name) = find_route(&head)?;
+        if route.operation == Operation::Live {
             let last = head.headers.get("last-event-id").and_then(|id| id.to_str().ok());
-            return self.feed.open(last, self.viewer(&head, caller)?);
+            return self.feed.open_stream(last, self.build_subscriber(&head, caller)?);
         }
         if !route.endpoint.access.is_empty() {
-            caller.must_change()?;
+            caller.require_key()?;
         }
-        let body = read(body).await?;
-        let answer = self.api(route.does, name, &head, body, caller).await;
+        let body = read_body(body).await?;
+        let response = self.dispatch(route.operation, name, &head, body, caller).await;
         if !head.method.is_safe() {
-            self.answers.changed();
+            self.subscriptions.refresh_all();
         }
-        answer
+        response
     }
 
-    /// The rest of the API, for those who may use it; `name` is the parameter in the path.
-    async fn api(
+    /// Runs an API operation for an authorized caller; `name` is the path parameter.
+    async fn dispatch(
         self: &Arc<Self>,
-        does: Does,
+        operation: Operation,
         name: &str,
         head: &Parts,
         body: Bytes,
         caller: Caller,
     ) -> Result<ApiResponse, Problem> {
-        let (done, lab) = (StatusCode::OK, &self.lab);
+        let (ok, lab) = (StatusCode::OK, &self.lab);
         let query = head.uri.query().unwrap_or_default();
-        Ok(match does {
-            Does::Live => return Err(nothing(head)), // it has no end
-            Does::Ask => json(done, &ask(&self.nodes, &order(&body)?).await?),
-            Does::Cut => json(done, &cuts::cut(&self.nodes, &order(&body)?).await?),
-            Does::HealCuts => {
-                let healed = cuts::heal(&self.nodes).await?;
+        Ok(match operation {
+            Operation::Live => return Err(not_found(head)), // an endless stream cannot be watched
+            Operation::TestRequest => json(ok, &send_test_request(&self.nodes, &parse_json(&body)?).await?),
+            Operation::Cut => json(ok, &partitions::cut_region(&self.nodes, &parse_json(&body)?).await?),
+            Operation::HealCuts => {
+                let healed = partitions::heal_links(&self.nodes).await?;
                 lab.on_links_healed().await;
-                json(done, &healed)
+                json(ok, &healed)
             }
-            Does::ListLoads => json(done, &self.loads.list()),
-            Does::StartLoad => json(StatusCode::CREATED, &self.loads.start(&order(&body)?)?),
-            Does::ShowLoad => json(done, &self.loads.one(name)?),
-            Does::StopLoad => json(done, &self.loads.stop(name)?),
-            Does::ShowLab => json(done, &lab.view()),
-            Does::BeginLab => json(done, &lab.start(order(&body)?).await?),
-            Does::ShowExperiment => json(done, &lab.view_by_id(name)?),
-            Does::EndExperiment => json(done, &lab.end(name).await?),
-            Does::MakeStep => json(done, &lab.step(name, order(&body)?).await?),
-            Does::ShowOrigins => json(done, &edges::origins(&self.nodes).await),
-            Does::ShowStores => json(done, &edges::stores(&self.nodes)),
+            Operation::ListLoads => json(ok, &self.loads.list()),
+            Operation::StartLoad => json(StatusCode::CREATED, &self.loads.start(&parse_json(&body)?)?),
+            Operation::ShowLoad => json(ok, &self.loads.get(name)?),
+            Operation::StopLoad => json(ok, &self.loads.stop(name)?),
+            Operation::ShowLab => json(ok, &lab.view()),
+            Operation::StartExperiment => json(ok, &lab.start(parse_json(&body)?).await?),
+            Operation::ShowExperiment => json(ok, &lab.view_by_id(name)?),
+            Operation::EndExperiment => json(ok, &lab.end(name).await?),
+            Operation::RunStep => json(ok, &lab.step(name, parse_json(&body)?).await?),
+            Operation::ShowOrigins => json(ok, &edges::fetch_origins(&self.nodes).await),
+            Operation::ShowCaches => json(ok, &edges::cache_usage(&self.nodes)),
             // These check the key again because `watch=` gets here without the check of the route.
-            Does::ShowTraffic => {
-                caller.must_change()?;
-                json(done, &edge_traffic::fetch_report(&self.nodes, query).await?)
+            Operation::ShowTraffic => {
+                caller.require_key()?;
+                json(ok, &edge_traffic::fetch_report(&self.nodes, query).await?)
             }
-            Does::ShowOutage => {
-                caller.must_change()?;
-                json(done, &edge_traffic::fetch_outage(&self.nodes, query).await?)
+            Operation::ShowOutage => {
+                caller.require_key()?;
+                json(ok, &edge_traffic::fetch_outage(&self.nodes, query).await?)
             }
-            Does::PollTail => {
-                caller.must_change()?;
-                json(done, &edge_traffic::poll_tail(&self.nodes, query).await?)
+            Operation::PollTail => {
+                caller.require_key()?;
+                json(ok, &edge_traffic::poll_tail(&self.nodes, query).await?)
             }
-            Does::Site(action) => {
-                caller.must_change()?;
-                self.answer_site(action, name, query, &body).await?
+            Operation::Site(action) => {
+                caller.require_key()?;
+                self.dispatch_site(action, name, query, &body).await?
             }
-            Does::HandOn => self.nodes.hand_on(name, head, body, caller).await?,
-            Does::Describe => json(done, &routes::document()),
+            Operation::Proxy => self.nodes.proxy(name, head, body, caller).await?,
+            Operation::OpenApi => json(ok, &routes::build_openapi()),
         })
     }
 
-    async fn answer_site(
+    async fn dispatch_site(
         &self,
         action: SiteAction,
         name: &str,
@@ -169,85 +169,85 @@ impl Console {
         Ok(match action {
             SiteAction::List => json(ok, &list_sites(nodes).await?),
             SiteAction::Read => json(ok, &sites::read_text(nodes, name?).await?),
-            SiteAction::Save => json(ok, &sites::save_edit(nodes, name?, order(body)?).await?),
-            SiteAction::Check => json(ok, &sites::check_edit(nodes, name?, order(body)?).await?),
+            SiteAction::Save => json(ok, &sites::save_edit(nodes, name?, parse_json(body)?).await?),
+            SiteAction::Check => json(ok, &sites::check_edit(nodes, name?, parse_json(body)?).await?),
             SiteAction::ShowState => json(ok, &sites::read_state(nodes, name?).await?),
             SiteAction::RollOut => {
-                json(ok, &sites::start_rollout(nodes, name?, order(body)?).await?)
+                json(ok, &sites::start_rollout(nodes, name?, parse_json(body)?).await?)
             }
             SiteAction::StartTrial => {
-                json(ok, &sites::start_trial(nodes, name?, order(body)?).await?)
+                json(ok, &sites::start_trial(nodes, name?, parse_json(body)?).await?)
             }
             SiteAction::PollTrial => json(ok, &poll_trial(nodes, name?, query, false).await?),
             SiteAction::StopTrial => json(ok, &poll_trial(nodes, name?, query, true).await?),
         })
     }
 
-    /// A stream, with the answers that it wants to be told.
-    fn viewer(self: &Arc<Self>, head: &Parts, caller: Caller) -> Result<Viewer, Problem> {
-        let wanted: Vec<_> = find_params(head.uri.query().unwrap_or_default(), "watch").collect();
-        if wanted.len() > MAX_WATCHED {
+    /// Subscribes a stream to the paths in its `watch` parameters.
+    fn build_subscriber(self: &Arc<Self>, head: &Parts, caller: Caller) -> Result<Subscriber, Problem> {
+        let paths: Vec<_> = find_params(head.uri.query().unwrap_or_default(), "watch").collect();
+        if paths.len() > MAX_WATCHED {
             let detail = format!("a stream watches at most {MAX_WATCHED} paths");
             return Err(Problem::new(Code::BadRequest, detail));
         }
         let mut topics = Vec::new();
-        for param in wanted {
+        for param in paths {
             let path = param.decode_value_lossy(Plus::Literal);
-            let bad = |error| Problem::new(Code::BadRequest, format!("watch={path}: {error}"));
-            let target: Uri = path.parse().map_err(bad)?;
+            let bad_request = |error| Problem::new(Code::BadRequest, format!("watch={path}: {error}"));
+            let target: Uri = path.parse().map_err(bad_request)?;
             let console = Arc::clone(self);
-            topics.push(self.answers.watch(&path, caller, move || {
+            topics.push(self.subscriptions.subscribe(&path, caller, move || {
                 let (console, target) = (Arc::clone(&console), target.clone());
-                async move { console.told(target, caller).await }
+                async move { console.poll_path(target, caller).await }
             }));
         }
-        Ok(Viewer { may_change: caller == Caller::Changes, topics })
+        Ok(Subscriber { has_key: caller == Caller::Admin, topics })
     }
 
-    /// What `GET` gets.
-    async fn told(self: &Arc<Self>, target: Uri, caller: Caller) -> Told {
+    /// Runs an internal `GET` for a watched path.
+    async fn poll_path(self: &Arc<Self>, target: Uri, caller: Caller) -> PolledResponse {
         let (mut head, ()) = Request::new(()).into_parts();
         head.uri = target;
-        let answer = match found(&head) {
-            Ok((route, name)) => self.api(route.does, name, &head, Bytes::new(), caller).await,
+        let response = match find_route(&head) {
+            Ok((route, name)) => self.dispatch(route.operation, name, &head, Bytes::new(), caller).await,
             Err(problem) => Err(problem),
         };
-        let answer: ApiResponse = answer.unwrap_or_else(|problem| problem.to_response());
-        let status = answer.status().as_u16();
-        let body = answer.into_body().collect().await.map(Collected::to_bytes).unwrap_or_default();
+        let response: ApiResponse = response.unwrap_or_else(|problem| problem.to_response());
+        let status = response.status().as_u16();
+        let body = response.into_body().collect().await.map(Collected::to_bytes).unwrap_or_default();
         let text = || Value::String(String::from_utf8_lossy(&body).into_owned());
-        Told { status, answer: serde_json::from_slice(&body).unwrap_or_else(|_| text()) }
+        PolledResponse { status, answer: serde_json::from_slice(&body).unwrap_or_else(|_| text()) }
     }
 
-    fn file(&self, head: &Parts) -> Result<ApiResponse, Problem> {
+    fn serve_file(&self, head: &Parts) -> Result<ApiResponse, Problem> {
         if !matches!(head.method, Method::GET | Method::HEAD) {
             return Err(Problem::not_allowed(&head.method, "GET, HEAD"));
         }
         match head.uri.path() {
             "/healthz" | "/readyz" => Ok(text(StatusCode::OK, "ok\n")),
             path => {
-                let (kind, bytes) = self.files.find(path).ok_or_else(|| nothing(head))?;
-                Ok(from_bytes(StatusCode::OK, kind, bytes))
+                let (content_type, bytes) = self.assets.find(path).ok_or_else(|| not_found(head))?;
+                Ok(from_bytes(StatusCode::OK, content_type, bytes))
             }
         }
     }
 }
 
 /// The route of a request to the API, and the parameter in its path.
-fn found(head: &Parts) -> Result<(&'static Route, &str), Problem> {
+fn find_route(head: &Parts) -> Result<(&'static Route, &str), Problem> {
     match RouteMatch::find(ROUTES, head.method.as_str(), head.uri.path()) {
         RouteMatch::Route(route, name) => Ok((route, name)),
         RouteMatch::MethodNotAllowed(_, allowed) => Err(Problem::not_allowed(&head.method, allowed)),
-        RouteMatch::NotFound => Err(nothing(head)),
+        RouteMatch::NotFound => Err(not_found(head)),
     }
 }
 
-/// Reads a body.
-async fn read(body: ClientBody) -> Result<Bytes, Problem> {
-    match timeout(PATIENCE, Limited::new(body, LARGEST_BODY).collect()).await {
+/// Reads a request body, with a size limit and a timeout.
+async fn read_body(body: ClientBody) -> Result<Bytes, Problem> {
+    match timeout(BODY_TIMEOUT, Limited::new(body, MAX_BODY_SIZE).collect()).await {
         Ok(Ok(body)) => Ok(body.to_bytes()),
         Ok(Err(error)) if error.is::<LengthLimitError>() => {
-            let detail = format!("the body is larger than {LARGEST_BODY} bytes");
+            let detail = format!("the body is larger than {MAX_BODY_SIZE} bytes");
             Err(Problem::new(Code::TooLarge, detail))
         }
         Ok(Err(error)) => Err(Problem::new(Code::BadRequest, format!("the body: {error}"))),
@@ -255,12 +255,12 @@ async fn read(body: ClientBody) -> Result<Bytes, Problem> {
     }
 }
 
-/// A body as JSON.
-fn order<T: DeserializeOwned>(body: &[u8]) -> Result<T, Problem> {
-    let read = serde_json::from_slice(body);
-    read.map_err(|error| Problem::new(Code::BadRequest, format!("the body: {error}")))
+/// Parses a request body as JSON.
+fn parse_json<T: DeserializeOwned>(body: &[u8]) -> Result<T, Problem> {
+    let parsed = serde_json::from_slice(body);
+    parsed.map_err(|error| Problem::new(Code::BadRequest, format!("the body: {error}")))
 }
 
-fn nothing(head: &Parts) -> Problem {
+fn not_found(head: &Parts) -> Problem {
     Problem::new(Code::NotFound, format!("nothing at {}", head.uri.path()))
 }

@@ -1,13 +1,16 @@
-//! `/v1/sites/...`: lists, checks, tries and saves sites as text. The page reaches history and rollouts by `nodes`.
+//! `/v1/sites/...`: lists, checks, tries and saves sites as text. The page gets history and
+//! rollouts through `nodes`.
 //!
-//! - `stored` reads and writes registers · `at_edges` queries edges · `draft` converts between a site and its text,
-//!   with `secrets`, `comments` and `layout`
+//! - `stored` reads and writes registers · `edge_queries` queries edges · `draft` converts between
+//!   a site and its text, with `secrets`, `comments` and `layout`
 //!
 //! # Invariants
-//! - An edit names the version that it started from, and is written only if that is still the current one.
-//! - No response has a stored secret, and no text makes the console read a file or an environment variable.
+//! - An edit names the version that it started from, and is written only if that is still the
+//!   current one.
+//! - No response has a stored secret, and no text makes the console read a file or an environment
+//!   variable.
 
-pub(crate) mod at_edges;
+pub(crate) mod edge_queries;
 mod comments;
 mod draft;
 mod layout;
@@ -30,9 +33,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::nodes::Nodes;
-use crate::sites::at_edges::{EdgeUse, Trial};
-use crate::sites::draft::{Draft, Finding, Original};
-use crate::sites::stored::{Source, Stored, call_control};
+use crate::sites::edge_queries::{EdgeSiteState, Trial};
+use crate::sites::draft::{Draft, Finding, OriginalSite};
+use crate::sites::stored::{Source, StoredSite, call_control};
 
 /// A site as a site file.
 #[derive(Serialize, JsonSchema)]
@@ -102,14 +105,14 @@ pub(crate) struct SiteState {
     /// The current version.
     version: String,
     /// By name.
-    edges: BTreeMap<String, EdgeUse>,
+    edges: BTreeMap<String, EdgeSiteState>,
     /// The running or last rollout, as in the control API.
     rollout: Option<Value>,
     /// A purge of this host purges the site.
     purge_host: String,
 }
 
-/// The name becomes part of paths at nodes.
+/// Validates a site name, which becomes part of request paths at nodes.
 pub(crate) fn parse_name(name: &str) -> Result<SiteName, Problem> {
     name.parse()
         .map_err(|rule| Problem::new(Code::BadRequest, format!("the name of a site {rule}")))
@@ -117,20 +120,20 @@ pub(crate) fn parse_name(name: &str) -> Result<SiteName, Problem> {
 
 /// Parsing compiles regular expressions, so it runs outside the console's only thread.
 async fn with_original<T: Send + 'static>(
-    stored: &Stored,
-    work: impl FnOnce(Original) -> T + Send + 'static,
+    stored: &StoredSite,
+    work: impl FnOnce(OriginalSite) -> T + Send + 'static,
 ) -> Result<T, Problem> {
-    let Stored { name, site, comments, .. } = stored.clone();
+    let StoredSite { name, site, comments, .. } = stored.clone();
     let comments = comments.find_comments(&site);
-    let result = sys::blocking(move || Original::new(&name, site, &comments).map(work)).await;
+    let result = sys::blocking(move || OriginalSite::new(&name, site, &comments).map(work)).await;
     result
         .map_err(|error| error.to_string())
         .flatten()
-        .map_err(|why| Problem::new(Code::Internal, why))
+        .map_err(|message| Problem::new(Code::Internal, message))
 }
 
 pub(crate) async fn read_text(nodes: &Nodes, name: SiteName) -> Result<SiteText, Problem> {
-    let stored = Stored::read(nodes, name).await?;
+    let stored = StoredSite::read(nodes, name).await?;
     let text = with_original(&stored, |original| original.text).await?;
     Ok(SiteText { source: stored.source, version: stored.compute_version(), text })
 }
@@ -138,12 +141,12 @@ pub(crate) async fn read_text(nodes: &Nodes, name: SiteName) -> Result<SiteText,
 pub(crate) async fn read_state(nodes: &Nodes, name: SiteName) -> Result<SiteState, Problem> {
     let rollout =
         call_control(nodes, Request::get(format!("/v1/sites/{name}/rollout")), None).await?;
-    let stored = Stored::read(nodes, name).await?;
+    let stored = StoredSite::read(nodes, name).await?;
     let site = with_original(&stored, |original| original.masked).await?;
     let hosts = site.get("hosts").and_then(|hosts| Vec::<HostPattern>::deserialize(hosts).ok());
     Ok(SiteState {
         version: stored.compute_version(),
-        edges: at_edges::compare_site(nodes, &stored.name, site).await,
+        edges: edge_queries::compare_site(nodes, &stored.name, site).await,
         rollout: rollout.map(|reply| reply.body),
         purge_host: pick_host(&hosts.unwrap_or_default()),
     })
@@ -154,7 +157,7 @@ pub(crate) async fn check_edit(
     name: SiteName,
     edit: SiteEdit,
 ) -> Result<SiteCheck, Problem> {
-    let stored = Stored::read(nodes, name).await?.require_version(&edit.version)?;
+    let stored = StoredSite::read(nodes, name).await?.require_version(&edit.version)?;
     Ok(match with_original(&stored, move |original| original.parse_edit(&edit.text)).await? {
         Ok(Draft { warnings, diff, .. }) => SiteCheck { warnings, diff, errors: Vec::new() },
         Err(errors) => SiteCheck { errors, ..SiteCheck::default() },
@@ -165,8 +168,8 @@ async fn accept_edit(
     nodes: &Nodes,
     name: SiteName,
     edit: SiteEdit,
-) -> Result<(Stored, Draft), Problem> {
-    let stored = Stored::read(nodes, name).await?.require_version(&edit.version)?;
+) -> Result<(StoredSite, Draft), Problem> {
+    let stored = StoredSite::read(nodes, name).await?.require_version(&edit.version)?;
     let draft = with_original(&stored, move |original| original.parse_edit(&edit.text)).await?;
     let draft = draft.map_err(|errors| {
         let messages: Vec<_> = errors.into_iter().map(|error| error.message).collect();
@@ -196,12 +199,12 @@ pub(crate) async fn start_rollout(
     let from = history.and_then(|reply| reply.body.pointer("/revisions/0/revision")?.as_u64());
     let head = Request::post(format!("/v1/sites/{name}/rollout"));
     let (stored, draft) = accept_edit(nodes, name, start.edit).await?;
-    let order = json!({"value": draft.value, "stages": start.stages, "hold": start.hold, "from": from.unwrap_or(0)});
-    call_control(nodes, head, Some(order)).await?;
+    let body = json!({"value": draft.value, "stages": start.stages, "hold": start.hold, "from": from.unwrap_or(0)});
+    call_control(nodes, head, Some(body)).await?;
     Ok(save_comments(nodes, stored, &draft).await)
 }
 
-async fn save_comments(nodes: &Nodes, mut stored: Stored, draft: &Draft) -> SiteSaved {
+async fn save_comments(nodes: &Nodes, mut stored: StoredSite, draft: &Draft) -> SiteSaved {
     let result = stored.write_comments(nodes, draft).await;
     SiteSaved {
         version: stored.compute_version(),
@@ -216,6 +219,6 @@ pub(crate) async fn start_trial(
     start: TrialStart,
 ) -> Result<Trial, Problem> {
     let (stored, draft) = accept_edit(nodes, name, start.edit).await?;
-    let order = TrialRequest { id: start.id, site: draft.masked, seconds: start.seconds };
-    Ok(at_edges::start_trial(nodes, &stored.name, json!(order)).await)
+    let body = TrialRequest { id: start.id, site: draft.masked, seconds: start.seconds };
+    Ok(edge_queries::start_trial(nodes, &stored.name, json!(body)).await)
 }

@@ -2,22 +2,21 @@
 
 use std::sync::Arc;
 
-use crate::access::Access;
-use crate::answers::Answers;
-use crate::feed::Feed;
-use crate::files::Files;
+use crate::access::AccessControl;
+use crate::subscriptions::Subscriptions;
+use crate::event_feed::EventFeed;
+use crate::assets::Assets;
 use crate::lab::Lab;
-use crate::loads::Loads;
+use crate::load_tests::LoadTests;
 use crate::nodes::Nodes;
 
-/// See the module.
 #[derive(Debug)]
 pub(crate) struct Console {
-    pub(crate) access: Access,
-    pub(crate) files: Files,
+    pub(crate) access: AccessControl,
+    pub(crate) assets: Assets,
     pub(crate) nodes: Arc<Nodes>,
-    pub(crate) feed: Arc<Feed>,
-    pub(crate) answers: Arc<Answers>,
-    pub(crate) loads: Arc<Loads>,
+    pub(crate) feed: Arc<EventFeed>,
+    pub(crate) subscriptions: Arc<Subscriptions>,
+    pub(crate) loads: Arc<LoadTests>,
     pub(crate) lab: Arc<Lab>,
 }

@@ -1,6 +1,6 @@
 //! The traffic of all edges as one report, for the console and for `meridian traffic`.
 //!
-//! - `sum` adds up the answers of the edges · `advice` derives settings from the evidence ·
+//! - `sum` adds up the responses of the edges · `advice` derives settings from the evidence ·
 //!   `wording` describes the causes
 //!
 //! Text in a report comes from clients and origins: escape it before showing it.
@@ -81,22 +81,22 @@ pub struct CauseRow {
     pub hint: Option<String>,
 }
 
-/// Combines the answers of the named `edges` to a question about `site`, or about all sites.
+/// Merges the responses of the named `edges` to a query about `site`, or about all sites.
 pub fn merge(edges: Vec<(String, Result<EdgeTraffic, String>)>, site: Option<&str>) -> Report {
-    let (mut answers, mut unreachable) = (Vec::new(), Vec::new());
-    for (edge, answer) in edges {
-        match answer {
-            Ok(traffic) => answers.push(traffic),
+    let (mut responses, mut unreachable) = (Vec::new(), Vec::new());
+    for (edge, response) in edges {
+        match response {
+            Ok(traffic) => responses.push(traffic),
             Err(error) => unreachable.push(Unreachable { edge, error }),
         }
     }
-    let all = sum::add_edges(&answers);
+    let all = sum::add_edges(&responses);
     let causes = list_causes(&all, site.is_some());
     Report {
         site: site.map(str::to_owned),
         sites: all.sites,
         since: all.since,
-        edges: answers.len(),
+        edges: responses.len(),
         unreachable,
         requests: all.totals.requests,
         hits: all.totals.hits,
@@ -109,9 +109,9 @@ pub fn merge(edges: Vec<(String, Result<EdgeTraffic, String>)>, site: Option<&st
     }
 }
 
-/// `part` as a fraction of `whole`; 0 if that is 0.
-pub fn compute_share(part: u64, whole: u64) -> f64 {
-    if whole == 0 { 0.0 } else { part as f64 / whole as f64 }
+/// `part` as a fraction of `total`; 0 if that is 0.
+pub fn compute_share(part: u64, total: u64) -> f64 {
+    if total == 0 { 0.0 } else { part as f64 / total as f64 }
 }
 
 fn list_causes(all: &EdgeTraffic, has_site: bool) -> Vec<CauseRow> {
@@ -134,12 +134,13 @@ fn list_causes(all: &EdgeTraffic, has_site: bool) -> Vec<CauseRow> {
     rows
 }
 
-/// The details of each cause and a row for its rest, which together have exactly its requests.
+/// Splits each cause into its details and a row for the remainder, which together add up to its
+/// requests.
 fn split_causes(all: &EdgeTraffic) -> Vec<Detail> {
     let mut rows = Vec::new();
     for (&cause, &total) in &all.totals.causes {
         let mut rest = total;
-        for detail in all.details.iter().filter(|one| one.cause == cause && !one.detail.is_empty())
+        for detail in all.details.iter().filter(|detail| detail.cause == cause && !detail.detail.is_empty())
         {
             // An edge reads its totals and its details at slightly different times.
             let requests = detail.requests.min(rest);

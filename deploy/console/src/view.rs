@@ -1,7 +1,7 @@
-//! The cluster as the page shows it: the event `cluster`. Pure: made of what the nodes said.
+//! Builds the payload of the `cluster` event from the reports of the nodes. No I/O.
 //!
 //! # Invariants
-//! - A node that does not answer keeps its place and what it said last.
+//! - A node that does not respond stays listed, with its last reported values.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,14 +11,14 @@ use meridian_control_wire::{EdgeState, EdgeView, Intent};
 use serde::Serialize;
 
 use crate::cluster::{Node, Role};
-use crate::gather::{Reach, Seen};
+use crate::poller::{EdgeProbe, ClusterSnapshot};
 
-/// The cluster.
+/// The state of the cluster, as the page shows it.
 #[derive(Debug, Clone, Default, PartialEq, Serialize)]
-pub struct View {
+pub struct ClusterView {
     /// The links between nodes cannot be cut.
     pub direct: bool,
-    /// The origin is no node: it takes no faults.
+    /// The origin is an external server, so faults cannot be injected.
     pub foreign_origin: bool,
     /// `cp`, `ap`, or both by class of data.
     pub consistency: String,
@@ -32,13 +32,13 @@ pub struct View {
     pub replicas: Vec<ReplicaView>,
     /// The origins.
     pub origins: Vec<OriginView>,
-    /// What is broken on purpose.
-    pub broken: Vec<Broken>,
+    /// The injected faults.
+    pub broken: Vec<ActiveFault>,
 }
 
-/// Where something is.
+/// A geographic location.
 #[derive(Debug, Clone, Default, PartialEq, Serialize)]
-pub struct Spot {
+pub struct GeoLocation {
     /// The city; empty if it is not known.
     pub city: String,
     /// In degrees.
@@ -52,14 +52,14 @@ pub struct Spot {
 pub struct RegionView {
     /// Its label.
     pub region: String,
-    /// Where it is.
+    /// Its location.
     #[serde(flatten)]
-    pub spot: Spot,
+    pub spot: GeoLocation,
     /// `healthy`, `degraded` or `down`, by its edges.
     pub state: &'static str,
     /// `active` or `drained`.
     pub intent: &'static str,
-    /// No link to other regions is whole.
+    /// All links to other regions are cut.
     pub cut: bool,
 }
 
@@ -74,9 +74,9 @@ pub struct NodeView {
     pub region: Option<String>,
     /// Its state.
     pub state: NodeState,
-    /// Where clients reach it.
+    /// The URL for clients.
     pub url: String,
-    /// Where its API is.
+    /// The URL of its API.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub admin: Option<String>,
 }
@@ -85,21 +85,21 @@ pub struct NodeView {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum NodeState {
-    /// It works.
+    /// The node works.
     Healthy,
-    /// It answers, but the control plane does not hear it.
+    /// The node responds, but the control plane receives no heartbeats from it.
     Unhealthy,
-    /// It does not answer.
+    /// The node does not respond.
     Unreachable,
-    /// It works, and gets no new clients.
+    /// The node works, but gets no new clients.
     Draining,
-    /// It answers, and is not ready yet.
+    /// The node responds, but is not ready yet.
     Starting,
 }
 
 impl NodeState {
-    /// The word in JSON.
-    pub const fn word(self) -> &'static str {
+    /// Its name in JSON.
+    pub const fn as_str(self) -> &'static str {
         match self {
             Self::Healthy => "healthy",
             Self::Unhealthy => "unhealthy",
@@ -123,9 +123,9 @@ pub struct ReplicaView {
     pub term: u64,
     /// The last entry of the log that it has applied.
     pub applied: u64,
-    /// Entries that it lacks; `null`: not known.
+    /// Log entries that it is behind; `null` if unknown.
     pub lag: Option<u64>,
-    /// It answers, and the other replicas reach it.
+    /// The replica responds, and the other replicas reach it.
     pub reachable: bool,
 }
 
@@ -136,9 +136,9 @@ pub struct OriginView {
     pub name: String,
     /// Its region.
     pub region: Option<String>,
-    /// Where it is.
+    /// Its location.
     #[serde(flatten)]
-    pub spot: Spot,
+    pub spot: GeoLocation,
     /// The breakers of all edges.
     pub breakers: Breakers,
 }
@@ -146,68 +146,69 @@ pub struct OriginView {
 /// Breakers by state.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
 pub struct Breakers {
-    /// They let requests through.
+    /// Breakers that pass all requests.
     pub closed: u32,
-    /// They block requests.
+    /// Breakers that block requests.
     pub open: u32,
-    /// They let single requests through.
+    /// Breakers that pass single probe requests.
     pub half_open: u32,
 }
 
-/// Something that is broken on purpose, and how.
+/// An injected fault.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct Broken {
+pub struct ActiveFault {
     /// `cut`, `links`, `faults`, or the name of an experiment.
     pub what: &'static str,
-    /// For people.
+    /// A human-readable description.
     pub text: String,
 }
 
-/// The cluster by what the nodes said just now, and by how it was `before`.
-pub(crate) fn view(seen: &Seen, before: &View) -> View {
-    let cluster = &seen.cluster;
-    let of = |role| cluster.nodes.iter().filter(move |node| node.role == role);
-    let cut: BTreeSet<&str> = seen.cuts.regions.iter().map(|region| region.as_str()).collect();
-    let nodes: Vec<NodeView> = cluster.nodes.iter().map(|node| node_view(seen, node)).collect();
-    let origins = of(Role::Origin).map(|origin| OriginView {
+/// Builds the view from the latest reports; `before` supplies values for nodes that did not
+/// respond.
+pub(crate) fn build_view(snapshot: &ClusterSnapshot, before: &ClusterView) -> ClusterView {
+    let cluster = &snapshot.cluster;
+    let with_role = |role| cluster.nodes.iter().filter(move |node| node.role == role);
+    let cut: BTreeSet<&str> = snapshot.cuts.regions.iter().map(|region| region.as_str()).collect();
+    let nodes: Vec<NodeView> = cluster.nodes.iter().map(|node| node_view(snapshot, node)).collect();
+    let origins = with_role(Role::Origin).map(|origin| OriginView {
         name: origin.name.clone(),
         region: origin.region.clone(),
-        spot: spot(origin.region.as_deref().unwrap_or_default(), None),
-        breakers: breakers(&seen.edges),
+        spot: locate_region(origin.region.as_deref().unwrap_or_default(), None),
+        breakers: count_breakers(&snapshot.edges),
     });
-    View {
+    ClusterView {
         direct: cluster.net.is_none(),
-        foreign_origin: of(Role::Origin).any(|origin| origin.api.is_none()),
-        consistency: consistency(seen),
+        foreign_origin: with_role(Role::Origin).any(|origin| origin.api.is_none()),
+        consistency: describe_consistency(snapshot),
         site: cluster.site.clone(),
-        regions: regions(seen, &nodes, &cut),
-        replicas: of(Role::Control).map(|node| replica(seen, node, before)).collect(),
+        regions: region_views(snapshot, &nodes, &cut),
+        replicas: with_role(Role::Control).map(|node| replica_view(snapshot, node, before)).collect(),
         origins: origins.collect(),
-        broken: broken(seen),
+        broken: list_faults(snapshot),
         nodes,
     }
 }
 
-fn consistency(seen: &Seen) -> String {
-    let told = || seen.replicas.values().next().map(|status| status.consistency.to_string());
-    match seen.cluster.consistency.as_str() {
-        "" => told().unwrap_or_default(),
-        known => known.to_owned(),
+fn describe_consistency(snapshot: &ClusterSnapshot) -> String {
+    let reported = || snapshot.replicas.values().next().map(|status| status.consistency.to_string());
+    match snapshot.cluster.consistency.as_str() {
+        "" => reported().unwrap_or_default(),
+        configured => configured.to_owned(),
     }
 }
 
-fn node_view(seen: &Seen, node: &Node) -> NodeView {
+fn node_view(snapshot: &ClusterSnapshot, node: &Node) -> NodeView {
     let state = match node.role {
-        Role::Control if seen.replicas.contains_key(&node.name) => NodeState::Healthy,
-        Role::Front if seen.front => NodeState::Healthy,
-        Role::Origin if node.api.is_none() => foreign_origin(breakers(&seen.edges)),
-        Role::Origin if seen.faults.contains_key(&node.name) => NodeState::Healthy,
+        Role::Control if snapshot.replicas.contains_key(&node.name) => NodeState::Healthy,
+        Role::Front if snapshot.is_front_up => NodeState::Healthy,
+        Role::Origin if node.api.is_none() => external_origin_state(count_breakers(&snapshot.edges)),
+        Role::Origin if snapshot.faults.contains_key(&node.name) => NodeState::Healthy,
         Role::Control | Role::Front | Role::Origin => NodeState::Unreachable,
-        Role::Edge => edge(seen.edges.get(&node.name), seen.reached.get(&node.name)),
+        Role::Edge => edge_state(snapshot.edges.get(&node.name), snapshot.probed.get(&node.name)),
     };
     NodeView {
         name: node.name.clone(),
-        role: node.role.word(),
+        role: node.role.as_str(),
         region: node.region.clone(),
         state,
         url: node.url.clone(),
@@ -215,28 +216,28 @@ fn node_view(seen: &Seen, node: &Node) -> NodeView {
     }
 }
 
-/// A foreign web server is not asked: the edges say whether it answers.
-fn foreign_origin(Breakers { closed, open, .. }: Breakers) -> NodeState {
+/// An external web server is not polled: its state is derived from the breakers of the edges.
+fn external_origin_state(Breakers { closed, open, .. }: Breakers) -> NodeState {
     if open > 0 && closed == 0 { NodeState::Unhealthy } else { NodeState::Healthy }
 }
 
-/// The state of an edge, by what the control plane says of it and by what it said itself, if it was asked.
-fn edge(view: Option<&EdgeView>, reached: Option<&Reach>) -> NodeState {
+/// The state of an edge, from the control plane's view and from the direct poll, if there was one.
+fn edge_state(view: Option<&EdgeView>, probe: Option<&EdgeProbe>) -> NodeState {
     let is_drained = view.is_some_and(|view| view.intent == Intent::Drained);
-    match (view.map(|view| view.state), reached) {
-        (_, Some(Reach::Silent)) => NodeState::Unreachable,
+    match (view.map(|view| view.state), probe) {
+        (_, Some(EdgeProbe::Unreachable)) => NodeState::Unreachable,
         (Some(EdgeState::Healthy), _) if is_drained => NodeState::Draining,
         (Some(EdgeState::Healthy), _) => NodeState::Healthy,
         (Some(EdgeState::Unhealthy), _) => NodeState::Unhealthy,
-        (None, Some(Reach::Status(status))) if status.ready => NodeState::Healthy, // no replica answers
+        (None, Some(EdgeProbe::Status(status))) if status.ready => NodeState::Healthy, // no replica responds
         (None, Some(_) | None) => NodeState::Starting,
     }
 }
 
 /// Regions with their edges, in the order of the nodes.
-fn regions(seen: &Seen, nodes: &[NodeView], cut: &BTreeSet<&str>) -> Vec<RegionView> {
+fn region_views(snapshot: &ClusterSnapshot, nodes: &[NodeView], cut: &BTreeSet<&str>) -> Vec<RegionView> {
     let mut regions: Vec<RegionView> = Vec::new();
-    for node in nodes.iter().filter(|node| node.role == Role::Edge.word()) {
+    for node in nodes.iter().filter(|node| node.role == Role::Edge.as_str()) {
         let Some(region) = &node.region else { continue };
         if regions.iter().any(|known| known.region == *region) {
             continue;
@@ -244,13 +245,13 @@ fn regions(seen: &Seen, nodes: &[NodeView], cut: &BTreeSet<&str>) -> Vec<RegionV
         let edges = nodes.iter().filter(|other| other.role == node.role);
         let edges: Vec<&NodeView> =
             edges.filter(|other| other.region.as_ref() == Some(region)).collect();
-        let works =
+        let is_up =
             |node: &&&NodeView| matches!(node.state, NodeState::Healthy | NodeState::Draining);
-        let view = seen.edges.get(&node.name);
+        let view = snapshot.edges.get(&node.name);
         regions.push(RegionView {
             region: region.clone(),
-            spot: spot(region, view),
-            state: match edges.iter().filter(works).count() {
+            spot: locate_region(region, view),
+            state: match edges.iter().filter(is_up).count() {
                 0 => "down",
                 some if some < edges.len() => "degraded",
                 _ => "healthy",
@@ -262,16 +263,16 @@ fn regions(seen: &Seen, nodes: &[NodeView], cut: &BTreeSet<&str>) -> Vec<RegionV
     regions
 }
 
-/// Where a region is: as one of its edges says, or by the table of places.
-fn spot(region: &str, edge: Option<&EdgeView>) -> Spot {
+/// The location of a region: as one of its edges reports it, or from the built-in table.
+fn locate_region(region: &str, edge: Option<&EdgeView>) -> GeoLocation {
     let known = edge.map(|edge| (edge.city.clone(), edge.location));
     let known =
         known.or_else(|| find_place(region).map(|place| (place.city.to_owned(), place.location)));
-    let Some((city, location)) = known else { return Spot::default() };
-    Spot { city, latitude: Some(location.0), longitude: Some(location.1) }
+    let Some((city, location)) = known else { return GeoLocation::default() };
+    GeoLocation { city, latitude: Some(location.0), longitude: Some(location.1) }
 }
 
-fn breakers(edges: &BTreeMap<String, EdgeView>) -> Breakers {
+fn count_breakers(edges: &BTreeMap<String, EdgeView>) -> Breakers {
     let mut all = Breakers::default();
     for edge in edges.values() {
         let (Some(open), Some(half_open)) = (edge.breakers_open, edge.breakers_half_open) else {
@@ -284,10 +285,10 @@ fn breakers(edges: &BTreeMap<String, EdgeView>) -> Breakers {
     all
 }
 
-/// A replica by its own status, and by what the leader says of it.
-fn replica(seen: &Seen, node: &Node, before: &View) -> ReplicaView {
-    let Some(status) = seen.replicas.get(&node.name) else {
-        let known = before.replicas.iter().find(|replica| replica.name == node.name).cloned();
+/// The view of a replica, from its own status and from the leader's.
+fn replica_view(snapshot: &ClusterSnapshot, node: &Node, before: &ClusterView) -> ReplicaView {
+    let Some(status) = snapshot.replicas.get(&node.name) else {
+        let previous = before.replicas.iter().find(|replica| replica.name == node.name).cloned();
         let unknown = || ReplicaView {
             name: node.name.clone(),
             region: node.region.clone(),
@@ -297,12 +298,12 @@ fn replica(seen: &Seen, node: &Node, before: &View) -> ReplicaView {
             lag: None,
             reachable: false,
         };
-        return ReplicaView { reachable: false, ..known.unwrap_or_else(unknown) };
+        return ReplicaView { reachable: false, ..previous.unwrap_or_else(unknown) };
     };
     let peer =
-        |of: &ReplicaStatus| of.peers.iter().find(|peer| peer.name.as_str() == node.name).cloned();
-    let by_leader = seen.leader().and_then(peer);
-    let others = seen.replicas.values().filter(|other| other.name != status.name);
+        |source: &ReplicaStatus| source.peers.iter().find(|peer| peer.name.as_str() == node.name).cloned();
+    let by_leader = snapshot.leader().and_then(peer);
+    let others = snapshot.replicas.values().filter(|other| other.name != status.name);
     let reachable = match &by_leader {
         Some(peer) => peer.reachable != Some(false),
         None => others.filter_map(peer).any(|peer| peer.reachable == Some(true)),
@@ -318,21 +319,21 @@ fn replica(seen: &Seen, node: &Node, before: &View) -> ReplicaView {
     }
 }
 
-/// What is broken on purpose, as far as the nodes tell it.
-fn broken(seen: &Seen) -> Vec<Broken> {
-    let cut = seen.cuts.regions.iter();
-    let mut broken: Vec<Broken> = cut
-        .map(|region| Broken { what: "cut", text: format!("{region} is cut off from the others") })
+/// The injected faults that the nodes report.
+fn list_faults(snapshot: &ClusterSnapshot) -> Vec<ActiveFault> {
+    let cut = snapshot.cuts.regions.iter();
+    let mut broken: Vec<ActiveFault> = cut
+        .map(|region| ActiveFault { what: "cut", text: format!("{region} is cut off from the others") })
         .collect();
-    if broken.is_empty() && seen.cuts.links > 0 {
-        let links = seen.cuts.links;
+    if broken.is_empty() && snapshot.cuts.links > 0 {
+        let links = snapshot.cuts.links;
         let text =
             if links == 1 { "a link is cut".to_owned() } else { format!("{links} links are cut") };
-        broken.push(Broken { what: "links", text });
+        broken.push(ActiveFault { what: "links", text });
     }
-    for (origin, faults) in seen.faults.iter().filter(|(_, faults)| **faults > 0) {
-        let many = if *faults == 1 { "a fault" } else { "faults" };
-        broken.push(Broken { what: "faults", text: format!("{origin} has {many} on purpose") });
+    for (origin, faults) in snapshot.faults.iter().filter(|(_, faults)| **faults > 0) {
+        let noun = if *faults == 1 { "a fault" } else { "faults" };
+        broken.push(ActiveFault { what: "faults", text: format!("{origin} has {noun} on purpose") });
     }
     broken
 }

@@ -1,4 +1,4 @@
-//! The cluster, second by second: its state, what clients got, and what has changed.
+//! Samples the cluster once a second: its state, request counts and changes.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -14,166 +14,167 @@ use meridian_control_wire::register::{Register, Registers};
 use serde::Serialize;
 use tokio::time::{Interval, MissedTickBehavior, interval};
 
-use crate::calls::{Calls, State};
-use crate::changes::{Change, breakers, changes};
-use crate::cluster::{Describe, Role};
-use crate::figures::{Counts, Meter};
-use crate::gather::Gatherer;
-use crate::nodes::Known;
-use crate::view::{View, view};
+use crate::node_client::{NodeClient, ReadConsistency};
+use crate::changes::{Change, diff_breakers, diff_views};
+use crate::cluster::{DescribeCluster, Role};
+use crate::request_rates::{RequestCounts, RateMeter};
+use crate::poller::ClusterPoller;
+use crate::nodes::Topology;
+use crate::view::{ClusterView, build_view};
 
-/// Time between two looks.
-const SECOND: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Time limit for what has changed in the log.
-const PATIENCE: Duration = Duration::from_millis(500);
+/// Timeout for fetching the changes in the log.
+const LOG_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Purges and registers that are told in one second.
-const MAX_NEWS: usize = 20;
+/// Max purges, and max registers, that are reported per second.
+const MAX_CHANGES: usize = 20;
 
-/// Looks at the cluster once a second.
-pub struct Watch {
-    gatherer: Gatherer,
-    calls: Arc<Calls>,
-    meter: Meter,
-    pace: Interval,
-    view: View,
+/// Polls the cluster once a second.
+pub struct ClusterWatcher {
+    poller: ClusterPoller,
+    client: Arc<NodeClient>,
+    meter: RateMeter,
+    ticker: Interval,
+    view: ClusterView,
     edges: Arc<BTreeMap<String, EdgeView>>,
-    /// The last entry of the log that was told, and the replica whose log it is, unless all have the same.
-    told: Option<(Option<String>, Position)>,
+    /// The last reported log position, and the replica that owns the log, unless all replicas share
+    /// one.
+    cursor: Option<(Option<String>, Position)>,
     /// Hashes of the registers that have no positions of their own, by key.
     registers: Option<BTreeMap<String, u64>>,
 }
 
-/// One second of the cluster.
+/// The state and the activity of the cluster in one second.
 #[derive(Debug, Clone, Serialize)]
-pub struct Moment {
-    /// Its state at the end.
+pub struct ClusterTick {
+    /// The state at the end of the second.
     #[serde(rename = "cluster")]
-    pub view: View,
-    /// What clients got, by edge. Edges without requests are left out.
-    pub edges: BTreeMap<String, Counts>,
-    /// What has changed.
+    pub view: ClusterView,
+    /// Request counts by edge. Edges without requests are omitted.
+    pub edges: BTreeMap<String, RequestCounts>,
+    /// The state changes.
     pub changes: Vec<Change>,
 }
 
-impl Watch {
-    /// Watches the cluster that `describe` tells, within a runtime. Nodes with HTTPS need `trusted`.
-    pub fn new(describe: Describe, trusted: Option<ClusterCa>) -> Self {
-        Self::with(Arc::new(Calls::new(trusted)), describe)
+impl ClusterWatcher {
+    /// Watches the cluster that `describe` returns. Must be called within a runtime. Nodes with
+    /// HTTPS need `ca`.
+    pub fn new(describe: DescribeCluster, ca: Option<ClusterCa>) -> Self {
+        Self::with_client(Arc::new(NodeClient::new(ca)), describe)
     }
 
-    pub(crate) fn with(calls: Arc<Calls>, describe: Describe) -> Self {
-        let mut pace = interval(SECOND);
-        pace.set_missed_tick_behavior(MissedTickBehavior::Skip);
+    pub(crate) fn with_client(client: Arc<NodeClient>, describe: DescribeCluster) -> Self {
+        let mut ticker = interval(POLL_INTERVAL);
+        ticker.set_missed_tick_behavior(MissedTickBehavior::Skip);
         Self {
-            gatherer: Gatherer::new(Arc::clone(&calls), describe),
-            calls,
-            meter: Meter::default(),
-            pace,
-            view: View::default(),
+            poller: ClusterPoller::new(Arc::clone(&client), describe),
+            client,
+            meter: RateMeter::default(),
+            ticker,
+            view: ClusterView::default(),
             edges: Arc::default(),
-            told: None,
+            cursor: None,
             registers: None,
         }
     }
 
-    /// The cluster after the next second; the first time at once.
-    pub async fn next(&mut self) -> Moment {
-        self.pace.tick().await;
-        self.gatherer.look().await;
-        let seen = &self.gatherer.seen;
-        let edges = self.meter.second(seen.counters());
-        let now = view(seen, &self.view);
-        let mut changes = changes(&self.view, &now);
-        changes.extend(breakers(&self.edges, &seen.edges));
-        self.edges = Arc::new(seen.edges.clone());
-        changes.extend(self.news().await);
+    /// Waits for the next second and polls the cluster. The first call does not wait.
+    pub async fn next_tick(&mut self) -> ClusterTick {
+        self.ticker.tick().await;
+        self.poller.poll_nodes().await;
+        let snapshot = &self.poller.snapshot;
+        let edges = self.meter.update(snapshot.counters());
+        let now = build_view(snapshot, &self.view);
+        let mut changes = diff_views(&self.view, &now);
+        changes.extend(diff_breakers(&self.edges, &snapshot.edges));
+        self.edges = Arc::new(snapshot.edges.clone());
+        changes.extend(self.fetch_log_changes().await);
         self.view = now.clone();
-        Moment { view: now, edges, changes }
+        ClusterTick { view: now, edges, changes }
     }
 
-    /// What other parts of the console need to know.
-    pub(crate) fn known(&self) -> Known {
-        let seen = &self.gatherer.seen;
-        // In `ap` mode none leads: then any that answers.
-        let replica = seen.leader().or_else(|| seen.replicas.values().next());
+    /// The current nodes and leader, for other parts of the console.
+    pub(crate) fn topology(&self) -> Topology {
+        let snapshot = &self.poller.snapshot;
+        // `ap` mode has no leader, so use any replica that responds.
+        let replica = snapshot.leader().or_else(|| snapshot.replicas.values().next());
         let leader = replica.map(|replica| replica.name.to_string());
-        Known { cluster: Arc::clone(&seen.cluster), leader, edges: Arc::clone(&self.edges) }
+        Topology { cluster: Arc::clone(&snapshot.cluster), leader, edges: Arc::clone(&self.edges) }
     }
 
     /// New purges and registers, if the log has grown.
-    async fn news(&mut self) -> Vec<Change> {
-        let seen = &self.gatherer.seen;
-        // Replicas that answer for themselves have logs of their own: one of them is followed.
-        let peer = || seen.replicas.values().find(|replica| replica.role == "peer");
-        let Some(replica) = seen.leader().or_else(peer) else { return Vec::new() };
-        let log = seen.leader().is_none().then(|| replica.name.to_string());
+    async fn fetch_log_changes(&mut self) -> Vec<Change> {
+        let snapshot = &self.poller.snapshot;
+        // Without a leader, each replica has its own log: follow one of them.
+        let peer = || snapshot.replicas.values().find(|replica| replica.role == "peer");
+        let Some(replica) = snapshot.leader().or_else(peer) else { return Vec::new() };
+        let log = snapshot.leader().is_none().then(|| replica.name.to_string());
         let is_ordered = replica.consistency.config == Engine::Cp;
-        let nodes = &seen.cluster.nodes;
+        let nodes = &snapshot.cluster.nodes;
         let node = nodes.iter().find(|node| node.name == replica.name.as_str());
         let Some(url) = node.and_then(|node| node.api.clone()) else { return Vec::new() };
-        let (last, token) = (replica.journal.last.clone(), seen.cluster.token.clone());
-        let told = self.told.replace((log.clone(), last.clone()));
-        let told = told.filter(|(of, _)| *of == log).map(|(_, position)| position);
-        if told.as_ref().is_some_and(|told| *told >= last) {
+        let (last, token) = (replica.journal.last.clone(), snapshot.cluster.token.clone());
+        let since = self.cursor.replace((log.clone(), last.clone()));
+        let since = since.filter(|(owner, _)| *owner == log).map(|(_, position)| position);
+        if since.as_ref().is_some_and(|since| *since >= last) {
             return Vec::new();
         }
-        let mut news = Vec::new();
-        if let Some(told) = &told {
-            news.extend(self.new_purges(&url, told).await);
+        let mut changes = Vec::new();
+        if let Some(since) = &since {
+            changes.extend(self.fetch_new_purges(&url, since).await);
         }
-        match (token, told) {
-            (Some(token), Some(told)) if is_ordered => {
-                news.extend(self.new_registers(&url, &token, &told).await);
+        match (token, since) {
+            (Some(token), Some(since)) if is_ordered => {
+                changes.extend(self.fetch_new_registers(&url, &token, &since).await);
             }
             (Some(token), _) if !is_ordered => {
-                news.extend(self.other_registers(&url, &token).await);
+                changes.extend(self.compare_registers(&url, &token).await);
             }
             _ => {}
         }
-        news
+        changes
     }
 
-    async fn new_purges(&self, url: &str, told: &Position) -> Vec<Change> {
-        let target = format!("/v1/purges?most={MAX_NEWS}");
-        let state = State::Agreed(None);
-        let purges = self.calls.get::<PurgeHistory>(Role::Control, url, &target, state, PATIENCE);
+    async fn fetch_new_purges(&self, url: &str, since: &Position) -> Vec<Change> {
+        let target = format!("/v1/purges?most={MAX_CHANGES}");
+        let consistency = ReadConsistency::Consistent(None);
+        let purges = self.client.get_json::<PurgeHistory>(Role::Control, url, &target, consistency, LOG_TIMEOUT);
         let purges = purges.await.map(|history| history.purges).unwrap_or_default();
-        let new = purges.iter().map(|listed| &listed.purge).filter(|one| one.position > *told);
+        let new = purges.iter().map(|listed| &listed.purge).filter(|entry| entry.position > *since);
         new.map(|purge| Change::new("purge", &purge.id, "accepted")).collect()
     }
 
-    async fn new_registers(&self, url: &str, token: &str, told: &Position) -> Vec<Change> {
-        let (target, state) = ("/v1/config?only=keys", State::Agreed(Some(token)));
-        let keys = self.calls.get::<Registers>(Role::Control, url, target, state, PATIENCE);
+    async fn fetch_new_registers(&self, url: &str, token: &str, since: &Position) -> Vec<Change> {
+        let (target, consistency) = ("/v1/config?only=keys", ReadConsistency::Consistent(Some(token)));
+        let keys = self.client.get_json::<Registers>(Role::Control, url, target, consistency, LOG_TIMEOUT);
         let keys = keys.await.ok().and_then(|registers| registers.keys).unwrap_or_default();
-        let new = keys.iter().filter(|one| one.position > *told).take(MAX_NEWS);
-        new.map(|one| Change::new("config", &one.key, "changed")).collect()
+        let new = keys.iter().filter(|entry| entry.position > *since).take(MAX_CHANGES);
+        new.map(|entry| Change::new("config", &entry.key, "changed")).collect()
     }
 
-    /// The same where registers have no positions of their own: by their values.
-    async fn other_registers(&mut self, url: &str, token: &str) -> Vec<Change> {
-        let state = State::Agreed(Some(token));
-        let all = self.calls.get::<Registers>(Role::Control, url, "/v1/config", state, PATIENCE);
-        let Ok(all) = all.await else { return Vec::new() }; // compared with the next answer
-        let now = all.registers.iter().map(|one| (one.key().key, print_of(one))).collect();
+    /// Finds changed registers by their values, where registers have no log positions.
+    async fn compare_registers(&mut self, url: &str, token: &str) -> Vec<Change> {
+        let consistency = ReadConsistency::Consistent(Some(token));
+        let all = self.client.get_json::<Registers>(Role::Control, url, "/v1/config", consistency, LOG_TIMEOUT);
+        let Ok(all) = all.await else { return Vec::new() }; // the next response is compared instead
+        let now = all.registers.iter().map(|entry| (entry.key().key, hash_register(entry))).collect();
         let before = self.registers.replace(now);
         let (Some(before), Some(now)) = (before, &self.registers) else { return Vec::new() };
-        differing(&before, now)
+        diff_hashes(&before, now)
     }
 }
 
 /// The registers that are new or have changed, by the hashes of their values.
-fn differing(before: &BTreeMap<String, u64>, now: &BTreeMap<String, u64>) -> Vec<Change> {
-    let new = now.iter().filter(|(key, print)| before.get(*key) != Some(*print));
-    new.take(MAX_NEWS).map(|(key, _)| Change::new("config", key, "changed")).collect()
+fn diff_hashes(before: &BTreeMap<String, u64>, now: &BTreeMap<String, u64>) -> Vec<Change> {
+    let new = now.iter().filter(|(key, hash)| before.get(*key) != Some(*hash));
+    new.take(MAX_CHANGES).map(|(key, _)| Change::new("config", key, "changed")).collect()
 }
 
-/// A hash of what a register holds, wherever it is in the log.
-fn print_of(register: &Register) -> u64 {
+/// A hash of a register's value, independent of its log position.
+fn hash_register(register: &Register) -> u64 {
     let text = match register {
-        Register::Single(one) => one.value.to_string(),
+        Register::Single(entry) => entry.value.to_string(),
         Register::Conflict(all) => format!("{:?}", all.siblings),
     };
     let mut hasher = DefaultHasher::new();
@@ -181,7 +182,7 @@ fn print_of(register: &Register) -> u64 {
     hasher.finish()
 }
 
-impl std::fmt::Debug for Watch {
+impl std::fmt::Debug for ClusterWatcher {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Watch").field("view", &self.view).finish_non_exhaustive()
     }
@@ -193,14 +194,14 @@ mod tests {
 
     use meridian_control_wire::register::Register;
 
-    use super::{differing, print_of};
+    use super::{diff_hashes, hash_register};
     use crate::changes::Change;
 
     #[test]
     fn registers_without_positions_are_told_by_their_values() {
         let prints = |registers: &[&str]| -> BTreeMap<String, u64> {
             let read = |text: &&str| serde_json::from_str::<Register>(text).unwrap();
-            registers.iter().map(read).map(|one| (one.key().key, print_of(&one))).collect()
+            registers.iter().map(read).map(|one| (one.key().key, hash_register(&one))).collect()
         };
         let before = prints(&[
             r#"{"key":"a","value":1,"position":"5"}"#,
@@ -212,7 +213,7 @@ mod tests {
             r#"{"key":"c","siblings":[],"position":"7"}"#,
         ]);
         let want = ["b", "c"].map(|key| Change::new("config", key, "changed"));
-        assert_eq!(differing(&before, &now), want);
-        assert_eq!(differing(&now, &now), []);
+        assert_eq!(diff_hashes(&before, &now), want);
+        assert_eq!(diff_hashes(&now, &now), []);
     }
 }

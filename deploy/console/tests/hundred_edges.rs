@@ -11,7 +11,7 @@ use std::time::Duration;
 use http::{Request, StatusCode};
 use meridian_config::control::consistency::Consistency;
 use meridian_console::cluster::{Cluster, Node, Role};
-use meridian_console::loads::LoadCommand;
+use meridian_console::load_tests::LoadCommand;
 use meridian_console::{Settings, bind};
 use meridian_control_node::client_body::ClientBody;
 use meridian_control_node::listener;
@@ -33,7 +33,7 @@ const KEY: &str = "0123456789abcdef";
 const SECONDS: usize = 4;
 
 /// Time limit for each of them, on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(60);
+const CLIENT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A control replica that hears all edges. Each time it is asked, they have had many requests, and one of them has
 /// changed its state: so each second tells the whole cluster again.
@@ -115,9 +115,9 @@ fn limits() -> Limits {
         head_size: 1 << 16,
         max_headers: 100,
         streams: 10,
-        head_timeout: PATIENCE,
-        idle_timeout: PATIENCE,
-        send_timeout: PATIENCE,
+        head_timeout: CLIENT_TIMEOUT,
+        idle_timeout: CLIENT_TIMEOUT,
+        send_timeout: CLIENT_TIMEOUT,
         lame_duck: Duration::ZERO,
         drain_timeout: Duration::ZERO,
         tls: None,
@@ -134,11 +134,11 @@ fn settings(replica: SocketAddr) -> Settings {
         hosts: Vec::new(),
         key: KEY.to_owned(),
         describe: Arc::new(move || Some(cluster.clone())),
-        web: None,
+        web_dir: None,
         describe_at: Arc::new(|_folder| None),
-        left: None,
+        recovery_file: None,
         load: LoadCommand::default(),
-        trusted: None,
+        ca: None,
     }
 }
 
@@ -158,7 +158,7 @@ async fn follow(console: SocketAddr) -> usize {
     stream.write_all(head.as_bytes()).await.unwrap();
     let (mut read, mut buffer) = (String::new(), vec![0; 1 << 16]);
     loop {
-        let more = timeout(PATIENCE, stream.read(&mut buffer)).await.expect("one each second");
+        let more = timeout(CLIENT_TIMEOUT, stream.read(&mut buffer)).await.expect("one each second");
         let more = more.unwrap();
         assert!(more > 0, "the stream has ended: {read}");
         read += &String::from_utf8_lossy(&buffer[..more]);

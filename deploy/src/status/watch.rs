@@ -5,9 +5,9 @@ use std::collections::VecDeque;
 use std::io::{self, IsTerminal};
 
 use meridian_config::timestamp;
-use meridian_console::figures::Counts;
-use meridian_console::view::{NodeState, View};
-use meridian_console::watch::{Moment, Watch};
+use meridian_console::request_rates::RequestCounts;
+use meridian_console::view::{NodeState, ClusterView};
+use meridian_console::watch::{ClusterTick, ClusterWatcher};
 use meridian_control_node::sys;
 use serde::Serialize;
 
@@ -33,7 +33,7 @@ const CLEAR: &str = "\x1b[H\x1b[J";
 struct JsonLine<'m> {
     time: String,
     #[serde(flatten)]
-    moment: &'m Moment,
+    moment: &'m ClusterTick,
 }
 
 /// Prints each second, until a signal ends the program.
@@ -43,10 +43,10 @@ pub(crate) fn watch_cluster(args: &TargetArgs) -> Result<(), CommandError> {
     let trusted = load_cluster_ca().map_err(CommandError::Usage)?;
     let clear = if io::stdout().is_terminal() { CLEAR } else { "" };
     runtime(1)?.block_on(async {
-        let mut watch = Watch::new(describe, trusted);
+        let mut watch = ClusterWatcher::new(describe, trusted);
         let mut changes = VecDeque::new();
         loop {
-            let snapshot = watch.next().await;
+            let snapshot = watch.next_tick().await;
             let time = timestamp::format_seconds(sys::wall());
             if args.json {
                 let line = serde_json::to_string(&JsonLine { time, moment: &snapshot });
@@ -63,9 +63,9 @@ pub(crate) fn watch_cluster(args: &TargetArgs) -> Result<(), CommandError> {
 }
 
 /// Formats one second's snapshot as text.
-fn format_screen(time: &str, snapshot: &Moment, changes: &VecDeque<String>) -> String {
+fn format_screen(time: &str, snapshot: &ClusterTick, changes: &VecDeque<String>) -> String {
     let total = snapshot.edges.values().copied();
-    let total = total.reduce(|total, edge| total.with(edge, u64::saturating_add)).unwrap_or_default();
+    let total = total.reduce(|total, edge| total.zip_with(edge, u64::saturating_add)).unwrap_or_default();
     let (requests, hits) = (total.requests, format_hit_ratio(&total));
     let mut text = format!("{time}  {requests} requests/s  hit ratio {hits}\n\n");
     let (edges, hidden) = edge_table(snapshot);
@@ -77,7 +77,7 @@ fn format_screen(time: &str, snapshot: &Moment, changes: &VecDeque<String>) -> S
     text += &format!("\n{}", replica_table(view));
     let others = view.nodes.iter().filter(|node| !matches!(node.role, "edge" | "control"));
     for node in others.filter(|node| node.state != NodeState::Healthy) {
-        text += &format!("\n{} is {}\n", node.name, node.state.word());
+        text += &format!("\n{} is {}\n", node.name, node.state.as_str());
     }
     for fault in &view.broken {
         text += &format!("\ninjected faults: {}\n", fault.text);
@@ -89,7 +89,7 @@ fn format_screen(time: &str, snapshot: &Moment, changes: &VecDeque<String>) -> S
 }
 
 /// The table of edges, and the number of edges omitted.
-fn edge_table(snapshot: &Moment) -> (Table, usize) {
+fn edge_table(snapshot: &ClusterTick) -> (Table, usize) {
     let counts = |name: &str| snapshot.edges.get(name).copied().unwrap_or_default();
     let edges = snapshot.view.nodes.iter().filter(|node| node.role == "edge");
     let mut edges: Vec<_> = edges.map(|node| (node, counts(&node.name))).collect();
@@ -108,7 +108,7 @@ fn edge_table(snapshot: &Moment) -> (Table, usize) {
         table.add_row([
             node.name.clone(),
             node.region.clone().unwrap_or_default(),
-            node.state.word().to_owned(),
+            node.state.as_str().to_owned(),
             counts.requests.to_string(),
             format_hit_ratio(&counts),
             number(counts.stale),
@@ -119,7 +119,7 @@ fn edge_table(snapshot: &Moment) -> (Table, usize) {
     (table, hidden)
 }
 
-fn replica_table(view: &View) -> Table {
+fn replica_table(view: &ClusterView) -> Table {
     let table = Table::default().text_col("REPLICA").text_col("REGION").text_col("ROLE");
     let mut table = table.num_col("TERM").num_col("APPLIED").num_col("LAG");
     for replica in &view.replicas {
@@ -137,7 +137,7 @@ fn replica_table(view: &View) -> Table {
 }
 
 /// The hit ratio; a dash without requests, or for edges that do not report hits.
-fn format_hit_ratio(counts: &Counts) -> String {
+fn format_hit_ratio(counts: &RequestCounts) -> String {
     match counts.hits {
         Some(hits) if counts.requests > 0 => format!("{} %", hits * 100 / counts.requests),
         _ => "–".to_owned(),
@@ -148,9 +148,9 @@ fn format_hit_ratio(counts: &Counts) -> String {
 mod tests {
     use std::collections::{BTreeMap, VecDeque};
 
-    use meridian_console::figures::Counts;
-    use meridian_console::view::{Broken, NodeState, NodeView, ReplicaView, View};
-    use meridian_console::watch::Moment;
+    use meridian_console::request_rates::RequestCounts;
+    use meridian_console::view::{ActiveFault, NodeState, NodeView, ReplicaView, ClusterView};
+    use meridian_console::watch::ClusterTick;
 
     use super::{MAX_EDGES, format_screen};
 
@@ -170,13 +170,13 @@ mod tests {
             lag: None,
             reachable: true,
         };
-        let cut = Broken { what: "cut", text: "nrt is cut off from the others".to_owned() };
+        let cut = ActiveFault { what: "cut", text: "nrt is cut off from the others".to_owned() };
         let nodes = vec![edge("fra-1", NodeState::Healthy), edge("fra-2", NodeState::Unreachable)];
-        let view = View { nodes, replicas: vec![replica], broken: vec![cut], ..View::default() };
+        let view = ClusterView { nodes, replicas: vec![replica], broken: vec![cut], ..ClusterView::default() };
         let counts =
-            Counts { requests: 80, hits: Some(76), attempts: Some(4), ..Counts::default() };
+            RequestCounts { requests: 80, hits: Some(76), attempts: Some(4), ..RequestCounts::default() };
         let edges = BTreeMap::from([("fra-1".to_owned(), counts)]);
-        let moment = Moment { view, edges, changes: Vec::new() };
+        let moment = ClusterTick { view, edges, changes: Vec::new() };
         let changes = VecDeque::from(["12:00:00Z  node fra-2 unreachable".to_owned()]);
         let want = "\
 12:00:00Z  80 requests/s  hit ratio 95 %
@@ -200,8 +200,8 @@ injected faults: nrt is cut off from the others
         let mut nodes: Vec<_> =
             (0..50).map(|n| edge(&format!("fra-{n}"), NodeState::Healthy)).collect();
         nodes.push(edge("last", NodeState::Unreachable));
-        let view = View { nodes, ..View::default() };
-        let moment = Moment { view, edges: BTreeMap::new(), changes: Vec::new() };
+        let view = ClusterView { nodes, ..ClusterView::default() };
+        let moment = ClusterTick { view, edges: BTreeMap::new(), changes: Vec::new() };
         let text = format_screen("", &moment, &VecDeque::new());
         assert!(text.lines().nth(3).is_some_and(|line| line.starts_with("last")), "{text}");
         assert!(text.contains(&format!("and {} more healthy edges", 51 - MAX_EDGES)), "{text}");

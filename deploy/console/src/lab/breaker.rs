@@ -25,13 +25,13 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
 
 use crate::cluster::Role;
-use crate::feed::Feed;
+use crate::event_feed::EventFeed;
 use crate::lab::breaker::history::OriginState;
 use crate::lab::breaker::traffic::Traffic;
 use crate::lab::cluster::LabCluster;
 use crate::lab::experiment::{Experiment, StepFuture, unknown_step};
 use crate::lab::faults::Faults;
-use crate::lab::record::{Line, Record, Step};
+use crate::lab::record::{Participant, Record, Step};
 
 const SLOW_DELAY: &str = "8s";
 
@@ -70,7 +70,7 @@ impl Breaker {
     pub(crate) async fn start(
         cluster: &Arc<LabCluster>,
         record: &Arc<Record>,
-        feed: &Arc<Feed>,
+        feed: &Arc<EventFeed>,
         tasks: &TaskTracker,
         variant: &str,
     ) -> Result<Self, Problem> {
@@ -97,18 +97,18 @@ impl Breaker {
 }
 
 impl Experiment for Breaker {
-    fn participants(&self) -> Vec<Line> {
+    fn participants(&self) -> Vec<Participant> {
         let edge = self.traffic.edge.name.as_str();
         let origin = self.traffic.origin.name.as_str();
-        vec![Line::new("client", "Clients"), Line::new("edge", edge), Line::new("origin", origin)]
+        vec![Participant::new("client", "Clients"), Participant::new("edge", edge), Participant::new("origin", origin)]
     }
 
     fn steps(&self) -> Vec<Step> {
-        let now = self.origin_state();
+        let state = self.origin_state();
         vec![
-            Step::new("fails", "The origin fails", now != OriginState::Failing),
-            Step::new("fine", "It is fine again", now != OriginState::Healthy),
-            Step::new("slow", "It takes 8 s", now != OriginState::Slow),
+            Step::new("fails", "The origin fails", state != OriginState::Failing),
+            Step::new("fine", "It is fine again", state != OriginState::Healthy),
+            Step::new("slow", "It takes 8 s", state != OriginState::Slow),
         ]
     }
 

@@ -18,10 +18,10 @@ use meridian_lab::workdir::Workdir;
 use parking_lot::Mutex;
 use serde_json::Value;
 
-use crate::calls::Calls;
-use crate::cluster::{DescribeAt, LAB_HOME, Node, Role};
+use crate::node_client::NodeClient;
+use crate::cluster::{DescribeClusterAt, LAB_DIR_PREFIX, Node, Role};
 use crate::lab::record::format_duration;
-use crate::nodes::{Known, Nodes};
+use crate::nodes::{Topology, Nodes};
 
 const START_TIMEOUT: Duration = Duration::from_secs(80);
 const MAX_RESPONSE_BYTES: usize = 1 << 20;
@@ -33,8 +33,8 @@ const MAX_LOG_CHARS: usize = 300;
 #[derive(Clone)]
 pub(crate) struct Launcher {
     pub(crate) program: PathBuf,
-    pub(crate) describe_at: DescribeAt,
-    pub(crate) calls: Arc<Calls>,
+    pub(crate) describe_at: DescribeClusterAt,
+    pub(crate) calls: Arc<NodeClient>,
 }
 
 pub(crate) struct LabCluster {
@@ -84,7 +84,7 @@ impl NodeResponse {
         self.status == 0 || code == Some("not_ready")
     }
 
-    /// It is unknown whether a write took effect.
+    /// Whether the outcome of a write is unknown.
     pub(crate) fn is_indeterminate(&self) -> bool {
         self.is_unavailable() || self.status == 504
     }
@@ -123,24 +123,24 @@ impl LabCluster {
         launcher: &Launcher,
         prepare: impl FnOnce(&Path) -> io::Result<Vec<String>>,
     ) -> Result<Self, Problem> {
-        let failed = |reason: &dyn std::fmt::Display| {
+        let to_problem = |reason: &dyn std::fmt::Display| {
             let detail = format!("a cluster for this experiment cannot be started: {reason}");
             Problem::new(Code::Conflict, detail)
         };
         let workdir =
-            Workdir::create(&env::temp_dir(), LAB_HOME).map_err(|error| failed(&error))?;
-        let args = prepare(workdir.path()).map_err(|error| failed(&error))?;
+            Workdir::create(&env::temp_dir(), LAB_DIR_PREFIX).map_err(|error| to_problem(&error))?;
+        let args = prepare(workdir.path()).map_err(|error| to_problem(&error))?;
         let mut private = PrivateCluster::spawn(&launcher.program, workdir, |up| {
             up.args(["--regions", "iad,fra,nrt", "--disk", "off"]).args(args)
         })
-        .map_err(|error| failed(&error))?;
+        .map_err(|error| to_problem(&error))?;
         let Some(cluster) = private.wait_ready(START_TIMEOUT, &*launcher.describe_at).await else {
             let reason = last_line(&private.workdir().read_log());
             private.stop().await;
-            return Err(failed(&reason));
+            return Err(to_problem(&reason));
         };
         let nodes = Nodes::new(Arc::clone(&launcher.calls));
-        nodes.know(Known { cluster: Arc::new(cluster), ..Known::default() });
+        nodes.set_topology(Topology { cluster: Arc::new(cluster), ..Topology::default() });
         Ok(Self { nodes: Arc::new(nodes), private: Mutex::new(Some(private)) })
     }
 
@@ -162,7 +162,7 @@ impl LabCluster {
     }
 
     pub(crate) fn first_node(&self, role: Role) -> Result<Node, Problem> {
-        let missing = || format!("this cluster has no {}", role.word());
+        let missing = || format!("this cluster has no {}", role.as_str());
         self.nodes_with_role(role)
             .into_iter()
             .next()
@@ -198,12 +198,12 @@ impl LabCluster {
     ) -> NodeResponse {
         let Ok(request) = build_request(head, body) else { return NodeResponse::default() };
         if !self.is_private() {
-            let visited = self.nodes.visit(node, request, MAX_RESPONSE_BYTES, timeout).await;
-            return NodeResponse::new(visited.answer.ok(), visited.took);
+            let visited = self.nodes.fetch_as_client(node, request, MAX_RESPONSE_BYTES, timeout).await;
+            return NodeResponse::new(visited.response.ok(), visited.elapsed);
         }
         let started = sys::now();
         let response =
-            self.nodes.calls.send(node.role, &node.url, request, MAX_RESPONSE_BYTES, timeout).await;
+            self.nodes.client.send(node.role, &node.url, request, MAX_RESPONSE_BYTES, timeout).await;
         NodeResponse::new(response.ok(), sys::now().saturating_duration_since(started))
     }
 

@@ -6,15 +6,15 @@ use std::pin::Pin;
 use meridian_control_node::problem::{Code, Problem};
 
 use crate::lab::cluster::LabCluster;
-use crate::lab::record::{Line, Record, Step};
+use crate::lab::record::{Participant, Record, Step};
 use crate::lab::undo::UndoAction;
-use crate::view::Broken;
+use crate::view::ActiveFault;
 
 pub(crate) type StepFuture<'a> = Pin<Box<dyn Future<Output = Result<(), Problem>> + Send + 'a>>;
 
 pub(crate) trait Experiment: Send {
-    /// From left to right.
-    fn participants(&self) -> Vec<Line>;
+    /// The participants, in display order from left to right.
+    fn participants(&self) -> Vec<Participant>;
 
     /// All steps, each marked with whether it is enabled now.
     fn steps(&self) -> Vec<Step>;
@@ -43,7 +43,7 @@ pub(crate) trait Experiment: Send {
     fn undo<'a>(&'a mut self, cluster: &'a LabCluster) -> StepFuture<'a>;
 
     /// The faults that it has injected and not yet undone.
-    fn active_faults(&self) -> Vec<Broken> {
+    fn active_faults(&self) -> Vec<ActiveFault> {
         Vec::new()
     }
 

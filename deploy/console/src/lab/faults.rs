@@ -13,7 +13,7 @@ use crate::lab::undo::UndoAction;
 const PATH: &str = "/v1/faults";
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The faults that the origin had before.
+/// Injects faults at the origin, and remembers the previous ones to restore them.
 #[derive(Debug)]
 pub(crate) struct Faults {
     origin: Node,

@@ -17,15 +17,15 @@ use crate::cluster::{Node, Role};
 use crate::lab::cluster::{LabCluster, NodeResponse};
 use crate::lab::experiment::{Experiment, StepFuture, unknown_step};
 use crate::lab::faults::Faults;
-use crate::lab::record::{Arrow, Cell, Head, Kind, Line, Record, Row, Step, format_duration};
+use crate::lab::record::{Arrow, Cell, ParticipantState, Outcome, Participant, Record, Row, Step, format_duration};
 use crate::lab::undo::UndoAction;
 
 const ORDERS: &str = "/v1/orders";
 
-/// For one order, including the edge's retries.
+/// Timeout of one order, including the edge's retries.
 const TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Time for a killed origin to come back.
+/// Max time for a killed origin to restart.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(15);
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(300);
@@ -43,13 +43,13 @@ pub(crate) struct Idempotency {
     edge: Node,
     origin: Node,
     faults: Faults,
-    /// A fault of this experiment may be at the origin.
+    /// Whether a fault of this experiment may be active at the origin.
     has_fault: bool,
     /// The last idempotency key that was used.
     key: Option<String>,
     /// Orders that clients meant to place.
     intended: u64,
-    /// Orders at the origin since the start, when it had `baseline`.
+    /// Orders created since the experiment started; `baseline` is the origin's count at that time.
     orders: u64,
     baseline: u64,
     /// Whether each key has created exactly one order.
@@ -103,7 +103,7 @@ impl Idempotency {
         let new = self.count_new_orders(cluster).await?;
         self.restore(cluster).await?;
         let both_succeeded = one.is_success() && other.is_success();
-        let same = both_succeeded && order_id(&one) == order_id(&other);
+        let is_same_order = both_succeeded && order_id(&one) == order_id(&other);
         let first = format_duration(one.elapsed);
         let second = format_duration(other.elapsed);
         let detail = format!(
@@ -111,17 +111,17 @@ impl Idempotency {
             describe_order(&one),
             describe_order(&other)
         );
-        let kind = if same { Kind::Done } else { Kind::Refused };
+        let kind = if is_same_order { Outcome::Done } else { Outcome::Refused };
         self.add_row(
             record,
             "client",
             order_row(kind, "orders twice at once, with one key", detail),
         );
         let title = format!("{new} new {}", if new == 1 { "order" } else { "orders" });
-        let detail = if same { "both clients know its number" } else { "" };
-        self.add_row(record, "book", Row::new(Kind::Done, title, detail));
+        let detail = if is_same_order { "both clients know its number" } else { "" };
+        self.add_row(record, "book", Row::new(Outcome::Done, title, detail));
         if both_succeeded || new > 1 {
-            self.passed = Some(self.passed.unwrap_or(true) && new == 1 && same);
+            self.passed = Some(self.passed.unwrap_or(true) && new == 1 && is_same_order);
         }
         let cell = Cell::verdict(new == 1, "1 order", &format!("{new} orders"));
         record.set_note("With a key, reply lost", cell);
@@ -136,21 +136,21 @@ impl Idempotency {
         self.lose_next_response(cluster).await?;
         self.intended += 1;
         let first = self.send_order(cluster, "book", None).await;
-        let made = self.count_new_orders(cluster).await?;
-        let detail = if made > 0 { "the order was made" } else { "no order was made" };
+        let created = self.count_new_orders(cluster).await?;
+        let detail = if created > 0 { "the order was made" } else { "no order was made" };
         let title = format!("orders without a key: {}", describe_order(&first));
-        let kind = if first.is_success() { Kind::Done } else { Kind::Refused };
+        let kind = if first.is_success() { Outcome::Done } else { Outcome::Refused };
         self.add_row(record, "client", order_row(kind, title, detail));
-        let again = self.send_order(cluster, "book", None).await;
-        let new = made + self.count_new_orders(cluster).await?;
+        let retried = self.send_order(cluster, "book", None).await;
+        let new = created + self.count_new_orders(cluster).await?;
         self.restore(cluster).await?;
-        let title = format!("tries again: {}", describe_order(&again));
-        self.add_row(record, "client", order_row(Kind::Done, title, ""));
+        let title = format!("tries again: {}", describe_order(&retried));
+        self.add_row(record, "client", order_row(Outcome::Done, title, ""));
         let title = format!("{new} new orders instead of one");
-        let kind = if new == 1 { Kind::Done } else { Kind::Old };
+        let kind = if new == 1 { Outcome::Done } else { Outcome::Old };
         self.add_row(record, "book", Row::new(kind, title, ""));
         let cell =
-            if new == 1 { Cell::done("1 order") } else { Cell::old(format!("{new} orders")) };
+            if new == 1 { Cell::success("1 order") } else { Cell::warning(format!("{new} orders")) };
         record.set_note("Without a key, reply lost", cell);
         Ok(())
     }
@@ -159,12 +159,12 @@ impl Idempotency {
         self.count_new_orders(cluster).await?;
         let response = self.send_order(cluster, "another book", self.key.as_deref()).await;
         let new = self.count_new_orders(cluster).await?;
-        let is_refused = response.status == 422 && new == 0;
-        let is = if is_refused { " is refused" } else { "" };
-        let title = format!("another order with this key{is}");
-        self.add_row(record, "client", order_row(Kind::Refused, title, describe_order(&response)));
-        if is_refused || response.is_success() {
-            let cell = Cell::verdict(is_refused, "refused", "accepted");
+        let is_rejected = response.status == 422 && new == 0;
+        let suffix = if is_rejected { " is refused" } else { "" };
+        let title = format!("another order with this key{suffix}");
+        self.add_row(record, "client", order_row(Outcome::Refused, title, describe_order(&response)));
+        if is_rejected || response.is_success() {
+            let cell = Cell::verdict(is_rejected, "refused", "accepted");
             record.set_note("The same key, another order", cell);
         }
         Ok(())
@@ -183,7 +183,7 @@ impl Idempotency {
         cluster.send_as_client(&self.edge, head, Some(&json!({ "item": item })), TIMEOUT).await
     }
 
-    /// The origin may have been killed, and the key makes retries safe.
+    /// Retries, because the origin may have been killed; the key makes that safe.
     async fn order_with_retries(&self, cluster: &LabCluster, key: &str) -> NodeResponse {
         let started = sys::now();
         let send = || self.send_order(cluster, "book", Some(key));
@@ -192,7 +192,7 @@ impl Idempotency {
         NodeResponse { elapsed: sys::now().saturating_duration_since(started), ..response }
     }
 
-    /// Since the last call.
+    /// Returns the number of orders created since the last call.
     async fn count_new_orders(&mut self, cluster: &LabCluster) -> Result<u64, Problem> {
         let orders = self.count_orders(cluster).await?.saturating_sub(self.baseline);
         let new = orders.saturating_sub(self.orders);
@@ -213,7 +213,7 @@ impl Idempotency {
 
     fn add_row(&self, record: &Record, on: &str, row: Row) {
         let head =
-            |value: String, note: &str| Head { value, note: note.to_owned(), ..Head::default() };
+            |value: String, note: &str| ParticipantState { value, note: note.to_owned(), ..ParticipantState::default() };
         let heads = vec![
             head(self.intended.to_string(), "wishes"),
             head(String::new(), "retries requests with a key"),
@@ -222,7 +222,7 @@ impl Idempotency {
         record.add_row(Row { on: on.to_owned(), heads, ..row });
     }
 
-    /// Removes the fault of a step. Those of others stay, also new ones.
+    /// Removes the fault that a step injected. Faults set by others stay, including new ones.
     async fn restore(&mut self, cluster: &LabCluster) -> Result<(), Problem> {
         if self.has_fault {
             self.faults.restore(cluster).await?;
@@ -233,16 +233,16 @@ impl Idempotency {
 }
 
 impl Experiment for Idempotency {
-    fn participants(&self) -> Vec<Line> {
-        let edge = Line::new("edge", self.edge.name.as_str());
-        vec![Line::new("client", "Client"), edge, Line::new("book", "Order book")]
+    fn participants(&self) -> Vec<Participant> {
+        let edge = Participant::new("edge", self.edge.name.as_str());
+        vec![Participant::new("client", "Client"), edge, Participant::new("book", "Order book")]
     }
 
     fn steps(&self) -> Vec<Step> {
-        let same = "meridian demo lost-reply";
+        let command = "meridian demo lost-reply";
         vec![
-            Step::new("keyed", "Order twice at once, with one key", true).with_command(same),
-            Step::new("bare", "Order without a key, and again", true).with_command(same),
+            Step::new("keyed", "Order twice at once, with one key", true).with_command(command),
+            Step::new("bare", "Order without a key, and again", true).with_command(command),
             Step::new("other", "Another order with the same key", self.key.is_some()),
         ]
     }
@@ -252,7 +252,7 @@ impl Experiment for Idempotency {
         _cluster: &'a LabCluster,
         record: &'a Record,
     ) -> StepFuture<'a> {
-        let row = Row::new(Kind::Done, "the order book is open", "orders are counted from now on");
+        let row = Row::new(Outcome::Done, "the order book is open", "orders are counted from now on");
         self.add_row(record, "book", row);
         Box::pin(std::future::ready(Ok(())))
     }
@@ -271,7 +271,7 @@ impl Experiment for Idempotency {
                 _ => return Err(unknown_step(step)),
             }
             let both = format!("{} and {}", self.intended, self.orders);
-            record.set_note("Intended and actual orders", Cell::done(both));
+            record.set_note("Intended and actual orders", Cell::success(both));
             if let Some(passed) = self.passed {
                 let yes = "with a key: once";
                 let no = "ordered twice in spite of the key";
@@ -291,7 +291,7 @@ impl Experiment for Idempotency {
 }
 
 /// A row with the path of an order from the client to the origin.
-fn order_row(kind: Kind, title: impl Into<String>, detail: impl Into<String>) -> Row {
+fn order_row(kind: Outcome, title: impl Into<String>, detail: impl Into<String>) -> Row {
     let arrows = vec![Arrow::new("client", "edge"), Arrow::new("edge", "book")];
     Row { arrows, ..Row::new(kind, title, detail) }
 }

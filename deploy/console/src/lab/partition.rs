@@ -19,15 +19,15 @@ use serde_json::{Value, json};
 use tokio::time::sleep;
 
 use crate::cluster::{Node, Role};
-use crate::cuts;
+use crate::partitions;
 use crate::lab::cluster::{LabCluster, NodeResponse, city};
 use crate::lab::experiment::{Experiment, StepFuture, unknown_step};
 use crate::lab::partition::versions::{
     format_staleness, format_versions, has_expected, parse_versions,
 };
-use crate::lab::record::{Arrow, Cell, Head, Kind, Line, Record, Row, Step, format_duration};
+use crate::lab::record::{Arrow, Cell, ParticipantState, Outcome, Participant, Record, Row, Step, format_duration};
 use crate::lab::undo::UndoAction;
-use crate::view::Broken;
+use crate::view::ActiveFault;
 
 /// The register that is written. Edges ignore it.
 const KEY: &str = "lab/cap";
@@ -35,7 +35,7 @@ const KEY: &str = "lab/cap";
 /// The id of the fault while the links are cut.
 pub(crate) const CUT: &str = "cap";
 
-/// The step that heals it.
+/// The name of the step that heals the partition.
 pub(crate) const HEAL: &str = "heal";
 
 /// A rejection takes less than a second.
@@ -54,7 +54,7 @@ pub(crate) struct Partition {
     /// The first one is the near replica. The last one is the far replica, which gets cut off.
     replicas: Vec<Node>,
     is_ap: bool,
-    /// The last version that a write has tried.
+    /// The version of the latest write attempt.
     newest: u64,
     /// Versions that were acknowledged and not overwritten: on the near side, on the far side, and
     /// on both before the cut.
@@ -66,7 +66,7 @@ pub(crate) struct Partition {
     is_cut: bool,
     was_cut: bool,
     /// The far replica has rejected a call during the cut.
-    is_refusing: bool,
+    is_rejecting: bool,
     stale_reads: u32,
     rejections: u32,
     /// An acknowledged value was missing after the cut.
@@ -77,7 +77,7 @@ pub(crate) struct Partition {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Convergence {
     Complete,
-    /// One of them does not respond.
+    /// A replica does not respond.
     Unavailable,
     Missing,
 }
@@ -91,7 +91,7 @@ impl Partition {
             return Err(Problem::new(Code::Conflict, detail));
         }
         let leader = if is_ap { None } else { find_leader(cluster, &replicas).await };
-        // The leader writes; a replica that follows is cut off, so that the others go on at once.
+        // Write to the leader and isolate a follower, so that the majority needs no election.
         replicas.sort_by_key(|node| Some(&node.name) != leader.as_ref());
         let first = BTreeSet::from([1]);
         let mut experiment = Self {
@@ -104,7 +104,7 @@ impl Partition {
             indeterminate: BTreeSet::new(),
             is_cut: false,
             was_cut: false,
-            is_refusing: false,
+            is_rejecting: false,
             stale_reads: 0,
             rejections: 0,
             is_missing: false,
@@ -152,11 +152,11 @@ impl Partition {
 
     async fn cut(&mut self, cluster: &LabCluster, record: &Record) -> Result<(), Problem> {
         let far = self.far_replica();
-        let cut = LinkChange::between(Action::Cut, &far.name, Role::Control.word());
+        let cut = LinkChange::between(Action::Cut, &far.name, Role::Control.as_str());
         self.is_cut = true; // before the call: if only its response is lost, the cut must be undone
         self.was_cut = true;
-        cuts::change(&cluster.nodes, &cut).await?;
-        let row = Row { on: "wall".to_owned(), ..Row::new(Kind::Done, "Cut", "all links are cut") };
+        partitions::change_links(&cluster.nodes, &cut).await?;
+        let row = Row { on: "wall".to_owned(), ..Row::new(Outcome::Done, "Cut", "all links are cut") };
         self.add_row(cluster, record, &far, row).await;
         Ok(())
     }
@@ -177,25 +177,25 @@ impl Partition {
             let detail = format!("done in {}", format_duration(response.elapsed));
             Row {
                 arrows: self.arrows(node),
-                ..Row::new(Kind::Done, format!("write v{version}"), detail)
+                ..Row::new(Outcome::Done, format!("write v{version}"), detail)
             }
         } else if response.is_indeterminate() {
             self.indeterminate.insert(version);
             Row::new(
-                Kind::Refused,
+                Outcome::Refused,
                 format!("write v{version}: no answer"),
                 "the outcome is unknown",
             )
         } else {
             self.rejections += 1;
-            self.is_refusing |= is_far;
-            Row::new(Kind::Refused, "write refused", response.describe_error_with_time())
+            self.is_rejecting |= is_far;
+            Row::new(Outcome::Refused, "write refused", response.describe_error_with_time())
         };
         if is_far && self.is_cut && !response.is_indeterminate() {
             let cell = if response.is_success() {
-                Cell::done("accepted")
+                Cell::success("accepted")
             } else {
-                Cell::refused("refused")
+                Cell::failure("refused")
             };
             record.set_note("Write, cut off", cell);
         }
@@ -215,18 +215,18 @@ impl Partition {
             let (kind, detail, cell) = if is_stale {
                 let staleness = format_staleness(&response.consistency);
                 let detail = format!("in {elapsed}; reports it is up to {staleness} old");
-                (Kind::Old, detail, Cell::old(format!("{value}, old")))
+                (Outcome::Old, detail, Cell::warning(format!("{value}, old")))
             } else {
-                (Kind::Done, format!("in {elapsed}"), Cell::done(value.clone()))
+                (Outcome::Done, format!("in {elapsed}"), Cell::success(value.clone()))
             };
             (Row::new(kind, format!("reads {value}"), detail), Some(cell))
         } else if response.is_indeterminate() {
-            (Row::new(Kind::Refused, "does not answer", "try again"), None)
+            (Row::new(Outcome::Refused, "does not answer", "try again"), None)
         } else {
             self.rejections += 1;
-            self.is_refusing = self.is_cut;
-            let row = Row::new(Kind::Refused, "read refused", response.describe_error_with_time());
-            (row, Some(Cell::refused("refused")))
+            self.is_rejecting = self.is_cut;
+            let row = Row::new(Outcome::Refused, "read refused", response.describe_error_with_time());
+            (row, Some(Cell::failure("refused")))
         };
         if let Some(cell) = cell.filter(|_| self.is_cut) {
             record.set_note("Read, cut off", cell);
@@ -244,20 +244,20 @@ impl Partition {
         let value = format_versions(&self.near);
         let (row, cell) = match convergence {
             Convergence::Unavailable => {
-                (Row::new(Kind::Done, "healed", "not every replica answers"), Cell::default())
+                (Row::new(Outcome::Done, "healed", "not every replica answers"), Cell::default())
             }
             Convergence::Missing => {
-                let row = Row::new(Kind::Done, "healed", format!("not every replica has {value}"));
-                (row, Cell::refused("a value is missing"))
+                let row = Row::new(Outcome::Done, "healed", format!("not every replica has {value}"));
+                (row, Cell::failure("a value is missing"))
             }
             Convergence::Complete if self.near.len() > 1 => {
-                let row = Row::new(Kind::Done, "healed, both are kept", "until one is chosen");
-                (row, Cell::old(value))
+                let row = Row::new(Outcome::Done, "healed, both are kept", "until one is chosen");
+                (row, Cell::warning(value))
             }
             Convergence::Complete => {
                 let title = format!("healed, all have {value}");
-                let row = Row::new(Kind::Done, title, format!("after {elapsed}"));
-                (row, Cell::done(format!("{value} everywhere")))
+                let row = Row::new(Outcome::Done, title, format!("after {elapsed}"));
+                (row, Cell::success(format!("{value} everywhere")))
             }
         };
         record.set_note("Once healed", cell);
@@ -269,30 +269,30 @@ impl Partition {
     }
 
     fn heal_request(&self) -> LinkChange {
-        LinkChange::between(Action::Heal, &self.far_replica().name, Role::Control.word())
+        LinkChange::between(Action::Heal, &self.far_replica().name, Role::Control.as_str())
     }
 
     /// Restores the links.
     async fn restore(&mut self, cluster: &LabCluster) -> Result<(), Problem> {
         if self.is_cut {
-            cuts::change(&cluster.nodes, &self.heal_request()).await?;
+            partitions::change_links(&cluster.nodes, &self.heal_request()).await?;
             self.set_agreed(self.live_values());
             self.is_cut = false;
-            self.is_refusing = false;
+            self.is_rejecting = false;
         }
         Ok(())
     }
 
-    async fn choose(&mut self, cluster: &LabCluster, record: &Record, version: u64) {
+    async fn choose_version(&mut self, cluster: &LabCluster, record: &Record, version: u64) {
         let near = self.near_replica();
         let response = self.resolve(cluster, &near, version).await;
         let row = if response.is_success() {
             self.set_agreed(BTreeSet::from([version]));
             self.wait_for_convergence(cluster).await;
-            let row = Row::new(Kind::Done, format!("v{version} is chosen"), "everywhere");
+            let row = Row::new(Outcome::Done, format!("v{version} is chosen"), "everywhere");
             Row { arrows: self.arrows(&near), ..row }
         } else {
-            Row::new(Kind::Refused, "not chosen", response.describe_error())
+            Row::new(Outcome::Refused, "not chosen", response.describe_error())
         };
         self.add_row(cluster, record, &near, row).await;
     }
@@ -311,7 +311,7 @@ impl Partition {
         record.set_note("Verdict", Cell::verdict(passed && !self.is_missing, yes, no));
     }
 
-    /// Adds a row with what each replica has now.
+    /// Adds a row with the current value of each replica.
     async fn add_row(&self, cluster: &LabCluster, record: &Record, node: &Node, row: Row) {
         let leader = if self.is_ap { None } else { find_leader(cluster, &self.replicas).await };
         let mut heads = Vec::new();
@@ -320,24 +320,24 @@ impl Partition {
             let Some(values) = self.read_local(cluster, replica).await else {
                 let value = "–".to_owned();
                 let note = "does not answer".to_owned();
-                heads.push(Head { value, note, ..Head::default() });
+                heads.push(ParticipantState { value, note, ..ParticipantState::default() });
                 continue;
             };
             let is_isolated = self.is_isolated(replica);
-            let refuses = is_isolated && self.is_refusing;
+            let is_rejecting = is_isolated && self.is_rejecting;
             let note = match (self.is_ap, is_isolated) {
-                _ if refuses => "has a value, but refuses reads",
+                _ if is_rejecting => "has a value, but refuses reads",
                 (true, true) => "answers with what it has",
                 (true, false) => "answers on its own",
                 (false, true) => "receives nothing",
                 (false, false) if leader.as_ref() == Some(&replica.name) => "leads",
                 (false, false) => "follows",
             };
-            heads.push(Head {
+            heads.push(ParticipantState {
                 value: format_versions(&values),
                 note: note.to_owned(),
-                refuses,
-                old: values.last() < newest.as_ref() && !refuses,
+                refuses: is_rejecting,
+                old: values.last() < newest.as_ref() && !is_rejecting,
                 split: values.len() > 1,
             });
         }
@@ -345,7 +345,7 @@ impl Partition {
         record.add_row(Row { on, cut: self.is_cut, heads, ..row });
     }
 
-    /// From a replica to all others. Arrows across the cut are marked as stopped.
+    /// The arrows from a replica to all others. Arrows across the cut are marked as stopped.
     fn arrows(&self, from: &Node) -> Vec<Arrow> {
         if self.is_isolated(from) {
             return Vec::new(); // it sends nothing
@@ -439,8 +439,8 @@ impl Partition {
 }
 
 impl Experiment for Partition {
-    fn participants(&self) -> Vec<Line> {
-        self.replicas.iter().map(|node| Line::new(&node.name, city(node))).collect()
+    fn participants(&self) -> Vec<Participant> {
+        self.replicas.iter().map(|node| Participant::new(&node.name, city(node))).collect()
     }
 
     fn steps(&self) -> Vec<Step> {
@@ -481,8 +481,8 @@ impl Experiment for Partition {
     ) -> StepFuture<'a> {
         Box::pin(async move {
             let response = self.get(cluster, &self.far_replica(), None).await;
-            record.set_note("Read, no cut", Cell::done(format_duration(response.elapsed)));
-            let row = Row::new(Kind::Done, "v1 is everywhere", "");
+            record.set_note("Read, no cut", Cell::success(format_duration(response.elapsed)));
+            let row = Row::new(Outcome::Done, "v1 is everywhere", "");
             self.add_row(cluster, record, &self.near_replica(), row).await;
             Ok(())
         })
@@ -505,7 +505,7 @@ impl Experiment for Partition {
                 HEAL => self.heal(cluster, record).await?,
                 _ => {
                     let version = step.strip_prefix("choose-").and_then(|text| text.parse().ok());
-                    self.choose(cluster, record, version.ok_or_else(|| unknown_step(step))?).await;
+                    self.choose_version(cluster, record, version.ok_or_else(|| unknown_step(step))?).await;
                 }
             }
             Ok(())
@@ -516,10 +516,10 @@ impl Experiment for Partition {
         Box::pin(self.restore(cluster))
     }
 
-    fn active_faults(&self) -> Vec<Broken> {
+    fn active_faults(&self) -> Vec<ActiveFault> {
         let text =
             || format!("{} is cut off from the other control replicas", self.far_replica().name);
-        self.is_cut.then(|| Broken { what: CUT, text: text() }).into_iter().collect()
+        self.is_cut.then(|| ActiveFault { what: CUT, text: text() }).into_iter().collect()
     }
 
     fn undo_actions(&self) -> Vec<UndoAction> {
@@ -527,7 +527,7 @@ impl Experiment for Partition {
     }
 }
 
-/// Asks each replica until one knows the leader.
+/// Queries each replica until one reports a leader.
 async fn find_leader(cluster: &LabCluster, replicas: &[Node]) -> Option<String> {
     for replica in replicas {
         let head = Request::get("/v1/status").header("consistency", "local");

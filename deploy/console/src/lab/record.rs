@@ -13,7 +13,7 @@ use parking_lot::{Mutex, MutexGuard};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use crate::answers::Answers;
+use crate::subscriptions::Subscriptions;
 
 /// Enough for an hour of clicks.
 const MAX_ROWS: usize = 200;
@@ -33,7 +33,7 @@ pub(crate) struct LabView {
     /// The folder of that cluster, for `meridian --dir`.
     pub(crate) dir: Option<String>,
     /// The participants, from left to right.
-    pub(crate) lines: Vec<Line>,
+    pub(crate) lines: Vec<Participant>,
     /// The last of them may be cut off.
     pub(crate) wall: bool,
     pub(crate) rows: Vec<Row>,
@@ -45,7 +45,7 @@ pub(crate) struct LabView {
 
 /// A participant.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
-pub(crate) struct Line {
+#[schemars(rename = "Line")] pub(crate) struct Participant {
     pub(crate) id: String,
     pub(crate) name: String,
 }
@@ -57,20 +57,20 @@ pub(crate) struct Row {
     pub(crate) at: f64,
     /// The line on which it happened, or `wall`.
     pub(crate) on: String,
-    pub(crate) kind: Kind,
+    pub(crate) kind: Outcome,
     pub(crate) say: String,
     pub(crate) more: String,
     pub(crate) arrows: Vec<Arrow>,
     /// The last line is cut off.
     pub(crate) cut: bool,
     /// The state of each line at that time, in their order.
-    pub(crate) heads: Vec<Head>,
+    pub(crate) heads: Vec<ParticipantState>,
 }
 
 /// How it went.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Kind {
+#[schemars(rename = "Kind")] pub(crate) enum Outcome {
     #[default]
     Done,
     Refused,
@@ -88,7 +88,7 @@ pub(crate) struct Arrow {
 
 /// What is shown above a line.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, JsonSchema)]
-pub(crate) struct Head {
+#[schemars(rename = "Head")] pub(crate) struct ParticipantState {
     pub(crate) value: String,
     pub(crate) note: String,
     pub(crate) refuses: bool,
@@ -107,14 +107,14 @@ pub(crate) struct Step {
     pub(crate) may: bool,
 }
 
-impl Line {
+impl Participant {
     pub(crate) fn new(id: &str, name: impl Into<String>) -> Self {
         Self { id: id.to_owned(), name: name.into() }
     }
 }
 
 impl Row {
-    pub(crate) fn new(kind: Kind, title: impl Into<String>, detail: impl Into<String>) -> Self {
+    pub(crate) fn new(kind: Outcome, title: impl Into<String>, detail: impl Into<String>) -> Self {
         Self { kind, say: title.into(), more: detail.into(), ..Self::default() }
     }
 }
@@ -126,8 +126,8 @@ impl Arrow {
 }
 
 impl Step {
-    pub(crate) fn new(name: &str, text: impl Into<String>, may: bool) -> Self {
-        Self { name: name.to_owned(), text: text.into(), command: String::new(), may }
+    pub(crate) fn new(name: &str, text: impl Into<String>, is_enabled: bool) -> Self {
+        Self { name: name.to_owned(), text: text.into(), command: String::new(), may: is_enabled }
     }
 
     pub(crate) fn with_command(mut self, command: impl Into<String>) -> Self {
@@ -148,24 +148,24 @@ pub(crate) struct Note {
 pub(crate) struct Cell {
     /// Empty: not tried.
     pub(crate) text: String,
-    pub(crate) kind: Kind,
+    pub(crate) kind: Outcome,
 }
 
 impl Cell {
-    pub(crate) fn done(text: impl Into<String>) -> Self {
-        Self { text: text.into(), kind: Kind::Done }
+    pub(crate) fn success(text: impl Into<String>) -> Self {
+        Self { text: text.into(), kind: Outcome::Done }
     }
 
-    pub(crate) fn refused(text: impl Into<String>) -> Self {
-        Self { text: text.into(), kind: Kind::Refused }
+    pub(crate) fn failure(text: impl Into<String>) -> Self {
+        Self { text: text.into(), kind: Outcome::Refused }
     }
 
-    pub(crate) fn old(text: impl Into<String>) -> Self {
-        Self { text: text.into(), kind: Kind::Old }
+    pub(crate) fn warning(text: impl Into<String>) -> Self {
+        Self { text: text.into(), kind: Outcome::Old }
     }
 
-    pub(crate) fn verdict(passed: bool, yes: &str, no: &str) -> Self {
-        if passed { Self::done(yes) } else { Self::refused(no) }
+    pub(crate) fn verdict(passed: bool, pass_text: &str, fail_text: &str) -> Self {
+        if passed { Self::success(pass_text) } else { Self::failure(fail_text) }
     }
 }
 
@@ -174,15 +174,15 @@ impl Cell {
 pub(crate) struct Record {
     started: Instant,
     /// Notifies pages of changes.
-    answers: Arc<Answers>,
+    subscriptions: Arc<Subscriptions>,
     /// The index of the running variant in the cells of each note.
     column: usize,
     view: Mutex<LabView>,
 }
 
 impl Record {
-    pub(crate) fn new(answers: Arc<Answers>, column: usize, view: LabView) -> Self {
-        Self { started: sys::now(), answers, column, view: Mutex::new(view) }
+    pub(crate) fn new(subscriptions: Arc<Subscriptions>, column: usize, view: LabView) -> Self {
+        Self { started: sys::now(), subscriptions, column, view: Mutex::new(view) }
     }
 
     fn lock(&self) -> MutexGuard<'_, LabView> {
@@ -211,7 +211,7 @@ impl Record {
         }
         view.change += 1;
         drop(view);
-        self.answers.changed();
+        self.subscriptions.refresh_all();
     }
 
     /// Appends `row` with the current time.

@@ -22,7 +22,7 @@ use crate::cluster::{Node, Role};
 use crate::lab::cluster::{LabCluster, NodeResponse, city};
 use crate::lab::experiment::{Experiment, StepFuture, unknown_step};
 use crate::lab::faults::Faults;
-use crate::lab::record::{Cell, Head, Kind, Line, Record, Row, Step, format_duration};
+use crate::lab::record::{Cell, ParticipantState, Outcome, Participant, Record, Row, Step, format_duration};
 
 /// The site's directory within the work directory.
 const SITE: &str = "site";
@@ -83,12 +83,12 @@ impl Pages {
         self.versions.iter().filter(|version| version.is_none()).count()
     }
 
-    /// `stale` if a region served a stale page; otherwise errors count before success.
-    fn to_cell(&self, newest: u64, yes: &str, stale: Cell) -> Cell {
+    /// Returns `stale` if a region served a stale page, else the error count if any, else success.
+    fn to_cell(&self, newest: u64, success_text: &str, stale: Cell) -> Cell {
         match (self.count_stale(newest), self.count_errors()) {
-            (0, 0) => Cell::done(yes),
-            (0, 1) => Cell::refused("1 error"),
-            (0, errors) => Cell::refused(format!("{errors} errors")),
+            (0, 0) => Cell::success(success_text),
+            (0, 1) => Cell::failure("1 error"),
+            (0, errors) => Cell::failure(format!("{errors} errors")),
             _ => stale,
         }
     }
@@ -107,9 +107,9 @@ impl StalePages {
         self.fetch_pages(cluster).await; // caches the page again if it has expired meanwhile
         self.write_next_version(cluster)?;
         let pages = self.fetch_pages(cluster).await;
-        let kind = if pages.count_stale(self.newest) > 0 { Kind::Old } else { Kind::Done };
+        let kind = if pages.count_stale(self.newest) > 0 { Outcome::Old } else { Outcome::Done };
         self.add_row(record, &pages, kind, format!("v{} is deployed", self.newest));
-        let stale = Cell::old("old page, up to 60 s");
+        let stale = Cell::warning("old page, up to 60 s");
         record.set_note("After the fix", pages.to_cell(self.newest, "new page", stale));
         Ok(())
     }
@@ -119,12 +119,12 @@ impl StalePages {
         let pages = self.fetch_pages(cluster).await;
         let stale = pages.count_stale(self.newest);
         self.stale_after_purge += stale;
-        let kind = if stale > 0 { Kind::Refused } else { Kind::Done };
+        let kind = if stale > 0 { Outcome::Refused } else { Outcome::Done };
         self.add_row(record, &pages, kind, format!("purged in {}", format_duration(elapsed)));
         let text = format!("new page, {} misses", pages.misses);
         record.set_note(
             "After the purge",
-            pages.to_cell(self.newest, &text, Cell::refused("an old page")),
+            pages.to_cell(self.newest, &text, Cell::failure("an old page")),
         );
         let yes = "no old page after a purge";
         let no = "an old page after a purge";
@@ -136,8 +136,8 @@ impl StalePages {
         self.name = format!("page-{}.txt", self.newest + 1);
         self.write_next_version(cluster)?;
         let pages = self.fetch_pages(cluster).await;
-        self.add_row(record, &pages, Kind::Done, format!("v{} has a new name", self.newest));
-        let cell = pages.to_cell(self.newest, "new page, no purge", Cell::refused("an old page"));
+        self.add_row(record, &pages, Outcome::Done, format!("v{} has a new name", self.newest));
+        let cell = pages.to_cell(self.newest, "new page, no purge", Cell::failure("an old page"));
         record.set_note("With a new name", cell);
         Ok(())
     }
@@ -148,37 +148,37 @@ impl StalePages {
         self.is_down = true;
         self.purge(cluster, true).await?;
         let pages = self.fetch_pages(cluster).await;
-        let all = self.edges.len();
+        let total = self.edges.len();
         let served = self.edges.len() - pages.count_errors();
-        let kind = if served == all { Kind::Old } else { Kind::Refused };
+        let kind = if served == total { Outcome::Old } else { Outcome::Refused };
         self.add_row(record, &pages, kind, "the origin fails".to_owned());
-        let text = format!("{served} of {all} regions answer");
-        let cell = Cell::verdict(served == all, "the stale page, no error", &text);
+        let text = format!("{served} of {total} regions answer");
+        let cell = Cell::verdict(served == total, "the stale page, no error", &text);
         record.set_note("Origin down", cell);
         Ok(())
     }
 
     fn write_next_version(&mut self, cluster: &LabCluster) -> Result<(), Problem> {
-        let failed = |error: io::Error| {
+        let to_problem = |error: io::Error| {
             Problem::new(Code::Conflict, format!("the page cannot be written: {error}"))
         };
-        let workdir = cluster.workdir().ok_or_else(|| failed(io::ErrorKind::NotFound.into()))?;
-        write_page(&workdir, &self.name, self.newest + 1).map_err(failed)?;
+        let workdir = cluster.workdir().ok_or_else(|| to_problem(io::ErrorKind::NotFound.into()))?;
+        write_page(&workdir, &self.name, self.newest + 1).map_err(to_problem)?;
         self.newest += 1;
         Ok(())
     }
 
-    /// Returns how long it took until it was effective at all edges.
+    /// Purges the page. Returns the time until the purge was effective at all edges.
     async fn purge(&self, cluster: &LabCluster, soft: bool) -> Result<Duration, Problem> {
-        let order = PurgeSpec::new(vec![Selector::Url(format!("/{}", self.name))], soft);
-        let order = serde_json::to_value(order).unwrap_or_default();
+        let request = PurgeSpec::new(vec![Selector::Url(format!("/{}", self.name))], soft);
+        let request = serde_json::to_value(request).unwrap_or_default();
         let control = cluster.first_node(Role::Control)?;
         let key = format!("lab-{:016x}", sys::random_u64());
         let started = sys::now();
         let send = || {
             let head = Request::post("/v1/purges?ack=effective&timeout=5s")
                 .header("idempotency-key", &key);
-            cluster.call_api(&control, head, Some(&order), TIMEOUT)
+            cluster.call_api(&control, head, Some(&request), TIMEOUT)
         };
         let is_effective = |response: &NodeResponse| check_purge(response).is_ok();
         let response = poll_until(PURGE_TIMEOUT, RETRY_INTERVAL, send, is_effective).await;
@@ -199,7 +199,7 @@ impl StalePages {
         pages
     }
 
-    fn add_row(&self, record: &Record, pages: &Pages, kind: Kind, title: String) {
+    fn add_row(&self, record: &Record, pages: &Pages, kind: Outcome, title: String) {
         let head = |version: &Option<u64>| {
             let (value, note) = match version {
                 None => ("error".to_owned(), "no page"),
@@ -209,19 +209,19 @@ impl StalePages {
             let stale = version.is_some_and(|version| version != self.newest);
             let note = note.to_owned();
             let refuses = version.is_none();
-            Head { value, note, refuses, old: stale, split: false }
+            ParticipantState { value, note, refuses, old: stale, split: false }
         };
         let stale = pages.count_stale(self.newest);
         let errors = pages.count_errors();
-        let all = self.edges.len();
+        let total = self.edges.len();
         let detail = if self.is_down {
-            format!("{} of {all} regions show their copy", all - errors)
+            format!("{} of {total} regions show their copy", total - errors)
         } else if errors > 0 {
-            format!("{errors} of {all} regions show an error")
+            format!("{errors} of {total} regions show an error")
         } else if stale > 0 {
-            format!("{stale} of {all} regions show the old page")
+            format!("{stale} of {total} regions show the old page")
         } else {
-            format!("{} of {all} fetched from the origin", pages.misses)
+            format!("{} of {total} fetched from the origin", pages.misses)
         };
         let on = self.edges.first().map(|edge| edge.name.clone()).unwrap_or_default();
         let heads = pages.versions.iter().map(head).collect();
@@ -235,23 +235,23 @@ impl StalePages {
     }
 }
 
-/// Says why a purge is not effective at all edges.
+/// Returns an error with the reason if a purge is not effective at all edges.
 fn check_purge(response: &NodeResponse) -> Result<(), String> {
     let receipt = serde_json::from_value::<PurgeReceipt>(response.body.clone()).ok();
     let Some(PurgeReceipt { edges, .. }) = receipt.filter(|_| response.is_success()) else {
         return Err(format!("the purge is refused: {}", response.describe_error()));
     };
-    let late: Vec<String> =
+    let missing: Vec<String> =
         edges.pending.iter().chain(&edges.lapsed).map(ToString::to_string).collect();
-    if late.is_empty() {
+    if missing.is_empty() {
         return Ok(());
     }
-    Err(format!("the purge is not at {} yet: try again", late.join(", ")))
+    Err(format!("the purge is not at {} yet: try again", missing.join(", ")))
 }
 
 impl Experiment for StalePages {
-    fn participants(&self) -> Vec<Line> {
-        self.edges.iter().map(|node| Line::new(&node.name, city(node))).collect()
+    fn participants(&self) -> Vec<Participant> {
+        self.edges.iter().map(|node| Participant::new(&node.name, city(node))).collect()
     }
 
     fn steps(&self) -> Vec<Step> {
@@ -275,7 +275,7 @@ impl Experiment for StalePages {
     ) -> StepFuture<'a> {
         Box::pin(async move {
             let pages = self.fetch_pages(cluster).await;
-            self.add_row(record, &pages, Kind::Done, "v1 is cached".to_owned());
+            self.add_row(record, &pages, Outcome::Done, "v1 is cached".to_owned());
             Ok(())
         })
     }
@@ -296,7 +296,7 @@ impl Experiment for StalePages {
                     self.restore(cluster).await?;
                     let pages = self.fetch_pages(cluster).await;
                     let title = format!("{} has recovered", self.origin.name);
-                    self.add_row(record, &pages, Kind::Done, title);
+                    self.add_row(record, &pages, Outcome::Done, title);
                     Ok(())
                 }
                 _ => Err(unknown_step(step)),
@@ -317,15 +317,15 @@ mod tests {
     #[test]
     fn errors_do_not_count_as_stale_pages() {
         let rows = [
-            ([Some(2), Some(2)], Cell::done("new")),
-            ([Some(2), Some(1)], Cell::old("old")),
-            ([None, Some(1)], Cell::old("old")),
-            ([None, Some(2)], Cell::refused("1 error")),
-            ([None, None], Cell::refused("2 errors")),
+            ([Some(2), Some(2)], Cell::success("new")),
+            ([Some(2), Some(1)], Cell::warning("old")),
+            ([None, Some(1)], Cell::warning("old")),
+            ([None, Some(2)], Cell::failure("1 error")),
+            ([None, None], Cell::failure("2 errors")),
         ];
         for (versions, expected) in rows {
             let pages = Pages { versions: versions.to_vec(), misses: 0 };
-            assert_eq!(pages.to_cell(2, "new", Cell::old("old")), expected, "{versions:?}");
+            assert_eq!(pages.to_cell(2, "new", Cell::warning("old")), expected, "{versions:?}");
         }
     }
 }

@@ -11,7 +11,7 @@ use meridian_links::order::LinkChange;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::cuts;
+use crate::partitions;
 use crate::lab::cluster::build_request;
 use crate::nodes::Nodes;
 
@@ -32,11 +32,11 @@ pub(crate) enum UndoAction {
 impl UndoAction {
     pub(crate) async fn apply(&self, nodes: &Nodes) -> Result<(), Problem> {
         let (name, path, body) = match self {
-            Self::Links(change) => return cuts::change(nodes, change).await.map(|_changed| ()),
+            Self::Links(change) => return partitions::change_links(nodes, change).await.map(|_changed| ()),
             Self::Put { node, path, body } => (node, path, body),
         };
         let not_found = || Problem::new(Code::NotFound, format!("no node {name}"));
-        let node = nodes.named(name).ok_or_else(not_found)?;
+        let node = nodes.find(name).ok_or_else(not_found)?;
         let request = build_request(Request::put(path), Some(body))
             .map_err(|error| Problem::new(Code::BadRequest, format!("{path}: {error}")))?;
         let response = nodes.send(&node, request, TIMEOUT).await?;

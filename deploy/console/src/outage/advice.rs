@@ -1,4 +1,4 @@
-//! Failures in words, and the rule or command that fixes them.
+//! Describes failures, and builds the rule or command that fixes them.
 //!
 //! URLs come from clients: advice quotes them, and omits those that would act as patterns.
 
@@ -11,7 +11,7 @@ use crate::outage::steering::find_target;
 use crate::traffic::advice::{ANONYMOUS_ONLY, READS_ONLY, is_literal, is_valid, quote_text};
 use crate::traffic::wording::explain_reason;
 
-/// Paths in one rule, and URLs in one command.
+/// Max paths in one rule, and max URLs in one command.
 const MAX_NAMED: usize = 10;
 
 pub(super) fn summarize_failure(reason: &str, fix: Option<Fix>) -> String {
@@ -55,7 +55,7 @@ pub(super) fn build_advice(fix: Fix, urls: &[&str], options: &Options) -> Option
             let days = options.after_seconds / 86_400 + 1;
             format_rule(&cover_paths(&paths.collect()), &format!("last_resort = \"{days}d\""))
         }
-        // Never widened to a folder, which may hold a login form.
+        // Never widened to a directory, which may contain a login form.
         Fix::StripCookie => format_rule(
             &paths.take(MAX_NAMED).map(str::to_owned).collect(),
             &format!("{READS_ONLY}{ANONYMOUS_ONLY}set_cookie = \"strip\""),
@@ -67,12 +67,12 @@ fn find_path(url: &str) -> &str {
     find_target(url.split_once('?').map_or(url, |(start, _)| start))
 }
 
-/// The paths if they are few, else their top folders, else the whole site.
+/// The paths if they are few, else their top-level directories, else the entire site.
 fn cover_paths(paths: &BTreeSet<&str>) -> BTreeSet<String> {
     let to_pattern = |path: &&str| {
-        let folder = path.match_indices('/').nth(1).and_then(|(end, _)| path.get(..end));
-        match folder {
-            Some(folder) if paths.len() > MAX_NAMED => format!("{folder}/*"),
+        let dir = path.match_indices('/').nth(1).and_then(|(end, _)| path.get(..end));
+        match dir {
+            Some(dir) if paths.len() > MAX_NAMED => format!("{dir}/*"),
             _ => (*path).to_owned(),
         }
     };
@@ -87,7 +87,7 @@ fn format_rule(patterns: &BTreeSet<String>, settings: &str) -> Option<String> {
 }
 
 fn format_seed(urls: &[&str], options: &Options) -> Option<String> {
-    // `seed` takes a path for one of the default site.
+    // `seed` treats a URL without a host as a path of the default site.
     let needs_host = options.site.as_deref().is_some_and(|site| site != "default");
     let is_seedable = |url: &&str| is_literal(url) && !(needs_host && url.starts_with('/'));
     let named: Vec<&str> = urls.iter().copied().filter(is_seedable).take(MAX_NAMED).collect();
@@ -106,12 +106,13 @@ fn format_seed(urls: &[&str], options: &Options) -> Option<String> {
     })
 }
 
-/// `word` as shells read it. Backslashes stay outside the quotes, where fish agrees with the others.
+/// Quotes `word` for a shell. Backslashes stay outside the quotes, where fish treats them like
+/// other shells.
 fn quote_word(word: &str) -> String {
     if word.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"/._-+:@%".contains(&byte)) {
         return word.to_owned();
     }
     let escape =
-        |sign: char| if "'\\".contains(sign) { format!("'\\{sign}'") } else { sign.into() };
+        |character: char| if "'\\".contains(character) { format!("'\\{character}'") } else { character.into() };
     format!("'{}'", word.chars().map(escape).collect::<String>())
 }

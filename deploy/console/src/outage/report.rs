@@ -14,7 +14,7 @@ use crate::traffic::compute_share;
 
 const MAX_EXAMPLES: usize = 5;
 
-/// Checked requests, and how many of them are answered at each time.
+/// Checked requests, and how many of them are served at each time.
 #[derive(Debug, Default)]
 struct Counts {
     checked: u64,
@@ -44,19 +44,19 @@ pub async fn build_report<A: EdgeApi>(edges: &[Edge<A>], options: Options) -> Re
     summarize_findings(survey_edges(edges, &options).await, &options)
 }
 
-fn summarize_findings(found: Findings, options: &Options) -> Report {
+fn summarize_findings(findings: Findings, options: &Options) -> Report {
     let (after, mut urls) = (options.after_seconds, Vec::new());
     let mut regions = BTreeMap::<&str, Counts>::new();
     let mut groups = BTreeMap::<Cause<'_>, Group<'_>>::new();
-    for edge in &found.edges {
+    for edge in &findings.edges {
         let counts = regions.entry(&edge.region).or_default();
         for (url, verdict) in edge.list.urls.iter().zip(&edge.verdicts) {
-            let surviving = count_answered(url, verdict, after);
+            let surviving = count_served(url, verdict, after);
             counts.checked += url.requests;
             counts.surviving += surviving;
-            counts.now += count_answered(url, verdict, 0);
-            counts.after_1h += count_answered(url, verdict, 3_600);
-            counts.after_1d += count_answered(url, verdict, 86_400);
+            counts.now += count_served(url, verdict, 0);
+            counts.after_1h += count_served(url, verdict, 3_600);
+            counts.after_1d += count_served(url, verdict, 86_400);
             if surviving < url.requests {
                 let group = groups.entry(find_cause(verdict, after)).or_default();
                 group.regions.insert(&edge.region);
@@ -69,7 +69,7 @@ fn summarize_findings(found: Findings, options: &Options) -> Report {
     }
     let checked = regions.values().map(|counts| counts.checked).sum();
     let surviving = regions.values().map(|counts| counts.surviving).sum();
-    let requests: u64 = found.edges.iter().map(|edge| edge.list.requests).sum();
+    let requests: u64 = findings.edges.iter().map(|edge| edge.list.requests).sum();
     let mut failures: Vec<Failure> = groups
         .into_iter()
         .map(|(cause, group)| build_failure(&cause, group, checked, options))
@@ -78,23 +78,23 @@ fn summarize_findings(found: Findings, options: &Options) -> Report {
     Report {
         site: options.site.clone(),
         after_seconds: after,
-        edges: found.edges.len(),
-        unreachable: found.unreachable,
-        unchecked_shields: found.unchecked_shields.into_iter().collect(),
-        checked_urls: count_urls(&found.edges),
+        edges: findings.edges.len(),
+        unreachable: findings.unreachable,
+        unchecked_shields: findings.unchecked_shields.into_iter().collect(),
+        checked_urls: count_urls(&findings.edges),
         coverage: compute_share(checked, requests.max(checked)), // top lists are sampled
         share: (checked > 0).then(|| compute_share(surviving, checked)),
         regions: regions.iter().map(|(name, counts)| build_region(name, counts)).collect(),
         failures,
-        incomplete_pages: list_incomplete_pages(&found.edges, after),
+        incomplete_pages: list_incomplete_pages(&findings.edges, after),
         urls,
     }
 }
 
-fn count_answered(url: &WeightedUrl, verdict: &Verdict, seconds: u64) -> u64 {
+fn count_served(url: &WeightedUrl, verdict: &Verdict, seconds: u64) -> u64 {
     match (verdict.survives_after(seconds), verdict.by_query) {
         (false, _) => 0,
-        // One cached query says little about the others, so only past hits count.
+        // One cached query says little about the others, so only past hits are counted.
         (true, true) => url.requests.saturating_sub(url.misses),
         (true, false) => url.requests,
     }
@@ -111,7 +111,7 @@ fn find_cause(verdict: &Verdict, seconds: u64) -> Cause<'_> {
 }
 
 fn count_urls(edges: &[EdgeFindings]) -> usize {
-    edges.iter().flat_map(|edge| &edge.list.urls).map(|one| &one.url).collect::<BTreeSet<_>>().len()
+    edges.iter().flat_map(|edge| &edge.list.urls).map(|entry| &entry.url).collect::<BTreeSet<_>>().len()
 }
 
 fn build_row(edge: &EdgeFindings, verdict: &Verdict, survives: bool, seconds: u64) -> UrlRow {
@@ -152,8 +152,8 @@ fn build_failure(cause: &Cause<'_>, group: Group<'_>, checked: u64, options: &Op
 fn list_incomplete_pages(edges: &[EdgeFindings], seconds: u64) -> Vec<IncompletePage> {
     let mut pages = BTreeMap::new();
     for edge in edges {
-        let of_region = edges.iter().filter(|other| other.region == edge.region);
-        let assets = of_region.flat_map(|other| &other.assets);
+        let same_region = edges.iter().filter(|other| other.region == edge.region);
+        let assets = same_region.flat_map(|other| &other.assets);
         let failing = assets.filter(|asset| asset.by_query || !asset.survives_after(seconds));
         let reasons: BTreeMap<&String, &str> =
             failing.map(|asset| (&asset.url, find_cause(asset, seconds).reason)).collect();

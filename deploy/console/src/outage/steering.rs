@@ -12,7 +12,7 @@ use crate::outage::{Edge, UrlList};
 
 /// The part of `list` for each edge. The parts of each region add up to the list.
 pub(super) fn split_urls<A>(edges: &[Edge<A>], list: &UrlList) -> Vec<UrlList> {
-    let checked: u64 = list.urls.iter().map(|one| one.requests).sum();
+    let checked: u64 = list.urls.iter().map(|entry| entry.requests).sum();
     let mut parts = BTreeMap::<&str, UrlList>::new();
     for names in group_edges(edges).values() {
         let mut unchecked = list.requests.saturating_sub(checked);

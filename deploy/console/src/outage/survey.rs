@@ -19,7 +19,7 @@ const MAX_TOP_ROWS: usize = 4_096;
 /// Pages per edge whose assets are checked: the edge must decompress and parse each.
 const MAX_PAGES: usize = 200;
 
-/// The bytes of URLs after which a query is sent, so that long URLs fit into its body.
+/// Max bytes of URLs per query, so that long URLs fit into its body.
 const MAX_QUERY_BYTES: usize = 256 << 10;
 
 /// What all edges have reported.
@@ -30,7 +30,7 @@ pub(super) struct Findings {
     pub(super) unchecked_shields: BTreeSet<String>,
 }
 
-/// What one edge answers, together with its shields.
+/// The verdicts of one edge, combined with those of its shields.
 #[derive(Debug)]
 pub(super) struct EdgeFindings {
     pub(super) name: String,
@@ -60,24 +60,24 @@ pub(super) async fn survey_edges<A: EdgeApi>(edges: &[Edge<A>], options: &Option
     let rows = if any_query { MAX_TOP_ROWS } else { 0 };
     let top_lists = survey.fetch_top_lists(options.site.as_deref(), rows).await;
     let lists = options.urls.as_ref().map_or(top_lists, |list| split_urls(edges, list));
-    let urls = lists.iter().map(|list| list.urls.iter().map(|one| one.url.clone()).collect());
+    let urls = lists.iter().map(|list| list.urls.iter().map(|entry| entry.url.clone()).collect());
     let verdicts = survey.judge_urls(urls.collect(), &query).await;
     let urls = verdicts.iter().map(|all| list_pages(all, options.after_seconds)).collect();
     let pages = survey.judge_urls(urls, &OutageQuery { assets: true, ..query.clone() }).await;
     let assets = survey.judge_urls(split_assets(edges, &pages), &query).await;
 
-    let mut found = Findings { unchecked_shields: survey.unchecked_shields, ..Findings::default() };
+    let mut findings = Findings { unchecked_shields: survey.unchecked_shields, ..Findings::default() };
     let results = lists.into_iter().zip(verdicts).zip(pages.into_iter().zip(assets));
     for ((index, edge), ((list, verdicts), (pages, assets))) in
         edges.iter().enumerate().zip(results)
     {
         let (name, region) = (edge.name.clone(), edge.region.clone());
         match survey.errors.remove(&index) {
-            Some(error) => found.unreachable.push(Unreachable { edge: name, error }),
-            None => found.edges.push(EdgeFindings { name, region, list, verdicts, pages, assets }),
+            Some(error) => findings.unreachable.push(Unreachable { edge: name, error }),
+            None => findings.edges.push(EdgeFindings { name, region, list, verdicts, pages, assets }),
         }
     }
-    found
+    findings
 }
 
 impl<A: EdgeApi> Survey<'_, A> {
@@ -132,25 +132,25 @@ impl<A: EdgeApi> Survey<'_, A> {
         query: &OutageQuery,
     ) -> Vec<Vec<Verdict>> {
         let mut verdicts = self.query_edges(urls, query).await;
-        let mut wanted = BTreeMap::<&str, BTreeSet<&str>>::new();
+        let mut by_shield = BTreeMap::<&str, BTreeSet<&str>>::new();
         for verdict in verdicts.iter().flatten() {
             if let Some(shield) = &verdict.shield {
-                wanted.entry(shield).or_default().insert(&verdict.url);
+                by_shield.entry(shield).or_default().insert(&verdict.url);
             }
         }
         // A shield is usually an edge too, and has already reported on many of these URLs.
         let (mut known, mut urls) = (Vec::<Vec<Verdict>>::new(), Vec::new());
         for (edge, own) in self.edges.iter().zip(&verdicts) {
-            let mut rest = wanted.remove(edge.name.as_str()).unwrap_or_default();
-            known.push(own.iter().filter(|one| rest.remove(one.url.as_str())).cloned().collect());
+            let mut rest = by_shield.remove(edge.name.as_str()).unwrap_or_default();
+            known.push(own.iter().filter(|entry| rest.remove(entry.url.as_str())).cloned().collect());
             urls.push(rest.into_iter().map(str::to_owned).collect());
         }
-        self.unchecked_shields.extend(wanted.into_keys().map(str::to_owned));
+        self.unchecked_shields.extend(by_shield.into_keys().map(str::to_owned));
         let more = self.query_edges(urls, query).await;
         let mut shields = BTreeMap::<&str, BTreeMap<&str, &Verdict>>::new();
         for (edge, (known, more)) in self.edges.iter().zip(known.iter().zip(&more)) {
             shields
-                .insert(&edge.name, known.iter().chain(more).map(|one| (&*one.url, one)).collect());
+                .insert(&edge.name, known.iter().chain(more).map(|entry| (&*entry.url, entry)).collect());
         }
         for verdict in verdicts.iter_mut().flatten() {
             let shield = verdict.shield.as_deref().and_then(|name| shields.get(name));
@@ -206,8 +206,8 @@ fn apply_shield(own: &mut Verdict, shield: &Verdict) {
     if matches!(&*own.reason, "control-loss" | "function" | "bypass") {
         return;
     }
-    let rank = |one: &Verdict| {
-        one.survives.then_some((!one.by_query, one.seconds_left.unwrap_or(u64::MAX)))
+    let rank = |entry: &Verdict| {
+        entry.survives.then_some((!entry.by_query, entry.seconds_left.unwrap_or(u64::MAX)))
     };
     if rank(shield) > rank(own) {
         let reason = if own.survives { own.reason.clone() } else { "shield".to_owned() };
@@ -219,6 +219,6 @@ fn apply_shield(own: &mut Verdict, shield: &Verdict) {
 }
 
 fn list_pages(verdicts: &[Verdict], after_seconds: u64) -> Vec<String> {
-    let pages = verdicts.iter().filter(|one| one.is_page && one.survives_after(after_seconds));
+    let pages = verdicts.iter().filter(|entry| entry.is_page && entry.survives_after(after_seconds));
     pages.take(MAX_PAGES).map(|page| page.url.clone()).collect()
 }

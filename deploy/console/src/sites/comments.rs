@@ -37,7 +37,7 @@ pub(super) struct Comments {
 /// The comments of the last versions of a site, so that a rollback or a failed rollout restores them.
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Archive {
+pub(super) struct CommentHistory {
     /// The newest first, each with a hash of its settings.
     versions: Vec<(String, Comments)>,
 }
@@ -46,17 +46,17 @@ fn hash_settings(site: &Value) -> String {
     compute_id(remove_secrets(site.clone()).to_string())
 }
 
-impl Archive {
-    /// Those saved with `site`, or else the newest.
+impl CommentHistory {
+    /// The comments saved with `site`, or else the newest.
     pub(super) fn find_comments(&self, site: &Value) -> Comments {
         let hash = hash_settings(site);
-        let found = self.versions.iter().find(|(of, _)| *of == hash).or(self.versions.first());
+        let found = self.versions.iter().find(|(saved, _)| *saved == hash).or(self.versions.first());
         found.map(|(_, comments)| comments.clone()).unwrap_or_default()
     }
 
     pub(super) fn add_version(&mut self, site: &Value, comments: Comments) {
         let hash = hash_settings(site);
-        self.versions.retain(|(of, _)| *of != hash);
+        self.versions.retain(|(saved, _)| *saved != hash);
         self.versions.insert(0, (hash, comments));
         self.versions.truncate(MAX_VERSIONS);
         while self.versions.len() > 1 && json!(self).to_string().len() > MAX_ARCHIVE_SIZE {
@@ -75,13 +75,13 @@ impl Comments {
         let (mut positions, mut root, mut start) = (Positions::default(), Self::default(), 0);
         positions.add_table(DeTable::parse_recoverable(text).0.get_ref(), &[]);
         for line in text.split_inclusive('\n') {
-            let mut signs = line.match_indices('#').map(|(at, _)| at);
-            if let Some(at) = signs.find(|at| !positions.is_quoted(start + at)) {
-                let (code, comment) = line.split_at(at);
+            let mut hashes = line.match_indices('#').map(|(index, _)| index);
+            if let Some(index) = hashes.find(|index| !positions.is_quoted(start + index)) {
+                let (code, comment) = line.split_at(index);
                 let comment = comment.get(1..).unwrap_or_default().trim_end().to_owned();
                 let (paths, is_alone) = (&positions.paths, code.trim().is_empty());
                 let next =
-                    paths.range(start..).next().filter(|(of, _)| is_alone || **of < start + at);
+                    paths.range(start..).next().filter(|(offset, _)| is_alone || **offset < start + index);
                 let owner = next.or_else(|| paths.range(..start).next_back().filter(|_| !is_alone));
                 let path = owner.into_iter().flat_map(|(_, path)| path);
                 let node =
@@ -97,7 +97,7 @@ impl Comments {
         root
     }
 
-    /// All of them, at any depth.
+    /// All comments, at any depth.
     pub(super) fn list_all(&self) -> Vec<&String> {
         let inner = self.inner.values().flat_map(Self::list_all);
         self.above.iter().chain(&self.after).chain(inner).collect()

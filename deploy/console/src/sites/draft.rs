@@ -1,4 +1,4 @@
-//! Converts a stored site to the text in the editor, and an edited text back. Pure.
+//! Converts a stored site to the text in the editor, and an edited text back. No I/O.
 
 use meridian_config::diff::format_diff;
 use meridian_config::edge::site_json::{
@@ -24,7 +24,7 @@ pub(super) struct Finding {
 }
 
 /// The site that an edit starts from.
-pub(super) struct Original {
+pub(super) struct OriginalSite {
     name: SiteName,
     /// With dummies for secrets; `null` for a new site.
     pub(super) masked: Value,
@@ -36,14 +36,14 @@ pub(super) struct Original {
 pub(super) struct Draft {
     /// What a save writes.
     pub(super) value: Value,
-    /// The same with dummies for the stored secrets.
+    /// The value with dummies for the stored secrets.
     pub(super) masked: Value,
     pub(super) comments: Comments,
     pub(super) warnings: Vec<Finding>,
     pub(super) diff: String,
 }
 
-impl Original {
+impl OriginalSite {
     pub(super) fn new(
         name: &SiteName,
         mut site: Value,
@@ -64,7 +64,7 @@ impl Original {
     pub(super) fn parse_edit(&self, text: &str) -> Result<Draft, Vec<Finding>> {
         let (text, secrets) = (text.trim_start_matches('\u{feff}'), &self.secrets);
         let describe =
-            |found: Vec<Violation>| Vec::from_iter(found.into_iter().map(|one| self.describe(one)));
+            |found: Vec<Violation>| Vec::from_iter(found.into_iter().map(|violation| self.describe(violation)));
         let (site, warnings) =
             parse_remote_site(&self.name, &secrets.insert_dummies(text.to_owned()))
                 .map_err(describe)?;

@@ -5,7 +5,7 @@ use toml::{Table, Value};
 use crate::sites::comments::{Comments, SECTIONS, generate_name};
 
 /// These keys precede the others, which are sorted.
-const FIRST: [&str; 7] = ["name", "hosts", "default", "when", "unless", "origin", "origins"];
+const FIRST_KEYS: [&str; 7] = ["name", "hosts", "default", "when", "unless", "origin", "origins"];
 
 /// A longer array or table gets a line for each entry.
 const MAX_WIDTH: usize = 80;
@@ -50,7 +50,7 @@ struct Entry<'v> {
 /// Takes the comments of the entries out of `comments`.
 fn list_entries<'v>(value: &'v Value, comments: &mut Comments) -> Vec<Entry<'v>> {
     let mut keys: Vec<_> = value.as_table().into_iter().flatten().collect();
-    keys.sort_by_key(|(key, _)| FIRST.iter().position(|first| first == key).unwrap_or(FIRST.len()));
+    keys.sort_by_key(|(key, _)| FIRST_KEYS.iter().position(|first| first == key).unwrap_or(FIRST_KEYS.len()));
     let keys = keys.into_iter().map(|(key, value)| (key.clone(), format_key(key) + " = ", value));
     let elements = value.as_array().into_iter().flatten().enumerate();
     let all = keys.chain(elements.map(|(index, value)| (index.to_string(), String::new(), value)));
@@ -93,7 +93,7 @@ fn write_commented(text: &mut String, indent: &str, code: &str, mut comments: Co
 fn write_line(text: &mut String, indent: &str, code: &str, comment: Option<&String>) {
     // A stored comment with a line break would add a setting.
     let comment =
-        comment.map(|comment| comment.replace(|one: char| one.is_control() && one != '\t', " "));
+        comment.map(|comment| comment.replace(|letter: char| letter.is_control() && letter != '\t', " "));
     match comment {
         Some(comment) if code.is_empty() => text.extend([indent, "#", &comment, "\n"]),
         Some(comment) => text.extend([indent, code, " #", &comment, "\n"]),

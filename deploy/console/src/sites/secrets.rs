@@ -16,7 +16,7 @@ use serde_json::Value;
 
 const MARKER: &str = "(secret ";
 
-/// With an id, as long as a SHA-256 password hash.
+/// Together with an ID, it has the length of a SHA-256 password hash.
 const DUMMY: &str = "TheStoredSecretIsValidOnlyInItsKey0";
 
 /// The secrets of one stored site.
@@ -24,20 +24,20 @@ const DUMMY: &str = "TheStoredSecretIsValidOnlyInItsKey0";
 pub(super) struct Secrets(Vec<Secret>);
 
 struct Secret {
-    place: String,
+    key_path: String,
     marker: String,
     dummy: String,
     stored: String,
 }
 
-/// Eight hex digits.
-pub(super) fn compute_id(of: impl Hash) -> String {
-    format!("{:08x}", BuildHasherDefault::<DefaultHasher>::default().hash_one(of) >> 32)
+/// A hash as eight hex digits.
+pub(super) fn compute_id(value: impl Hash) -> String {
+    format!("{:08x}", BuildHasherDefault::<DefaultHasher>::default().hash_one(value) >> 32)
 }
 
 /// [`replace_secrets`] for a change that cannot fail.
 fn map_secrets(site: &mut Value, mut change: impl FnMut(&str, &str) -> Option<String>) {
-    let Ok(()) = replace_secrets::<Infallible>(site, &mut |place, text| Ok(change(place, text)));
+    let Ok(()) = replace_secrets::<Infallible>(site, &mut |key_path, text| Ok(change(key_path, text)));
 }
 
 /// For comparisons: nodes show the same secret in different forms.
@@ -51,47 +51,47 @@ impl Secrets {
     pub(super) fn extract(site: &mut Value) -> Self {
         let (mut public, mut ids, mut all) = (site.clone(), Vec::new(), Vec::new());
         redact(&mut public);
-        map_secrets(&mut public, |place, text| {
-            ids.push(compute_id((place, text)));
+        map_secrets(&mut public, |key_path, text| {
+            ids.push(compute_id((key_path, text)));
             None
         });
         let mut ids = ids.into_iter();
-        map_secrets(site, |place, text| {
+        map_secrets(site, |key_path, text| {
             let id = ids.next().unwrap_or_default();
-            let dummy = match place {
+            let dummy = match key_path {
                 "rule.passwords.htpasswd" => format!("{id}:$5$x${DUMMY}{id}"),
                 "s3.key" | "upstream.s3.key" => format!("{id}:{DUMMY}{id}"),
-                _ if place.starts_with("rule.passwords.") => format!("$5$x${DUMMY}{id}"),
+                _ if key_path.starts_with("rule.passwords.") => format!("$5$x${DUMMY}{id}"),
                 _ => format!("{DUMMY}{id}"),
             };
-            let space = if place.starts_with("rule.request_set.") { " " } else { "" };
+            let space = if key_path.starts_with("rule.request_set.") { " " } else { "" };
             let (shown, marker) = (format!("{space}{dummy}"), format!("{MARKER}{id})"));
-            all.push(Secret { place: place.to_owned(), marker, dummy, stored: text.to_owned() });
+            all.push(Secret { key_path: key_path.to_owned(), marker, dummy, stored: text.to_owned() });
             Some(shown)
         });
         Self(all)
     }
 
     pub(super) fn insert_markers(&self, text: String) -> String {
-        self.0.iter().fold(text, |text, one| text.replace(&one.dummy, &one.marker))
+        self.0.iter().fold(text, |text, secret| text.replace(&secret.dummy, &secret.marker))
     }
 
     pub(super) fn insert_dummies(&self, text: String) -> String {
-        self.0.iter().fold(text, |text, one| text.replace(&one.marker, &one.dummy))
+        self.0.iter().fold(text, |text, secret| text.replace(&secret.marker, &secret.dummy))
     }
 
     /// `site` with the stored texts in place of dummies, or else the marker that is unknown or misplaced.
     pub(super) fn restore(&self, site: &Value) -> Result<Value, String> {
         let (mut site, mut unknown) = (site.clone(), None);
-        map_secrets(&mut site, |place, text| {
+        map_secrets(&mut site, |key_path, text| {
             let marker =
                 text.find(MARKER).and_then(|at| text.get(at..)?.split_inclusive(')').next());
             unknown = unknown.take().or(marker.map(str::to_owned));
-            let found = self.0.iter().find(|one| one.place == place && one.dummy == text.trim());
-            found.map(|one| one.stored.clone())
+            let found = self.0.iter().find(|secret| secret.key_path == key_path && secret.dummy == text.trim());
+            found.map(|secret| secret.stored.clone())
         });
         let rest = site.to_string();
-        let misplaced = self.0.iter().find(|one| rest.contains(&one.dummy));
-        unknown.or(misplaced.map(|one| one.marker.clone())).map_or(Ok(site), Err)
+        let misplaced = self.0.iter().find(|secret| rest.contains(&secret.dummy));
+        unknown.or(misplaced.map(|secret| secret.marker.clone())).map_or(Ok(site), Err)
     }
 }

@@ -16,13 +16,13 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::nodes::Nodes;
-use crate::sites::at_edges;
-use crate::sites::comments::{Archive, Comments};
+use crate::sites::edge_queries;
+use crate::sites::comments::{CommentHistory, Comments};
 use crate::sites::draft::Draft;
 use crate::sites::secrets::compute_id;
 
-const SITE: &str = "site/";
-const COMMENTS: &str = "site_comments/";
+const SITE_PREFIX: &str = "site/";
+const COMMENTS_PREFIX: &str = "site_comments/";
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Where a site is defined.
@@ -39,20 +39,20 @@ pub(super) enum Source {
     New,
 }
 
-/// A site, and what a conditional write of it needs.
+/// A site, with the ETags for a conditional write.
 #[derive(Clone)]
-pub(super) struct Stored {
+pub(super) struct StoredSite {
     pub(super) name: SiteName,
     pub(super) source: Source,
     /// From an edge's file, it may have secrets in clear text.
     pub(super) site: Value,
-    pub(super) comments: Archive,
+    pub(super) comments: CommentHistory,
     site_etag: Option<HeaderValue>,
     comments_etag: Option<HeaderValue>,
 }
 
 #[derive(Default)]
-pub(super) struct Reply {
+pub(super) struct ControlResponse {
     pub(super) body: Value,
     etag: Option<HeaderValue>,
 }
@@ -72,14 +72,14 @@ struct ListedSite {
     settings: BTreeMap<String, Value>,
 }
 
-impl Stored {
+impl StoredSite {
     pub(super) async fn read(nodes: &Nodes, name: SiteName) -> Result<Self, Problem> {
         let read = |prefix: &str| {
             call_control(nodes, Request::get(format!("/v1/config/{prefix}{name}")), None)
         };
-        let (site, comments) = tokio::try_join!(read(SITE), read(COMMENTS))?;
+        let (site, comments) = tokio::try_join!(read(SITE_PREFIX), read(COMMENTS_PREFIX))?;
         let (source, site, site_etag) = match site {
-            Some(Reply { body, etag }) => {
+            Some(ControlResponse { body, etag }) => {
                 let detail =
                     format!("site {name} has conflicting values: choose one on the Control page");
                 (
@@ -88,14 +88,14 @@ impl Stored {
                     etag,
                 )
             }
-            None => match at_edges::find_site(nodes, &name).await? {
+            None => match edge_queries::find_site(nodes, &name).await? {
                 Some(site) => (Source::File, site, None),
                 None => (Source::New, Value::Null, None),
             },
         };
-        let Reply { body, etag } = comments.unwrap_or_default();
+        let ControlResponse { body, etag } = comments.unwrap_or_default();
         let comments = body.get("value").or(body.pointer("/siblings/0/value"));
-        let comments = comments.and_then(|value| Archive::deserialize(value).ok());
+        let comments = comments.and_then(|value| CommentHistory::deserialize(value).ok());
         // Without the ETag, a register with other data is never overwritten.
         let comments_etag = etag.filter(|_| comments.is_some());
         Ok(Self {
@@ -124,7 +124,7 @@ impl Stored {
     }
 
     pub(super) async fn write_site(&mut self, nodes: &Nodes, site: &Value) -> Result<(), Problem> {
-        write_register(nodes, &format!("{SITE}{}", self.name), site, &mut self.site_etag).await
+        write_register(nodes, &format!("{SITE_PREFIX}{}", self.name), site, &mut self.site_etag).await
     }
 
     pub(super) async fn write_comments(
@@ -135,14 +135,14 @@ impl Stored {
         if self.comments_etag.is_none() && draft.comments == Comments::default() {
             return Ok(());
         }
-        let (key, archive) = (format!("{COMMENTS}{}", self.name), &mut self.comments);
+        let (key, archive) = (format!("{COMMENTS_PREFIX}{}", self.name), &mut self.comments);
         archive.add_version(&self.site, archive.find_comments(&self.site));
         archive.add_version(&draft.value, draft.comments.clone());
         write_register(nodes, &key, &json!(archive), &mut self.comments_etag).await
     }
 }
 
-/// Writes on the condition of `etag`, and updates it.
+/// Writes a register if its ETag matches `etag`, and updates `etag`.
 async fn write_register(
     nodes: &Nodes,
     key: &str,
@@ -154,8 +154,8 @@ async fn write_register(
         Some(etag) => head.header(IF_MATCH, etag),
         None => head.header(IF_NONE_MATCH, "*"),
     };
-    let reply = call_control(nodes, head, Some(json!({ "value": value }))).await?;
-    *etag = reply.and_then(|reply| reply.etag);
+    let response = call_control(nodes, head, Some(json!({ "value": value }))).await?;
+    *etag = response.and_then(|response| response.etag);
     Ok(())
 }
 
@@ -164,9 +164,9 @@ pub(super) async fn call_control(
     nodes: &Nodes,
     head: Builder,
     body: Option<Value>,
-) -> Result<Option<Reply>, Problem> {
+) -> Result<Option<ControlResponse>, Problem> {
     let node = nodes
-        .named("control")
+        .find("control")
         .ok_or_else(|| Problem::new(Code::NotReady, "the cluster is not known yet"))?;
     let (is_read, body) = (body.is_none(), body.map(|body| body.to_string()).unwrap_or_default());
     let request = head.header(CONTENT_TYPE, "application/json").body(body.into());
@@ -175,7 +175,7 @@ pub(super) async fn call_control(
     let body: Value = serde_json::from_slice(response.body()).unwrap_or_default();
     let code = match response.status() {
         status if status.is_success() => {
-            return Ok(Some(Reply { body, etag: response.headers().get(ETAG).cloned() }));
+            return Ok(Some(ControlResponse { body, etag: response.headers().get(ETAG).cloned() }));
         }
         StatusCode::NOT_FOUND if is_read => return Ok(None),
         StatusCode::CONFLICT | StatusCode::PRECONDITION_FAILED => Code::Conflict,
@@ -187,7 +187,7 @@ pub(super) async fn call_control(
     let detail = body.get("detail").and_then(Value::as_str);
     let mut detail = detail.map_or_else(|| response.status().to_string(), str::to_owned);
     let violations = body.get("violations").and_then(|all| Vec::<RuleViolation>::deserialize(all).ok());
-    detail.extend(violations.iter().flatten().map(|one| format!("\n{}: {}", one.key, one.rule)));
+    detail.extend(violations.iter().flatten().map(|item| format!("\n{}: {}", item.key, item.rule)));
     Err(Problem::new(code, detail))
 }
 
@@ -197,22 +197,22 @@ pub(crate) async fn list_sites(nodes: &Nodes) -> Result<SiteList, Problem> {
         let settings = keys.filter_map(|key| Some((key.to_owned(), site.get(key)?.clone())));
         ListedSite { source, settings: settings.collect() }
     };
-    let (mut sites, mut after) = (BTreeMap::new(), Some(SITE.to_owned()));
-    while let Some(key) = after.take().filter(|key| key.starts_with(SITE)) {
-        let reply =
+    let (mut sites, mut after) = (BTreeMap::new(), Some(SITE_PREFIX.to_owned()));
+    while let Some(key) = after.take().filter(|key| key.starts_with(SITE_PREFIX)) {
+        let response =
             call_control(nodes, Request::get(format!("/v1/config?after={key}")), None).await?;
-        let page = Registers::deserialize(reply.unwrap_or_default().body);
+        let page = Registers::deserialize(response.unwrap_or_default().body);
         let page = page.map_err(|error| Problem::new(Code::Unreachable, error.to_string()))?;
         for register in page.registers {
             let (key, site) = match register {
-                Register::Single(one) => (one.key, summarize(Source::Control, &one.value)),
+                Register::Single(single) => (single.key, summarize(Source::Control, &single.value)),
                 Register::Conflict(all) => (all.key, summarize(Source::Conflict, &Value::Null)),
             };
-            sites.extend(key.strip_prefix(SITE).map(|name| (name.to_owned(), site)));
+            sites.extend(key.strip_prefix(SITE_PREFIX).map(|name| (name.to_owned(), site)));
         }
         after = page.next;
     }
-    let others = at_edges::list_sites(nodes, |name| !sites.contains_key(name)).await;
+    let others = edge_queries::list_sites(nodes, |name| !sites.contains_key(name)).await;
     sites.extend(others.into_iter().map(|(name, site)| (name, summarize(Source::File, &site))));
     Ok(SiteList { sites })
 }

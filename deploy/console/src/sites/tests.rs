@@ -9,7 +9,7 @@ use meridian_control_tls::redacted_sites::{redact, restore};
 use serde_json::{Value, json};
 
 use crate::sites::comments::Comments;
-use crate::sites::draft::{Draft, Original};
+use crate::sites::draft::{Draft, OriginalSite};
 
 const HEAD: &str = "name = 'shop'\norigin = 'http://127.0.0.1:1'\n";
 const SECRETS: &str = r#"
@@ -28,15 +28,15 @@ when = { path = ["/b/open"] }
 basic_auth = {}
 "#;
 
-fn open_site(stored: &Value, comments: &Comments) -> Original {
-    Original::new(&"shop".parse().unwrap(), stored.clone(), comments).unwrap()
+fn open_site(stored: &Value, comments: &Comments) -> OriginalSite {
+    OriginalSite::new(&"shop".parse().unwrap(), stored.clone(), comments).unwrap()
 }
 
 fn create_site(text: &str) -> Draft {
     open_site(&Value::Null, &Comments::default()).parse_edit(text).unwrap()
 }
 
-fn describe_errors(original: &Original, text: &str) -> String {
+fn describe_errors(original: &OriginalSite, text: &str) -> String {
     format!("{:?}", original.parse_edit(text).err().expect(text))
 }
 

@@ -15,7 +15,7 @@ use serde_json::Value;
 
 use crate::traffic::wording::describe_input;
 
-/// Pairs of equal responses that advice needs.
+/// Min pairs of equal responses for any advice.
 const MIN_PAIRS: u64 = 20;
 
 /// The share of expired responses that must have been unchanged, in percent.
@@ -24,7 +24,7 @@ const MIN_UNCHANGED: u64 = 95;
 /// Headers that identify a user. Removing them would log users out.
 const CREDENTIALS: [&str; 2] = ["authorization", "cookie"];
 
-/// The scope of the whole site.
+/// The scope of the entire site.
 const ROOT: &str = "/";
 
 /// Keeps a rule away from forms and other writes.
@@ -34,7 +34,7 @@ pub(crate) const READS_ONLY: &str = "when.method = [\"GET\", \"HEAD\"]\n";
 pub(crate) const ANONYMOUS_ONLY: &str = "when.header = [{ name = \"Cookie\", present = false }, \
                               { name = \"Authorization\", present = false }]\n";
 
-/// What can be said about one row.
+/// The advice for one row.
 #[derive(Debug, Default)]
 pub(super) struct Advice {
     pub(super) toml: Option<String>,
@@ -49,8 +49,8 @@ impl Advice {
 
 /// An input that the cache can ignore.
 #[derive(Debug)]
-struct Harmless<'t> {
-    /// The folder that the evidence covers.
+struct IgnorableInput<'t> {
+    /// The directory that the evidence covers.
     scope: &'t str,
     pairs: u64,
 }
@@ -60,8 +60,8 @@ struct Harmless<'t> {
 pub(super) struct Advisor<'t> {
     traffic: &'t EdgeTraffic,
     query: Option<Query>,
-    /// For each input with evidence, what it allows or why it allows nothing.
-    verdicts: BTreeMap<&'t str, Result<Harmless<'t>, String>>,
+    /// For each input with evidence, where it can be ignored, or why it cannot.
+    verdicts: BTreeMap<&'t str, Result<IgnorableInput<'t>, String>>,
 }
 
 impl<'t> Advisor<'t> {
@@ -74,7 +74,7 @@ impl<'t> Advisor<'t> {
         advisor
     }
 
-    /// Rejects the inputs of each set that would be ignored as a whole although it changed a
+    /// Rejects the inputs of each set that would be ignored entirely although it changed a
     /// response. Small sets go first: a known culprit explains the larger sets that contain it.
     fn reject_differing(&mut self) {
         let mut sets: Vec<&'t Vec<String>> = self.traffic.differing.iter().collect();
@@ -137,7 +137,7 @@ impl<'t> Advisor<'t> {
     fn advise_on_inputs(&self, detail: &str) -> Advice {
         let inputs: Vec<&str> = detail.split(' ').filter(|one| !self.is_dropped(one)).collect();
         let found = inputs.iter().map(|input| self.find_verdict(input));
-        let found: Vec<&Harmless<'t>> = match found.collect() {
+        let found: Vec<&IgnorableInput<'t>> = match found.collect() {
             Ok(found) => found,
             Err(reason) => return Advice::withhold(format!("No advice: {reason}.")),
         };
@@ -170,7 +170,7 @@ impl<'t> Advisor<'t> {
         Advice { toml: Some(blocks.join("\n\n")), hint: Some(hint) }
     }
 
-    fn find_verdict(&self, input: &str) -> Result<&Harmless<'t>, String> {
+    fn find_verdict(&self, input: &str) -> Result<&IgnorableInput<'t>, String> {
         match self.verdicts.get(input) {
             Some(Err(reason)) => Err(reason.clone()),
             _ if self.traffic.differing_is_full => {
@@ -202,7 +202,7 @@ impl<'t> Advisor<'t> {
 }
 
 /// Judges one input on its own.
-fn judge_evidence<'t>(evidence: &'t Evidence, rows: &[Detail]) -> Result<Harmless<'t>, String> {
+fn judge_evidence<'t>(evidence: &'t Evidence, rows: &[Detail]) -> Result<IgnorableInput<'t>, String> {
     let input = evidence.input.as_str();
     let header = input.strip_prefix(HEADER).unwrap_or_default();
     if CREDENTIALS.iter().any(|name| name.eq_ignore_ascii_case(header)) {
@@ -223,7 +223,7 @@ fn judge_evidence<'t>(evidence: &'t Evidence, rows: &[Detail]) -> Result<Harmles
     if !input.starts_with(PARAMETER) && rows.iter().any(is_uncompared) {
         return Err(format!("other responses under {scope} are not cached, and may be personal"));
     }
-    Ok(Harmless { scope, pairs: evidence.equal })
+    Ok(IgnorableInput { scope, pairs: evidence.equal })
 }
 
 fn describe_shortfall(input: &str, pairs: u64) -> String {
@@ -231,7 +231,7 @@ fn describe_shortfall(input: &str, pairs: u64) -> String {
     format!("only {pairs} of the required {MIN_PAIRS} pairs of equal responses for {name}")
 }
 
-/// The folder of `prefix`, unless a pattern cannot name it literally.
+/// The directory of `prefix`, unless a pattern cannot name it literally.
 fn find_scope(prefix: &str) -> Option<&str> {
     let scope = prefix.rfind('/').and_then(|last| prefix.get(..=last)).unwrap_or(ROOT);
     (scope.starts_with(ROOT) && is_literal(scope)).then_some(scope)

@@ -1,4 +1,4 @@
-//! Adds up the answers of several edges.
+//! Adds up the traffic reports of several edges.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -49,11 +49,11 @@ fn shorten_to_common(prefix: &mut String, other: &str) {
 
 fn add_details(edges: &[EdgeTraffic]) -> Vec<Detail> {
     let mut sums = BTreeMap::new();
-    for one in edges.iter().flat_map(|edge| &edge.details) {
-        let empty = || Detail { requests: 0, ..one.clone() };
-        let sum = sums.entry((one.cause, &one.detail)).or_insert_with(empty);
-        sum.requests += one.requests;
-        shorten_to_common(&mut sum.prefix, &one.prefix);
+    for row in edges.iter().flat_map(|edge| &edge.details) {
+        let empty = || Detail { requests: 0, ..row.clone() };
+        let sum = sums.entry((row.cause, &row.detail)).or_insert_with(empty);
+        sum.requests += row.requests;
+        shorten_to_common(&mut sum.prefix, &row.prefix);
     }
     sums.into_values().collect()
 }
@@ -61,10 +61,10 @@ fn add_details(edges: &[EdgeTraffic]) -> Vec<Detail> {
 fn add_evidence(edges: &[EdgeTraffic]) -> Vec<Evidence> {
     let mut sums = BTreeMap::new();
     // A row without pairs must not widen the prefix.
-    for one in edges.iter().flat_map(|edge| &edge.evidence).filter(|one| one.equal > 0) {
-        let sum = sums.entry(&one.input).or_insert_with(|| Evidence { equal: 0, ..one.clone() });
-        sum.equal += one.equal;
-        shorten_to_common(&mut sum.prefix, &one.prefix);
+    for row in edges.iter().flat_map(|edge| &edge.evidence).filter(|row| row.equal > 0) {
+        let sum = sums.entry(&row.input).or_insert_with(|| Evidence { equal: 0, ..row.clone() });
+        sum.equal += row.equal;
+        shorten_to_common(&mut sum.prefix, &row.prefix);
     }
     sums.into_values().collect()
 }
@@ -76,7 +76,7 @@ fn find_common_query(edges: &[EdgeTraffic]) -> Option<serde_json::Value> {
     first.clone().filter(|_| settings.all(|other| other == first))
 }
 
-/// Weighted by requests. An edge that does not know its gain counts as gaining nothing.
+/// Weighted by requests. An edge that reports no gain is treated as zero.
 fn average_memory_gain(edges: &[EdgeTraffic]) -> Option<f64> {
     let requests: u64 = edges.iter().map(|edge| edge.totals.requests).sum();
     let gains =

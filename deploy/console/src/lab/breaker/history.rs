@@ -12,7 +12,7 @@ use crate::lab::record::{Cell, format_duration};
 /// The time range that the page shows.
 pub(crate) const WINDOW_SECONDS: f64 = 40.0;
 
-/// Max breaker phases, and max origin changes, that are kept.
+/// Max number of breaker phases, and of origin changes, in the history.
 const MAX_EVENTS: usize = 500;
 
 /// Origin requests per client request stay below this while retries have a budget.
@@ -28,7 +28,7 @@ pub(crate) enum OriginState {
     Healthy,
     Failing,
     Slow,
-    /// It was killed, or is busy.
+    /// The origin was killed, or is busy.
     Unavailable,
 }
 
@@ -43,7 +43,7 @@ pub(crate) struct History {
     last_count: u64,
     pub(crate) phases: Vec<Phase>,
     pub(crate) origin_changes: Vec<OriginChange>,
-    /// Grows whenever the origin's faults change.
+    /// Incremented whenever the origin's faults change.
     pub(crate) generation: u64,
 }
 
@@ -119,11 +119,11 @@ impl History {
 
     /// `requests` counts from the origin's last start.
     pub(crate) fn update_origin_count(&mut self, requests: u64) {
-        self.received += requests.checked_sub(self.last_count).unwrap_or(requests); // it has restarted
+        self.received += requests.checked_sub(self.last_count).unwrap_or(requests); // the origin has restarted
         self.last_count = requests;
     }
 
-    /// Forgets what is neither shown nor needed for the notes.
+    /// Drops entries that are neither shown nor needed for the findings.
     pub(crate) fn trim(&mut self, now: f64) {
         let changed_at = self.origin_changes.last().map_or(now, |change| change.at);
         let is_expired = |request: &ClientRequest| {
@@ -139,41 +139,41 @@ impl History {
     }
 
     /// How the last origin change has affected the clients and the origin.
-    pub(crate) fn notes(&self) -> Vec<(&'static str, Cell)> {
+    pub(crate) fn findings(&self) -> Vec<(&'static str, Cell)> {
         let Some(change) = self.origin_changes.last() else { return Vec::new() };
         let (breaker, wait, load) = match change.state {
             OriginState::Failing => ("Fails: opens in", "Fails: wait up to", "Fails: origin gets"),
             OriginState::Slow => ("Slow: opens in", "Slow: wait up to", "Slow: origin gets"),
             OriginState::Healthy | OriginState::Unavailable => return Vec::new(),
         };
-        let time = |seconds: f64| format_duration(Duration::from_secs_f64(seconds.max(0.0)));
-        let since = |from: f64| {
+        let format_secs = |seconds: f64| format_duration(Duration::from_secs_f64(seconds.max(0.0)));
+        let latencies_since = |from: f64| {
             self.requests
                 .iter()
                 .filter(move |request| request.at >= from)
                 .filter_map(|request| request.elapsed)
         };
         let mut notes = Vec::new();
-        if let Some(max_wait) = since(change.at).reduce(f64::max) {
-            notes.push((wait, Cell::old(time(max_wait))));
+        if let Some(max_wait) = latencies_since(change.at).reduce(f64::max) {
+            notes.push((wait, Cell::warning(format_secs(max_wait))));
         }
         notes.extend(self.amplification(change).map(|cell| (load, cell)));
         // The breaker may already be open from the previous fault.
         let before = self.phases.iter().rposition(|phase| phase.from < change.at).unwrap_or(0);
-        // It is open for only a second at first, which polling may miss.
+        // The breaker is open for only a second at first, which polling may miss.
         let is_open = |phase: &&Phase| matches!(phase.phase.as_str(), "open" | "half-open");
         let opened = self.phases.iter().skip(before).find(is_open);
         let Some(opened) = opened else {
-            notes.push((breaker, Cell::refused("never")));
+            notes.push((breaker, Cell::failure("never")));
             return notes;
         };
         let after = opened.from - change.at;
-        let text = if after < 0.0 { "at once".to_owned() } else { time(after) };
-        notes.push((breaker, Cell::done(text)));
-        let mut waits: Vec<f64> = since(opened.from.max(change.at)).collect();
+        let text = if after < 0.0 { "at once".to_owned() } else { format_secs(after) };
+        notes.push((breaker, Cell::success(text)));
+        let mut waits: Vec<f64> = latencies_since(opened.from.max(change.at)).collect();
         waits.sort_by(f64::total_cmp);
         if let Some(median) = waits.get(waits.len() / 2) {
-            notes.push(("Once open: wait", Cell::done(time(*median))));
+            notes.push(("Once open: wait", Cell::success(format_secs(*median))));
         }
         notes
     }
@@ -182,12 +182,12 @@ impl History {
     fn amplification(&self, change: &OriginChange) -> Option<Cell> {
         let sent = self.sent - change.from.0;
         let received = self.received - change.from.1;
-        let share = received as f64 / sent.max(1) as f64;
-        let text = format!("{share:.1} ×");
-        (sent >= MIN_REQUESTS).then(|| match share {
-            low if low < BUDGET_AMPLIFICATION => Cell::done(text),
-            medium if medium < STORM_AMPLIFICATION => Cell::old(text),
-            _ => Cell::refused(text),
+        let ratio = received as f64 / sent.max(1) as f64;
+        let text = format!("{ratio:.1} ×");
+        (sent >= MIN_REQUESTS).then(|| match ratio {
+            low if low < BUDGET_AMPLIFICATION => Cell::success(text),
+            medium if medium < STORM_AMPLIFICATION => Cell::warning(text),
+            _ => Cell::failure(text),
         })
     }
 }
@@ -202,7 +202,7 @@ mod tests {
     #[test]
     fn notes_report_client_latency() {
         let mut history = History::default();
-        assert!(history.notes().is_empty());
+        assert!(history.findings().is_empty());
         let request = |number, at, elapsed| ClientRequest { number, at, elapsed, failed: true };
         history.add_change(10.0, OriginState::Slow);
         history.requests.extend([
@@ -210,15 +210,15 @@ mod tests {
             request(2, 10.1, Some(8.0)),
             request(3, 11.0, None),
         ]);
-        let closed = ("Slow: opens in", Cell::refused("never"));
-        assert_eq!(history.notes(), [("Slow: wait up to", Cell::old("8.0 s")), closed]);
+        let closed = ("Slow: opens in", Cell::failure("never"));
+        assert_eq!(history.findings(), [("Slow: wait up to", Cell::warning("8.0 s")), closed]);
         history.phases.push(Phase { from: 17.5, phase: "open".to_owned() });
         history.requests.extend([request(4, 17.6, Some(0.003)), request(5, 18.0, Some(0.002))]);
-        let notes = history.notes();
-        assert_eq!(notes.get(1), Some(&("Slow: opens in", Cell::done("7.5 s"))));
-        assert_eq!(notes.get(2), Some(&("Once open: wait", Cell::done("3.0 ms"))));
+        let notes = history.findings();
+        assert_eq!(notes.get(1), Some(&("Slow: opens in", Cell::success("7.5 s"))));
+        assert_eq!(notes.get(2), Some(&("Once open: wait", Cell::success("3.0 ms"))));
         history.phases = vec![Phase { from: 18.0, phase: "half-open".to_owned() }];
-        assert_eq!(history.notes().get(1), Some(&("Slow: opens in", Cell::done("8.0 s"))));
+        assert_eq!(history.findings().get(1), Some(&("Slow: opens in", Cell::success("8.0 s"))));
     }
 
     #[test]
@@ -231,15 +231,15 @@ mod tests {
         history.add_change(10.0, OriginState::Failing);
         let rows = [
             (105, 120, None), // too few to say something
-            (120, 180, Some(Cell::refused("4.0 ×"))),
-            (130, 0, Some(Cell::refused("2.7 ×"))),
-            (150, 0, Some(Cell::old("1.6 ×"))),
-            (180, 4, Some(Cell::done("1.1 ×"))),
+            (120, 180, Some(Cell::failure("4.0 ×"))),
+            (130, 0, Some(Cell::failure("2.7 ×"))),
+            (150, 0, Some(Cell::warning("1.6 ×"))),
+            (180, 4, Some(Cell::success("1.1 ×"))),
         ];
         for (sent, last_count, expected) in rows {
             history.sent = sent;
             history.update_origin_count(last_count);
-            let load = history.notes().into_iter().find(|(name, _)| *name == "Fails: origin gets");
+            let load = history.findings().into_iter().find(|(name, _)| *name == "Fails: origin gets");
             assert_eq!(load.map(|(_, cell)| cell), expected, "{sent} {last_count}");
         }
     }

@@ -13,12 +13,12 @@ use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 
 use crate::cluster::Node;
-use crate::feed::Feed;
+use crate::event_feed::EventFeed;
 use crate::lab::breaker::history::{
     ClientRequest, History, OriginChange, OriginState, Phase, WINDOW_SECONDS,
 };
 use crate::lab::cluster::{LabCluster, NodeResponse};
-use crate::lab::record::{Kind, Record, Row};
+use crate::lab::record::{Outcome, Record, Row};
 
 const REQUEST_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -41,7 +41,7 @@ pub(crate) struct Traffic {
 #[derive(Serialize)]
 struct WaitsEvent<'s> {
     now: f64,
-    /// The start, latency and failure of each.
+    /// The start time, latency and failure flag of each request.
     requests: Vec<(f64, Option<f64>, bool)>,
     phases: &'s [Phase],
     turns: &'s [OriginChange],
@@ -51,7 +51,7 @@ struct WaitsEvent<'s> {
 
 /// Paths and addresses vary: slow responses for one path, or to one client, would count as long
 /// polls, which open no breaker.
-fn page(number: u64) -> &'static str {
+fn page_path(number: u64) -> &'static str {
     match number % 3 {
         0 => "/",
         1 => "/index.html",
@@ -59,7 +59,7 @@ fn page(number: u64) -> &'static str {
     }
 }
 
-fn address(number: u64) -> String {
+fn client_address(number: u64) -> String {
     format!("10.{}.{}.{}", number / 65_536 % 256, number / 256 % 256, number % 256)
 }
 
@@ -76,7 +76,7 @@ impl Traffic {
         format!("/v1/origins/{}/breaker", self.origin.name)
     }
 
-    /// Then only the retry budget protects the origin.
+    /// Forces the breaker closed, so that only the retry budget protects the origin.
     pub(crate) async fn hold_breaker_closed(&self, cluster: &LabCluster) -> Result<(), Problem> {
         let body = json!({ "state": "closed" });
         let head = Request::put(self.breaker_path());
@@ -90,7 +90,7 @@ impl Traffic {
         history.generation += 1;
         history.add_change(record.elapsed_seconds(), state);
         drop(history);
-        let kind = if state == OriginState::Healthy { Kind::Done } else { Kind::Refused };
+        let kind = if state == OriginState::Healthy { Outcome::Done } else { Outcome::Refused };
         let row = Row::new(kind, format!("the origin {}", state.describe()), "");
         record.add_row(Row { on: "origin".to_owned(), ..row });
     }
@@ -100,7 +100,7 @@ impl Traffic {
         self: Arc<Self>,
         cluster: Arc<LabCluster>,
         record: Arc<Record>,
-        feed: Arc<Feed>,
+        feed: Arc<EventFeed>,
         stop: CancellationToken,
     ) {
         let mut ticker = interval(REQUEST_INTERVAL);
@@ -130,8 +130,8 @@ impl Traffic {
     }
 
     async fn send_request(&self, cluster: &LabCluster, record: &Record, number: u64) {
-        let target = format!("{}?lab={}-{number}", page(number), record.id());
-        let head = Request::get(target).header("x-forwarded-for", address(number));
+        let target = format!("{}?lab={}-{number}", page_path(number), record.id());
+        let head = Request::get(target).header("x-forwarded-for", client_address(number));
         let at = record.elapsed_seconds();
         self.history().add_request(ClientRequest { number, at, elapsed: None, failed: false });
         let response = cluster.send_as_client(&self.edge, head, None, CLIENT_TIMEOUT).await;
@@ -144,7 +144,7 @@ impl Traffic {
     }
 
     /// Reads the state of the breaker and the origin, and updates the page.
-    async fn poll_nodes(&self, cluster: &LabCluster, record: &Record, feed: &Feed) {
+    async fn poll_nodes(&self, cluster: &LabCluster, record: &Record, feed: &EventFeed) {
         let generation = self.history().generation;
         let path = self.breaker_path();
         let (breaker, faults, requests) = tokio::join!(
@@ -156,7 +156,7 @@ impl Traffic {
         let state =
             faults.map_or(OriginState::Unavailable, |faults| OriginState::from_faults(faults));
         if self.history().is_unrecorded_change(state, generation) {
-            self.record_change(record, state); // not caused by a step: it was killed, or is back
+            self.record_change(record, state); // not caused by a step: the origin was killed or restarted
         }
         let phase = breaker.body.get("phase").and_then(Value::as_str).unwrap_or_default();
         let now = record.elapsed_seconds();
@@ -171,11 +171,11 @@ impl Traffic {
             history.phases.push(Phase { from: now, phase: phase.to_owned() });
         }
         history.trim(now);
-        let notes = history.notes();
+        let notes = history.findings();
         publish_waits(&history, now, history.received - before, feed);
         drop(history);
         if is_new {
-            let kind = if phase == "closed" { Kind::Done } else { Kind::Refused };
+            let kind = if phase == "closed" { Outcome::Done } else { Outcome::Refused };
             let row = Row::new(kind, format!("breaker {phase}"), "");
             record.add_row(Row { on: "edge".to_owned(), ..row });
         }
@@ -187,26 +187,26 @@ async fn get(cluster: &LabCluster, node: &Node, path: &str) -> NodeResponse {
     cluster.call_api(node, Request::get(path), None, API_TIMEOUT).await
 }
 
-fn publish_waits(history: &History, now: f64, arrived: u64, feed: &Feed) {
+fn publish_waits(history: &History, now: f64, arrived: u64, feed: &EventFeed) {
     let round = |time: f64| (time * 10_000.0).round() / 10_000.0;
     let shown = history.requests.iter().filter(|request| now - request.at <= WINDOW_SECONDS);
     let requests =
         shown.map(|request| (request.at, request.elapsed.map(round), request.failed)).collect();
     let phases = &history.phases;
     let turns = &history.origin_changes;
-    feed.tell("waits", Some("waits"), &WaitsEvent { now, requests, phases, turns, arrived });
+    feed.publish("waits", Some("waits"), &WaitsEvent { now, requests, phases, turns, arrived });
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{address, page};
+    use super::{client_address, page_path};
 
     #[test]
     fn clients_have_neither_address_nor_path_in_common() {
-        let clients: Vec<_> = (0..600).map(|number| (page(number), address(number))).collect();
+        let clients: Vec<_> = (0..600).map(|number| (page_path(number), client_address(number))).collect();
         for (client, next) in clients.iter().zip(clients.iter().skip(1)) {
             assert!(client.0 != next.0 && client.1 != next.1, "{client:?} {next:?}");
         }
-        assert_eq!(address(65_536 + 2 * 256 + 3), "10.1.2.3");
+        assert_eq!(client_address(65_536 + 2 * 256 + 3), "10.1.2.3");
     }
 }

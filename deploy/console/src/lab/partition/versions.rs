@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use crate::lab::record::format_duration;
 
-/// From `staleness=884.8ms` in a `Meridian-Consistency` header.
+/// Formats the `staleness=884.8ms` parameter of a `Meridian-Consistency` header.
 pub(crate) fn format_staleness(consistency: &str) -> String {
     let text = consistency.split("staleness=").nth(1).unwrap_or("unknown");
     let ms = text.strip_suffix("ms").and_then(|ms| ms.parse::<f64>().ok());

@@ -1,8 +1,9 @@
-//! `/v1/loads`: load tests. Each is a process of its own, `meridian load`, so that the console goes on to answer.
+//! `/v1/loads`: load tests. Each runs as a separate `meridian load` process, so that the console
+//! stays responsive.
 //!
 //! # Invariants
-//! - One runs at a time, and for [`LONGEST`] at most. The console takes it with it when it ends.
-//! - The last [`MAX_KEPT`] are kept in memory, with their reports.
+//! - One test runs at a time, for at most [`MAX_DURATION`]. It ends when the console exits.
+//! - The last [`MAX_RUNS`] tests stay in memory, with their reports.
 
 use std::collections::VecDeque;
 use std::ffi::OsString;
@@ -24,30 +25,29 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::feed::Feed;
+use crate::event_feed::EventFeed;
 
-/// Runs that are kept.
-const MAX_KEPT: usize = 8;
+/// Max runs in the history.
+const MAX_RUNS: usize = 8;
 
-/// Requests of one run.
+/// Max requests of one run.
 const MAX_REQUESTS: u64 = 10_000_000;
 
-/// Requests a second.
-const HIGHEST_RATE: f64 = 100_000.0;
+/// Max requests per second.
+const MAX_RATE: f64 = 100_000.0;
 
-/// How long one runs.
-const LONGEST: Duration = Duration::from_secs(600);
+/// Max duration of one run.
+const MAX_DURATION: Duration = Duration::from_secs(600);
 
-/// Time for the report after the stop.
-const GRACE: Duration = Duration::from_secs(20);
+/// Time that a stopped process has to write its report.
+const GRACE_PERIOD: Duration = Duration::from_secs(20);
 
-/// The largest report.
-const LARGEST_REPORT: u64 = 8 << 20;
+const MAX_REPORT_SIZE: u64 = 8 << 20;
 
-/// Lines of errors that are kept.
-const MAX_WORDS: usize = 8;
+/// Number of stderr lines that are kept for the error message.
+const MAX_ERROR_LINES: usize = 8;
 
-/// Steps of the course that are told while it runs; then two of them become one.
+/// Max timeline steps of a running test; beyond that, pairs are merged.
 const MAX_STEPS: usize = 150;
 
 /// How to run `meridian load` for this cluster.
@@ -55,15 +55,15 @@ const MAX_STEPS: usize = 150;
 pub struct LoadCommand {
     /// The program.
     pub program: PathBuf,
-    /// What follows `load`.
+    /// The arguments after `load`.
     pub arguments: Vec<OsString>,
 }
 
 /// The load tests since the console started.
 #[derive(Debug)]
-pub(crate) struct Loads {
+pub(crate) struct LoadTests {
     command: LoadCommand,
-    feed: Arc<Feed>,
+    feed: Arc<EventFeed>,
     runs: Mutex<Runs>,
     tasks: TaskTracker,
     stop: CancellationToken,
@@ -73,7 +73,7 @@ pub(crate) struct Loads {
 struct Runs {
     count: u64,
     /// The newest first.
-    kept: VecDeque<Run>,
+    recent: VecDeque<Run>,
 }
 
 #[derive(Debug)]
@@ -85,7 +85,7 @@ struct Run {
 /// The body of `POST /v1/loads`.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct LoadOrder {
+#[schemars(rename = "LoadOrder")] pub(crate) struct LoadRequest {
     /// How many.
     requests: u64,
     /// Requests per second; unlimited if absent.
@@ -118,7 +118,7 @@ pub(crate) struct LoadList {
     loads: Vec<LoadView>,
 }
 
-/// A line of its progress.
+/// A progress line on the stderr of the process.
 #[derive(Deserialize)]
 struct StepLine {
     sent: u64,
@@ -126,23 +126,23 @@ struct StepLine {
     step: Value,
 }
 
-impl LoadOrder {
-    fn check(&self) -> Result<(), Problem> {
-        let bad = |rule: String| Err(Problem::new(Code::BadRequest, rule));
+impl LoadRequest {
+    fn validate(&self) -> Result<(), Problem> {
+        let reject = |rule: String| Err(Problem::new(Code::BadRequest, rule));
         if !(1..=MAX_REQUESTS).contains(&self.requests) {
-            return bad(format!("requests = {}: must be 1 to {MAX_REQUESTS}", self.requests));
+            return reject(format!("requests = {}: must be 1 to {MAX_REQUESTS}", self.requests));
         }
         match self.rate {
-            Some(rate) if !(rate > 0.0 && rate <= HIGHEST_RATE) => {
-                bad(format!("rate = {rate}: must be above 0 and at most {HIGHEST_RATE}"))
+            Some(rate) if !(rate > 0.0 && rate <= MAX_RATE) => {
+                reject(format!("rate = {rate}: must be above 0 and at most {MAX_RATE}"))
             }
             _ => Ok(()),
         }
     }
 }
 
-impl Loads {
-    pub(crate) fn new(command: LoadCommand, feed: Arc<Feed>, stop: CancellationToken) -> Self {
+impl LoadTests {
+    pub(crate) fn new(command: LoadCommand, feed: Arc<EventFeed>, stop: CancellationToken) -> Self {
         Self { command, feed, runs: Mutex::default(), tasks: TaskTracker::new(), stop }
     }
 
@@ -151,106 +151,106 @@ impl Loads {
     }
 
     /// Waits until no process is left.
-    pub(crate) async fn ended(&self) {
+    pub(crate) async fn join(&self) {
         self.tasks.close();
         self.tasks.wait().await;
     }
 
-    /// All of them, the newest first, without their courses and reports.
+    /// All load tests, newest first, without their timelines and reports.
     pub(crate) fn list(&self) -> LoadList {
-        let short = |run: &Run| LoadView { timeline: Vec::new(), report: None, ..run.view.clone() };
-        LoadList { loads: self.runs().kept.iter().map(short).collect() }
+        let summarize = |run: &Run| LoadView { timeline: Vec::new(), report: None, ..run.view.clone() };
+        LoadList { loads: self.runs().recent.iter().map(summarize).collect() }
     }
 
-    /// One of them.
-    pub(crate) fn one(&self, id: &str) -> Result<LoadView, Problem> {
+    /// The load test with this ID.
+    pub(crate) fn get(&self, id: &str) -> Result<LoadView, Problem> {
         let runs = self.runs();
-        let run = runs.kept.iter().find(|run| run.view.id == id);
-        run.map(|run| run.view.clone()).ok_or_else(|| unknown(id))
+        let run = runs.recent.iter().find(|run| run.view.id == id);
+        run.map(|run| run.view.clone()).ok_or_else(|| not_found(id))
     }
 
-    /// Stops one, which then reports what it has.
+    /// Stops a load test, which then reports its results so far.
     pub(crate) fn stop(&self, id: &str) -> Result<LoadView, Problem> {
-        if let Some(run) = self.runs().kept.iter().find(|run| run.view.id == id) {
+        if let Some(run) = self.runs().recent.iter().find(|run| run.view.id == id) {
             run.stop.cancel();
         }
-        self.one(id)
+        self.get(id)
     }
 
-    /// Starts one.
-    pub(crate) fn start(self: &Arc<Self>, order: &LoadOrder) -> Result<LoadView, Problem> {
-        order.check()?;
+    /// Starts a load test.
+    pub(crate) fn start(self: &Arc<Self>, request: &LoadRequest) -> Result<LoadView, Problem> {
+        request.validate()?;
         let mut runs = self.runs();
-        if runs.kept.iter().any(|run| run.view.running) {
+        if runs.recent.iter().any(|run| run.view.running) {
             let detail = "a load test is running: stop it first";
             return Err(Problem::new(Code::Conflict, detail));
         }
-        let child = self.spawn(order).map_err(|error| {
+        let child = self.spawn(request).map_err(|error| {
             Problem::new(Code::Conflict, format!("meridian load cannot be started: {error}"))
         })?;
         runs.count += 1;
         let id = runs.count.to_string();
         let view =
-            LoadView { id: id.clone(), running: true, of: order.requests, ..LoadView::default() };
+            LoadView { id: id.clone(), running: true, of: request.requests, ..LoadView::default() };
         let stop = self.stop.child_token();
-        runs.kept.push_front(Run { view: view.clone(), stop: stop.clone() });
-        runs.kept.truncate(MAX_KEPT);
+        runs.recent.push_front(Run { view: view.clone(), stop: stop.clone() });
+        runs.recent.truncate(MAX_RUNS);
         drop(runs);
         let loads = Arc::clone(self);
-        self.tasks.spawn(async move { loads.follow(&id, child, stop).await });
+        self.tasks.spawn(async move { loads.supervise(&id, child, stop).await });
         Ok(view)
     }
 
-    fn spawn(&self, order: &LoadOrder) -> io::Result<Child> {
+    fn spawn(&self, request: &LoadRequest) -> io::Result<Child> {
         let mut command = Command::new(&self.command.program);
         command.arg("load").args(&self.command.arguments).args(["--json", "--steps"]);
-        command.arg("--requests").arg(order.requests.to_string());
-        if let Some(rate) = order.rate {
+        command.arg("--requests").arg(request.requests.to_string());
+        if let Some(rate) = request.rate {
             command.arg("--rate").arg(rate.to_string());
         }
-        // Its input closes when the console ends, even if it is killed: then the load test stops.
+        // Its stdin closes when the console exits, even if it is killed: then the load test stops.
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         command.kill_on_drop(true).spawn()
     }
 
-    /// Changes a run, and tells it.
+    /// Updates a run, and publishes its new state.
     fn update(&self, id: &str, change: impl FnOnce(&mut LoadView)) {
         let mut runs = self.runs();
-        let Some(run) = runs.kept.iter_mut().find(|run| run.view.id == id) else { return };
+        let Some(run) = runs.recent.iter_mut().find(|run| run.view.id == id) else { return };
         change(&mut run.view);
         let view = run.view.clone();
         drop(runs);
-        self.feed.tell("load", Some(id), &view);
+        self.feed.publish("load", Some(id), &view);
     }
 
-    /// Follows a process to its end.
-    async fn follow(&self, id: &str, mut child: Child, stop: CancellationToken) {
-        let (out, err) = (child.stdout.take(), child.stderr.take());
-        let mut words = VecDeque::new();
+    /// Reads the output of a process until it exits, and records the result.
+    async fn supervise(&self, id: &str, mut child: Child, stop: CancellationToken) {
+        let (stdout, stderr) = (child.stdout.take(), child.stderr.take());
+        let mut errors = VecDeque::new();
         let mut report = Vec::new();
         let reading = async {
-            tokio::join!(read_all(out, &mut report), self.read_steps(id, err, &mut words));
+            tokio::join!(read_report(stdout, &mut report), self.read_steps(id, stderr, &mut errors));
         };
         let pid = child.id();
         let stopping = async {
             tokio::select! {
                 () = stop.cancelled() => {}
-                () = sleep(LONGEST) => {}
+                () = sleep(MAX_DURATION) => {}
             }
             let pid = pid.and_then(|pid| Pid::from_raw(pid.try_into().ok()?));
             if let Some(Err(error)) = pid.map(|pid| kill_process(pid, Signal::TERM)) {
                 tracing::debug!(%error, "a load test has ended already");
             }
-            sleep(GRACE).await;
+            sleep(GRACE_PERIOD).await;
         };
-        tokio::select! { // what is not read any more is of a process that is killed
+        tokio::select! { // if reading is cancelled, the process is killed anyway
             () = reading => {}
             () = stopping => {}
         }
-        // It has closed its output, so it ends now.
-        let ended = timeout(GRACE, child.wait()).await;
+        // The process has closed its output, so it is about to exit.
+        let ended = timeout(GRACE_PERIOD, child.wait()).await;
         let report: Option<Value> = serde_json::from_slice(&report).ok();
-        let words = Vec::from(words).join(" ");
+        let errors = Vec::from(errors).join(" ");
         self.update(id, |view| {
             view.running = false;
             if let Some(total) =
@@ -262,34 +262,34 @@ impl Loads {
                 let status = ended.ok().and_then(Result::ok);
                 let status =
                     status.map_or_else(|| "it was killed".to_owned(), |status| status.to_string());
-                view.failure = Some(if words.is_empty() { status } else { words });
+                view.failure = Some(if errors.is_empty() { status } else { errors });
             }
             view.report = report;
         });
     }
 
-    /// Reads the progress, and the words of an error.
+    /// Reads progress lines and error messages from stderr.
     async fn read_steps(
         &self,
         id: &str,
-        err: Option<impl AsyncRead + Unpin>,
-        words: &mut VecDeque<String>,
+        stderr: Option<impl AsyncRead + Unpin>,
+        errors: &mut VecDeque<String>,
     ) {
-        let Some(err) = err else { return };
-        let mut lines = BufReader::new(err).lines();
+        let Some(stderr) = stderr else { return };
+        let mut lines = BufReader::new(stderr).lines();
         while let Ok(Some(line)) = lines.next_line().await {
             match serde_json::from_str::<StepLine>(&line) {
                 Ok(StepLine { sent, of, step }) => self.update(id, |view| {
                     (view.sent, view.of) = (sent, of);
                     view.timeline.push(step);
                     if view.timeline.len() > MAX_STEPS {
-                        view.timeline = halved(std::mem::take(&mut view.timeline));
+                        view.timeline = merge_step_pairs(std::mem::take(&mut view.timeline));
                     }
                 }),
                 Err(_) => {
-                    words.push_back(line);
-                    if words.len() > MAX_WORDS {
-                        words.pop_front();
+                    errors.push_back(line);
+                    if errors.len() > MAX_ERROR_LINES {
+                        errors.pop_front();
                     }
                 }
             }
@@ -297,43 +297,43 @@ impl Loads {
     }
 }
 
-async fn read_all(out: Option<impl AsyncRead + Unpin>, report: &mut Vec<u8>) {
-    let Some(out) = out else { return };
-    if let Err(error) = out.take(LARGEST_REPORT).read_to_end(report).await {
+async fn read_report(stdout: Option<impl AsyncRead + Unpin>, report: &mut Vec<u8>) {
+    let Some(stdout) = stdout else { return };
+    if let Err(error) = stdout.take(MAX_REPORT_SIZE).read_to_end(report).await {
         tracing::warn!(%error, "the report of a load test cannot be read");
     }
 }
 
-fn unknown(id: &str) -> Problem {
+fn not_found(id: &str) -> Problem {
     Problem::new(Code::NotFound, format!("no load test {id}"))
 }
 
-/// Joins each two steps: counts add up, and of the rest the later one counts.
-fn halved(steps: Vec<Value>) -> Vec<Value> {
+/// Merges each pair of steps: counts are added, other values come from the later step.
+fn merge_step_pairs(steps: Vec<Value>) -> Vec<Value> {
     let mut steps = steps.into_iter();
-    let mut joined = Vec::new();
+    let mut merged = Vec::new();
     while let Some(first) = steps.next() {
         let Some(mut second) = steps.next() else {
-            joined.push(first);
+            merged.push(first);
             break;
         };
         for count in ["requests", "errors", "bytes"] {
-            let of = |step: &Value| step.get(count).and_then(Value::as_u64).unwrap_or(0);
-            let sum = of(&first) + of(&second);
+            let get = |step: &Value| step.get(count).and_then(Value::as_u64).unwrap_or(0);
+            let sum = get(&first) + get(&second);
             if let Some(step) = second.as_object_mut() {
                 step.insert(count.to_owned(), sum.into());
             }
         }
-        joined.push(second);
+        merged.push(second);
     }
-    joined
+    merged
 }
 
 #[cfg(test)]
 mod tests {
     use serde_json::json;
 
-    use super::{LoadOrder, halved};
+    use super::{LoadRequest, merge_step_pairs};
 
     #[test]
     fn limits_load_tests() {
@@ -347,11 +347,11 @@ mod tests {
             (r#"{"requests":1,"rate":null}"#, true),
         ];
         for (text, want) in rows {
-            let order: LoadOrder = serde_json::from_str(text).unwrap();
-            assert_eq!(order.check().is_ok(), want, "{text}");
+            let order: LoadRequest = serde_json::from_str(text).unwrap();
+            assert_eq!(order.validate().is_ok(), want, "{text}");
         }
         assert!(
-            serde_json::from_str::<LoadOrder>(r#"{"requests":1,"--target":"http://a"}"#).is_err()
+            serde_json::from_str::<LoadRequest>(r#"{"requests":1,"--target":"http://a"}"#).is_err()
         );
     }
 
@@ -359,7 +359,7 @@ mod tests {
     fn long_courses_lose_no_requests() {
         let step =
             |seconds: u64| json!({"seconds": seconds, "requests": 3, "errors": 1, "bytes": 9});
-        let steps = halved((1..=5).map(step).collect());
+        let steps = merge_step_pairs((1..=5).map(step).collect());
         let seconds: Vec<_> = steps.iter().map(|step| step["seconds"].as_u64().unwrap()).collect();
         assert_eq!(seconds, [2, 4, 5]);
         let requests: u64 = steps.iter().map(|step| step["requests"].as_u64().unwrap()).sum();

@@ -1,8 +1,9 @@
-//! What edges have answered in a second, from counters that grow. Pure state.
+//! Derives per-second request counts from the cumulative counters of edges. No I/O.
 //!
 //! # Invariants
-//! - A restarted edge begins again at zero, and a late copy of its counters does not look like a restart.
-//! - What an edge does not tell is absent, not zero.
+//! - A restarted edge starts again at zero, and a delayed sample of its counters is not mistaken
+//!   for a restart.
+//! - A count that an edge does not report is absent, not zero.
 
 use std::collections::BTreeMap;
 
@@ -10,16 +11,16 @@ use serde::Serialize;
 
 /// Counts of requests: since the start of an edge, or in a second.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
-pub struct Counts {
-    /// Answered requests of clients.
+pub struct RequestCounts {
+    /// Completed client requests.
     pub requests: u64,
-    /// Those that needed no fetch of their own.
+    /// Requests that needed no fetch of their own.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub hits: Option<u64>,
-    /// Those answered by a stale response.
+    /// Requests served with a stale response.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stale: Option<u64>,
-    /// Those answered with a status of 500 or more.
+    /// Requests with a 5xx response.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub errors: Option<u64>,
     /// Requests to origins, each attempt counted.
@@ -27,10 +28,10 @@ pub struct Counts {
     pub attempts: Option<u64>,
 }
 
-impl Counts {
-    /// Each count combined with the same one of `other`.
+impl RequestCounts {
+    /// Combines each count with the corresponding count of `other`.
     #[must_use]
-    pub fn with(self, other: Self, combine: fn(u64, u64) -> u64) -> Self {
+    pub fn zip_with(self, other: Self, combine: fn(u64, u64) -> u64) -> Self {
         let both = |one: Option<u64>, other: Option<u64>| Some(combine(one?, other.unwrap_or(0)));
         Self {
             requests: combine(self.requests, other.requests),
@@ -44,37 +45,37 @@ impl Counts {
 
 /// Turns the counters of all edges into counts for each second.
 #[derive(Debug, Default)]
-pub(crate) struct Meter {
-    last: BTreeMap<String, Counts>,
+pub(crate) struct RateMeter {
+    last: BTreeMap<String, RequestCounts>,
 }
 
-impl Meter {
-    /// What clients got since the last call, by edge. Those without requests are left out.
-    pub(crate) fn second(
+impl RateMeter {
+    /// The counts since the last call, by edge. Edges without requests are omitted.
+    pub(crate) fn update(
         &mut self,
-        now: impl IntoIterator<Item = (String, Counts)>,
-    ) -> BTreeMap<String, Counts> {
-        let (mut second, mut last) = (BTreeMap::new(), BTreeMap::new());
+        now: impl IntoIterator<Item = (String, RequestCounts)>,
+    ) -> BTreeMap<String, RequestCounts> {
+        let (mut deltas, mut last) = (BTreeMap::new(), BTreeMap::new());
         for (edge, now) in now {
             let before = self.last.get(&edge).copied();
             let Some(before) = before else {
-                last.insert(edge, now); // it was there before the console
+                last.insert(edge, now); // the first sample is only the baseline
                 continue;
             };
-            let is_late = now.requests < before.requests && now.requests >= before.requests / 2;
-            if is_late {
+            let is_stale = now.requests < before.requests && now.requests >= before.requests / 2;
+            if is_stale {
                 last.insert(edge, before);
                 continue;
             }
-            let start = if now.requests < before.requests { Counts::default() } else { before };
-            let counts = now.with(start, u64::saturating_sub);
+            let start = if now.requests < before.requests { RequestCounts::default() } else { before };
+            let counts = now.zip_with(start, u64::saturating_sub);
             last.insert(edge.clone(), now);
             if counts.requests > 0 || counts.attempts.is_some_and(|attempts| attempts > 0) {
-                second.insert(edge, counts);
+                deltas.insert(edge, counts);
             }
         }
         self.last = last;
-        second
+        deltas
     }
 }
 
@@ -82,20 +83,20 @@ impl Meter {
 mod tests {
     use std::collections::BTreeMap;
 
-    use super::{Counts, Meter};
+    use super::{RequestCounts, RateMeter};
 
-    fn counts(requests: u64, hits: u64) -> Counts {
+    fn counts(requests: u64, hits: u64) -> RequestCounts {
         let attempts = Some(requests - hits);
-        Counts { requests, hits: Some(hits), stale: Some(0), errors: Some(0), attempts }
+        RequestCounts { requests, hits: Some(hits), stale: Some(0), errors: Some(0), attempts }
     }
 
-    fn second(meter: &mut Meter, now: Counts) -> Option<Counts> {
-        meter.second([("fra-1".to_owned(), now)]).remove("fra-1")
+    fn second(meter: &mut RateMeter, now: RequestCounts) -> Option<RequestCounts> {
+        meter.update([("fra-1".to_owned(), now)]).remove("fra-1")
     }
 
     #[test]
     fn counts_what_clients_got_in_a_second() {
-        let mut meter = Meter::default();
+        let mut meter = RateMeter::default();
         let rows = [
             (counts(100, 50), None, "what was before"),
             (counts(110, 57), Some(counts(10, 7)), "a second"),
@@ -107,13 +108,13 @@ mod tests {
         for (now, want, what) in rows {
             assert_eq!(second(&mut meter, now), want, "{what}");
         }
-        assert_eq!(meter.second([]), BTreeMap::new());
+        assert_eq!(meter.update([]), BTreeMap::new());
     }
 
     #[test]
     fn leaves_out_what_edges_do_not_tell() {
-        let mut meter = Meter::default();
-        let old = |requests| Counts { requests, ..Counts::default() };
+        let mut meter = RateMeter::default();
+        let old = |requests| RequestCounts { requests, ..RequestCounts::default() };
         assert_eq!(second(&mut meter, old(1)), None);
         let counted = second(&mut meter, old(5)).unwrap();
         assert_eq!(counted, old(4));

@@ -1,4 +1,5 @@
-//! The files of the page. A new file needs a row here; a test compares the rows with the folder.
+//! The static files of the web UI. A new file needs a row here; a test compares the rows with the
+//! directory.
 
 use std::path::{Path, PathBuf};
 
@@ -49,18 +50,18 @@ const STYLE: &str = "text/css; charset=utf-8";
 const SCRIPT: &str = "text/javascript; charset=utf-8";
 const IMAGE: &str = "image/svg+xml";
 
-/// Where the page comes from.
+/// Where the static files come from.
 #[derive(Debug)]
-pub(crate) enum Files {
-    /// The program itself.
-    Built,
-    /// A folder, so that a change needs no build.
-    Folder(PathBuf),
+pub(crate) enum Assets {
+    /// Embedded in the binary.
+    Embedded,
+    /// A directory, so that a change needs no rebuild.
+    Dir(PathBuf),
 }
 
-impl Files {
-    pub(crate) fn new(folder: Option<PathBuf>) -> Self {
-        folder.map_or(Self::Built, Self::Folder)
+impl Assets {
+    pub(crate) fn new(dir: Option<PathBuf>) -> Self {
+        dir.map_or(Self::Embedded, Self::Dir)
     }
 
     /// The media type and the content for a path; `None`: there is no such file.
@@ -68,20 +69,20 @@ impl Files {
         let name = path.strip_prefix('/')?;
         let name = if name.is_empty() { "index.html" } else { name };
         match self {
-            Self::Built => {
-                let (_, kind, bytes) = FILES.iter().find(|(known, ..)| *known == name)?;
-                Some((HeaderValue::from_static(kind), Bytes::from_static(bytes)))
+            Self::Embedded => {
+                let (_, content_type, bytes) = FILES.iter().find(|(known, ..)| *known == name)?;
+                Some((HeaderValue::from_static(content_type), Bytes::from_static(bytes)))
             }
-            Self::Folder(folder) => {
-                let kind = media_type(name)?;
-                let bytes = std::fs::read(folder.join(name)).ok()?;
-                Some((HeaderValue::from_static(kind), bytes.into()))
+            Self::Dir(dir) => {
+                let content_type = media_type(name)?;
+                let bytes = std::fs::read(dir.join(name)).ok()?;
+                Some((HeaderValue::from_static(content_type), bytes.into()))
             }
         }
     }
 }
 
-/// The media type by the ending; `None` for a name that no file of the page has.
+/// The media type for the extension; `None` if the name is not valid for a static file.
 fn media_type(name: &str) -> Option<&'static str> {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-.".contains(&byte);
     if !name.bytes().all(is_plain) || name.starts_with('.') {
@@ -101,7 +102,7 @@ mod tests {
     use std::collections::BTreeSet;
     use std::path::Path;
 
-    use super::{FILES, Files, media_type};
+    use super::{FILES, Assets, media_type};
 
     #[test]
     fn has_all_files_of_the_folder() {
@@ -119,7 +120,7 @@ mod tests {
     #[test]
     fn finds_only_files_of_the_page() {
         let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("web");
-        for files in [Files::Built, Files::Folder(folder)] {
+        for files in [Assets::Embedded, Assets::Dir(folder)] {
             for (path, want) in [
                 ("/", true),
                 ("/index.html", true),

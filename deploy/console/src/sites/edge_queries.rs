@@ -1,4 +1,4 @@
-//! What edges know of a site: whether their files have it, whether they use it, and its trial.
+//! Queries edges about a site: whether their files define it, whether they use it, and its trial.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,13 +21,13 @@ use crate::traffic::Unreachable;
 
 const TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Sites in files that are listed with their hosts. Each takes a request.
+/// Max sites from files that are listed with their hosts. Each takes a request.
 const MAX_DETAILS: usize = 20;
 
 /// Whether an edge uses the current version of a site.
 #[derive(Serialize, JsonSchema)]
 #[serde(tag = "state", content = "detail", rename_all = "snake_case")]
-pub(super) enum EdgeUse {
+#[schemars(rename = "EdgeUse")] pub(super) enum EdgeSiteState {
     /// It does, as far as that is visible without the secrets.
     Current,
     /// It has another version, or none.
@@ -47,13 +47,13 @@ pub(crate) struct Trial {
     unreachable: Vec<Unreachable>,
 }
 
-/// The `wanted` sites of all edges; `null` if only the name is known.
+/// The `filter` sites of all edges; `null` if only the name is known.
 pub(super) async fn list_sites(
     nodes: &Nodes,
-    wanted: impl Fn(&str) -> bool,
+    filter: impl Fn(&str) -> bool,
 ) -> BTreeMap<String, Value> {
     let mut sites = BTreeMap::new();
-    for (name, edge) in locate_sites(nodes).await.into_iter().filter(|(name, _)| wanted(name)) {
+    for (name, edge) in locate_sites(nodes).await.into_iter().filter(|(name, _)| filter(name)) {
         let has_details = sites.len() < MAX_DETAILS && sites.values().all(Value::is_object);
         let site =
             if has_details { edge.get(&format!("/v1/sites/{name}")).await.ok() } else { None };
@@ -65,8 +65,8 @@ pub(super) async fn list_sites(
 /// The site in the file of an edge, with the secrets that a move to the control plane needs.
 pub(super) async fn find_site(nodes: &Nodes, name: &SiteName) -> Result<Option<Value>, Problem> {
     let Some(edge) = locate_sites(nodes).await.remove(name.as_str()) else { return Ok(None) };
-    edge.get(&format!("/v1/sites/{name}?secrets=stored")).await.map_err(|why| {
-        Problem::new(Code::Unreachable, format!("cannot read site {name} from an edge: {why}"))
+    edge.get(&format!("/v1/sites/{name}?secrets=stored")).await.map_err(|error| {
+        Problem::new(Code::Unreachable, format!("cannot read site {name} from an edge: {error}"))
     })
 }
 
@@ -89,33 +89,33 @@ pub(super) async fn compare_site(
     nodes: &Nodes,
     name: &SiteName,
     site: Value,
-) -> BTreeMap<String, EdgeUse> {
-    let wanted = Arc::new(remove_secrets(site));
+) -> BTreeMap<String, EdgeSiteState> {
+    let expected = Arc::new(remove_secrets(site));
     let responses = call_edges(nodes, TIMEOUT, |_, edge| {
-        let (name, wanted) = (name.to_string(), Arc::clone(&wanted));
+        let (name, expected) = (name.to_string(), Arc::clone(&expected));
         async move {
             let status = edge.get_status().await?;
             let mut problems = status.problems.into_iter().flatten();
             if let Some(problem) =
-                problems.find(|one| one.code == "site_rejected" && one.subject == name)
+                problems.find(|problem| problem.code == "site_rejected" && problem.subject == name)
             {
-                return Ok(EdgeUse::Rejected(problem.message));
+                return Ok(EdgeSiteState::Rejected(problem.message));
             }
             let is_current = status.sites.iter().any(|site| site.name == name)
-                && remove_secrets(edge.get(&format!("/v1/sites/{name}")).await?) == *wanted;
-            Ok(if is_current { EdgeUse::Current } else { EdgeUse::Different })
+                && remove_secrets(edge.get(&format!("/v1/sites/{name}")).await?) == *expected;
+            Ok(if is_current { EdgeSiteState::Current } else { EdgeSiteState::Different })
         }
     });
     responses
         .await
         .into_iter()
-        .map(|(edge, result)| (edge, result.unwrap_or_else(EdgeUse::Unknown)))
+        .map(|(edge, result)| (edge, result.unwrap_or_else(EdgeSiteState::Unknown)))
         .collect()
 }
 
-pub(super) async fn start_trial(nodes: &Nodes, name: &SiteName, order: Value) -> Trial {
+pub(super) async fn start_trial(nodes: &Nodes, name: &SiteName, request: Value) -> Trial {
     let responses = call_edges(nodes, TIMEOUT, |_, edge| {
-        let (head, body) = (Request::put(format!("/v1/trials/{name}")), order.to_string());
+        let (head, body) = (Request::put(format!("/v1/trials/{name}")), request.to_string());
         async move { edge.call(head, body.into()).await }
     });
     collect_reports(responses.await)

@@ -25,55 +25,56 @@ use crate::cluster::{Cluster, Role};
 /// Max URLs that are remembered to require a token.
 const MAX_CHALLENGERS: usize = 1_024;
 
-/// The largest answer with the state of a node: a register of thousands of edges.
-const LARGEST_STATE: usize = 16 << 20;
+/// Max size of a response with the state of a node: a registry of thousands of edges.
+const MAX_STATE_SIZE: usize = 16 << 20;
 
-/// The name in the logs of nodes.
+/// The `User-Agent`, which appears in the logs of nodes.
 const AGENT: HeaderValue =
     HeaderValue::from_static(concat!("meridian-console/", env!("CARGO_PKG_VERSION")));
 
-/// Marks requests that no node counts: see [`meridian_control_wire::uncounted`].
+/// Marks requests that nodes exclude from their statistics: see
+/// [`meridian_control_wire::uncounted`].
 pub(crate) const UNCOUNTED: HeaderName =
     HeaderName::from_static(meridian_control_wire::uncounted::UNCOUNTED);
 
-/// Which state a read wants.
+/// The consistency level of a read.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum State<'t> {
-    /// What the node itself has, whatever the others say.
-    Own,
-    /// What all replicas agree on, with this token.
-    Agreed(Option<&'t str>),
+pub(crate) enum ReadConsistency<'t> {
+    /// The node's local state, without consulting other replicas.
+    Local,
+    /// The state that the replicas agree on, read with this token.
+    Consistent(Option<&'t str>),
 }
 
-/// Sends requests.
+/// Sends requests to nodes.
 #[derive(Debug)]
-pub(crate) struct Calls {
-    /// By URL.
+pub(crate) struct NodeClient {
+    /// Idle connections by URL.
     pool: Pool,
-    /// What `https` URLs of nodes need.
-    trusted: Option<ClusterCa>,
+    /// The cluster's CA, required for `https` URLs.
+    ca: Option<ClusterCa>,
     read_tokens: Mutex<ReadTokens>,
 }
 
-/// For nodes with `require_read_token`.
+/// Tokens for nodes with `require_read_token`.
 #[derive(Debug, Default)]
 struct ReadTokens {
-    of_replicas: Option<HeaderValue>,
-    of_edges: Option<HeaderValue>,
-    /// The URLs that have answered 401. Only these get a token.
+    for_replicas: Option<HeaderValue>,
+    for_edges: Option<HeaderValue>,
+    /// The URLs that have responded with 401. Only these get a token.
     challengers: BTreeSet<String>,
 }
 
 impl ReadTokens {
     fn find(&self, role: Role, url: &str) -> Option<HeaderValue> {
-        let token = if role == Role::Edge { &self.of_edges } else { &self.of_replicas };
+        let token = if role == Role::Edge { &self.for_edges } else { &self.for_replicas };
         token.clone().filter(|_| self.challengers.contains(url))
     }
 }
 
-/// Why there is no answer that can be used.
+/// Why a node gave no usable response.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Failure {
+pub(crate) enum NodeError {
     #[error("{0}")]
     Url(String),
     #[error(transparent)]
@@ -84,107 +85,107 @@ pub(crate) enum Failure {
     Unreadable(#[from] serde_json::Error),
 }
 
-impl Calls {
-    pub(crate) fn new(trusted: Option<ClusterCa>) -> Self {
-        Self { pool: Pool::new(Retry::SafeMethods), trusted, read_tokens: Mutex::default() }
+impl NodeClient {
+    pub(crate) fn new(ca: Option<ClusterCa>) -> Self {
+        Self { pool: Pool::new(Retry::SafeMethods), ca, read_tokens: Mutex::default() }
     }
 
     /// Uses the tokens of `cluster` from now on.
     pub(crate) fn set_read_tokens(&self, cluster: &Cluster) {
         let mut tokens = self.read_tokens.lock();
-        tokens.of_replicas = cluster.token.as_deref().and_then(format_bearer);
-        tokens.of_edges = cluster.read_token.as_deref().and_then(format_bearer);
+        tokens.for_replicas = cluster.token.as_deref().and_then(format_bearer);
+        tokens.for_edges = cluster.read_token.as_deref().and_then(format_bearer);
         if tokens.challengers.len() > MAX_CHALLENGERS {
             tokens.challengers.clear();
         }
     }
 
     /// Like [`Self::send`] for a read at an API, with a token if the node requires one.
-    pub(crate) async fn read(
+    pub(crate) async fn send_read(
         &self,
         role: Role,
         url: &str,
         mut request: Request<Bytes>,
-        most: usize,
-        patience: Duration,
-    ) -> Result<Response<Bytes>, Failure> {
+        max_size: usize,
+        timeout: Duration,
+    ) -> Result<Response<Bytes>, NodeError> {
         let mut token = self.read_tokens.lock().find(role, url);
         if token.is_none() {
-            let answer = self.send(role, url, request.clone(), most, patience).await?;
-            if answer.status() == StatusCode::UNAUTHORIZED {
+            let response = self.send(role, url, request.clone(), max_size, timeout).await?;
+            if response.status() == StatusCode::UNAUTHORIZED {
                 let mut tokens = self.read_tokens.lock();
                 tokens.challengers.insert(url.to_owned());
                 token = tokens.find(role, url);
             }
             if token.is_none() {
-                return Ok(answer);
+                return Ok(response);
             }
         }
         request.headers_mut().extend(token.map(|token| (AUTHORIZATION, token)));
-        self.send(role, url, request, most, patience).await
+        self.send(role, url, request, max_size, timeout).await
     }
 
-    /// Sends `request` to the listener at `url`, and reads an answer of at most `most` bytes.
+    /// Sends `request` to the listener at `url`, and reads a response of at most `max_size` bytes.
     pub(crate) async fn send(
         &self,
         role: Role,
         url: &str,
         mut request: Request<Bytes>,
-        most: usize,
-        patience: Duration,
-    ) -> Result<Response<Bytes>, Failure> {
+        max_size: usize,
+        timeout: Duration,
+    ) -> Result<Response<Bytes>, NodeError> {
         request.headers_mut().insert(USER_AGENT, AGENT);
         if role == Role::Control {
             request.headers_mut().insert(UNCOUNTED, HeaderValue::from_static("yes"));
         }
         let client = self.build_client(role, url)?;
-        Ok(self.pool.call(url, &client, request, most, sys::now() + patience).await?)
+        Ok(self.pool.call(url, &client, request, max_size, sys::now() + timeout).await?)
     }
 
     /// `GET target` as JSON.
-    pub(crate) async fn get<T: DeserializeOwned>(
+    pub(crate) async fn get_json<T: DeserializeOwned>(
         &self,
         role: Role,
         url: &str,
         target: &str,
-        state: State<'_>,
-        patience: Duration,
-    ) -> Result<T, Failure> {
+        consistency: ReadConsistency<'_>,
+        timeout: Duration,
+    ) -> Result<T, NodeError> {
         let request = Request::get(target).header(ACCEPT, "application/json");
-        let request = match state {
-            State::Own => request.header(CONSISTENCY, "local"),
-            State::Agreed(token) => request.bearer_auth(token),
+        let request = match consistency {
+            ReadConsistency::Local => request.header(CONSISTENCY, "local"),
+            ReadConsistency::Consistent(token) => request.bearer_auth(token),
         };
         let request =
-            request.body(Bytes::new()).map_err(|error| Failure::Url(error.to_string()))?;
-        let answer = self.read(role, url, request, LARGEST_STATE, patience).await?;
-        if !answer.status().is_success() {
-            return Err(Failure::Status(answer.status()));
+            request.body(Bytes::new()).map_err(|error| NodeError::Url(error.to_string()))?;
+        let response = self.send_read(role, url, request, MAX_STATE_SIZE, timeout).await?;
+        if !response.status().is_success() {
+            return Err(NodeError::Status(response.status()));
         }
-        Ok(serde_json::from_slice(answer.body())?)
+        Ok(serde_json::from_slice(response.body())?)
     }
 
     /// Whether a listener accepts connections.
-    pub(crate) async fn is_open(&self, role: Role, url: &str, patience: Duration) -> bool {
+    pub(crate) async fn is_reachable(&self, role: Role, url: &str, timeout: Duration) -> bool {
         let Ok(client) = self.build_client(role, url) else { return false };
-        client.connect(sys::now() + patience).await.is_ok()
+        client.connect(sys::now() + timeout).await.is_ok()
     }
 
-    fn build_client(&self, role: Role, url: &str) -> Result<ApiClient, Failure> {
-        let base: BaseUrl = url.parse().map_err(Failure::Url)?;
+    fn build_client(&self, role: Role, url: &str) -> Result<ApiClient, NodeError> {
+        let base: BaseUrl = url.parse().map_err(NodeError::Url)?;
         let port = base.port().unwrap_or(if base.is_https() { 443 } else { 80 });
         let address = format!("{}:{port}", base.host());
         if !base.is_https() {
             return Ok(ApiClient::plain(&address));
         }
-        let rule = || Failure::Url(format!("{url}: https needs MERIDIAN_AUTHORITY"));
-        let trusted = self.trusted.clone().ok_or_else(rule)?;
+        let missing_ca = || NodeError::Url(format!("{url}: https needs MERIDIAN_AUTHORITY"));
+        let ca = self.ca.clone().ok_or_else(missing_ca)?;
         let role = match role {
             Role::Front => NodeRole::Front,
             Role::Control => NodeRole::Control,
             Role::Origin => NodeRole::Origin,
             Role::Edge => NodeRole::Edge,
         };
-        Ok(ApiClient::with_ca(&address, trusted, role.server_name()))
+        Ok(ApiClient::with_ca(&address, ca, role.server_name()))
     }
 }
