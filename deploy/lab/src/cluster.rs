@@ -51,7 +51,7 @@ impl PrivateCluster {
         Ok(Self { up: configure(&mut command).spawn()?, workdir })
     }
 
-    /// Has the cluster's files and the log of `up`.
+    /// The directory with the cluster's files and the log of `up`.
     pub fn workdir(&self) -> &Workdir {
         &self.workdir
     }
