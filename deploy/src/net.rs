@@ -5,9 +5,9 @@ mod freeze;
 use std::fs;
 
 use meridian_config::units::NodeName;
-use meridian_links::names::ALL;
-use meridian_links::order::{Action, LinkChange};
-use meridian_links::view::{LinkView, Links, WayView};
+use meridian_links::selector::ALL;
+use meridian_links::change::{Action, LinkChange};
+use meridian_links::view::{LinkView, Links, DirectionView};
 use rustix::process::Signal;
 use serde::Serialize;
 use serde_json::json;
@@ -141,7 +141,7 @@ fn format_all(links: &[LinkView]) -> String {
 
 /// Formats the links that are cut, delayed or limited.
 fn format_faulty(links: &[LinkView]) -> String {
-    let changed = links.iter().filter(|link| !link.there.is_plain() || !link.back.is_plain());
+    let changed = links.iter().filter(|link| !link.there.is_unshaped() || !link.back.is_unshaped());
     let changed = Vec::from_iter(changed);
     if changed.is_empty() {
         return format!("{} links, none of them cut, delayed or limited\n", links.len());
@@ -187,8 +187,8 @@ fn link_table<'l>(links: impl IntoIterator<Item = &'l LinkView>) -> Table {
 }
 
 /// Summarizes the faults in one direction of a link.
-fn format_faults(direction: &WayView) -> String {
-    if direction.is_plain() {
+fn format_faults(direction: &DirectionView) -> String {
+    if direction.is_unshaped() {
         return "-".to_owned();
     }
     let delay = (!direction.delay.get().is_zero()).then(|| format!("+{}", direction.delay));
@@ -204,8 +204,8 @@ fn format_faults(direction: &WayView) -> String {
 mod tests {
     use clap::Parser;
     use meridian_config::units::{ByteSize, HumanDuration};
-    use meridian_links::order::{Action, LinkChange};
-    use meridian_links::view::WayView;
+    use meridian_links::change::{Action, LinkChange};
+    use meridian_links::view::DirectionView;
 
     use super::{format_faults, link_change};
     use crate::cli::{Cli, Command};
@@ -262,7 +262,7 @@ mod tests {
 
     #[test]
     fn describes_the_behaviour_of_links() {
-        let plain = WayView {
+        let plain = DirectionView {
             cut: false,
             delay: HumanDuration::secs(0),
             jitter: HumanDuration::secs(0),
@@ -274,8 +274,8 @@ mod tests {
             held_bytes: 0,
         };
         assert_eq!(format_faults(&plain), "-");
-        assert_eq!(format_faults(&WayView { cut: true, ..plain }), "cut");
-        let slow = WayView {
+        assert_eq!(format_faults(&DirectionView { cut: true, ..plain }), "cut");
+        let slow = DirectionView {
             delay: HumanDuration::millis(45),
             jitter: HumanDuration::millis(5),
             rate: Some(ByteSize::mib(1)),

@@ -6,8 +6,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::Request;
 use meridian_control_node::problem::{Code, Problem};
-use meridian_links::names::REST;
-use meridian_links::order::{Action, LinkChange};
+use meridian_links::selector::REST;
+use meridian_links::change::{Action, LinkChange};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

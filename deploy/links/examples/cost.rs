@@ -10,9 +10,9 @@ use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use meridian_links::names::Node;
-use meridian_links::net::{LinkSpec, Net, Spec};
-use meridian_links::shape::Ways;
+use meridian_links::selector::Node;
+use meridian_links::net::{LinkSpec, Net, NetSpec};
+use meridian_links::shape::PerDirection;
 
 /// Number of rounds; the best counts, because disturbances only slow things down.
 const ROUNDS: usize = 5;
@@ -39,9 +39,9 @@ fn main() {
         to: "origin-1".parse().unwrap(),
         listener,
         dial: direct.to_string().parse().unwrap(),
-        base: Ways::default(),
+        base: PerDirection::default(),
     };
-    let net = Net::start(Spec {
+    let net = Net::start(NetSpec {
         nodes: vec![node("fra-1", "edge"), node("origin-1", "origin")],
         links: vec![link],
         api: TcpListener::bind("127.0.0.1:0").unwrap(),

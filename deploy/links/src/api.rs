@@ -3,8 +3,8 @@
 //! # Invariants
 //! - Changes need a token with the scope `operate`; reading needs none, because the listener is on
 //!   loopback.
-//! - Requests that a web page may have sent are refused: see [`meridian_config::loopback`].
-//! - Connections, heads, bodies and times are limited.
+//! - Requests that a web page may have sent are rejected: see [`meridian_config::loopback`].
+//! - Connections, header and body sizes, and times are limited.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,31 +27,30 @@ use meridian_control_node::tokens::Tokens;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-use crate::order::LinkChange;
-use crate::table::Table;
+use crate::change::LinkChange;
+use crate::table::LinkTable;
 
-/// Limit of connections, enough for people, scripts and a dashboard.
+/// Enough for people, scripts and a dashboard.
 const MAX_CONNECTIONS: usize = 64;
 
-/// Time limit for a head, and for a body.
-const PATIENCE: Duration = Duration::from_secs(10);
+/// The timeout for the request headers, and for the body.
+const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// An order is a short JSON object.
-const LARGEST_BODY: usize = 16 << 10;
+/// A change request is a short JSON object.
+const MAX_BODY_SIZE: usize = 16 << 10;
 
-/// Size limit of a request's head.
-const LARGEST_HEAD: usize = 64 << 10;
+const MAX_HEADER_SIZE: usize = 64 << 10;
 
-/// Header fields of a request; browsers send about 20.
-const HEAD_FIELDS: usize = 100;
+/// Browsers send about 20 headers.
+const MAX_HEADERS: usize = 100;
 
-/// Streams of one HTTP/2 connection; RFC 9113 §6.5.2 advises no less than 100.
-const STREAMS: u32 = 100;
+/// Per HTTP/2 connection; RFC 9113 §6.5.2 advises no less than 100.
+const MAX_STREAMS: u32 = 100;
 
 /// State of the API.
 #[derive(Debug)]
 pub(crate) struct Api {
-    pub(crate) table: Arc<Table>,
+    pub(crate) table: Arc<LinkTable>,
     pub(crate) tokens: Tokens,
     pub(crate) guard: LoopbackGuard,
 }
@@ -60,12 +59,12 @@ pub(crate) struct Api {
 pub(crate) async fn serve(api: Arc<Api>, listener: TcpListener) {
     let limits = Limits {
         connections: MAX_CONNECTIONS,
-        head_size: LARGEST_HEAD,
-        max_headers: HEAD_FIELDS,
-        streams: STREAMS,
-        head_timeout: PATIENCE,
-        idle_timeout: PATIENCE,
-        send_timeout: PATIENCE,
+        head_size: MAX_HEADER_SIZE,
+        max_headers: MAX_HEADERS,
+        streams: MAX_STREAMS,
+        head_timeout: TIMEOUT,
+        idle_timeout: TIMEOUT,
+        send_timeout: TIMEOUT,
         lame_duck: Duration::ZERO,
         drain_timeout: Duration::ZERO,
         tls: None,
@@ -80,15 +79,15 @@ impl ApiHandler for Api {
         _connection: Arc<Connection>,
     ) -> BoxFuture<'_, ApiResponse> {
         Box::pin(
-            async move { self.answer(request).await.unwrap_or_else(|problem| problem.to_response()) },
+            async move { self.route(request).await.unwrap_or_else(|problem| problem.to_response()) },
         )
     }
 }
 
 impl Api {
-    async fn answer(&self, request: Request<ClientBody>) -> Result<ApiResponse, Problem> {
+    async fn route(&self, request: Request<ClientBody>) -> Result<ApiResponse, Problem> {
         let checked = loopback::check_request(&self.guard, &request);
-        checked.map_err(|why| Problem::new(Code::ForeignRequest, why))?;
+        checked.map_err(|reason| Problem::new(Code::ForeignRequest, reason))?;
         let (path, method) = (request.uri().path().to_owned(), request.method().clone());
         match (&*path, &method) {
             ("/healthz", &(Method::GET | Method::HEAD)) => Ok(text(StatusCode::OK, "ok\n")),
@@ -98,35 +97,35 @@ impl Api {
             ("/v1/cuts", &(Method::GET | Method::HEAD)) => {
                 Ok(json(StatusCode::OK, &self.table.view().cuts()))
             }
-            ("/v1/links", &Method::POST) => self.change(request).await,
+            ("/v1/links", &Method::POST) => self.change_links(request).await,
             ("/healthz" | "/v1/cuts", _) => Err(Problem::not_allowed(&method, "GET, HEAD")),
             ("/v1/links", _) => Err(Problem::not_allowed(&method, "GET, HEAD, POST")),
             _ => Err(Problem::new(Code::NotFound, format!("no endpoint at {path}"))),
         }
     }
 
-    async fn change(&self, request: Request<ClientBody>) -> Result<ApiResponse, Problem> {
+    async fn change_links(&self, request: Request<ClientBody>) -> Result<ApiResponse, Problem> {
         self.tokens.authorize(request.headers(), Scope::Operate)?;
-        let body = read(request).await?;
-        let order: LinkChange = serde_json::from_slice(&body)
+        let body = read_body(request).await?;
+        let change: LinkChange = serde_json::from_slice(&body)
             .map_err(|error| Problem::new(Code::BadRequest, format!("invalid request: {error}")))?;
-        Ok(json(StatusCode::OK, &self.table.apply(&order).await?))
+        Ok(json(StatusCode::OK, &self.table.apply(&change).await?))
     }
 }
 
-async fn read(request: Request<ClientBody>) -> Result<Bytes, Problem> {
-    let body = Limited::new(request.into_body(), LARGEST_BODY);
-    match timeout(PATIENCE, body.collect()).await {
+async fn read_body(request: Request<ClientBody>) -> Result<Bytes, Problem> {
+    let body = Limited::new(request.into_body(), MAX_BODY_SIZE);
+    match timeout(TIMEOUT, body.collect()).await {
         Ok(Ok(body)) => Ok(body.to_bytes()),
         Ok(Err(error)) if error.is::<LengthLimitError>() => {
-            let detail = format!("the request is larger than {LARGEST_BODY} bytes");
+            let detail = format!("the request is larger than {MAX_BODY_SIZE} bytes");
             Err(Problem::new(Code::TooLarge, detail))
         }
         Ok(Err(error)) => {
             Err(Problem::new(Code::BadRequest, format!("the request cannot be read: {error}")))
         }
         Err(_elapsed) => {
-            let detail = format!("the request did not arrive within {PATIENCE:?}");
+            let detail = format!("the request did not arrive within {TIMEOUT:?}");
             Err(Problem::new(Code::RequestTimeout, detail))
         }
     }

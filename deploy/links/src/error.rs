@@ -22,7 +22,7 @@ pub enum NetError {
     /// A listener could not be opened.
     #[error("cannot listen on {address} for the links")]
     Listener {
-        /// Where.
+        /// The listen address.
         address: SocketAddr,
         /// Error of the operating system.
         source: io::Error,
@@ -32,10 +32,10 @@ pub enum NetError {
     Unbound(#[source] io::Error),
     /// An unknown node in a link.
     #[error("a link leads from {from} to {to}: one of them is unknown")]
-    NoNode {
-        /// From.
+    UnknownNode {
+        /// The connecting node.
         from: NodeName,
-        /// To.
+        /// The target node.
         to: NodeName,
     },
     /// A token is unusable.

@@ -1,43 +1,44 @@
 //! Link proxies: each link between two nodes of a local cluster goes through one, so that it can be
-//! cut, delayed, limited and reset without the nodes noticing the proxy.
+//! cut, delayed, rate limited and reset without the nodes noticing the proxy.
 //!
-//! - [`net`] all links of a cluster, on their own threads: start, change, end
-//! - [`names`] selects nodes by word · [`order`] changes · [`view`] the reported state
-//! - [`shape`] the behaviour of one direction; `line` queued bytes with their times (pure); `pace`
-//!   a rate shared by connections (pure)
-//! - `link` state and counters of a link; `gate` its listener; `relay` a connection
+//! - [`net`] all links of a cluster, on their own threads: start, change, stop
+//! - [`selector`] selects nodes by name, region or role · [`change`] change requests · [`view`] the
+//!   reported state
+//! - [`shape`] traffic shaping of one direction; `delay_queue` queued bytes with their delivery
+//!   times (pure); `rate_limiter` a rate limit shared by connections (pure)
+//! - `link` state and counters of a link; `listener` its listener; `relay` a connection
 //! - `table` all links, by name; `api` the HTTP API
 //!
-//! A link leads from the connecting node to its target, and has two directions: *there*, from the
-//! connecting node, and *back*. Orders name a direction by the sender of the bytes, regardless of
-//! which node connected.
+//! A link leads from the connecting node to its target, and has two directions: *forward*, from the
+//! connecting node, and *reverse*. Change requests name a direction by the sender of the bytes,
+//! regardless of which node connected.
 //!
 //! # Invariants
 //! - A cut direction never delivers anything, not even later: bytes in transit are lost, connection
 //!   attempts hang as with lost packets, and open connections are reset when the link is healed.
 //! - Bytes keep their order, whatever the jitter.
 //! - Memory is limited: when the limit is reached, reading stops, and TCP slows down the sender.
-//! - An unmodified link costs two copies and no allocation per piece.
+//! - An unmodified link costs two copies and no allocation per chunk.
 //!
 //! # Deviations
 //! - The kernel completes TCP handshakes without delay. A delayed link compensates for this: the
 //!   first byte is sent one round trip later.
-//! - Absent nodes refuse connections; through a link these are reset instead.
-//! - A dropped packet shows as it does through TCP: its data, and all behind it, waits for a
-//!   retransmission. Each read counts as one packet, and handshakes lose none.
+//! - Nodes that are down refuse connections; through a link these are reset instead.
+//! - A dropped packet has the same effect as in TCP: its data, and all data after it, waits for a
+//!   retransmission. Each read is treated as one packet, and handshakes lose none.
 //!
-//! Absent on purpose: HTTP (the origin can inject faults in answers).
+//! Absent on purpose: HTTP (the origin can inject faults in responses).
 
-pub mod names;
+pub mod selector;
 pub mod shape;
 
-pub mod order;
+pub mod change;
 pub mod view;
 
-mod line;
-mod pace;
+mod delay_queue;
+mod rate_limiter;
 
-mod gate;
+mod listener;
 mod link;
 mod relay;
 

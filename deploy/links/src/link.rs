@@ -1,8 +1,8 @@
 //! The state of one link, its counters, and its changes.
 //!
 //! # Invariants
-//! - Every connection applies a change before the order is answered: it checks the state before
-//!   each piece, and `settled` confirms that the listener has applied it.
+//! - Every connection applies a change before the API responds: it checks the state before each
+//!   chunk, and `applied` confirms that the listener has applied it.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -13,49 +13,49 @@ use meridian_config::units::{Address, ByteSize, HumanDuration, NodeName};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use crate::names::Node;
-use crate::order::Effect;
-use crate::pace::Pace;
-use crate::shape::{Shape, Way, Ways};
-use crate::view::{Connections, LinkView, WayView};
+use crate::selector::Node;
+use crate::change::Effect;
+use crate::rate_limiter::RateLimiter;
+use crate::shape::{Shape, Direction, PerDirection};
+use crate::view::{Connections, LinkView, DirectionView};
 
-/// Time limit for the listener to apply a change; then the order is answered anyway.
-const SETTLE: Duration = Duration::from_secs(1);
+/// The timeout for the listener to apply a change; after it, the API responds anyway.
+const APPLY_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How a link behaves.
+/// The current settings of a link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct State {
-    pub(crate) shapes: Ways<Shape>,
+pub(crate) struct LinkState {
+    pub(crate) shapes: PerDirection<Shape>,
     /// Number of half-closes: a connection that has seen fewer closes its direction.
-    pub(crate) closed: Ways<u64>,
+    pub(crate) half_closes: PerDirection<u64>,
     /// Number of resets: connections with a lower number are reset.
-    pub(crate) severed: u64,
-    /// Number of orders.
+    pub(crate) resets: u64,
+    /// Number of changes so far.
     version: u64,
 }
 
-impl State {
+impl LinkState {
     /// Whether a direction is cut: then no connection can be made.
     pub(crate) fn is_cut(&self) -> bool {
-        self.shapes.there.cut || self.shapes.back.cut
+        self.shapes.forward.cut || self.shapes.reverse.cut
     }
 
     /// Round trip of a packet.
     pub(crate) fn round_trip(&self) -> Duration {
-        self.shapes.there.delay.saturating_add(self.shapes.back.delay)
+        self.shapes.forward.delay.saturating_add(self.shapes.reverse.delay)
     }
 }
 
-/// Traffic in one direction.
+/// The counters and the rate limiter of one direction.
 #[derive(Debug, Default)]
-pub(crate) struct Flow {
+pub(crate) struct Traffic {
     pub(crate) bytes: AtomicU64,
     pub(crate) lost: AtomicU64,
-    pub(crate) held: AtomicUsize,
-    pub(crate) pace: Pace,
+    pub(crate) queued: AtomicUsize,
+    pub(crate) limiter: RateLimiter,
 }
 
-/// A link.
+/// A proxied link between two nodes.
 #[derive(Debug)]
 pub(crate) struct Link {
     pub(crate) from: Node,
@@ -63,10 +63,10 @@ pub(crate) struct Link {
     pub(crate) listen: SocketAddr,
     pub(crate) dial: Address,
     /// The state restored by healing.
-    base: Ways<Shape>,
-    state: watch::Sender<State>,
-    settled: watch::Sender<u64>,
-    pub(crate) flows: Ways<Flow>,
+    base: PerDirection<Shape>,
+    state: watch::Sender<LinkState>,
+    applied: watch::Sender<u64>,
+    pub(crate) traffic: PerDirection<Traffic>,
     pub(crate) open: AtomicU64,
     pub(crate) accepted: AtomicU64,
     pub(crate) reset: AtomicU64,
@@ -81,11 +81,11 @@ impl Link {
         to: Node,
         listen: SocketAddr,
         dial: Address,
-        base: Ways<Shape>,
+        base: PerDirection<Shape>,
         seed: u64,
     ) -> Arc<Self> {
-        let closed = Ways { there: 0, back: 0 };
-        let state = State { shapes: base, closed, severed: 0, version: 0 };
+        let half_closes = PerDirection { forward: 0, reverse: 0 };
+        let state = LinkState { shapes: base, half_closes, resets: 0, version: 0 };
         Arc::new(Self {
             from,
             to,
@@ -93,8 +93,8 @@ impl Link {
             dial,
             base,
             state: watch::Sender::new(state),
-            settled: watch::Sender::new(0),
-            flows: Ways::default(),
+            applied: watch::Sender::new(0),
+            traffic: PerDirection::default(),
             open: AtomicU64::new(0),
             accepted: AtomicU64::new(0),
             reset: AtomicU64::new(0),
@@ -102,23 +102,22 @@ impl Link {
         })
     }
 
-    /// Watches the state.
-    pub(crate) fn follow(&self) -> watch::Receiver<State> {
+    pub(crate) fn subscribe(&self) -> watch::Receiver<LinkState> {
         self.state.subscribe()
     }
 
-    /// The listener has applied `state`.
-    pub(crate) fn applied(&self, state: &State) {
-        self.settled.send_replace(state.version);
+    /// Records that the listener has applied `state`.
+    pub(crate) fn mark_applied(&self, state: &LinkState) {
+        self.applied.send_replace(state.version);
     }
 
-    /// Applies an order to `ways`.
-    pub(crate) fn change(&self, ways: &[Way], effect: Effect) {
+    /// Applies `effect` to `directions`.
+    pub(crate) fn apply(&self, directions: &[Direction], effect: Effect) {
         self.state.send_modify(|state| {
             state.version += 1;
-            let mut severs = effect == Effect::Reset;
-            for way in ways {
-                let shape = state.shapes.of_mut(*way);
+            let mut needs_reset = effect == Effect::Reset;
+            for direction in directions {
+                let shape = state.shapes.get_mut(*direction);
                 let was_cut = shape.cut;
                 match effect {
                     Effect::Cut => shape.cut = true,
@@ -126,44 +125,44 @@ impl Link {
                     Effect::Loss(percent) => shape.loss_percent = percent,
                     Effect::Rate(rate) => shape.rate = Some(rate),
                     Effect::Slice(slice) => shape.slice = Some(slice),
-                    Effect::Heal => *shape = *self.base.of(*way),
+                    Effect::Heal => *shape = *self.base.get(*direction),
                     Effect::Reset => {}
-                    Effect::HalfClose => *state.closed.of_mut(*way) += 1,
+                    Effect::HalfClose => *state.half_closes.get_mut(*direction) += 1,
                 }
-                severs |= was_cut && effect == Effect::Heal;
-                self.flows.of(*way).pace.clear();
+                needs_reset |= was_cut && effect == Effect::Heal;
+                self.traffic.get(*direction).limiter.clear();
             }
-            if severs {
-                state.severed += 1;
+            if needs_reset {
+                state.resets += 1;
             }
         });
     }
 
-    /// Waits until the listener has applied all earlier orders, or the time limit is over.
+    /// Waits until the listener has applied all earlier changes, or until the timeout.
     pub(crate) async fn wait_until_applied(&self) {
         let version = self.state.borrow().version;
-        let mut settled = self.settled.subscribe();
-        // An order succeeds even if the listener is gone or slow.
-        drop(timeout(SETTLE, settled.wait_for(|settled| *settled >= version)).await);
+        let mut applied = self.applied.subscribe();
+        // A change succeeds even if the listener is gone or slow.
+        drop(timeout(APPLY_TIMEOUT, applied.wait_for(|applied| *applied >= version)).await);
     }
 
     /// Its reported state.
     pub(crate) fn view(&self) -> LinkView {
         let count = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         let state = *self.state.borrow();
-        let way = |way: Way| {
-            let (shape, flow) = (state.shapes.of(way), self.flows.of(way));
-            let held = flow.held.load(Ordering::Relaxed);
-            WayView {
+        let direction = |direction: Direction| {
+            let (shape, traffic) = (state.shapes.get(direction), self.traffic.get(direction));
+            let queued = traffic.queued.load(Ordering::Relaxed);
+            DirectionView {
                 cut: shape.cut,
                 delay: HumanDuration::from(shape.delay),
                 jitter: HumanDuration::from(shape.jitter),
                 loss_percent: shape.loss_percent,
                 rate: shape.rate.map(|rate| ByteSize::bytes(rate.get())),
                 slice: shape.slice.map(|slice| ByteSize::bytes(slice.get())),
-                bytes: count(&flow.bytes),
-                lost_bytes: count(&flow.lost),
-                held_bytes: u64::try_from(held).unwrap_or(u64::MAX),
+                bytes: count(&traffic.bytes),
+                lost_bytes: count(&traffic.lost),
+                held_bytes: u64::try_from(queued).unwrap_or(u64::MAX),
             }
         };
         LinkView {
@@ -178,24 +177,24 @@ impl Link {
                 accepted: count(&self.accepted),
                 reset: count(&self.reset),
             },
-            there: way(Way::There),
-            back: way(Way::Back),
+            there: direction(Direction::Forward),
+            back: direction(Direction::Reverse),
         }
     }
 
     /// The directions in which bytes go from a node in `a` to one in `b`; both unless `one_way`.
-    pub(crate) fn ways(
+    pub(crate) fn select_directions(
         &self,
         is_a: impl Fn(&NodeName) -> bool,
         is_b: impl Fn(&NodeName) -> bool,
         one_way: bool,
-    ) -> Vec<Way> {
-        let goes = |from: &NodeName, to: &NodeName| {
+    ) -> Vec<Direction> {
+        let matches = |from: &NodeName, to: &NodeName| {
             is_a(from) && is_b(to) || !one_way && is_b(from) && is_a(to)
         };
         let (from, to) = (&self.from.name, &self.to.name);
-        let ways = [(Way::There, goes(from, to)), (Way::Back, goes(to, from))];
-        ways.into_iter().filter(|(_, is_meant)| *is_meant).map(|(way, _)| way).collect()
+        let directions = [(Direction::Forward, matches(from, to)), (Direction::Reverse, matches(to, from))];
+        directions.into_iter().filter(|(_, is_selected)| *is_selected).map(|(direction, _)| direction).collect()
     }
 }
 
@@ -207,11 +206,11 @@ mod tests {
     use meridian_config::units::NodeName;
 
     use super::Link;
-    use crate::names::Node;
-    use crate::order::Effect;
-    use crate::shape::{Shape, Way, Ways};
+    use crate::selector::Node;
+    use crate::change::Effect;
+    use crate::shape::{Shape, Direction, PerDirection};
 
-    fn link(base: Ways<Shape>) -> Arc<Link> {
+    fn link(base: PerDirection<Shape>) -> Arc<Link> {
         let node = |name: &str| Node { name: name.parse().unwrap(), role: "edge", region: None };
         let address = "127.0.0.1:1";
         let (from, to) = (node("x"), node("y"));
@@ -220,35 +219,35 @@ mod tests {
 
     #[test]
     fn directions_are_named_by_the_sender() {
-        let link = link(Ways::default());
+        let link = link(PerDirection::default());
         let ways = |a: &str, b: &str, one_way: bool| {
             let is = |word: &str| {
                 let word = word.to_owned();
                 move |name: &NodeName| name.as_str() == word
             };
-            link.ways(is(a), is(b), one_way)
+            link.select_directions(is(a), is(b), one_way)
         };
-        assert_eq!(ways("x", "y", true), [Way::There]);
-        assert_eq!(ways("y", "x", true), [Way::Back]);
-        assert_eq!(ways("y", "x", false), [Way::There, Way::Back]);
+        assert_eq!(ways("x", "y", true), [Direction::Forward]);
+        assert_eq!(ways("y", "x", true), [Direction::Reverse]);
+        assert_eq!(ways("y", "x", false), [Direction::Forward, Direction::Reverse]);
         assert_eq!(ways("x", "z", false), []);
     }
 
     #[test]
     fn healing_restores_the_initial_state() {
-        let delayed = Shape::delayed(Duration::from_millis(45));
-        let base = Ways { there: delayed, back: delayed };
+        let delayed = Shape::with_delay(Duration::from_millis(45));
+        let base = PerDirection { forward: delayed, reverse: delayed };
         let link = link(base);
-        let state = || *link.follow().borrow();
-        link.change(&[Way::There], Effect::Delay(Duration::from_secs(30), Duration::ZERO));
-        assert_eq!(state().shapes.there.delay, Duration::from_secs(30));
-        link.change(&[Way::There, Way::Back], Effect::Heal);
-        assert_eq!((state().shapes, state().severed), (base, 0));
-        link.change(&[Way::Back], Effect::Cut);
-        assert!(state().is_cut() && state().severed == 0);
-        link.change(&[Way::There], Effect::Heal);
-        assert!(state().is_cut() && state().severed == 0, "the other way is not healed");
-        link.change(&[Way::Back], Effect::Heal);
-        assert_eq!((state().shapes, state().severed), (base, 1));
+        let state = || *link.subscribe().borrow();
+        link.apply(&[Direction::Forward], Effect::Delay(Duration::from_secs(30), Duration::ZERO));
+        assert_eq!(state().shapes.forward.delay, Duration::from_secs(30));
+        link.apply(&[Direction::Forward, Direction::Reverse], Effect::Heal);
+        assert_eq!((state().shapes, state().resets), (base, 0));
+        link.apply(&[Direction::Reverse], Effect::Cut);
+        assert!(state().is_cut() && state().resets == 0);
+        link.apply(&[Direction::Forward], Effect::Heal);
+        assert!(state().is_cut() && state().resets == 0, "the other way is not healed");
+        link.apply(&[Direction::Reverse], Effect::Heal);
+        assert_eq!((state().shapes, state().resets), (base, 1));
     }
 }

@@ -22,12 +22,12 @@ use tokio::runtime::{Builder, Runtime};
 
 use crate::api::{self, Api};
 use crate::error::NetError;
-use crate::gate;
+use crate::listener;
 use crate::link::Link;
-use crate::names::Node;
-use crate::relay::Pool;
-use crate::shape::{Shape, Ways};
-use crate::table::Table;
+use crate::selector::Node;
+use crate::relay::MemoryBudget;
+use crate::shape::{Shape, PerDirection};
+use crate::table::LinkTable;
 use crate::view::Links;
 
 /// Number of threads for traffic.
@@ -35,7 +35,7 @@ const WORKERS: NonZeroUsize = NonZeroUsize::new(2).expect("2 is not 0");
 
 /// The links to create.
 #[derive(Debug)]
-pub struct Spec {
+pub struct NetSpec {
     /// The nodes.
     pub nodes: Vec<Node>,
     /// The links between them.
@@ -60,18 +60,18 @@ pub struct LinkSpec {
     /// Address of the target.
     pub dial: Address,
     /// Initial behaviour, also restored by healing.
-    pub base: Ways<Shape>,
+    pub base: PerDirection<Shape>,
 }
 
 /// The running links. Dropping it ends all connections.
 #[derive(Debug)]
 pub struct Net {
     runtime: Option<Runtime>,
-    table: Arc<Table>,
-    pool: Arc<Pool>,
-    /// Determines the jitter, with the number of earlier links.
+    table: Arc<LinkTable>,
+    pool: Arc<MemoryBudget>,
+    /// The base seed for jitter; each link adds its index.
     seed: u64,
-    laid: AtomicU64,
+    link_count: AtomicU64,
 }
 
 impl Net {
@@ -80,7 +80,7 @@ impl Net {
     /// # Errors
     /// If threads or listeners cannot be created, a link has an unknown node, or a token is
     /// invalid.
-    pub fn start(spec: Spec) -> Result<Self, NetError> {
+    pub fn start(spec: NetSpec) -> Result<Self, NetError> {
         let tokens = Tokens::read(&spec.tokens)?;
         let runtime = Builder::new_multi_thread()
             .worker_threads(WORKERS.get())
@@ -88,17 +88,17 @@ impl Net {
             .enable_all()
             .build()
             .map_err(NetError::Threads)?;
-        let table = Arc::new(Table::default());
+        let table = Arc::new(LinkTable::default());
         let entered = runtime.enter(); // registers listeners with this runtime
-        let (listener, address) = prepared(spec.api)?;
+        let (listener, address) = prepare_listener(spec.api)?;
         let listener = listener_from_fd(listener.into())
             .map_err(|source| NetError::Listener { address, source })?;
         let api = Api { table: Arc::clone(&table), tokens, guard: LoopbackGuard::new(address) };
         drop(runtime.spawn(api::serve(Arc::new(api), listener)));
         drop(entered);
-        let (pool, seed, laid) = (Arc::default(), spec.seed, AtomicU64::new(0));
-        let net = Self { runtime: Some(runtime), table, pool, seed, laid };
-        net.lay(spec.nodes, spec.links)?;
+        let (pool, seed, link_count) = (Arc::default(), spec.seed, AtomicU64::new(0));
+        let net = Self { runtime: Some(runtime), table, pool, seed, link_count };
+        net.add_links(spec.nodes, spec.links)?;
         Ok(net)
     }
 
@@ -106,25 +106,25 @@ impl Net {
     ///
     /// # Errors
     /// If a link has an unknown node, or its listener is unusable.
-    pub fn lay(&self, nodes: Vec<Node>, links: Vec<LinkSpec>) -> Result<(), NetError> {
+    pub fn add_links(&self, nodes: Vec<Node>, links: Vec<LinkSpec>) -> Result<(), NetError> {
         let Some(runtime) = &self.runtime else { return Ok(()) };
         let _entered = runtime.enter(); // registers listeners with this runtime
         let node = |name: &NodeName| {
             let new = nodes.iter().find(|node| node.name == *name).cloned();
             new.or_else(|| self.table.node(name))
         };
-        let mut made = Vec::new();
+        let mut created = Vec::new();
         for link in links {
             let (Some(from), Some(to)) = (node(&link.from), node(&link.to)) else {
-                return Err(NetError::NoNode { from: link.from, to: link.to });
+                return Err(NetError::UnknownNode { from: link.from, to: link.to });
             };
             let (listener, address) = listen(link.listener)?;
-            let seed = self.seed.wrapping_add(self.laid.fetch_add(1, Ordering::Relaxed) << 40);
+            let seed = self.seed.wrapping_add(self.link_count.fetch_add(1, Ordering::Relaxed) << 40);
             let link = Link::new(from, to, address, link.dial, link.base, seed);
-            let serving = gate::serve(Arc::clone(&link), listener, Arc::clone(&self.pool));
-            made.push((link, runtime.spawn(serving).abort_handle()));
+            let serving = listener::serve(Arc::clone(&link), listener, Arc::clone(&self.pool));
+            created.push((link, runtime.spawn(serving).abort_handle()));
         }
-        self.table.add(nodes, made);
+        self.table.add(nodes, created);
         Ok(())
     }
 
@@ -148,15 +148,15 @@ impl Drop for Net {
 }
 
 fn listen(listener: StdListener) -> Result<(TcpListener, SocketAddr), NetError> {
-    let (listener, address) = prepared(listener)?;
-    let refused = |source: io::Error| NetError::Listener { address, source };
-    Ok((TcpListener::from_std(listener).map_err(refused)?, address))
+    let (listener, address) = prepare_listener(listener)?;
+    let to_error = |source: io::Error| NetError::Listener { address, source };
+    Ok((TcpListener::from_std(listener).map_err(to_error)?, address))
 }
 
-/// The listener without blocking, and its address.
-fn prepared(listener: StdListener) -> Result<(StdListener, SocketAddr), NetError> {
+/// Makes the listener non-blocking, and returns it with its address.
+fn prepare_listener(listener: StdListener) -> Result<(StdListener, SocketAddr), NetError> {
     let address = listener.local_addr().map_err(NetError::Unbound)?;
-    let refused = |source: io::Error| NetError::Listener { address, source };
-    listener.set_nonblocking(true).map_err(refused)?;
+    let to_error = |source: io::Error| NetError::Listener { address, source };
+    listener.set_nonblocking(true).map_err(to_error)?;
     Ok((listener, address))
 }

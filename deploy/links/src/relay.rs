@@ -1,12 +1,12 @@
-//! Relays one connection in both directions, as the state of its link demands.
+//! Relays one connection in both directions, according to the state of its link.
 //!
 //! # Invariants
-//! - The state is checked before each piece, so an order applies to everything that arrives after
+//! - The state is checked before each chunk, so a change applies to everything that arrives after
 //!   it.
 //! - On an unmodified link, data passes through a single buffer, without queues, timers or
 //!   allocations.
-//! - The [`Pool`] limits the memory of all connections together; each may have one piece beyond it,
-//!   so that none waits forever.
+//! - The [`MemoryBudget`] limits the memory of all connections together; each may have one chunk
+//!   beyond it, so that none waits forever.
 
 use std::io;
 use std::os::fd::AsFd;
@@ -24,192 +24,193 @@ use tokio::sync::watch;
 use tokio::task::coop::consume_budget;
 use tokio::time::{Instant, sleep_until, timeout};
 
-use crate::line::{Direction, End, Next, PIECE};
-use crate::link::{Flow, Link, State};
-use crate::shape::{Way, Ways};
+use crate::delay_queue::{DelayQueue, End, ItemRef, CHUNK_SIZE};
+use crate::link::{Traffic, Link, LinkState};
+use crate::shape::{Direction, PerDirection};
 
-/// Local nodes that take longer to accept count as absent.
-const DIAL: Duration = Duration::from_secs(10);
+/// A local node that takes longer to accept is treated as down.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Memory limit for all connections of a cluster.
-const POOL: usize = 64 << 20;
+const MAX_MEMORY: usize = 64 << 20;
 
 /// Memory used by all connections.
 #[derive(Debug, Default)]
-pub(crate) struct Pool(AtomicUsize);
+pub(crate) struct MemoryBudget(AtomicUsize);
 
-impl Pool {
+impl MemoryBudget {
     fn is_full(&self) -> bool {
-        self.0.load(Ordering::Relaxed) >= POOL
+        self.0.load(Ordering::Relaxed) >= MAX_MEMORY
     }
 }
 
 /// The connection must be reset at both ends.
 #[derive(Debug)]
-struct Severed;
+struct Aborted;
 
-/// Relays the accepted connection `near` to its end; `state` is that at its acceptance.
+/// Relays the accepted connection `client` until it ends; `state` is the link's state when it was
+/// accepted.
 pub(crate) async fn relay(
     link: Arc<Link>,
-    mut near: TcpStream,
-    state: State,
+    mut client: TcpStream,
+    state: LinkState,
     number: u64,
-    pool: Arc<Pool>,
+    budget: Arc<MemoryBudget>,
 ) {
     link.open.fetch_add(1, Ordering::Relaxed);
-    let mut states = link.follow();
+    let mut states = link.subscribe();
     let outcome = {
-        let mut severs = link.follow();
-        let mut severed = pin!(severs.wait_for(|now| now.severed != state.severed));
-        let far = tokio::select! { // cancelling gives up the connection attempt
+        let mut resets = link.subscribe();
+        let mut aborted = pin!(resets.wait_for(|now| now.resets != state.resets));
+        let server = tokio::select! { // cancelling gives up the connection attempt
             biased;
-            _ = &mut severed => Err(Severed),
-            far = dial(&link, &mut states) => far,
+            _ = &mut aborted => Err(Aborted),
+            server = dial(&link, &mut states) => server,
         };
-        match far {
-            Err(severed) => Err(severed),
-            Ok(mut far) => {
-                let carried = tokio::select! { // undelivered data is lost with the connection
+        match server {
+            Err(aborted) => Err(aborted),
+            Ok(mut server) => {
+                let result = tokio::select! { // undelivered data is lost with the connection
                     biased;
-                    _ = &mut severed => Err(Severed),
-                    carried = carry(&link, [&mut near, &mut far], state, number, &pool) => carried,
+                    _ = &mut aborted => Err(Aborted),
+                    result = copy_bidirectional(&link, [&mut client, &mut server], state, number, &budget) => result,
                 };
-                if carried.is_err() {
-                    abort(&far);
+                if result.is_err() {
+                    abort(&server);
                 }
-                carried
+                result
             }
         }
     };
     if outcome.is_err() {
         link.reset.fetch_add(1, Ordering::Relaxed);
-        abort(&near);
+        abort(&client);
     }
     link.open.fetch_sub(1, Ordering::Relaxed);
 }
 
 /// Connects to the target, one round trip after the request.
-async fn dial(link: &Link, states: &mut watch::Receiver<State>) -> Result<TcpStream, Severed> {
-    let asked = Instant::now();
+async fn dial(link: &Link, states: &mut watch::Receiver<LinkState>) -> Result<TcpStream, Aborted> {
+    let started_at = Instant::now();
     loop {
         let round_trip = states.borrow_and_update().round_trip();
         if round_trip.is_zero() {
             break;
         }
         tokio::select! { // cancel safe
-            changed = states.changed() => changed.map_err(|_link_is_gone| Severed)?,
-            () = sleep_until(asked + round_trip) => break,
+            changed = states.changed() => changed.map_err(|_link_is_gone| Aborted)?,
+            () = sleep_until(started_at + round_trip) => break,
         }
     }
-    match timeout(DIAL, TcpStream::connect(link.dial.as_str())).await {
-        Ok(Ok(far)) => Ok(far),
-        Ok(Err(_)) | Err(_) => Err(Severed),
+    match timeout(CONNECT_TIMEOUT, TcpStream::connect(link.dial.as_str())).await {
+        Ok(Ok(server)) => Ok(server),
+        Ok(Err(_)) | Err(_) => Err(Aborted),
     }
 }
 
 /// Relays both directions until both have ended.
-async fn carry(
+async fn copy_bidirectional(
     link: &Link,
-    [near, far]: [&mut TcpStream; 2],
-    state: State,
+    [client, server]: [&mut TcpStream; 2],
+    state: LinkState,
     number: u64,
-    pool: &Pool,
-) -> Result<(), Severed> {
-    for stream in [&*near, &*far] {
+    budget: &MemoryBudget,
+) -> Result<(), Aborted> {
+    for stream in [&*client, &*server] {
         // If the connection has ended, the next read reports it.
         drop(stream.set_nodelay(true));
     }
-    let (near_reads, near_writes) = near.split();
-    let (far_reads, far_writes) = far.split();
+    let (client_rx, client_tx) = client.split();
+    let (server_rx, server_tx) = server.split();
     let seed = link.seed.wrapping_add(number << 1);
-    let mut followed = link.follow();
-    followed.mark_changed(); // the state may have changed since the connection was accepted
-    let carrier = |way: Way, from, to| Carrier {
-        flow: link.flows.of(way),
-        way,
+    let mut states = link.subscribe();
+    states.mark_changed(); // the state may have changed since the connection was accepted
+    let forwarder = |direction: Direction, from, to| Forwarder {
+        traffic: link.traffic.get(direction),
+        direction,
         from,
         to,
-        states: followed.clone(),
-        line: Direction::new(*state.shapes.of(way), seed | u64::from(way == Way::Back)),
-        closed: *state.closed.of(way),
+        states: states.clone(),
+        queue: DelayQueue::new(*state.shapes.get(direction), seed | u64::from(direction == Direction::Reverse)),
+        half_closes: *state.half_closes.get(direction),
         is_reading: true,
-        is_deaf: false,
-        buffer: vec![0; PIECE],
-        pool,
-        held: 0,
+        is_discarding: false,
+        buffer: vec![0; CHUNK_SIZE],
+        budget,
+        queued: 0,
     };
-    let ways = Ways {
-        there: carrier(Way::There, near_reads, far_writes),
-        back: carrier(Way::Back, far_reads, near_writes),
+    let both = PerDirection {
+        forward: forwarder(Direction::Forward, client_rx, server_tx),
+        reverse: forwarder(Direction::Reverse, server_rx, client_tx),
     };
-    let (_, _) = tokio::try_join!(ways.there.run(), ways.back.run())?;
+    let (_, _) = tokio::try_join!(both.forward.run(), both.reverse.run())?;
     Ok(())
 }
 
-/// One direction of a connection.
-struct Carrier<'c> {
-    flow: &'c Flow,
-    way: Way,
+/// Forwards one direction of a connection.
+struct Forwarder<'c> {
+    traffic: &'c Traffic,
+    direction: Direction,
     from: ReadHalf<'c>,
     to: WriteHalf<'c>,
-    states: watch::Receiver<State>,
-    line: Direction,
+    states: watch::Receiver<LinkState>,
+    queue: DelayQueue,
     /// Number of half-closes that this connection has seen.
-    closed: u64,
+    half_closes: u64,
     /// The sender has not ended the stream.
     is_reading: bool,
     /// The receiver is gone: data is read and dropped.
-    is_deaf: bool,
+    is_discarding: bool,
     buffer: Vec<u8>,
-    pool: &'c Pool,
-    /// Number of queued bytes that are counted.
-    held: usize,
+    budget: &'c MemoryBudget,
+    /// The queued bytes that are currently included in the shared counters.
+    queued: usize,
 }
 
-impl Drop for Carrier<'_> {
+impl Drop for Forwarder<'_> {
     fn drop(&mut self) {
-        self.pool.0.fetch_sub(self.held, Ordering::Relaxed);
-        self.flow.held.fetch_sub(self.held, Ordering::Relaxed);
+        self.budget.0.fetch_sub(self.queued, Ordering::Relaxed);
+        self.traffic.queued.fetch_sub(self.queued, Ordering::Relaxed);
     }
 }
 
-impl Carrier<'_> {
+impl Forwarder<'_> {
     /// Relays until the sender has ended and everything is delivered.
-    async fn run(mut self) -> Result<(), Severed> {
+    async fn run(mut self) -> Result<(), Aborted> {
         loop {
-            self.apply()?;
-            self.count_held();
-            if self.line.is_empty() && !self.is_reading {
+            self.apply_state()?;
+            self.update_queued();
+            if self.queue.is_empty() && !self.is_reading {
                 return Ok(());
             }
-            let is_plain = self.line.shape().is_plain() && self.line.is_empty() && !self.is_deaf;
-            if is_plain { self.pass().await? } else { self.step().await? }
+            let is_unshaped = self.queue.shape().is_unshaped() && self.queue.is_empty() && !self.is_discarding;
+            if is_unshaped { self.copy_direct().await? } else { self.copy_shaped().await? }
         }
     }
 
     /// Applies a changed state.
-    fn apply(&mut self) -> Result<(), Severed> {
-        if self.states.has_changed().map_err(|_link_is_gone| Severed)? {
+    fn apply_state(&mut self) -> Result<(), Aborted> {
+        if self.states.has_changed().map_err(|_link_is_gone| Aborted)? {
             let state = *self.states.borrow_and_update();
-            let (shape, closed) = (state.shapes.of(self.way), *state.closed.of(self.way));
+            let (shape, half_closes) = (state.shapes.get(self.direction), *state.half_closes.get(self.direction));
             let now = Instant::now();
-            if shape != self.line.shape() {
-                let lost = self.line.reshape(*shape, now);
-                self.lose(lost);
+            if shape != self.queue.shape() {
+                let lost = self.queue.set_shape(*shape, now);
+                self.count_lost(lost);
             }
-            if closed != self.closed {
-                self.closed = closed;
-                self.line.end(End::Close, now);
+            if half_closes != self.half_closes {
+                self.half_closes = half_closes;
+                self.queue.push_end(End::Close, now);
             }
         }
         Ok(())
     }
 
     /// Copies directly between sockets, until the state changes or the sender ends.
-    async fn pass(&mut self) -> Result<(), Severed> {
+    async fn copy_direct(&mut self) -> Result<(), Aborted> {
         loop {
             consume_budget().await; // two busy sockets never wait, so yield explicitly
-            if self.states.has_changed().map_err(|_link_is_gone| Severed)? {
+            if self.states.has_changed().map_err(|_link_is_gone| Aborted)? {
                 return Ok(());
             }
             let count = match self.from.try_read(&mut self.buffer) {
@@ -217,17 +218,17 @@ impl Carrier<'_> {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                     tokio::select! { // cancel safe
                         biased;
-                        _ = self.states.changed() => return self.look_again(),
+                        _ = self.states.changed() => return self.mark_state_changed(),
                         ready = self.from.readable() => match ready {
                             Ok(()) => continue,
-                            Err(_broken) => return self.received_end(End::Reset),
+                            Err(_broken) => return self.on_end(End::Reset),
                         },
                     }
                 }
-                Err(_broken) => return self.received_end(End::Reset),
+                Err(_broken) => return self.on_end(End::Reset),
             };
             if count == 0 {
-                return self.received_end(End::Close);
+                return self.on_end(End::Close);
             }
             if self.write_through(count).await?.is_some() {
                 return Ok(());
@@ -235,8 +236,8 @@ impl Carrier<'_> {
         }
     }
 
-    /// Writes the first `count` bytes of the buffer. If an order interrupts it, the rest is queued.
-    async fn write_through(&mut self, count: usize) -> Result<Option<()>, Severed> {
+    /// Writes the first `count` bytes of the buffer. If a change interrupts it, the rest is queued.
+    async fn write_through(&mut self, count: usize) -> Result<Option<()>, Aborted> {
         let mut written = 0;
         while let Some(rest @ [_, ..]) = self.buffer.get(written..count) {
             match self.to.try_write(rest) {
@@ -250,7 +251,7 @@ impl Carrier<'_> {
                         _ = self.states.changed() => {
                             let rest = Bytes::copy_from_slice(rest);
                             self.states.mark_changed();
-                            self.line.push(rest, Instant::now(), &self.flow.pace);
+                            self.queue.push(rest, Instant::now(), &self.traffic.limiter);
                             return Ok(Some(()));
                         }
                         // The next write reports an error.
@@ -258,7 +259,7 @@ impl Carrier<'_> {
                     }
                 }
                 Err(_broken) => {
-                    self.cannot_write()?;
+                    self.on_write_error()?;
                     return Ok(Some(()));
                 }
             }
@@ -267,75 +268,75 @@ impl Carrier<'_> {
     }
 
     /// On a modified link: writes due data, reads if there is room, or waits.
-    async fn step(&mut self) -> Result<(), Severed> {
+    async fn copy_shaped(&mut self) -> Result<(), Aborted> {
         let now = Instant::now();
-        let due = self.line.due();
+        let due = self.queue.next_due();
         let is_due = due.is_some_and(|due| due <= now);
-        if is_due && let Some(Next::End(end)) = self.line.next() {
-            self.line.delivered(0, now);
+        if is_due && let Some(ItemRef::End(end)) = self.queue.peek() {
+            self.queue.consume(0, now);
             return self.deliver_end(end).await;
         }
-        let room = match (self.is_deaf, self.line.is_empty() || !self.pool.is_full()) {
-            (true, _) => PIECE,
-            (false, true) => self.line.room(),
+        let capacity = match (self.is_discarding, self.queue.is_empty() || !self.budget.is_full()) {
+            (true, _) => CHUNK_SIZE,
+            (false, true) => self.queue.capacity(),
             (false, false) => 0,
         };
-        let bytes = match self.line.next().filter(|_| is_due) {
-            Some(Next::Bytes(bytes)) => bytes,
-            Some(Next::End(_)) | None => &[],
+        let bytes = match self.queue.peek().filter(|_| is_due) {
+            Some(ItemRef::Bytes(bytes)) => bytes,
+            Some(ItemRef::End(_)) | None => &[],
         };
-        let buffer = self.buffer.get_mut(..room).unwrap_or_default();
+        let buffer = self.buffer.get_mut(..capacity).unwrap_or_default();
         tokio::select! { // cancel safe: each has completed or done nothing
             biased;
-            _ = self.states.changed() => self.look_again(),
+            _ = self.states.changed() => self.mark_state_changed(),
             written = self.to.write(bytes), if !bytes.is_empty() => {
                 match written {
                     Ok(count) => {
-                        self.line.delivered(count, now);
+                        self.queue.consume(count, now);
                         self.count_delivered(count);
                         Ok(())
                     }
-                    Err(_broken) => self.cannot_write(),
+                    Err(_broken) => self.on_write_error(),
                 }
             }
             () = sleep_until(due.unwrap_or(now)), if due.is_some() && !is_due => Ok(()),
-            read = read(&mut self.from, buffer), if self.is_reading && room > 0 => match read {
-                Ok(0) => self.received_end(End::Close),
-                Ok(count) => { self.received(count); Ok(()) }
-                Err(_broken) => self.received_end(End::Reset),
+            read = read(&mut self.from, buffer), if self.is_reading && capacity > 0 => match read {
+                Ok(0) => self.on_end(End::Close),
+                Ok(count) => { self.on_data(count); Ok(()) }
+                Err(_broken) => self.on_end(End::Reset),
             },
         }
     }
 
-    /// Applies a noticed change.
-    fn look_again(&mut self) -> Result<(), Severed> {
+    /// Marks the state as changed again, so that the next iteration applies it.
+    fn mark_state_changed(&mut self) -> Result<(), Aborted> {
         self.states.mark_changed();
         Ok(())
     }
 
-    fn received(&mut self, count: usize) {
-        if self.is_deaf {
-            self.lose(count);
+    fn on_data(&mut self, count: usize) {
+        if self.is_discarding {
+            self.count_lost(count);
             return;
         }
         let bytes = Bytes::copy_from_slice(self.buffer.get(..count).unwrap_or_default());
-        let lost = self.line.push(bytes, Instant::now(), &self.flow.pace);
-        self.lose(lost);
+        let lost = self.queue.push(bytes, Instant::now(), &self.traffic.limiter);
+        self.count_lost(lost);
     }
 
-    fn received_end(&mut self, end: End) -> Result<(), Severed> {
+    fn on_end(&mut self, end: End) -> Result<(), Aborted> {
         self.is_reading = false;
-        if !self.is_deaf {
-            self.line.end(end, Instant::now());
+        if !self.is_discarding {
+            self.queue.push_end(end, Instant::now());
         }
         Ok(())
     }
 
-    async fn deliver_end(&mut self, end: End) -> Result<(), Severed> {
+    async fn deliver_end(&mut self, end: End) -> Result<(), Aborted> {
         match end {
-            End::Reset => Err(Severed),
+            End::Reset => Err(Aborted),
             End::Close => {
-                self.is_deaf = true;
+                self.is_discarding = true;
                 // The other end may be gone already.
                 drop(self.to.shutdown().await);
                 Ok(())
@@ -344,36 +345,36 @@ impl Carrier<'_> {
     }
 
     /// The receiver is gone. The sender is informed, unless the link is cut.
-    fn cannot_write(&mut self) -> Result<(), Severed> {
+    fn on_write_error(&mut self) -> Result<(), Aborted> {
         if !self.states.borrow().is_cut() {
-            return Err(Severed);
+            return Err(Aborted);
         }
-        self.is_deaf = true;
-        let cut = crate::shape::Shape { cut: true, ..*self.line.shape() };
-        let lost = self.line.reshape(cut, Instant::now());
-        self.lose(lost);
+        self.is_discarding = true;
+        let cut = crate::shape::Shape { cut: true, ..*self.queue.shape() };
+        let lost = self.queue.set_shape(cut, Instant::now());
+        self.count_lost(lost);
         Ok(())
     }
 
-    fn lose(&self, count: usize) {
-        self.flow.lost.fetch_add(u64::try_from(count).unwrap_or(u64::MAX), Ordering::Relaxed);
+    fn count_lost(&self, count: usize) {
+        self.traffic.lost.fetch_add(u64::try_from(count).unwrap_or(u64::MAX), Ordering::Relaxed);
     }
 
     fn count_delivered(&self, count: usize) {
-        self.flow.bytes.fetch_add(u64::try_from(count).unwrap_or(u64::MAX), Ordering::Relaxed);
+        self.traffic.bytes.fetch_add(u64::try_from(count).unwrap_or(u64::MAX), Ordering::Relaxed);
     }
 
     /// Updates the count of queued bytes.
-    fn count_held(&mut self) {
-        let held = self.line.held();
-        for total in [&self.pool.0, &self.flow.held] {
-            if held > self.held {
-                total.fetch_add(held - self.held, Ordering::Relaxed);
+    fn update_queued(&mut self) {
+        let queued = self.queue.queued();
+        for total in [&self.budget.0, &self.traffic.queued] {
+            if queued > self.queued {
+                total.fetch_add(queued - self.queued, Ordering::Relaxed);
             } else {
-                total.fetch_sub(self.held - held, Ordering::Relaxed);
+                total.fetch_sub(self.queued - queued, Ordering::Relaxed);
             }
         }
-        self.held = held;
+        self.queued = queued;
     }
 }
 

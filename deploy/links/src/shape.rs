@@ -1,9 +1,9 @@
-//! The behaviour of one direction of a link.
+//! Traffic shaping for one direction of a link.
 
 use std::num::NonZeroU64;
 use std::time::Duration;
 
-/// The behaviour of one direction. The default changes nothing.
+/// The traffic shaping of one direction. The default changes nothing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Shape {
     /// Drops all bytes without informing either end.
@@ -16,54 +16,54 @@ pub struct Shape {
     pub loss_percent: u8,
     /// Bytes per second for all connections together.
     pub rate: Option<NonZeroU64>,
-    /// Largest write.
+    /// Max size of a write.
     pub slice: Option<NonZeroU64>,
 }
 
 impl Shape {
-    /// Only a delay.
-    pub fn delayed(delay: Duration) -> Self {
+    /// A shape with only a delay.
+    pub fn with_delay(delay: Duration) -> Self {
         Self { delay, ..Self::default() }
     }
 
     /// Whether bytes pass unchanged.
-    pub(crate) fn is_plain(&self) -> bool {
+    pub(crate) fn is_unshaped(&self) -> bool {
         *self == Self::default()
     }
 }
 
 /// A direction of a link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Way {
+pub enum Direction {
     /// From the connecting node.
-    There,
+    Forward,
     /// To the connecting node.
-    Back,
+    Reverse,
 }
 
 /// A value for each direction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Ways<T> {
+pub struct PerDirection<T> {
     /// For the direction from the connecting node.
-    pub there: T,
+    pub forward: T,
     /// For the direction to the connecting node.
-    pub back: T,
+    pub reverse: T,
 }
 
-impl<T> Ways<T> {
-    /// The value for `way`.
-    pub fn of(&self, way: Way) -> &T {
-        match way {
-            Way::There => &self.there,
-            Way::Back => &self.back,
+impl<T> PerDirection<T> {
+    /// The value for `direction`.
+    pub fn get(&self, direction: Direction) -> &T {
+        match direction {
+            Direction::Forward => &self.forward,
+            Direction::Reverse => &self.reverse,
         }
     }
 
-    /// The mutable value for `way`.
-    pub fn of_mut(&mut self, way: Way) -> &mut T {
-        match way {
-            Way::There => &mut self.there,
-            Way::Back => &mut self.back,
+    /// The mutable value for `direction`.
+    pub fn get_mut(&mut self, direction: Direction) -> &mut T {
+        match direction {
+            Direction::Forward => &mut self.forward,
+            Direction::Reverse => &mut self.reverse,
         }
     }
 }

@@ -1,4 +1,4 @@
-//! All links, for reading and changing.
+//! The table of all links, for reading and changing them.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -9,72 +9,71 @@ use parking_lot::RwLock;
 use tokio::task::AbortHandle;
 
 use crate::link::Link;
-use crate::names::{NameError, Node, sides};
-use crate::order::LinkChange;
+use crate::selector::{SelectorError, Node, select_sides};
+use crate::change::LinkChange;
 use crate::view::Links;
 
-/// All links, for reading and changing.
 #[derive(Debug, Default)]
-pub(crate) struct Table(RwLock<Laid>);
+pub(crate) struct LinkTable(RwLock<Topology>);
 
 /// The current nodes and links.
 #[derive(Debug, Default, Clone)]
-struct Laid {
+struct Topology {
     nodes: Vec<Node>,
     /// Sorted by connecting node and target; each with its task.
     links: Vec<(Arc<Link>, AbortHandle)>,
 }
 
-impl Table {
-    fn laid(&self) -> Laid {
+impl LinkTable {
+    fn snapshot(&self) -> Topology {
         self.0.read().clone()
     }
 
     /// Adds nodes, and links to and from them.
     pub(crate) fn add(&self, nodes: Vec<Node>, links: Vec<(Arc<Link>, AbortHandle)>) {
-        let mut laid = self.0.write();
-        laid.nodes.extend(nodes);
-        laid.links.extend(links);
-        laid.links.sort_by_key(|(link, _)| (link.from.name.clone(), link.to.name.clone()));
+        let mut topology = self.0.write();
+        topology.nodes.extend(nodes);
+        topology.links.extend(links);
+        topology.links.sort_by_key(|(link, _)| (link.from.name.clone(), link.to.name.clone()));
     }
 
     /// Removes nodes and their links.
     pub(crate) fn remove(&self, names: &BTreeSet<NodeName>) {
-        let mut laid = self.0.write();
-        laid.nodes.retain(|node| !names.contains(&node.name));
-        laid.links.retain(|(link, task)| {
-            let stays = !names.contains(&link.from.name) && !names.contains(&link.to.name);
-            if !stays {
+        let mut topology = self.0.write();
+        topology.nodes.retain(|node| !names.contains(&node.name));
+        topology.links.retain(|(link, task)| {
+            let keep = !names.contains(&link.from.name) && !names.contains(&link.to.name);
+            if !keep {
                 task.abort();
             }
-            stays
+            keep
         });
     }
 
     pub(crate) fn node(&self, name: &NodeName) -> Option<Node> {
-        self.laid().nodes.into_iter().find(|node| node.name == *name)
+        self.snapshot().nodes.into_iter().find(|node| node.name == *name)
     }
 
     pub(crate) fn view(&self) -> Links {
-        Links { links: self.laid().links.iter().map(|(link, _)| link.view()).collect() }
+        Links { links: self.snapshot().links.iter().map(|(link, _)| link.view()).collect() }
     }
 
-    /// Applies `order`, and returns the new state of the affected links.
-    pub(crate) async fn apply(&self, order: &LinkChange) -> Result<Links, Problem> {
-        let change = order.check().map_err(|rule| Problem::new(Code::BadRequest, rule))?;
-        let Laid { nodes, links } = self.laid();
-        let (a, b) = sides(&nodes, change.a, change.b).map_err(|error| {
+    /// Applies `request`, and returns the new state of the affected links.
+    pub(crate) async fn apply(&self, request: &LinkChange) -> Result<Links, Problem> {
+        let change = request.check().map_err(|rule| Problem::new(Code::BadRequest, rule))?;
+        let Topology { nodes, links } = self.snapshot();
+        let (a, b) = select_sides(&nodes, change.a, change.b).map_err(|error| {
             let code = match error {
-                NameError::Unknown { .. } => Code::UnknownNode,
-                NameError::TwiceRest => Code::BadRequest,
+                SelectorError::Unknown { .. } => Code::UnknownNode,
+                SelectorError::RestTwice => Code::BadRequest,
             };
             Problem::new(code, error.to_string())
         })?;
         let mut changed = Vec::new();
         for (link, _) in &links {
-            let ways = link.ways(|name| a.contains(name), |name| b.contains(name), change.one_way);
-            if !ways.is_empty() {
-                link.change(&ways, change.effect);
+            let directions = link.select_directions(|name| a.contains(name), |name| b.contains(name), change.one_way);
+            if !directions.is_empty() {
+                link.apply(&directions, change.effect);
                 changed.push(link);
             }
         }

@@ -1,11 +1,11 @@
-//! The state of links in `GET /v1/links` and in answers to orders.
+//! The state of links, as in the responses to `GET /v1/links` and `POST /v1/links`.
 
 use std::collections::BTreeMap;
 
 use meridian_config::units::{Address, ByteSize, HumanDuration, NodeName, Region};
 use serde::{Deserialize, Serialize};
 
-/// All links, or those changed by an order.
+/// All links, or the links that a change affected.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Links {
     /// Sorted by the connecting node, then by its target.
@@ -30,32 +30,32 @@ pub struct LinkView {
     /// Its connections.
     pub connections: Connections,
     /// The direction from the connecting node.
-    pub there: WayView,
+    pub there: DirectionView,
     /// The direction to the connecting node.
-    pub back: WayView,
+    pub back: DirectionView,
 }
 
 /// `GET /v1/cuts`: what is cut, in a few bytes, however many links there are.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cuts {
-    /// Regions without any link to other nodes that is whole.
+    /// Regions whose links to other regions are all cut.
     pub regions: Vec<Region>,
-    /// Links of which a direction is cut.
+    /// The number of links with a cut direction.
     pub links: usize,
 }
 
 impl Links {
-    /// What is cut.
+    /// Summarizes the cut links and isolated regions.
     pub fn cuts(&self) -> Cuts {
         let is_cut = |link: &&LinkView| link.there.cut || link.back.cut;
-        let mut whole: BTreeMap<&Region, usize> = BTreeMap::new();
+        let mut intact: BTreeMap<&Region, usize> = BTreeMap::new();
         for link in self.links.iter().filter(|link| link.from_region != link.to_region) {
             for region in [&link.from_region, &link.to_region].into_iter().flatten() {
-                *whole.entry(region).or_default() += usize::from(!is_cut(&link));
+                *intact.entry(region).or_default() += usize::from(!is_cut(&link));
             }
         }
-        let off = whole.into_iter().filter(|(_, links)| *links == 0);
-        let regions = off.map(|(region, _)| region.clone()).collect();
+        let isolated = intact.into_iter().filter(|(_, links)| *links == 0);
+        let regions = isolated.map(|(region, _)| region.clone()).collect();
         Cuts { regions, links: self.links.iter().filter(is_cut).count() }
     }
 }
@@ -67,14 +67,14 @@ pub struct Connections {
     pub open: u64,
     /// Accepted in total.
     pub accepted: u64,
-    /// Reset by the link: on order, after a cut was healed, or because the target refused the
+    /// Reset by the link: on request, after a cut was healed, or because the target refused the
     /// connection.
     pub reset: u64,
 }
 
 /// One direction of a link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct WayView {
+pub struct DirectionView {
     /// All bytes are dropped.
     pub cut: bool,
     /// Delay of each byte.
@@ -96,9 +96,9 @@ pub struct WayView {
     pub held_bytes: u64,
 }
 
-impl WayView {
+impl DirectionView {
     /// Whether bytes pass unchanged.
-    pub fn is_plain(&self) -> bool {
+    pub fn is_unshaped(&self) -> bool {
         !self.cut
             && self.delay.get().is_zero()
             && self.jitter.get().is_zero()

@@ -16,7 +16,7 @@ use meridian_control_wire::purge::{Delivery, PurgeSpec, PurgeReceipt, PurgeView}
 use meridian_control_wire::selector::Selector;
 use meridian_lab::cluster::PrivateCluster;
 use meridian_lab::workdir::Workdir;
-use meridian_links::order::{Action, LinkChange};
+use meridian_links::change::{Action, LinkChange};
 use meridian_links::view::Links;
 use meridian_load::endpoint::Endpoint;
 use serde_json::{Map, Value, json};

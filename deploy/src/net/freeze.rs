@@ -9,7 +9,7 @@ use std::path::Path;
 
 use meridian_config::units::NodeName;
 use meridian_control_node::sys::platform;
-use meridian_links::names::{Node, select_nodes};
+use meridian_links::selector::{Node, select_nodes};
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::cluster::Cluster;

@@ -10,9 +10,9 @@ use std::time::Duration;
 use meridian_config::places::{Place, round_trip};
 use meridian_config::shared::{Peers, Token};
 use meridian_config::units::{Address, NodeName};
-use meridian_links::names::Node;
-use meridian_links::net::{LinkSpec, Spec};
-use meridian_links::shape::{Shape, Ways};
+use meridian_links::selector::Node;
+use meridian_links::net::{LinkSpec, NetSpec};
+use meridian_links::shape::{Shape, PerDirection};
 
 use crate::up::error::UpError;
 use crate::up::options::LinkMode;
@@ -122,7 +122,7 @@ impl LinkPlan {
             to: to.clone(),
             listener,
             dial: dial.clone(),
-            base: Ways { there: half, back: half },
+            base: PerDirection { forward: half, reverse: half },
         });
         Ok(Some(listen))
     }
@@ -166,12 +166,12 @@ impl LinkPlan {
         &mut self,
         ports: &mut Ports,
         tokens: Vec<Token>,
-    ) -> Result<Option<Spec>, UpError> {
+    ) -> Result<Option<NetSpec>, UpError> {
         if self.mode == LinkMode::Direct {
             return Ok(None);
         }
         let nodes = self.ends.values().map(LinkEnd::to_node).collect();
-        Ok(Some(Spec { nodes, links: self.take_new_links(), api: ports.listen_next()?, tokens, seed: SEED }))
+        Ok(Some(NetSpec { nodes, links: self.take_new_links(), api: ports.listen_next()?, tokens, seed: SEED }))
     }
 }
 
@@ -193,5 +193,5 @@ fn half_round_trip(from: Option<&Place>, to: Option<&Place>) -> Shape {
     if from.code == to.code {
         return Shape::default();
     }
-    round_trip(from.code, to.code).map(|time| Shape::delayed(time / 2)).unwrap_or_default()
+    round_trip(from.code, to.code).map(|time| Shape::with_delay(time / 2)).unwrap_or_default()
 }

@@ -31,7 +31,7 @@ use meridian_config::shared::{Log, Peers, Scope, Token};
 use meridian_config::tls::Tls;
 use meridian_config::units::{HumanDuration, NodeName};
 use meridian_control_tls::node_role::NodeRole;
-use meridian_links::net::Spec;
+use meridian_links::net::NetSpec;
 use serde::de::DeserializeOwned;
 
 use crate::cli::console::ConsoleListen;
@@ -65,7 +65,7 @@ pub(crate) struct Plan {
     /// The content of `cluster.json`, still without PIDs.
     pub(crate) cluster: Cluster,
     /// The links between the nodes; `None` if they are direct.
-    pub(crate) links: Option<Spec>,
+    pub(crate) links: Option<NetSpec>,
     /// Needed to plan further nodes.
     pub(crate) layout: Layout,
 }

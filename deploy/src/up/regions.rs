@@ -48,7 +48,7 @@ impl Supervisor {
         let added = added.map_err(to_message)?;
         let AddedEdges { nodes, entries, ends, links } = added;
         if let Some(net) = topology.net {
-            net.lay(ends, links).map_err(|error| error.to_string())?;
+            net.add_links(ends, links).map_err(|error| error.to_string())?;
         }
         for node in &nodes {
             let Node { name, kind, config, .. } = node;

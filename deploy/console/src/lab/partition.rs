@@ -14,7 +14,7 @@ use std::time::Duration;
 use http::Request;
 use meridian_control_node::problem::{Code, Problem};
 use meridian_control_node::sys;
-use meridian_links::order::{Action, LinkChange};
+use meridian_links::change::{Action, LinkChange};
 use serde_json::{Value, json};
 use tokio::time::sleep;
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use http::Request;
 use meridian_control_node::problem::{Code, Problem};
-use meridian_links::order::LinkChange;
+use meridian_links::change::LinkChange;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 

@@ -1,6 +1,6 @@
 //! The HTTP API: reported state, permissions and errors.
 
-use meridian_links::order::Action;
+use meridian_links::change::Action;
 use meridian_links::view::Links;
 use serde_json::Value;
 
@@ -18,7 +18,7 @@ async fn reports_state_and_counters() {
     let link = &reported.links[0];
     assert_eq!(link.listen, rig.link.to_string());
     assert_eq!(link.from_region.as_ref().unwrap().as_str(), "fra");
-    assert!(link.there.is_plain() && link.back.is_plain());
+    assert!(link.there.is_unshaped() && link.back.is_unshaped());
     rig.act(Action::Cut).await;
     let (_, body) = rig.ask("GET", "/v1/links", None, "").await;
     let reported: Links = serde_json::from_str(&body).unwrap();

@@ -5,10 +5,10 @@ use std::net::{SocketAddr, TcpListener as StdListener, TcpStream as StdStream};
 use std::time::Duration;
 
 use meridian_config::shared::{Scope, Token};
-use meridian_links::names::Node;
-use meridian_links::net::{LinkSpec, Net, Spec};
-use meridian_links::order::{Action, LinkChange};
-use meridian_links::shape::{Shape, Ways};
+use meridian_links::selector::Node;
+use meridian_links::net::{LinkSpec, Net, NetSpec};
+use meridian_links::change::{Action, LinkChange};
+use meridian_links::shape::{Shape, PerDirection};
 use meridian_links::view::{LinkView, Links};
 use tempfile::TempDir;
 use tokio::io::AsyncReadExt;
@@ -37,11 +37,11 @@ pub(crate) struct Rig {
 
 impl Rig {
     pub(crate) async fn new() -> Self {
-        Self::with(Ways::default()).await
+        Self::with(PerDirection::default()).await
     }
 
     /// With this initial state of the link.
-    pub(crate) async fn with(base: Ways<Shape>) -> Self {
+    pub(crate) async fn with(base: PerDirection<Shape>) -> Self {
         let files = tempfile::tempdir().unwrap();
         let token = |name: &str, secret: &str, scope| {
             let file = files.path().join(name);
@@ -66,7 +66,7 @@ impl Rig {
             dial: dial.clone(),
             base,
         };
-        let links = vec![link("fra-1", base), link("front", Ways::default())];
+        let links = vec![link("fra-1", base), link("front", PerDirection::default())];
         let address = links.first().unwrap().listener.local_addr().unwrap();
         let api = listener();
         let api_address = api.local_addr().unwrap();
@@ -75,7 +75,7 @@ impl Rig {
             node("fra-1", "edge", Some("fra")),
             node("origin-1", "origin", Some("iad")),
         ];
-        let net = Net::start(Spec { nodes, links, api, tokens, seed: 7 }).unwrap();
+        let net = Net::start(NetSpec { nodes, links, api, tokens, seed: 7 }).unwrap();
         Self { net, api: api_address, link: address, server, _files: files }
     }
 

@@ -4,8 +4,8 @@ use std::io::ErrorKind;
 use std::time::Duration;
 
 use meridian_config::units::HumanDuration;
-use meridian_links::order::{Action, LinkChange};
-use meridian_links::shape::{Shape, Ways};
+use meridian_links::change::{Action, LinkChange};
+use meridian_links::shape::{Shape, PerDirection};
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -100,8 +100,8 @@ async fn hanging_connection_attempts_succeed_after_healing() {
 #[tokio::test]
 async fn orders_apply_to_new_connections() {
     // The link does not connect to the server until the delay is removed.
-    let half = Shape::delayed(Duration::from_secs(3_600));
-    let rig = Rig::with(Ways { there: half, back: half }).await;
+    let half = Shape::with_delay(Duration::from_secs(3_600));
+    let rig = Rig::with(PerDirection { forward: half, reverse: half }).await;
     let mut client = TcpStream::connect(rig.link).await.unwrap();
     client.write_all(b"lost").await.unwrap();
     eventually("the link has it", || rig.view().connections.open == 1).await;

@@ -3,8 +3,8 @@
 use std::time::{Duration, Instant};
 
 use meridian_config::units::{ByteSize, HumanDuration};
-use meridian_links::order::{Action, LinkChange};
-use meridian_links::shape::{Shape, Ways};
+use meridian_links::change::{Action, LinkChange};
+use meridian_links::shape::{Shape, PerDirection};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 
@@ -37,15 +37,15 @@ async fn delays_apply_to_both_directions() {
 
 #[tokio::test]
 async fn new_connections_take_one_more_round_trip() {
-    let half = Shape::delayed(ms(60));
-    let rig = Rig::with(Ways { there: half, back: half }).await;
+    let half = Shape::with_delay(ms(60));
+    let rig = Rig::with(PerDirection { forward: half, reverse: half }).await;
     let start = Instant::now();
     let (mut client, mut server) = rig.connect().await;
     client.write_all(b"ping").await.unwrap();
     assert_eq!(read(&mut server, 4).await, b"ping");
     assert!(start.elapsed() >= ms(180), "{:?}", start.elapsed());
     rig.order(&delay(0)).await;
-    assert!(rig.view().there.is_plain());
+    assert!(rig.view().there.is_unshaped());
     rig.act(Action::Heal).await;
     assert_eq!(rig.view().there.delay, HumanDuration::millis(60), "as it was at the start");
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use meridian_config::places::Place;
 use meridian_config::units::NodeName;
-use meridian_links::names::Node as LinkNode;
+use meridian_links::selector::Node as LinkNode;
 use meridian_links::net::LinkSpec;
 
 use super::{Layout, Node, Planner};

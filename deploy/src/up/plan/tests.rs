@@ -166,8 +166,8 @@ fn delays_regions_by_half_a_round_trip() {
         let mut links = plan.links.as_ref().unwrap().links.iter();
         let link = links.find(|link| link.from.as_str() == from && link.to.as_str() == to);
         let base = link.unwrap().base;
-        assert_eq!(base.there, base.back);
-        base.there.delay
+        assert_eq!(base.forward, base.reverse);
+        base.forward.delay
     };
     let half = round_trip("iad", "fra").unwrap() / 2;
     assert!(half > Duration::from_millis(30), "{half:?}");

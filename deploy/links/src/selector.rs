@@ -1,7 +1,7 @@
-//! Selects nodes by word: a node's name, a region, or a role.
+//! Selects nodes by a selector: a node's name, a region, or a role.
 //!
 //! # Invariants
-//! - The error for an unknown word lists the known ones.
+//! - The error for an unknown selector lists the valid ones.
 
 use std::collections::BTreeSet;
 
@@ -10,10 +10,10 @@ use meridian_config::units::{NodeName, Region};
 /// Selects every node.
 pub const ALL: &str = "all";
 
-/// Selects every node that the other word does not select.
+/// Selects every node that the other selector does not select.
 pub const REST: &str = "rest";
 
-/// Limit of names in an error.
+/// Max number of names in an error.
 const MAX_LISTED: usize = 24;
 
 /// A node with links.
@@ -27,72 +27,72 @@ pub struct Node {
     pub region: Option<Region>,
 }
 
-/// A word that selects no node.
+/// A selector that matches no node.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum NameError {
+pub enum SelectorError {
     /// Not a node, region or role.
-    #[error("unknown node, region or role {word:?}; {known}")]
+    #[error("unknown node, region or role {selector:?}; {known}")]
     Unknown {
-        /// The word.
-        word: String,
-        /// The known words.
+        /// The selector.
+        selector: String,
+        /// The valid selectors.
         known: String,
     },
-    /// `rest` was used for both sides.
+    /// `complement` was used for both sides.
     #[error("{REST} means all nodes except those of the other name: it cannot be used twice")]
-    TwiceRest,
+    RestTwice,
 }
 
-/// The nodes selected by two words.
+/// The nodes that two selectors match.
 pub(crate) type Sides = (BTreeSet<NodeName>, BTreeSet<NodeName>);
 
 /// The nodes selected by `a` and `b`.
-pub(crate) fn sides(nodes: &[Node], a: &str, b: &str) -> Result<Sides, NameError> {
+pub(crate) fn select_sides(nodes: &[Node], a: &str, b: &str) -> Result<Sides, SelectorError> {
     match (a == REST, b == REST) {
-        (true, true) => Err(NameError::TwiceRest),
+        (true, true) => Err(SelectorError::RestTwice),
         (true, false) => {
             let b = select_nodes(nodes, b)?;
-            Ok((rest(nodes, &b), b))
+            Ok((complement(nodes, &b), b))
         }
         (false, true) => {
             let a = select_nodes(nodes, a)?;
-            let rest = rest(nodes, &a);
+            let rest = complement(nodes, &a);
             Ok((a, rest))
         }
         (false, false) => Ok((select_nodes(nodes, a)?, select_nodes(nodes, b)?)),
     }
 }
 
-fn rest(nodes: &[Node], other: &BTreeSet<NodeName>) -> BTreeSet<NodeName> {
+fn complement(nodes: &[Node], other: &BTreeSet<NodeName>) -> BTreeSet<NodeName> {
     nodes.iter().map(|node| node.name.clone()).filter(|name| !other.contains(name)).collect()
 }
 
-/// The nodes that `word` selects.
+/// The nodes that `selector` selects.
 ///
 /// # Errors
 /// If there are none.
-pub fn select_nodes(nodes: &[Node], word: &str) -> Result<BTreeSet<NodeName>, NameError> {
-    let is_meant = |node: &&Node| {
-        word == ALL
-            || node.name.as_str() == word
-            || node.role == word
-            || node.region.as_ref().is_some_and(|region| region.as_str() == word)
+pub fn select_nodes(nodes: &[Node], selector: &str) -> Result<BTreeSet<NodeName>, SelectorError> {
+    let is_match = |node: &&Node| {
+        selector == ALL
+            || node.name.as_str() == selector
+            || node.role == selector
+            || node.region.as_ref().is_some_and(|region| region.as_str() == selector)
     };
-    let found: BTreeSet<NodeName> =
-        nodes.iter().filter(is_meant).map(|node| node.name.clone()).collect();
-    if found.is_empty() {
-        return Err(NameError::Unknown { word: word.to_owned(), known: known(nodes) });
+    let selected: BTreeSet<NodeName> =
+        nodes.iter().filter(is_match).map(|node| node.name.clone()).collect();
+    if selected.is_empty() {
+        return Err(SelectorError::Unknown { selector: selector.to_owned(), known: describe_selectors(nodes) });
     }
-    Ok(found)
+    Ok(selected)
 }
 
-fn known(nodes: &[Node]) -> String {
-    let list = |what: &str, words: BTreeSet<&str>| {
-        let mut reported = words.iter().take(MAX_LISTED).copied().collect::<Vec<_>>().join(", ");
-        if let Some(more @ 1..) = words.len().checked_sub(MAX_LISTED) {
-            reported.push_str(&format!(" and {more} more"));
+fn describe_selectors(nodes: &[Node]) -> String {
+    let list = |label: &str, names: BTreeSet<&str>| {
+        let mut text = names.iter().take(MAX_LISTED).copied().collect::<Vec<_>>().join(", ");
+        if let Some(more @ 1..) = names.len().checked_sub(MAX_LISTED) {
+            text.push_str(&format!(" and {more} more"));
         }
-        format!("{what}: {reported}")
+        format!("{label}: {text}")
     };
     let regions = nodes.iter().filter_map(|node| node.region.as_ref()).map(Region::as_str);
     [
@@ -106,7 +106,7 @@ fn known(nodes: &[Node]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::{NameError, Node, sides};
+    use super::{SelectorError, Node, select_sides};
 
     fn nodes() -> Vec<Node> {
         let rows = [
@@ -133,7 +133,7 @@ mod tests {
             ("all", "front", &["control-1", "fra-1", "front", "iad-1"], &["front"]),
         ];
         for (a, b, want_a, want_b) in rows {
-            let (got_a, got_b) = sides(&nodes(), a, b).unwrap();
+            let (got_a, got_b) = select_sides(&nodes(), a, b).unwrap();
             let names = |set: &std::collections::BTreeSet<meridian_config::units::NodeName>| {
                 set.iter().map(ToString::to_string).collect::<Vec<_>>()
             };
@@ -150,13 +150,13 @@ mod tests {
 
     #[test]
     fn errors_list_the_known_words() {
-        let reported = sides(&nodes(), "fre", "iad").unwrap_err().to_string();
+        let reported = select_sides(&nodes(), "fre", "iad").unwrap_err().to_string();
         assert_eq!(
             reported,
             "unknown node, region or role \"fre\"; nodes: control-1, fra-1, front, iad-1; \
              regions: fra, iad; roles: control, edge, front; or all, rest"
         );
-        assert_eq!(sides(&nodes(), "rest", "rest"), Err(NameError::TwiceRest));
-        assert!(sides(&nodes(), "", "iad").is_err());
+        assert_eq!(select_sides(&nodes(), "rest", "rest"), Err(SelectorError::RestTwice));
+        assert!(select_sides(&nodes(), "", "iad").is_err());
     }
 }

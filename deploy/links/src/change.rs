@@ -9,7 +9,7 @@
 //! ```
 //!
 //! # Invariants
-//! - An order has all values that its action needs, and no others.
+//! - A change has all values that its action needs, and no others.
 
 use std::num::NonZeroU64;
 use std::time::Duration;
@@ -17,10 +17,10 @@ use std::time::Duration;
 use meridian_config::units::{ByteSize, HumanDuration};
 use serde::{Deserialize, Serialize};
 
-use crate::names::ALL;
+use crate::selector::ALL;
 
-/// Limit for delay and jitter: longer than any deadline of a node.
-pub const LONGEST_DELAY: HumanDuration = HumanDuration::secs(3_600);
+/// Max delay and jitter: longer than any deadline of a node.
+pub const MAX_DELAY: HumanDuration = HumanDuration::secs(3_600);
 
 /// The kind of change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -44,7 +44,7 @@ pub enum Action {
     Heal,
 }
 
-/// An order in JSON.
+/// A change request in JSON.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct LinkChange {
@@ -98,7 +98,7 @@ impl LinkChange {
         Self::between(Action::Heal, ALL, ALL)
     }
 
-    /// Checks the order.
+    /// Validates the request.
     pub(crate) fn check(&self) -> Result<Change<'_>, String> {
         let action = self.action;
         let (a, b) = match (&self.a, &self.b) {
@@ -114,20 +114,20 @@ impl LinkChange {
             ("slice", self.slice.is_some(), action == Action::Slice),
             ("one_way", self.one_way, !matches!(action, Action::Reset | Action::Heal)),
         ];
-        if let Some((name, ..)) = given.iter().find(|(_, is_given, fits)| *is_given && !fits) {
+        if let Some((name, ..)) = given.iter().find(|(_, is_given, is_allowed)| *is_given && !is_allowed) {
             return Err(format!("{name}: does not belong to this action"));
         }
         Ok(Change { a, b, one_way: self.one_way, effect: self.effect()? })
     }
 
     fn effect(&self) -> Result<Effect, String> {
-        let within = |name: &str, time: HumanDuration| {
-            if time > LONGEST_DELAY {
-                return Err(format!("{name} = {time}: must be at most {LONGEST_DELAY}"));
+        let check_delay = |name: &str, time: HumanDuration| {
+            if time > MAX_DELAY {
+                return Err(format!("{name} = {time}: must be at most {MAX_DELAY}"));
             }
             Ok(time.get())
         };
-        let at_least_one = |name: &str, size: Option<ByteSize>| {
+        let check_positive = |name: &str, size: Option<ByteSize>| {
             let size = size.ok_or_else(|| format!("{name}: is required"))?;
             NonZeroU64::new(size.get()).ok_or_else(|| format!("{name} = {size}: must be above 0"))
         };
@@ -136,7 +136,7 @@ impl LinkChange {
             Action::Delay => {
                 let delay = self.delay.ok_or("delay: is required")?;
                 let jitter = self.jitter.unwrap_or(HumanDuration::secs(0));
-                Effect::Delay(within("delay", delay)?, within("jitter", jitter)?)
+                Effect::Delay(check_delay("delay", delay)?, check_delay("jitter", jitter)?)
             }
             Action::Loss => match self.loss_percent.ok_or("loss_percent: is required")? {
                 percent @ ..100 => Effect::Loss(percent),
@@ -146,8 +146,8 @@ impl LinkChange {
                     ));
                 }
             },
-            Action::Rate => Effect::Rate(at_least_one("rate", self.rate)?),
-            Action::Slice => Effect::Slice(at_least_one("slice", self.slice)?),
+            Action::Rate => Effect::Rate(check_positive("rate", self.rate)?),
+            Action::Slice => Effect::Slice(check_positive("slice", self.slice)?),
             Action::Reset => Effect::Reset,
             Action::HalfClose => Effect::HalfClose,
             Action::Heal => Effect::Heal,
@@ -155,7 +155,7 @@ impl LinkChange {
     }
 }
 
-/// A valid order.
+/// A validated change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Change<'o> {
     pub(crate) a: &'o str,

@@ -11,15 +11,15 @@ use tokio::time::Instant;
 
 /// When the next bytes may pass.
 #[derive(Debug, Default)]
-pub(crate) struct Pace(Mutex<Option<Instant>>);
+pub(crate) struct RateLimiter(Mutex<Option<Instant>>);
 
-impl Pace {
+impl RateLimiter {
     /// Reserves time for `bytes` at `rate` per second, and returns its end.
-    pub(crate) fn book(&self, now: Instant, bytes: usize, rate: NonZeroU64) -> Instant {
-        let mut free = self.0.lock();
-        let begin = free.map_or(now, |free| free.max(now));
-        let end = begin + time_for(bytes, rate);
-        *free = Some(end);
+    pub(crate) fn reserve(&self, now: Instant, bytes: usize, rate: NonZeroU64) -> Instant {
+        let mut free_at = self.0.lock();
+        let begin = free_at.map_or(now, |free_at| free_at.max(now));
+        let end = begin + transfer_time(bytes, rate);
+        *free_at = Some(end);
         end
     }
 
@@ -29,7 +29,7 @@ impl Pace {
     }
 }
 
-fn time_for(bytes: usize, rate: NonZeroU64) -> Duration {
+fn transfer_time(bytes: usize, rate: NonZeroU64) -> Duration {
     let bytes = u128::try_from(bytes).unwrap_or(u128::MAX);
     let nanos = bytes.saturating_mul(1_000_000_000) / u128::from(rate.get());
     Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX / 4))
@@ -42,17 +42,17 @@ mod tests {
 
     use tokio::time::Instant;
 
-    use super::Pace;
+    use super::RateLimiter;
 
     #[test]
     fn bytes_pass_one_after_the_other() {
-        let (pace, now) = (Pace::default(), Instant::now());
+        let (pace, now) = (RateLimiter::default(), Instant::now());
         let rate = NonZeroU64::new(1_000).unwrap();
         let at = |millis| now + Duration::from_millis(millis);
-        assert_eq!(pace.book(now, 100, rate), at(100));
-        assert_eq!(pace.book(now, 50, rate), at(150), "of another connection");
-        assert_eq!(pace.book(at(400), 100, rate), at(500), "no credit for 250 ms of silence");
+        assert_eq!(pace.reserve(now, 100, rate), at(100));
+        assert_eq!(pace.reserve(now, 50, rate), at(150), "of another connection");
+        assert_eq!(pace.reserve(at(400), 100, rate), at(500), "no credit for 250 ms of silence");
         pace.clear();
-        assert_eq!(pace.book(at(400), 10, rate), at(410));
+        assert_eq!(pace.reserve(at(400), 10, rate), at(410));
     }
 }

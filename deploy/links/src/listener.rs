@@ -1,9 +1,9 @@
-//! The listener of one link: open, or shut so that connection attempts hang.
+//! The listener of one link: open, or blocked so that connection attempts hang.
 //!
-//! A cut link must not answer SYN packets. A listener with a full accept queue does not answer, so
-//! its backlog is reduced to the minimum and filled with the gate's own connections. Other
-//! connections that get into the queue stay there without an answer, which looks the same to the
-//! client. This also covers kernels that count backlogs differently.
+//! A cut link must not answer SYN packets. A listener with a full accept queue does not answer
+//! them, so its backlog is reduced to the minimum and filled with the proxy's own connections.
+//! Other connections that get into the queue stay there without a response, which looks the same to
+//! the client. This also covers kernels that count backlogs differently.
 //!
 //! # Invariants
 //! - A connection made while the link was cut is never served: it is reset when the link is healed.
@@ -21,33 +21,33 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::link::Link;
-use crate::relay::{Pool, abort, relay};
+use crate::relay::{MemoryBudget, abort, relay};
 
-/// Limit of connections per link; more wait in the backlog.
+/// Max connections per link; more wait in the backlog.
 const MAX_CONNECTIONS: usize = 4_096;
 
-/// Connections that wait to be accepted.
+/// The listen backlog.
 const BACKLOG: i32 = 1_024;
 
 /// If connecting to a local listener takes longer, its queue is full.
-const FULL: Duration = Duration::from_millis(20);
+const QUEUE_FULL_TIMEOUT: Duration = Duration::from_millis(20);
 
-/// Limit of connections used to fill a queue: Linux needs only one.
+/// Max connections used to fill an accept queue: Linux needs only one.
 const MAX_FILLERS: usize = 8;
 
 /// Pause after a failed accept, usually for lack of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Serves a link until it is dropped.
-pub(crate) async fn serve(link: Arc<Link>, listener: TcpListener, pool: Arc<Pool>) {
+pub(crate) async fn serve(link: Arc<Link>, listener: TcpListener, pool: Arc<MemoryBudget>) {
     let permits = Arc::new(Semaphore::new(MAX_CONNECTIONS));
     let mut connections = JoinSet::new();
-    let mut states = link.follow();
+    let mut states = link.subscribe();
     loop {
         let state = *states.borrow_and_update();
         if state.is_cut() {
-            let fillers = shut(&listener, link.listen).await;
-            link.applied(&state);
+            let fillers = block_listener(&listener, link.listen).await;
+            link.mark_applied(&state);
             loop {
                 if states.changed().await.is_err() {
                     return;
@@ -56,14 +56,14 @@ pub(crate) async fn serve(link: Arc<Link>, listener: TcpListener, pool: Arc<Pool
                 if !state.is_cut() {
                     break;
                 }
-                link.applied(&state);
+                link.mark_applied(&state);
             }
             drop(fillers);
-            open(&listener, &link);
+            unblock_listener(&listener, &link);
             states.mark_changed(); // the current state was just applied
             continue;
         }
-        link.applied(&state);
+        link.mark_applied(&state);
         let accepted = async {
             let permit = Arc::clone(&permits).acquire_owned().await;
             (listener.accept().await, permit)
@@ -88,16 +88,16 @@ pub(crate) async fn serve(link: Arc<Link>, listener: TcpListener, pool: Arc<Pool
     }
 }
 
-/// Shuts the listener at `address`: connection attempts hang until the returned streams are
+/// Blocks the listener at `address`: connection attempts hang until the returned streams are
 /// dropped.
-async fn shut(listener: &TcpListener, address: SocketAddr) -> Vec<TcpStream> {
+async fn block_listener(listener: &TcpListener, address: SocketAddr) -> Vec<TcpStream> {
     let mut fillers = Vec::new();
     if SockRef::from(listener).listen(0).is_err() {
         return fillers; // attempts will wait in the queue instead
     }
     while fillers.len() < MAX_FILLERS {
         let Ok(socket) = TcpSocket::new_v4() else { break };
-        match timeout(FULL, socket.connect(address)).await {
+        match timeout(QUEUE_FULL_TIMEOUT, socket.connect(address)).await {
             Ok(Ok(filler)) => fillers.push(filler),
             Ok(Err(_)) | Err(_) => break,
         }
@@ -105,8 +105,8 @@ async fn shut(listener: &TcpListener, address: SocketAddr) -> Vec<TcpStream> {
     fillers
 }
 
-/// Opens it again, and resets connections made meanwhile.
-fn open(listener: &TcpListener, link: &Link) {
+/// Restores the backlog, and resets the connections that were made while the listener was blocked.
+fn unblock_listener(listener: &TcpListener, link: &Link) {
     let socket = SockRef::from(listener);
     loop {
         match socket.accept() {
