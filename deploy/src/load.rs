@@ -14,13 +14,13 @@ use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use meridian_config::text::{read_all_text, read_text_file};
 use meridian_config::units::{ByteSize, HumanDuration, Region};
 use meridian_control_node::open_files;
-use meridian_load::catalogue::{list_origin, read_paths, write_objects_of, write_trace};
+use meridian_load::catalogue::{list_origin, read_paths, write_trace_objects, write_trace};
 use meridian_load::compare::{self, compare};
 use meridian_load::endpoint::Endpoint;
 use meridian_load::error::LoadError;
-use meridian_load::mix::{Mix, PRIVATE};
+use meridian_load::mix::{RequestMix, PRIVATE_PATHS};
 use meridian_load::options::{
-    Counts, EdgeTarget, Listed, Objects, Options, Pace, Protocol, RegionTarget, Stores, Workload,
+    OriginStatsUrl, EdgeTarget, ListedObject, Objects, Options, Pacing, Protocol, RegionTarget, CacheSettings, Workload,
 };
 use meridian_load::plan::{page as plan_page, text as plan_text};
 use meridian_load::policies::Policy;
@@ -60,9 +60,9 @@ pub(crate) fn run_load(args: LoadArgs) -> Result<(), CommandError> {
 
 fn write_objects(args: &LoadObjectsArgs) -> Result<(), CommandError> {
     let count = match &args.from {
-        Some(trace) => write_objects_of(trace, &args.file)?,
+        Some(trace) => write_trace_objects(trace, &args.file)?,
         None => {
-            let private = if args.private { PRIVATE } else { 0 };
+            let private = if args.private { PRIVATE_PATHS } else { 0 };
             let lifetimes = args.lifetimes.as_ref();
             write_trace(&args.file, args.objects, private, &args.sizes, lifetimes)?;
             args.objects.get()
@@ -77,7 +77,7 @@ fn write_objects(args: &LoadObjectsArgs) -> Result<(), CommandError> {
 /// Runs a prediction and prints it.
 fn print_plan(args: &LoadPlanArgs) -> Result<(), CommandError> {
     let render = if args.lists_policies() { plan_text::render } else { plan_text::render_forecast };
-    print_report(&plan::build_plan(args)?, args.json, render, plan_page::page, args.report.as_deref())
+    print_report(&plan::build_plan(args)?, args.json, render, plan_page::render_page, args.report.as_deref())
 }
 
 /// Prints the result before writing the page: a failed write must not lose the result of a long
@@ -140,7 +140,7 @@ fn run_test(args: &LoadRunArgs) -> Result<(), CommandError> {
         bar.0.finish_and_clear();
         Ok::<_, CommandError>(report?)
     })?;
-    print_report(&report, args.target.json, render, report::page::page, args.report.as_deref())?;
+    print_report(&report, args.target.json, render, report::page::render_page, args.report.as_deref())?;
     check_report(&report)
 }
 
@@ -155,14 +155,14 @@ fn check_report(report: &Report) -> Result<(), CommandError> {
 
 async fn build_options(args: &LoadRunArgs) -> Result<Options, CommandError> {
     let external = &args.foreign;
-    let is_foreign = !external.target.is_empty();
-    let (regions, origins, listing, admins) = if is_foreign {
+    let is_third_party = !external.target.is_empty();
+    let (regions, origins, listing, admins) = if is_third_party {
         let (mut regions, mut origins) = (external_regions(&external.target)?, external.origin_stats.clone());
         if let Some(ca) = &external.ca {
             let edges = regions.iter_mut().flat_map(|region| &mut region.edges);
             let edges = edges.map(|edge| &mut edge.url);
             for server in edges.chain(origins.as_mut().map(|origin| &mut origin.server)) {
-                *server = server.clone().trusting(ca).map_err(CommandError::Usage)?;
+                *server = server.clone().with_ca_file(ca).map_err(CommandError::Usage)?;
             }
         }
         (regions, origins.into_iter().collect(), None, Vec::new())
@@ -176,7 +176,7 @@ async fn build_options(args: &LoadRunArgs) -> Result<Options, CommandError> {
         let admins = edges.iter().map(|edge| target.edge_reader(edge)).collect::<Result<_, _>>()?;
         let regions = select_regions(edges, args.regions.as_deref(), token.as_deref())?;
         let listing = origins.first().cloned();
-        (regions, origins.into_iter().map(Counts::of_origin).collect(), listing, admins)
+        (regions, origins.into_iter().map(OriginStatsUrl::for_origin).collect(), listing, admins)
     };
     let shares = args.regions.as_deref().map(parse_region_shares).transpose();
     let (workload, host) = build_workload(args, listing.as_ref(), &admins, &regions).await?;
@@ -184,13 +184,13 @@ async fn build_options(args: &LoadRunArgs) -> Result<Options, CommandError> {
         regions,
         workload,
         origins,
-        is_foreign,
-        stores: cache_model(external),
+        is_third_party,
+        caches: cache_model(external),
         host: external.host.clone().or(host),
         mix: build_mix(&args.mix),
         requests: args.requests,
         warm_up: args.warm_up,
-        pace: build_pace(&args.pace),
+        pacing: build_pace(&args.pace),
         connections: args.connections,
         protocol: args.http2.map_or(Protocol::Http1, |streams| Protocol::Http2 { streams }),
         shares: shares
@@ -202,32 +202,32 @@ async fn build_options(args: &LoadRunArgs) -> Result<Options, CommandError> {
 }
 
 /// The cache size and eviction policy to simulate, unless the cluster itself reports them.
-fn cache_model(args: &ExternalArgs) -> Option<Stores> {
+fn cache_model(args: &ExternalArgs) -> Option<CacheSettings> {
     let is_foreign = !args.target.is_empty();
     if !is_foreign && args.store.is_none() && args.policy.is_none() && args.disk.is_none() {
         return None;
     }
-    let default = if is_foreign { Policy::Lru } else { Stores::EDGE_POLICY };
-    Some(Stores {
+    let default = if is_foreign { Policy::Lru } else { CacheSettings::EDGE_POLICY };
+    Some(CacheSettings {
         policy: args.policy.unwrap_or(default),
         memory: args.store.map(ByteSize::get),
-        overhead: if is_foreign { 0 } else { Stores::EDGE_OVERHEAD },
+        overhead: if is_foreign { 0 } else { CacheSettings::EDGE_OVERHEAD },
         disk: args.disk.map(ByteSize::get),
     })
 }
 
-fn build_mix(args: &MixArgs) -> Mix {
+fn build_mix(args: &MixArgs) -> RequestMix {
     let MixArgs { once, scan, private, missing, flash_crowd } = *args;
-    Mix { once, scan, private, missing, flash_crowd }
+    RequestMix { once, scan, private, missing, flash_crowd }
 }
 
-fn build_pace(args: &PaceArgs) -> Pace {
+fn build_pace(args: &PaceArgs) -> Pacing {
     let day = args.day.map(HumanDuration::get);
     match (args.rate, args.speed) {
-        (Some(per_second), _) => Pace::Rate { per_second, day },
-        (None, Some(speed)) => Pace::Trace { speed },
+        (Some(per_second), _) => Pacing::Rate { per_second, day },
+        (None, Some(speed)) => Pacing::Trace { speed },
         (None, None) => {
-            Pace::Closed { think: args.think.map(HumanDuration::get).unwrap_or_default() }
+            Pacing::ClosedLoop { think_time: args.think.map(HumanDuration::get).unwrap_or_default() }
         }
     }
 }
@@ -268,7 +268,7 @@ fn select_regions(
         let target = EdgeTarget {
             name: edge.name,
             url: parse_endpoint(&edge.url)?,
-            admin: Some(parse_endpoint(&edge.admin)?.when_challenged(token)),
+            admin: Some(parse_endpoint(&edge.admin)?.with_token(token)),
         };
         add_edge(&mut regions, edge.region, target);
     }
@@ -312,7 +312,7 @@ async fn build_workload(
 }
 
 /// The paths that the origin lists.
-async fn fetch_listing(origin: &Endpoint) -> Result<Vec<Listed>, CommandError> {
+async fn fetch_listing(origin: &Endpoint) -> Result<Vec<ListedObject>, CommandError> {
     let list = list_origin(origin).await.inspect_err(|_error| {
         print_notice("use --paths, --objects or --trace instead");
     })?;
@@ -365,7 +365,7 @@ impl Progress for JsonProgress {
         *self.0.lock() = (done, total);
     }
 
-    fn step(&self, step: &Step) {
+    fn report_step(&self, step: &Step) {
         let (sent, total) = *self.0.lock();
         if let Ok(line) = serde_json::to_string(&StepLine { sent, of: total, step }) {
             print_notice(&line);

@@ -5,7 +5,7 @@ use std::io::Write as _;
 use std::process::{Command, Stdio};
 
 use meridian_config::edge::access_log::AccessLog;
-use meridian_load::plan::outlook::Plan;
+use meridian_load::plan::results::Plan;
 use meridian_load::report::Report;
 use meridian_tests::binary::meridian;
 use meridian_tests::client::Client;

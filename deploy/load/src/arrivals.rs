@@ -1,10 +1,10 @@
-//! Sends requests at a fixed rate, independent of their answers, or many at once.
+//! Sends requests at a fixed rate without waiting for responses, or as one burst.
 //!
-//! An open loop, like real users, who do not wait for each other. Latency counts from when a
-//! request was due, so that a late sender does not hide anything.
+//! This is an open loop: like real users, requests do not wait for each other. Latency is measured
+//! from the scheduled time, so a late sender hides no delay.
 //!
 //! # Invariants
-//! - At most `most_in_flight` requests are in flight; further due requests are counted, but not
+//! - At most `max_in_flight` requests are in flight; further due requests are counted, but not
 //!   sent.
 //! - Every request ends at most `timeout` after it was sent.
 
@@ -19,28 +19,28 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
-use crate::cache_status::Claim;
-use crate::client::{Client, Failure};
+use crate::cache_status::CacheClaim;
+use crate::client::{Client, RequestError};
 use crate::endpoint::Endpoint;
 use crate::error::LoadError;
-use crate::seen::{Board, Kind};
+use crate::client_stats::{SharedStats, PathKind};
 
-/// Parameters of the requests.
+/// Parameters of an open-loop run.
 #[derive(Debug, Clone)]
-pub struct Arrivals {
-    /// Servers, used in turn. Not empty.
+pub struct ArrivalOptions {
+    /// Target servers, one chosen at random for each request. Not empty.
     pub servers: Vec<Endpoint>,
-    /// Paths that the servers have stored. Not empty.
-    pub stored: Vec<PathAndQuery>,
-    /// A path that gets a unique query for each request that must not be stored.
+    /// Paths that the servers have cached. Not empty.
+    pub cached: Vec<PathAndQuery>,
+    /// Base path for cache misses: each such request adds a unique query.
     pub unique: PathAndQuery,
     /// Share of requests with unique paths.
     pub unique_share: f64,
     /// Requests per second.
     pub rate: f64,
-    /// Limit of requests in flight.
-    pub most_in_flight: usize,
-    /// Time limit of a request.
+    /// Max requests in flight.
+    pub max_in_flight: usize,
+    /// Request timeout.
     pub timeout: Duration,
     /// Determines all random choices, and the unique paths.
     pub seed: u64,
@@ -53,7 +53,7 @@ struct Server {
     idle: Vec<Client>,
 }
 
-fn servers(endpoints: &[Endpoint]) -> Result<Vec<Server>, LoadError> {
+fn build_servers(endpoints: &[Endpoint]) -> Result<Vec<Server>, LoadError> {
     let server = |endpoint: &Endpoint| {
         let host = HeaderValue::try_from(endpoint.address());
         let host = host.map_err(|error| LoadError::Options { rule: error.to_string() })?;
@@ -62,37 +62,37 @@ fn servers(endpoints: &[Endpoint]) -> Result<Vec<Server>, LoadError> {
     endpoints.iter().map(server).collect()
 }
 
-fn unusable(rule: String) -> LoadError {
+fn options_error(rule: String) -> LoadError {
     LoadError::Options { rule }
 }
 
 /// `path` with a unique query for `number`.
-fn unique(path: &PathAndQuery, seed: u64, number: u64) -> Result<PathAndQuery, LoadError> {
+fn unique_path(path: &PathAndQuery, seed: u64, number: u64) -> Result<PathAndQuery, LoadError> {
     let text = format!("{}?unique={seed:x}-{number}", path.path());
-    PathAndQuery::try_from(text).map_err(|error| unusable(error.to_string()))
+    PathAndQuery::try_from(text).map_err(|error| options_error(error.to_string()))
 }
 
 /// Sends requests until `stop`, then waits for the running ones.
-pub async fn arrive(
-    arrivals: &Arrivals,
-    board: &Arc<Board>,
+pub async fn run_open_loop(
+    options: &ArrivalOptions,
+    stats: &Arc<SharedStats>,
     stop: &CancellationToken,
 ) -> Result<(), LoadError> {
-    let Arrivals { stored, most_in_flight, timeout, seed, .. } = arrivals;
-    if arrivals.servers.is_empty() || stored.is_empty() {
-        return Err(unusable("there are no clients or no objects to request".to_owned()));
+    let ArrivalOptions { cached, max_in_flight, timeout, seed, .. } = options;
+    if options.servers.is_empty() || cached.is_empty() {
+        return Err(options_error("there are no clients or no objects to request".to_owned()));
     }
-    let mut servers = servers(&arrivals.servers)?;
+    let mut servers = build_servers(&options.servers)?;
     let mut random = ChaCha8Rng::seed_from_u64(*seed);
-    let mut under_way: JoinSet<(usize, Client)> = JoinSet::new();
-    let begun = Instant::now();
+    let mut in_flight: JoinSet<(usize, Client)> = JoinSet::new();
+    let started_at = Instant::now();
     let mut number = 0_u64;
     loop {
-        let due = begun + Duration::from_secs_f64(number as f64 / arrivals.rate);
+        let due = started_at + Duration::from_secs_f64(number as f64 / options.rate);
         tokio::select! { // cancel safe
             () = stop.cancelled() => break,
-            Some(Ok((at, client))) = under_way.join_next(), if !under_way.is_empty() => {
-                if let Some(server) = servers.get_mut(at) {
+            Some(Ok((index, client))) = in_flight.join_next(), if !in_flight.is_empty() => {
+                if let Some(server) = servers.get_mut(index) {
                     server.idle.push(client);
                 }
                 continue;
@@ -100,94 +100,94 @@ pub async fn arrive(
             () = sleep_until(due) => {}
         }
         number += 1;
-        let is_unique = random.random::<f64>() < arrivals.unique_share;
-        if under_way.len() >= *most_in_flight {
-            board.lock().unsent += 1;
+        let is_unique = random.random::<f64>() < options.unique_share;
+        if in_flight.len() >= *max_in_flight {
+            stats.lock().unsent += 1;
             continue;
         }
         let (kind, path) = if is_unique {
-            (Kind::Unique, unique(&arrivals.unique, *seed, number)?)
+            (PathKind::Unique, unique_path(&options.unique, *seed, number)?)
         } else {
-            let at = random.random_range(0..stored.len());
-            (Kind::Stored, stored.get(at).unwrap_or(&arrivals.unique).clone())
+            let index = random.random_range(0..cached.len());
+            (PathKind::Cached, cached.get(index).unwrap_or(&options.unique).clone())
         };
-        let at = random.random_range(0..servers.len());
-        let Some(server) = servers.get_mut(at) else { continue };
-        let free = server.idle.pop();
+        let index = random.random_range(0..servers.len());
+        let Some(server) = servers.get_mut(index) else { continue };
+        let reused = server.idle.pop();
         let new = || Client::new(&server.endpoint, &server.host, *timeout);
-        let client = free.unwrap_or_else(new);
-        under_way.spawn(ask(client, path, kind, due, Arc::clone(board), at));
+        let client = reused.unwrap_or_else(new);
+        in_flight.spawn(send_request(client, path, kind, due, Arc::clone(stats), index));
     }
-    while under_way.join_next().await.is_some() {}
+    while in_flight.join_next().await.is_some() {}
     Ok(())
 }
 
-async fn ask(
+async fn send_request(
     mut client: Client,
     path: PathAndQuery,
-    kind: Kind,
+    kind: PathKind,
     due: Instant,
-    board: Arc<Board>,
-    at: usize,
+    stats: Arc<SharedStats>,
+    index: usize,
 ) -> (usize, Client) {
     let outcome = client.get(&path).await;
-    board.lock().count(kind, &outcome, due.elapsed());
-    (at, client)
+    stats.lock().record(kind, &outcome, due.elapsed());
+    (index, client)
 }
 
-/// The result of one of many simultaneous requests.
+/// The result of one request of a burst.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ClientResult {
-    /// The status of a complete answer.
+    /// The status, if the response was complete.
     pub status: Option<u16>,
-    /// Answered by another request's fetch, according to the answer.
+    /// The response reports that it was collapsed into another request's fetch.
     pub is_collapsed: bool,
-    /// No answer within the time limit.
-    pub is_late: bool,
-    /// Time since it was due.
-    pub took: Duration,
+    /// The request timed out.
+    pub timed_out: bool,
+    /// Latency from the scheduled time.
+    pub elapsed: Duration,
 }
 
-/// Sends a request from each of many clients, spread evenly over `over`, each on its own
+/// Sends a request from each of many clients, spread evenly over `duration`, each on its own
 /// connection. Client `n` uses server `n` and path `n`, modulo their numbers.
-pub async fn burst(
+pub async fn run_burst(
     endpoints: &[Endpoint],
     paths: &[PathAndQuery],
     clients: usize,
-    over: Duration,
+    duration: Duration,
     timeout: Duration,
 ) -> Result<Vec<ClientResult>, LoadError> {
-    let servers = servers(endpoints)?;
-    let mut asking = JoinSet::new();
-    let begun = Instant::now();
+    let servers = build_servers(endpoints)?;
+    let mut tasks = JoinSet::new();
+    let started_at = Instant::now();
     for ((number, server), path) in
         (0..clients).zip(servers.iter().cycle()).zip(paths.iter().cycle())
     {
         let mut client = Client::new(&server.endpoint, &server.host, timeout);
         let path = path.clone();
-        let due = begun + over.mul_f64(number as f64 / clients as f64);
-        asking.spawn(async move {
+        let due = started_at + duration.mul_f64(number as f64 / clients as f64);
+        tasks.spawn(async move {
             sleep_until(due).await;
             let outcome = client.get(&path).await;
-            let took = due.elapsed();
-            let is_late = matches!(outcome, Err(Failure::Timeout));
-            let answer = outcome.ok();
+            let elapsed = due.elapsed();
+            let timed_out = matches!(outcome, Err(RequestError::Timeout));
+            let response = outcome.ok();
             let is_collapsed =
-                answer.as_ref().is_some_and(|answer| matches!(answer.claim, Claim::Collapsed(_)));
-            let status = answer.map(|answer| answer.status.as_u16());
-            ClientResult { status, is_collapsed, is_late, took }
+                response.as_ref().is_some_and(|response| matches!(response.claim, CacheClaim::Collapsed(_)));
+            let status = response.map(|response| response.status.as_u16());
+            ClientResult { status, is_collapsed, timed_out, elapsed }
         });
     }
-    Ok(asking.join_all().await)
+    Ok(tasks.join_all().await)
 }
 
-/// `count` new paths, derived from `path`.
+/// `count` unique paths, derived from `path`.
 pub fn unique_paths(
     path: &PathAndQuery,
     seed: u64,
     count: usize,
 ) -> Result<Vec<PathAndQuery>, LoadError> {
-    (0..count as u64).map(|number| unique(path, seed, number)).collect()
+    (0..count as u64).map(|number| unique_path(path, seed, number)).collect()
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 //! There are three sources. A running origin lists its paths ([`list_origin`]); this is the
 //! default. Objects with a given number and sizes can be written to a trace file ([`write_trace`]),
 //! which an origin serves as `/o/1` to `/o/N`; the run then needs the same number and sizes.
-//! Objects of other traces, such as logs, are written in the same way ([`write_objects_of`]). For
+//! Objects of other traces, such as logs, are written in the same way ([`write_trace_objects`]). For
 //! any other server a text file can list the paths ([`read_paths`]).
 
 use std::collections::HashMap;
@@ -19,35 +19,35 @@ use meridian_origin_trace::path::path_of;
 use meridian_origin_trace::reader::Reader;
 use serde::{Deserialize, Serialize};
 
-use crate::client::fetch;
+use crate::client::fetch_admin;
 use crate::endpoint::Endpoint;
 use crate::error::LoadError;
-use crate::lifetimes::Lifetimes;
-use crate::options::Listed;
-use crate::sizes::Sizes;
+use crate::ttls::TtlDistribution;
+use crate::options::ListedObject;
+use crate::sizes::SizeDistribution;
 
-/// Size limit for a page of an origin's list.
-const LARGEST_PAGE: usize = 16 << 20;
+/// Max size of one page of an origin's path list.
+const MAX_PAGE_SIZE: usize = 16 << 20;
 
-/// Limit of listed objects: a few hundred megabytes of memory.
+/// Max listed objects: a few hundred megabytes of memory.
 const MAX_LISTED: usize = 2_000_000;
 
-/// Time limit for an admin listener.
+/// Timeout of a request to an admin listener.
 const ADMIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Writes a trace file with `count` numbered objects and `private` paths (see [`crate::mix`]).
-/// Without `lifetimes` the origin decides how long they are fresh.
+/// Without `ttls`, the origin chooses the TTLs.
 pub fn write_trace(
     file: &Path,
     count: NonZeroU64,
     private: u64,
-    sizes: &Sizes,
-    lifetimes: Option<&Lifetimes>,
+    sizes: &SizeDistribution,
+    ttls: Option<&TtlDistribution>,
 ) -> Result<(), LoadError> {
     let row = |key, number| Object {
         key,
-        size: sizes.of(number),
-        lifetime: lifetimes.map(|lifetimes| lifetimes.of(number)),
+        size: sizes.size_for(number),
+        lifetime: ttls.map(|ttls| ttls.ttl_for(number)),
     };
     let numbered = (1..=count.get()).map(|number| row(number.to_string(), number));
     let private = (1..=private).map(|number| row(format!("/private/{number}"), number));
@@ -56,7 +56,7 @@ pub fn write_trace(
 
 /// Writes the objects of any trace, so that an origin can serve them, and returns their number.
 /// Uses the largest known size of an object, or the average if there is none.
-pub fn write_objects_of(trace: &Path, file: &Path) -> Result<u64, LoadError> {
+pub fn write_trace_objects(trace: &Path, file: &Path) -> Result<u64, LoadError> {
     let mut reader = Reader::open(trace)?;
     let mut sizes: HashMap<String, Option<u64>> = HashMap::new();
     while let Some(row) = reader.next_row()? {
@@ -66,7 +66,7 @@ pub fn write_objects_of(trace: &Path, file: &Path) -> Result<u64, LoadError> {
     }
     let known = sizes.values().flatten();
     let (count, sum) = known.fold((0_u64, 0_u64), |(count, sum), size| (count + 1, sum + size));
-    let mean = sum.checked_div(count).unwrap_or(USUAL_SIZE);
+    let mean = sum.checked_div(count).unwrap_or(DEFAULT_SIZE);
     let row = |(key, size): (String, Option<u64>)| Object {
         key,
         size: size.unwrap_or(mean),
@@ -74,25 +74,25 @@ pub fn write_objects_of(trace: &Path, file: &Path) -> Result<u64, LoadError> {
     };
     let mut objects: Vec<Object> = sizes.into_iter().map(row).collect();
     objects.sort_unstable_by(|a, b| a.key.cmp(&b.key));
-    let found = objects.len() as u64;
+    let written = objects.len() as u64;
     write_rows(file, objects.into_iter())?;
-    Ok(found)
+    Ok(written)
 }
 
-/// For traces without sizes: the median of the web.
-const USUAL_SIZE: u64 = 13 << 10;
+/// Object size for traces without sizes: the median of the web.
+const DEFAULT_SIZE: u64 = 13 << 10;
 
-/// An object in the file for an origin.
+/// A row of the trace file that an origin serves.
 #[derive(Serialize)]
 struct Object {
     key: String,
     size: u64,
-    /// In seconds.
+    /// TTL in seconds.
     lifetime: Option<u64>,
 }
 
 fn write_rows(file: &Path, objects: impl Iterator<Item = Object>) -> Result<(), LoadError> {
-    let failed = |source| LoadError::File { verb: "write", file: file.into(), source };
+    let to_error = |source| LoadError::File { verb: "write", file: file.into(), source };
     let write = || -> io::Result<()> {
         let mut out = csv::Writer::from_writer(BufWriter::new(File::create(file)?));
         for object in objects {
@@ -101,26 +101,26 @@ fn write_rows(file: &Path, objects: impl Iterator<Item = Object>) -> Result<(), 
         let out = out.into_inner().map_err(|error| error.into_error())?;
         out.into_inner().map_err(io::IntoInnerError::into_error)?.sync_all()
     };
-    write().map_err(failed)
+    write().map_err(to_error)
 }
 
 /// Reads a list of paths: one per line, without sizes. Skips empty lines and those that begin with
 /// `#`.
-pub fn read_paths(file: &Path) -> Result<Vec<Listed>, LoadError> {
-    let failed = |source| LoadError::File { verb: "read", file: file.into(), source };
-    let mut found = Vec::new();
-    let text = File::open(file).and_then(decode_utf8).map_err(failed)?;
+pub fn read_paths(file: &Path) -> Result<Vec<ListedObject>, LoadError> {
+    let to_error = |source| LoadError::File { verb: "read", file: file.into(), source };
+    let mut paths = Vec::new();
+    let text = File::open(file).and_then(decode_utf8).map_err(to_error)?;
     for (number, line) in (1..).zip(text.lines()) {
-        let line = line.map_err(failed)?;
+        let line = line.map_err(to_error)?;
         let line = line.trim();
         if line.is_empty() || line.starts_with('#') {
             continue;
         }
         let path = path_of(line);
-        let broken = |rule| LoadError::Paths { file: file.into(), line: number, rule };
-        found.push(Listed { path: path.map_err(broken)?, size: None });
+        let line_error = |rule| LoadError::Paths { file: file.into(), line: number, rule };
+        paths.push(ListedObject { path: path.map_err(line_error)?, size: None });
     }
-    Ok(found)
+    Ok(paths)
 }
 
 /// A page of `GET /v1/paths`.
@@ -140,25 +140,25 @@ struct Entry {
 }
 
 /// Reads the list of paths from the admin listener of an origin, up to two million.
-pub async fn list_origin(origin: &Endpoint) -> Result<Vec<Listed>, LoadError> {
+pub async fn list_origin(origin: &Endpoint) -> Result<Vec<ListedObject>, LoadError> {
     let what = "the list of what the origin serves";
-    let failed = |reason: String| LoadError::Admin { what, url: origin.clone(), reason };
-    let mut found = Vec::new();
+    let to_error = |reason: String| LoadError::Admin { what, url: origin.clone(), reason };
+    let mut paths = Vec::new();
     let mut path = PathAndQuery::from_static("/v1/paths");
     loop {
-        let body = fetch(origin, &path, LARGEST_PAGE, ADMIN_TIMEOUT).await.map_err(failed)?;
+        let body = fetch_admin(origin, &path, MAX_PAGE_SIZE, ADMIN_TIMEOUT).await.map_err(to_error)?;
         let page: Page =
-            serde_json::from_slice(&body).map_err(|error| failed(error.to_string()))?;
-        let more = !page.paths.is_empty();
+            serde_json::from_slice(&body).map_err(|error| to_error(error.to_string()))?;
+        let has_more = !page.paths.is_empty();
         for Entry { path, size } in page.paths {
-            found.push(Listed { path: path_of(&path).map_err(failed)?, size });
+            paths.push(ListedObject { path: path_of(&path).map_err(to_error)?, size });
         }
-        let Some(next) = page.next.filter(|_| more && found.len() < MAX_LISTED) else {
-            found.truncate(MAX_LISTED);
-            return Ok(found);
+        let Some(next) = page.next.filter(|_| has_more && paths.len() < MAX_LISTED) else {
+            paths.truncate(MAX_LISTED);
+            return Ok(paths);
         };
         let after = format!("/v1/paths?after={next}");
-        path = PathAndQuery::try_from(after).map_err(|error| failed(error.to_string()))?;
+        path = PathAndQuery::try_from(after).map_err(|error| to_error(error.to_string()))?;
     }
 }
 
@@ -169,14 +169,14 @@ mod tests {
 
     use meridian_origin_trace::reader::Reader;
 
-    use super::{read_paths, write_objects_of, write_trace};
-    use crate::sizes::Sizes;
+    use super::{read_paths, write_trace_objects, write_trace};
+    use crate::sizes::SizeDistribution;
 
     #[test]
     fn written_traces_keep_their_sizes() {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("objects.csv");
-        let sizes: Sizes = "lognormal:median=13KiB,p99=270KiB".parse().unwrap();
+        let sizes: SizeDistribution = "lognormal:median=13KiB,p99=270KiB".parse().unwrap();
         let lifetimes = "30s=1,1h=3".parse().unwrap();
         write_trace(&file, NonZeroU64::new(100).unwrap(), 1, &sizes, Some(&lifetimes)).unwrap();
 
@@ -184,7 +184,7 @@ mod tests {
         for number in 1..=100 {
             let row = reader.next_row().unwrap().unwrap();
             assert_eq!(row.path.as_str(), format!("/o/{number}"));
-            assert_eq!(row.size, Some(sizes.of(number)));
+            assert_eq!(row.size, Some(sizes.size_for(number)));
         }
         assert_eq!(reader.next_row().unwrap().unwrap().path, "/private/1");
         assert!(reader.next_row().unwrap().is_none());
@@ -199,7 +199,7 @@ mod tests {
                 format!("h - - [10/Oct/2000:13:55:36 -0700] \"GET {path} HTTP/1.1\" 200 {sent}\n")
             });
         std::fs::write(&log, lines.concat()).unwrap();
-        assert_eq!(write_objects_of(&log, &file).unwrap(), 3);
+        assert_eq!(write_trace_objects(&log, &file).unwrap(), 3);
         let text = std::fs::read_to_string(&file).unwrap();
         assert_eq!(text, "key,size,lifetime\n\"/a,1\",30,\n/b,20,\n/c,25,\n");
     }

@@ -14,9 +14,9 @@ use meridian_control_tls::roots;
 #[derive(Debug, Clone)]
 pub struct Endpoint {
     address: String,
-    /// For `https`.
+    /// The TLS connector, for `https`.
     tls: Option<Connector>,
-    /// The `Authorization` for an admin listener that answers 401.
+    /// The `Authorization` value to send after a 401 from an admin listener.
     pub(crate) credentials: Option<Box<HeaderValue>>,
 }
 
@@ -36,26 +36,26 @@ impl Endpoint {
 
     /// Sends `token` if this admin listener requires one.
     #[must_use]
-    pub fn when_challenged(self, token: Option<&str>) -> Self {
+    pub fn with_token(self, token: Option<&str>) -> Self {
         let mut credentials = token.and_then(|token| format!("Bearer {token}").parse().ok());
         credentials.iter_mut().for_each(|value: &mut HeaderValue| value.set_sensitive(true));
         Self { credentials: credentials.map(Box::new), ..self }
     }
 
-    /// What its connections become TLS by, if it has `https`.
+    /// The TLS connector, if the scheme is `https`.
     pub(crate) fn tls(&self) -> Option<&Connector> {
         self.tls.as_ref()
     }
 
-    /// Has an `https` server prove itself by the authorities in `file`, not by those that this machine trusts.
+    /// Verifies an `https` server against the CA certificates in `file` instead of the system's.
     ///
     /// # Errors
-    /// If there are none.
-    pub fn trusting(self, file: &Path) -> Result<Self, String> {
+    /// If the file has no usable certificate.
+    pub fn with_ca_file(self, file: &Path) -> Result<Self, String> {
         if self.tls.is_none() {
             return Ok(self);
         }
-        let tls = connector(&self.address, Some(file));
+        let tls = build_connector(&self.address, Some(file));
         let tls = tls.map_err(|error| format!("--ca {}: {error}", file.display()))?;
         Ok(Self { tls: Some(tls), ..self })
     }
@@ -78,7 +78,7 @@ impl FromStr for Endpoint {
             return Err(format!("{text:?} has no host"));
         };
         let address = format!("{host}:{}", uri.port_u16().unwrap_or(port));
-        let tls = is_https.then(|| connector(&address, None)).transpose();
+        let tls = is_https.then(|| build_connector(&address, None)).transpose();
         Ok(Self {
             tls: tls.map_err(|error| format!("{text:?}: {error}"))?,
             address,
@@ -87,9 +87,9 @@ impl FromStr for Endpoint {
     }
 }
 
-/// Makes connections to `address` ones of TLS, with HTTP/2 if the server has it.
-fn connector(address: &str, authorities: Option<&Path>) -> Result<Connector, TlsError> {
-    let roots = authorities.map_or_else(roots::system_roots, roots::from_file)?;
+/// Builds a TLS connector for `address` that offers HTTP/2.
+fn build_connector(address: &str, ca_file: Option<&Path>) -> Result<Connector, TlsError> {
+    let roots = ca_file.map_or_else(roots::system_roots, roots::from_file)?;
     let host = address.rsplit_once(':').map_or(address, |(host, _port)| host);
     Connector::new(for_origins(roots, None, true)?, host)
 }

@@ -1,4 +1,4 @@
-//! Why a run is impossible. Errors of single requests are counted instead.
+//! Errors that abort a run. Errors of single requests are counted instead.
 
 use std::io;
 use std::path::PathBuf;
@@ -9,7 +9,7 @@ use tokio::task::JoinError;
 
 use crate::endpoint::Endpoint;
 
-/// Why a run is impossible, or a file could not be written.
+/// An error that aborts a run, or a file error.
 #[derive(Debug, thiserror::Error)]
 pub enum LoadError {
     /// The options are contradictory.
@@ -31,7 +31,7 @@ pub enum LoadError {
         /// Error of the operating system.
         source: io::Error,
     },
-    /// An admin listener sent no usable answer.
+    /// An admin listener sent no usable response.
     #[error("cannot read {what} from {url}: {reason}")]
     Admin {
         /// What was requested.
@@ -61,7 +61,7 @@ pub enum LoadError {
         /// The violated rule, with the value.
         rule: String,
     },
-    /// The system provides no timer.
+    /// A timer could not be created.
     #[error("cannot create a timer for each connection")]
     Timer(#[source] io::Error),
     /// A task panicked.

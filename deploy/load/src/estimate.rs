@@ -4,44 +4,44 @@
 use meridian_control_wire::edge_status::EdgeStatus;
 use serde::{Deserialize, Serialize};
 
-use crate::counts::edge_status;
+use crate::upstream_counts::fetch_edge_status;
 use crate::options::Options;
 
 /// Estimated hit ratios for multiples of the current size.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub struct Estimate {
-    /// Half of it.
+    /// With half the size.
     pub half: f64,
-    /// Twice as much.
+    /// With twice the size.
     pub twice: f64,
-    /// Four times as much.
+    /// With four times the size.
     pub four_times: f64,
 }
 
 /// The averages of all edges for their memory and for their disks; `None` if one of them has no
 /// estimate.
-pub(crate) async fn estimates(options: &Options) -> [Option<Estimate>; 2] {
-    let mut all = Vec::new();
+pub(crate) async fn fetch_estimates(options: &Options) -> [Option<Estimate>; 2] {
+    let mut statuses = Vec::new();
     for edge in options.regions.iter().flat_map(|region| &region.edges) {
         let Some(admin) = &edge.admin else { return [None; 2] };
-        let Ok(status) = edge_status(admin).await else { return [None; 2] };
-        all.push(status);
+        let Ok(status) = fetch_edge_status(admin).await else { return [None; 2] };
+        statuses.push(status);
     }
-    let of_memory = |edge: &EdgeStatus, times: f64| {
-        let found = edge.hit_ratio_estimates.iter().find(|one| one.memory == times);
-        found.map(|one| one.hit_ratio)
+    let for_memory = |edge: &EdgeStatus, factor: f64| {
+        let found = edge.hit_ratio_estimates.iter().find(|entry| entry.memory == factor);
+        found.map(|entry| entry.hit_ratio)
     };
-    let of_disk = |edge: &EdgeStatus, times: f64| {
-        let found = edge.disk_hit_ratio_estimates.iter().find(|one| one.disk == times);
-        found.map(|one| one.hit_ratio)
+    let for_disk = |edge: &EdgeStatus, factor: f64| {
+        let found = edge.disk_hit_ratio_estimates.iter().find(|entry| entry.disk == factor);
+        found.map(|entry| entry.hit_ratio)
     };
-    [average(&all, of_memory), average(&all, of_disk)]
+    [average(&statuses, for_memory), average(&statuses, for_disk)]
 }
 
-fn average(edges: &[EdgeStatus], of: impl Fn(&EdgeStatus, f64) -> Option<f64>) -> Option<Estimate> {
+fn average(edges: &[EdgeStatus], get: impl Fn(&EdgeStatus, f64) -> Option<f64>) -> Option<Estimate> {
     let times = |times: f64| -> Option<f64> {
-        let all: Option<Vec<f64>> = edges.iter().map(|edge| of(edge, times)).collect();
-        all.map(|all| all.iter().sum::<f64>() / edges.len() as f64)
+        let ratios: Option<Vec<f64>> = edges.iter().map(|edge| get(edge, times)).collect();
+        ratios.map(|ratios| ratios.iter().sum::<f64>() / edges.len() as f64)
     };
     Some(Estimate { half: times(0.5)?, twice: times(2.0)?, four_times: times(4.0)? })
 }

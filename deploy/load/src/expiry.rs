@@ -1,29 +1,29 @@
-//! Adds TTLs to a simulated cache: a request is a hit if its object is stored and still fresh.
+//! Adds TTLs to a simulated cache: a request is a hit if its object is cached and still fresh.
 //!
 //! # Invariants
-//! - As at an edge, an expired object stays stored and is revalidated. So TTLs never change what a
+//! - As at an edge, an expired object stays cached and is revalidated. So TTLs never change what a
 //!   policy evicts.
 //! - Objects do not change: a revalidation is a request to the origin, but transfers no body.
 
 use crate::policies::cache::Cache;
 
-/// How a cache may reuse an object. Times are in seconds.
+/// The cacheability and TTL of an object. Times are in seconds.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub(crate) struct Reuse {
+pub(crate) struct Freshness {
     pub(crate) is_cacheable: bool,
     pub(crate) ttl: f64,
     pub(crate) stale_while_revalidate: f64,
 }
 
-impl Reuse {
+impl Freshness {
     pub(crate) const FOREVER: Self =
         Self { is_cacheable: true, ttl: f64::INFINITY, stale_while_revalidate: 0.0 };
     pub(crate) const NEVER: Self = Self { is_cacheable: false, ..Self::FOREVER };
 }
 
-/// What a cache does with a request.
+/// The outcome of a simulated request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Outcome {
+pub(crate) enum CacheOutcome {
     Hit,
     /// Expired, and served while the cache revalidates it.
     Stale,
@@ -35,40 +35,40 @@ pub(crate) enum Outcome {
     Uncacheable,
 }
 
-/// A cache that knows the age of its objects.
+/// A cache that tracks the age of its objects.
 pub(crate) struct ExpiringCache<'a> {
     cache: Box<dyn Cache + 'a>,
-    reuse: &'a [Reuse],
-    /// When the origin last sent or confirmed each object.
-    fetched: Vec<Option<f64>>,
+    freshness: &'a [Freshness],
+    /// When the origin last sent or revalidated each object.
+    fetched_at: Vec<Option<f64>>,
 }
 
 impl<'a> ExpiringCache<'a> {
-    pub(crate) fn new(cache: Box<dyn Cache + 'a>, reuse: &'a [Reuse]) -> Self {
-        Self { cache, reuse, fetched: vec![None; reuse.len()] }
+    pub(crate) fn new(cache: Box<dyn Cache + 'a>, freshness: &'a [Freshness]) -> Self {
+        Self { cache, freshness, fetched_at: vec![None; freshness.len()] }
     }
 
-    pub(crate) fn request(&mut self, object: u32, now: f64) -> Outcome {
-        let reuse = self.reuse.get(object as usize).filter(|reuse| reuse.is_cacheable);
-        let Some((reuse, fetched)) = reuse.zip(self.fetched.get_mut(object as usize)) else {
-            return Outcome::Uncacheable;
+    pub(crate) fn request(&mut self, object: u32, now: f64) -> CacheOutcome {
+        let freshness = self.freshness.get(object as usize).filter(|freshness| freshness.is_cacheable);
+        let Some((freshness, fetched_at)) = freshness.zip(self.fetched_at.get_mut(object as usize)) else {
+            return CacheOutcome::Uncacheable;
         };
-        let is_stored = self.cache.ask(object);
-        let outcome = match fetched.map(|fetched| now - fetched) {
-            None => Outcome::First,
-            Some(_) if !is_stored => Outcome::Evicted,
-            Some(age) if age < reuse.ttl => return Outcome::Hit,
-            Some(age) if age < reuse.ttl + reuse.stale_while_revalidate => Outcome::Stale,
-            Some(_) => Outcome::Expired,
+        let is_cached = self.cache.access(object);
+        let outcome = match fetched_at.map(|fetched_at| now - fetched_at) {
+            None => CacheOutcome::First,
+            Some(_) if !is_cached => CacheOutcome::Evicted,
+            Some(age) if age < freshness.ttl => return CacheOutcome::Hit,
+            Some(age) if age < freshness.ttl + freshness.stale_while_revalidate => CacheOutcome::Stale,
+            Some(_) => CacheOutcome::Expired,
         };
-        *fetched = Some(now);
+        *fetched_at = Some(now);
         outcome
     }
 
     /// Gives an object the age that it has at `shield`, as the `Age` header does.
     pub(crate) fn copy_age(&mut self, shield: &Self, object: u32) {
-        let at = object as usize;
-        if let Some((own, theirs)) = self.fetched.get_mut(at).zip(shield.fetched.get(at)) {
+        let index = object as usize;
+        if let Some((own, theirs)) = self.fetched_at.get_mut(index).zip(shield.fetched_at.get(index)) {
             *own = *theirs;
         }
     }
@@ -76,15 +76,15 @@ impl<'a> ExpiringCache<'a> {
 
 #[cfg(test)]
 mod tests {
-    use super::Outcome::{Evicted, Expired, First, Hit, Stale, Uncacheable};
-    use super::{ExpiringCache, Reuse};
+    use super::CacheOutcome::{Evicted, Expired, First, Hit, Stale, Uncacheable};
+    use super::{ExpiringCache, Freshness};
     use crate::policies::Policy;
 
     #[test]
     fn each_request_has_one_outcome() {
-        let minute = Reuse { ttl: 60.0, stale_while_revalidate: 10.0, ..Reuse::FOREVER };
-        let reuse = [minute, Reuse::NEVER, Reuse::FOREVER];
-        let mut cache = ExpiringCache::new(Policy::Lru.cache(1, &[1; 3]), &reuse);
+        let minute = Freshness { ttl: 60.0, stale_while_revalidate: 10.0, ..Freshness::FOREVER };
+        let reuse = [minute, Freshness::NEVER, Freshness::FOREVER];
+        let mut cache = ExpiringCache::new(Policy::Lru.build_cache(1, &[1; 3]), &reuse);
         let rows = [
             (0, 0.0, First),
             (1, 1.0, Uncacheable),

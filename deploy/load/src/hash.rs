@@ -1,4 +1,4 @@
-//! Hashes of values.
+//! A deterministic hash function.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 

@@ -4,7 +4,7 @@
 //! # Invariants
 //! - Data is passed on as it arrives. Only heads and chunk sizes are buffered until they are
 //!   complete, within the limits of the codec.
-//! - An answer is complete, or an error is returned: the announced length is checked.
+//! - A truncated response is an error: the declared length is checked.
 
 use std::future::poll_fn;
 use std::io;
@@ -20,72 +20,72 @@ use meridian_control_node::http1::limits::HeadLimits;
 use meridian_control_node::stream::Stream;
 use tokio::io::{AsyncRead as _, AsyncWriteExt as _, ReadBuf};
 
-use crate::cache_status::Claimed;
+use crate::cache_status::CacheStatus;
 
 /// Size of the read buffer.
-const ROOM: usize = 64 << 10;
+const BUFFER_SIZE: usize = 64 << 10;
 const LIMITS: HeadLimits = HeadLimits { headers: 128, bytes: 64 << 10 };
 
 /// An open connection.
 pub(crate) struct Connection {
     stream: Stream,
-    /// It has answered before and is still usable.
-    served: bool,
+    /// The connection has completed a response and can be reused.
+    is_reusable: bool,
 }
 
-/// The head of an answer.
+/// The parsed head of a response.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Head {
+pub(crate) struct ResponseHead {
     pub(crate) status: StatusCode,
-    pub(crate) claimed: Claimed,
+    pub(crate) cache_status: CacheStatus,
     /// The connection can be reused.
-    goes_on: bool,
+    keep_alive: bool,
 }
 
-/// Why an answer is incomplete.
+/// Why a response is incomplete.
 #[derive(Debug)]
-pub(crate) enum Broken {
-    /// The server closed an idle connection without answering, so the request can be repeated (RFC
+pub(crate) enum SendError {
+    /// The server closed an idle connection without responding, so the request can be retried (RFC
     /// 9112 §9.3.1).
-    Idle,
+    IdleClosed,
     Other(io::Error),
 }
 
 impl Connection {
     pub(crate) const fn new(stream: Stream) -> Self {
-        Self { stream, served: false }
+        Self { stream, is_reusable: false }
     }
 
-    /// Whether another request can be sent: the last answer allowed it, and nothing has arrived
-    /// since.
-    pub(crate) fn is_free(&mut self) -> bool {
-        self.served && self.stream.is_idle()
+    /// Whether another request can be sent: the last response allowed keep-alive, and nothing has
+    /// arrived since.
+    pub(crate) fn is_idle(&mut self) -> bool {
+        self.is_reusable && self.stream.is_idle()
     }
 
-    /// Sends `request`, which has no body and is not a `HEAD`, and passes the body of the answer to
-    /// `body`, whose errors end the call. After an error or a cancelled call the connection is
+    /// Sends `request`, which has no body and is not a `HEAD`, and passes the response body to
+    /// `on_chunk`, whose errors end the call. After an error or a cancelled call the connection is
     /// unusable.
-    pub(crate) async fn ask(
+    pub(crate) async fn send_request(
         &mut self,
         request: &[u8],
-        mut body: impl FnMut(&[u8]) -> io::Result<()>,
-    ) -> Result<Head, Broken> {
-        let served = std::mem::take(&mut self.served);
-        let mut answer = Answer::default();
+        mut on_chunk: impl FnMut(&[u8]) -> io::Result<()>,
+    ) -> Result<ResponseHead, SendError> {
+        let is_reused = std::mem::take(&mut self.is_reusable);
+        let mut parser = ResponseParser::default();
         let sent = async {
             self.stream.write_all(request).await?;
-            self.stream.flush().await // TLS keeps a part of what it takes
+            self.stream.flush().await // TLS buffers a part of what is written
         };
         let outcome = match sent.await {
             Ok(()) => {
                 poll_fn(|context| {
                     loop {
-                        let mut room = [const { MaybeUninit::uninit() }; ROOM];
-                        let mut into = ReadBuf::uninit(&mut room);
-                        ready!(Pin::new(&mut self.stream).poll_read(context, &mut into))?;
-                        let step = match into.filled() {
-                            [] => answer.ended().map(ControlFlow::Break),
-                            came => answer.take(came, &mut body),
+                        let mut storage = [const { MaybeUninit::uninit() }; BUFFER_SIZE];
+                        let mut buffer = ReadBuf::uninit(&mut storage);
+                        ready!(Pin::new(&mut self.stream).poll_read(context, &mut buffer))?;
+                        let step = match buffer.filled() {
+                            [] => parser.finish().map(ControlFlow::Break),
+                            received => parser.feed(received, &mut on_chunk),
                         };
                         if let ControlFlow::Break(head) = step? {
                             return std::task::Poll::Ready(Ok(head));
@@ -98,58 +98,58 @@ impl Connection {
         };
         match outcome {
             Ok(head) => {
-                self.served = head.goes_on;
+                self.is_reusable = head.keep_alive;
                 Ok(head)
             }
-            Err(error) if served && !answer.came && is_end(&error) => Err(Broken::Idle),
-            Err(error) => Err(Broken::Other(error)),
+            Err(error) if is_reused && !parser.has_data && is_closed(&error) => Err(SendError::IdleClosed),
+            Err(error) => Err(SendError::Other(error)),
         }
     }
 }
 
-fn is_end(error: &io::Error) -> bool {
+fn is_closed(error: &io::Error) -> bool {
     use io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
     matches!(error.kind(), BrokenPipe | ConnectionReset | UnexpectedEof)
 }
 
-/// An answer that is arriving.
+/// Parses a response incrementally.
 #[derive(Default)]
-struct Answer {
+struct ResponseParser {
     /// Some bytes have arrived.
-    came: bool,
+    has_data: bool,
     /// Buffered bytes of an incomplete element.
-    kept: Vec<u8>,
+    pending: Vec<u8>,
     /// The final head, and the state of its body.
-    head: Option<(Head, BodyDecoder)>,
+    head: Option<(ResponseHead, BodyDecoder)>,
 }
 
-impl Answer {
-    /// Processes received bytes; returns the head when the answer is complete.
-    fn take(
+impl ResponseParser {
+    /// Processes received bytes; returns the head when the response is complete.
+    fn feed(
         &mut self,
-        came: &[u8],
-        body: &mut impl FnMut(&[u8]) -> io::Result<()>,
-    ) -> io::Result<ControlFlow<Head>> {
-        self.came = true;
-        let mut kept = std::mem::take(&mut self.kept);
-        if !kept.is_empty() {
-            kept.extend_from_slice(came);
+        received: &[u8],
+        on_chunk: &mut impl FnMut(&[u8]) -> io::Result<()>,
+    ) -> io::Result<ControlFlow<ResponseHead>> {
+        self.has_data = true;
+        let mut pending = std::mem::take(&mut self.pending);
+        if !pending.is_empty() {
+            pending.extend_from_slice(received);
         }
-        let mut left = if kept.is_empty() { came } else { &kept };
-        while let Some(used) = self.parse_next(left, body)? {
-            left = left.get(used..).unwrap_or_default();
+        let mut rest = if pending.is_empty() { received } else { &pending };
+        while let Some(used) = self.parse_next(rest, on_chunk)? {
+            rest = rest.get(used..).unwrap_or_default();
             if let Some((head, _)) = self.head.take_if(|(_, decoder)| decoder.is_complete()) {
                 // Unexpected bytes make the connection unusable.
-                let goes_on = head.goes_on && left.is_empty();
-                return Ok(ControlFlow::Break(Head { goes_on, ..head }));
+                let keep_alive = head.keep_alive && rest.is_empty();
+                return Ok(ControlFlow::Break(ResponseHead { keep_alive, ..head }));
             }
         }
-        self.kept = left.to_vec();
+        self.pending = rest.to_vec();
         Ok(ControlFlow::Continue(()))
     }
 
-    /// The connection has ended; returns the head if that completes the answer.
-    fn ended(&mut self) -> io::Result<Head> {
+    /// Handles the end of the connection; returns the head if that completes the response.
+    fn finish(&mut self) -> io::Result<ResponseHead> {
         let head = self.head.take_if(|(_, decoder)| decoder.handle_eof());
         head.map(|(head, _)| head).ok_or_else(|| io::ErrorKind::UnexpectedEof.into())
     }
@@ -158,33 +158,33 @@ impl Answer {
     fn parse_next(
         &mut self,
         input: &[u8],
-        body: &mut impl FnMut(&[u8]) -> io::Result<()>,
+        on_chunk: &mut impl FnMut(&[u8]) -> io::Result<()>,
     ) -> io::Result<Option<usize>> {
         if let Some((_, decoder)) = &mut self.head {
             let part = decoder.decode(input).map_err(malformed)?;
             if let Some((Part::Data, length)) = part {
-                body(input.get(..length).unwrap_or_default())?;
+                on_chunk(input.get(..length).unwrap_or_default())?;
             }
             return Ok(part.map(|(_, length)| length));
         }
         let head = parse_head(input, false, LIMITS, |raw| {
             let values = |name| raw.list_values(name).flat_map(str::from_utf8);
-            Ok((raw.status, Claimed::of(raw.status, values)))
+            Ok((raw.status, CacheStatus::from_headers(raw.status, values)))
         });
         let Some(head) = head.map_err(malformed)? else { return Ok(None) };
-        let (status, claimed) = head.response;
+        let (status, cache_status) = head.response;
         if status == StatusCode::SWITCHING_PROTOCOLS {
             return Err(malformed("unexpected protocol switch"));
         }
         if !status.is_informational() {
-            self.head = Some((Head { status, claimed, goes_on: !head.must_close }, head.decoder));
+            self.head = Some((ResponseHead { status, cache_status, keep_alive: !head.must_close }, head.decoder));
         }
         Ok(Some(head.length))
     }
 }
 
-fn malformed(why: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, why)
+fn malformed(cause: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, cause)
 }
 
 #[cfg(test)]
@@ -195,13 +195,13 @@ mod tests {
     use tokio::task::JoinSet;
 
     use super::*;
-    use crate::cache_status::Claim;
+    use crate::cache_status::CacheClaim;
 
     /// Reads an answer in parts of this size; returns the result and the length of the body.
-    fn read(bytes: &[u8], each: usize) -> (Option<io::Result<Head>>, Vec<u8>) {
-        let (mut answer, mut body) = (Answer::default(), Vec::new());
+    fn read(bytes: &[u8], each: usize) -> (Option<io::Result<ResponseHead>>, Vec<u8>) {
+        let (mut answer, mut body) = (ResponseParser::default(), Vec::new());
         for part in bytes.chunks(each) {
-            match answer.take(part, &mut |part: &[u8]| {
+            match answer.feed(part, &mut |part: &[u8]| {
                 body.extend_from_slice(part);
                 Ok(())
             }) {
@@ -210,7 +210,7 @@ mod tests {
                 Err(error) => return (Some(Err(error)), body),
             }
         }
-        (answer.ended().ok().map(Ok), body)
+        (answer.finish().ok().map(Ok), body)
     }
 
     #[test]
@@ -252,16 +252,16 @@ mod tests {
             for each in [1, 2, 7, answer.len()] {
                 let (found, body) = read(answer.as_bytes(), each);
                 let found =
-                    found.map(|head| (String::from_utf8(body).unwrap(), head.unwrap().goes_on));
+                    found.map(|head| (String::from_utf8(body).unwrap(), head.unwrap().keep_alive));
                 let want = want.map(|(body, goes_on)| (body.to_owned(), goes_on));
                 assert_eq!(found, want, "{answer:?} in parts of {each}");
             }
         }
         assert!(
-            !read(b"HTTP/1.0 200 OK\r\nContent-Length: 0\r\n\r\n", 99).0.unwrap().unwrap().goes_on
+            !read(b"HTTP/1.0 200 OK\r\nContent-Length: 0\r\n\r\n", 99).0.unwrap().unwrap().keep_alive
         );
         let more = b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\nwhat nobody asked for";
-        assert!(!read(more, 99).0.unwrap().unwrap().goes_on);
+        assert!(!read(more, 99).0.unwrap().unwrap().keep_alive);
     }
 
     #[test]
@@ -286,14 +286,14 @@ mod tests {
     #[test]
     fn heads_tell_the_source_of_an_answer() {
         for (field, claim) in [
-            ("Cache-Status: shield; fwd=miss\r\ncache-status: a; hit", Claim::Hit),
-            ("X-Cache: HIT", Claim::Hit),
-            ("X-Other: hit", Claim::Nothing),
+            ("Cache-Status: shield; fwd=miss\r\ncache-status: a; hit", CacheClaim::Hit),
+            ("X-Cache: HIT", CacheClaim::Hit),
+            ("X-Other: hit", CacheClaim::Unknown),
         ] {
             let answer = format!("HTTP/1.1 204 No Content\r\n{field}\r\n\r\n");
             let head = read(answer.as_bytes(), 99).0.unwrap().unwrap();
             assert_eq!(
-                (head.status, head.claimed.claim),
+                (head.status, head.cache_status.claim),
                 (StatusCode::NO_CONTENT, claim),
                 "{field}"
             );
@@ -339,15 +339,15 @@ mod tests {
         for (answers, is_idle) in [(0, false), (1, true), (1, false), (1, false), (1, false)] {
             let mut client =
                 Connection::new(Stream::Plain(TcpStream::connect(address).await.unwrap()));
-            assert!(!client.is_free(), "it has not served yet");
+            assert!(!client.is_idle(), "it has not served yet");
             for _ in 0..answers {
-                client.ask(b"ask!", |_| Ok(())).await.unwrap();
-                assert!(client.is_free());
+                client.send_request(b"ask!", |_| Ok(())).await.unwrap();
+                assert!(client.is_idle());
             }
-            let error = client.ask(b"ask!", |_| Ok(())).await.unwrap_err();
-            assert_eq!(matches!(error, Broken::Idle), is_idle, "{error:?}");
+            let error = client.send_request(b"ask!", |_| Ok(())).await.unwrap_err();
+            assert_eq!(matches!(error, SendError::IdleClosed), is_idle, "{error:?}");
             closed.recv().await.unwrap();
-            assert!(!client.is_free());
+            assert!(!client.is_idle());
         }
     }
 }

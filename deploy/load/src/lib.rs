@@ -3,21 +3,21 @@
 //! which share reached the origin, what the edges claimed, and what a simulation predicts.
 //!
 //! Modules in reading order:
-//! - [`options`] parameters of a run; [`endpoint`], [`sizes`], [`lifetimes`], [`spread`], [`mix`]
+//! - [`options`] parameters of a run; [`endpoint`], [`sizes`], [`ttls`], [`region_shares`], [`mix`]
 //!   their values
 //! - [`catalogue`] the available objects: trace files for origins, and lists from running origins
-//! - `place` assigns regions and edges; `schedule` sets the times;
-//!   `workload` creates the stream of requests; `feed` distributes it to connections
-//! - `client` a connection; [`cache_status`] interprets answers; `tally` counts them; [`timeline`] the course of a run
-//! - `drive` runs all connections; `counts` reads the origin's counters, `watch` follows them;
+//! - `placement` assigns regions and edges; `schedule` sets the times;
+//!   `workload` creates the stream of requests; `job_queue` distributes it to connections
+//! - `client` a connection; [`cache_status`] interprets answers; `counters` counts them; [`timeline`] the course of a run
+//! - `workers` runs all connections; `upstream_counts` reads the origin's counters, `origin_series` follows them;
 //!   [`run`](mod@run) a complete run; `summary` computes its report
 //! - [`report`] the figures; [`table`] with [`columns`] prints them; [`compare`](mod@compare) compares two reports
 //! - [`plan`](mod@plan) simulates a trace with other stores, without a network: `requests` as
-//!   numbers, [`policies`] of eviction, `expiry` by TTL, `curves` over memory, `tiers` of stores; [`predict`] does
+//!   numbers, [`policies`] of eviction, `expiry` by TTL, `simulated_cache` over memory, `tiers` of stores; [`predict`] does
 //!   this for a run
 //! - [`estimate`] the edges' own estimates for other memory sizes
 //! - [`page`] HTML pages with plots; [`machine`] describes the machine
-//! - [`arrivals`] requests at a fixed rate or all at once, for the demos; [`seen`] their results
+//! - [`arrivals`] requests at a fixed rate or all at once, for the demos; [`client_stats`] their results
 //!
 //! Absent on purpose: the edge's own packages, because only what crosses the sockets is measured;
 //! and printing, which callers do.
@@ -36,22 +36,22 @@ pub mod catalogue;
 mod client;
 pub mod columns;
 pub mod compare;
-mod counts;
-mod curves;
-mod drive;
+mod upstream_counts;
+mod simulated_cache;
+mod workers;
 pub mod endpoint;
 pub mod error;
 pub mod estimate;
 mod expiry;
-mod feed;
+mod job_queue;
 mod hash;
 mod http1;
-pub mod lifetimes;
+pub mod ttls;
 pub mod machine;
 pub mod mix;
 pub mod options;
 pub mod page;
-mod place;
+mod placement;
 pub mod plan;
 pub mod policies;
 pub mod predict;
@@ -60,13 +60,13 @@ pub mod report;
 mod requests;
 pub mod run;
 mod schedule;
-pub mod seen;
+pub mod client_stats;
 pub mod sizes;
-pub mod spread;
+pub mod region_shares;
 mod summary;
 pub mod table;
-mod tally;
+mod counters;
 mod tiers;
 pub mod timeline;
-mod watch;
+mod origin_series;
 mod workload;

@@ -1,4 +1,4 @@
-//! The machine of a measurement, because results differ between machines.
+//! Describes the machine that ran a measurement, because results differ between machines.
 
 use std::env::consts::{ARCH, OS};
 use std::fmt;
@@ -24,8 +24,8 @@ pub struct Machine {
 }
 
 impl Machine {
-    /// This machine.
-    pub fn here() -> Self {
+    /// Describes this machine.
+    pub fn detect() -> Self {
         let release = platform::read_kernel_release().unwrap_or_default();
         Self {
             processor: platform::read_cpu_model().unwrap_or_else(|| ARCH.into()),

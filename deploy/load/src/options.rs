@@ -11,51 +11,51 @@ use meridian_config::units::{NodeName, Region};
 
 use crate::endpoint::Endpoint;
 use crate::error::LoadError;
-use crate::mix::Mix;
+use crate::mix::RequestMix;
 use crate::policies::Policy;
-use crate::sizes::Sizes;
-use crate::spread::Shares;
+use crate::sizes::SizeDistribution;
+use crate::region_shares::RegionShares;
 
-/// A run of the load generator.
+/// The options of a run.
 #[derive(Debug, Clone)]
 pub struct Options {
     /// The regions. At least one, each with at least one edge.
     pub regions: Vec<RegionTarget>,
     /// Counters at the origins, read before and after the run. If empty, the edges' counters are
     /// used, provided that all have an admin listener.
-    pub origins: Vec<Counts>,
+    pub origins: Vec<OriginStatsUrl>,
     /// The origins do not know the names of the edges, so only the total is counted.
-    pub is_foreign: bool,
-    /// The assumed stores of the edges, for the prediction. Default: as reported by their admin
+    pub is_third_party: bool,
+    /// The assumed cache of each edge, for the prediction. Default: as reported by their admin
     /// listeners.
-    pub stores: Option<Stores>,
+    pub caches: Option<CacheSettings>,
     /// The `Host` of all requests. Default: the address of the edge.
     pub host: Option<String>,
     /// The requested objects.
     pub workload: Workload,
     /// Special requests in a generated workload.
-    pub mix: Mix,
-    /// Number of requests, including the warm-up. Default: [`ZIPF_REQUESTS`], or the whole trace.
+    pub mix: RequestMix,
+    /// Number of requests, including the warm-up. Default: [`ZIPF_REQUESTS`], or the entire trace.
     pub requests: Option<NonZeroU64>,
-    /// The first requests, which only fill the stores and are not measured.
+    /// Number of initial requests that only fill the caches and are not measured.
     pub warm_up: u64,
     /// The schedule of requests.
-    pub pace: Pace,
+    pub pacing: Pacing,
     /// Connections per region.
     pub connections: NonZeroU32,
     /// The protocol.
     pub protocol: Protocol,
     /// Shares of the regions, unless the trace has them.
-    pub shares: Shares,
+    pub shares: RegionShares,
     /// Determines all random choices.
     pub seed: u64,
-    /// Time limit for a request and its complete answer; beyond it the request counts as an error.
+    /// Timeout for a request and its complete response; a timed-out request is counted as an error.
     pub timeout: Duration,
 }
 
-/// The store of each edge.
+/// Size and policy of each edge's cache.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Stores {
+pub struct CacheSettings {
     /// Its eviction policy.
     pub policy: Policy,
     /// Its memory. Default: unlimited.
@@ -66,7 +66,7 @@ pub struct Stores {
     pub disk: Option<u64>,
 }
 
-impl Stores {
+impl CacheSettings {
     /// Memory that a Meridian edge needs per response in addition to its body: the head, the key
     /// and data structures; an average over traces.
     pub const EDGE_OVERHEAD: u64 = 450;
@@ -77,15 +77,15 @@ impl Stores {
 
 /// The schedule of requests.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub enum Pace {
-    /// A closed loop: each connection sends its next request after the last answer and a pause of
-    /// `think` on average. Slow answers thus reduce the rate.
-    Closed {
-        /// Average pause between an answer and the next request.
-        think: Duration,
+pub enum Pacing {
+    /// A closed loop: each connection sends its next request after the previous response and a
+    /// pause of `think_time` on average. Slow responses thus reduce the rate.
+    ClosedLoop {
+        /// Average pause between a response and the next request.
+        think_time: Duration,
     },
-    /// An open loop: requests at random times, independent of earlier answers. Latency counts from
-    /// when a request was due.
+    /// An open loop: requests at random times, independent of earlier responses. Latency is
+    /// measured from the scheduled time.
     Rate {
         /// The average rate.
         per_second: f64,
@@ -111,9 +111,9 @@ pub enum Protocol {
     },
 }
 
-/// The counters of an origin.
+/// Where the request counters of an origin are read.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Counts {
+pub struct OriginStatsUrl {
     /// The listener.
     pub server: Endpoint,
     /// The path: JSON with `requests`, `body_bytes` and optionally `by`, as in Meridian's origin,
@@ -121,14 +121,14 @@ pub struct Counts {
     pub path: PathAndQuery,
 }
 
-impl Counts {
-    /// The counts of a Meridian origin, at its admin listener.
-    pub fn of_origin(server: Endpoint) -> Self {
+impl OriginStatsUrl {
+    /// The counters of a Meridian origin, at its admin listener.
+    pub fn for_origin(server: Endpoint) -> Self {
         Self { server, path: PathAndQuery::from_static("/v1/requests") }
     }
 }
 
-impl FromStr for Counts {
+impl FromStr for OriginStatsUrl {
     type Err = String;
 
     /// A URL; without a path it is the admin listener of a Meridian origin.
@@ -137,7 +137,7 @@ impl FromStr for Counts {
         let (server, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
         let server = format!("{scheme}://{server}").parse()?;
         if path.len() < 2 {
-            return Ok(Self::of_origin(server));
+            return Ok(Self::for_origin(server));
         }
         let path = path.parse().map_err(|error| format!("{text:?} has no usable path: {error}"))?;
         Ok(Self { server, path })
@@ -159,7 +159,7 @@ pub struct RegionTarget {
 /// An edge, or any other HTTP cache.
 #[derive(Debug, Clone)]
 pub struct EdgeTarget {
-    /// Its name, by which the origin counts.
+    /// Its name, under which the origin counts its requests.
     pub name: NodeName,
     /// The listener for clients.
     pub url: Endpoint,
@@ -190,22 +190,22 @@ pub enum Workload {
 pub enum Objects {
     /// `/o/1` to `/o/N`, served by an origin from a file of [`crate::catalogue::write_trace`].
     Numbered {
-        /// How many there are.
+        /// Number of objects.
         count: NonZeroU64,
-        /// Their sizes; answers of other sizes count as errors.
-        sizes: Option<Sizes>,
+        /// Their sizes; a response of another size is counted as an error.
+        sizes: Option<SizeDistribution>,
     },
     /// A list, shuffled by the seed, because its own order is usually alphabetical and unrelated to
     /// popularity.
-    Listed(Vec<Listed>),
+    Listed(Vec<ListedObject>),
 }
 
 /// One object of a list.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Listed {
+pub struct ListedObject {
     /// The path.
     pub path: PathAndQuery,
-    /// The size of the complete body, if known; answers of other sizes count as errors.
+    /// The size of the complete body, if known; a response of another size is counted as an error.
     pub size: Option<u64>,
 }
 
@@ -245,7 +245,7 @@ impl fmt::Display for Alpha {
 
 impl Options {
     /// Checks for contradictions before anything is opened.
-    pub(crate) fn check(&self) -> Result<(), LoadError> {
+    pub(crate) fn validate(&self) -> Result<(), LoadError> {
         if self.regions.is_empty() {
             return Err(LoadError::options("there is no region to send requests to"));
         }
@@ -258,44 +258,44 @@ impl Options {
             return Err(LoadError::options("the timeout must be above 0s"));
         }
         let is_trace = matches!(self.workload, Workload::Trace { .. });
-        match self.pace {
-            Pace::Rate { per_second: number, .. } if !number.is_finite() || number <= 0.0 => {
+        match self.pacing {
+            Pacing::Rate { per_second: number, .. } if !number.is_finite() || number <= 0.0 => {
                 let rule = format!("the rate is {number} requests per second: it must be above 0");
                 return Err(LoadError::options(rule));
             }
-            Pace::Trace { speed: number } if !number.is_finite() || number <= 0.0 => {
+            Pacing::Trace { speed: number } if !number.is_finite() || number <= 0.0 => {
                 let rule = format!("the speed is {number} times the trace's: it must be above 0");
                 return Err(LoadError::options(rule));
             }
-            Pace::Trace { .. } if !is_trace => {
+            Pacing::Trace { .. } if !is_trace => {
                 return Err(LoadError::options("a speed can only be set for a trace"));
             }
-            Pace::Closed { .. } | Pace::Rate { .. } | Pace::Trace { .. } => {}
+            Pacing::ClosedLoop { .. } | Pacing::Rate { .. } | Pacing::Trace { .. } => {}
         }
-        if is_trace && self.mix != Mix::default() {
+        if is_trace && self.mix != RequestMix::default() {
             return Err(LoadError::options(
                 "a trace is replayed unchanged: special requests cannot be mixed in",
             ));
         }
-        self.mix.check().map_err(LoadError::options)?;
+        self.mix.validate().map_err(LoadError::options)?;
         if let Workload::Zipf { objects: Objects::Listed(list), .. } = &self.workload
             && list.is_empty()
         {
             return Err(LoadError::options("the list of paths is empty: nothing to request"));
         }
-        self.check_names()
+        self.validate_names()
     }
 
     /// Edges need different names, because the origin counts by name.
-    fn check_names(&self) -> Result<(), LoadError> {
+    fn validate_names(&self) -> Result<(), LoadError> {
         let mut edges: Vec<&str> = self
             .regions
             .iter()
             .flat_map(|region| region.edges.iter().map(|edge| edge.name.as_str()))
             .collect();
         edges.sort_unstable();
-        if let Some([twice, _]) = edges.array_windows().find(|[a, b]| a == b) {
-            return Err(LoadError::options(format!("two edges are named {twice}")));
+        if let Some([duplicate, _]) = edges.array_windows().find(|[a, b]| a == b) {
+            return Err(LoadError::options(format!("two edges are named {duplicate}")));
         }
         Ok(())
     }
@@ -303,7 +303,7 @@ impl Options {
 
 #[cfg(test)]
 mod tests {
-    use super::Counts;
+    use super::OriginStatsUrl;
 
     #[test]
     fn counters_have_a_url() {
@@ -313,9 +313,9 @@ mod tests {
             ("http://nginx/status?a", "nginx:80", "/status?a"),
         ];
         for (text, server, path) in rows {
-            let counts: Counts = text.parse().unwrap();
+            let counts: OriginStatsUrl = text.parse().unwrap();
             assert_eq!((counts.server.address(), counts.path.as_str()), (server, path), "{text}");
         }
-        assert!("nginx/status".parse::<Counts>().is_err());
+        assert!("nginx/status".parse::<OriginStatsUrl>().is_err());
     }
 }

@@ -1,8 +1,8 @@
-//! `meridian load plan`: simulates how a trace would hit in stores of other sizes, with other
-//! TTLs and policies, in one or two tiers. Sends nothing.
+//! `meridian load plan`: simulates the hit ratio of a trace with caches of other sizes, with other
+//! TTLs and policies, in one or two tiers. Sends no requests.
 //!
-//! A trace of up to [`KEPT`] requests is simulated completely; longer ones are sampled by object,
-//! as described in [`crate::requests`].
+//! A trace of up to [`MAX_REQUESTS`] requests is simulated completely; longer ones are sampled by
+//! object, as described in [`crate::requests`].
 
 use std::path::PathBuf;
 use std::str::FromStr;
@@ -14,25 +14,25 @@ use meridian_config::units::{ByteSize, Region};
 use meridian_origin_trace::error::TraceError;
 use meridian_origin_trace::reader::{LeftOut, Reader};
 
-use crate::curves::{Keeper, Store};
+use crate::simulated_cache::{Strategy, SimulatedCache};
 use crate::error::LoadError;
 use crate::hash::hash;
-use crate::options::{RegionTarget, Stores};
-use crate::place::Spread;
-use crate::plan::caching::{DATED, SiteRules, TraceClock, TtlSources};
+use crate::options::{RegionTarget, CacheSettings};
+use crate::placement::Placement;
+use crate::plan::caching::{MIN_UNIX_TIME, SiteRules, TraceClock, TtlSources};
 use crate::plan::forecast::Forecaster;
-use crate::plan::outlook::{Plan, RegionOutlook, Unit};
-use crate::plan::work::Work;
+use crate::plan::results::{Plan, RegionResult, Unit};
+use crate::plan::simulation::Simulation;
 use crate::policies::Policy;
-use crate::requests::{Gathering, Requests};
-use crate::spread::Shares;
+use crate::requests::{TraceBuilder, SampledTrace};
+use crate::region_shares::RegionShares;
 
 pub mod caching;
 mod forecast;
-pub mod outlook;
+pub mod results;
 pub mod page;
 pub mod text;
-pub(crate) mod work;
+pub(crate) mod simulation;
 
 /// Parameters of a plan.
 #[derive(Debug, Clone)]
@@ -41,44 +41,44 @@ pub struct Options {
     pub traces: Vec<PathBuf>,
     /// The policies. Empty: all.
     pub policies: Vec<Policy>,
-    /// Memory sizes of each store. The forecast is for the first. Empty: from 0.5 % of all objects
+    /// Memory sizes of each cache. The forecast is for the first. Empty: from 0.5 % of all objects
     /// to all of them, and a forecast for the default of an edge.
-    pub memory: Vec<Memory>,
-    /// The requested hit ratio for which the memory is computed, from 0 to 1.
+    pub memory: Vec<MemorySize>,
+    /// The target hit ratio for which the memory is computed, from 0 to 1.
     pub goal: f64,
-    /// Shares of the regions, each with its own store, unless the trace has them. Empty: one store
+    /// Shares of the regions, each with its own cache, unless the trace has them. Empty: one cache
     /// for all.
-    pub shares: Shares,
-    /// Memory of a shield behind all stores.
-    pub shield: Option<Memory>,
-    /// Sizes of a disk behind each store. Empty: no such table.
-    pub disk: Vec<Memory>,
+    pub shares: RegionShares,
+    /// Memory of a shield behind all caches.
+    pub shield: Option<MemorySize>,
+    /// Sizes of a disk behind each cache. Empty: no disk is simulated.
+    pub disk: Vec<MemorySize>,
     /// Size of objects without one in the trace.
     pub size: Option<u64>,
     /// Memory that each object needs in addition to its body.
     pub overhead: u64,
     /// Traces with more requests than this are sampled.
-    pub kept: usize,
+    pub max_requests: usize,
     /// The TTL that the origin sends for objects without one in the trace.
     pub ttl: Option<Duration>,
     /// Decides cache keys, TTLs and what is cacheable.
     pub site: Option<Arc<dyn SiteRules>>,
 }
 
-/// Limit of requests without sampling: a few seconds on a laptop.
-pub const KEPT: usize = 2_000_000;
+/// Max requests without sampling: a few seconds on a laptop.
+pub const MAX_REQUESTS: usize = 2_000_000;
 
-/// Memory of a store: `64MiB`, `10%` of the size of all objects, or a number of objects if sizes
+/// Memory of a cache: `64MiB`, `10%` of the size of all objects, or a number of objects if sizes
 /// are unknown.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub enum Memory {
+pub enum MemorySize {
     /// Bytes or objects.
     Amount(u64),
     /// A share of all objects, from 0 to 1.
     Share(f64),
 }
 
-impl FromStr for Memory {
+impl FromStr for MemorySize {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
@@ -93,21 +93,21 @@ impl FromStr for Memory {
     }
 }
 
-impl Memory {
+impl MemorySize {
     #[expect(clippy::cast_possible_truncation, reason = "a share of a size is no larger")]
-    pub(crate) fn of(self, all: u64) -> u64 {
+    pub(crate) fn resolve(self, total: u64) -> u64 {
         match self {
             Self::Amount(amount) => amount,
-            Self::Share(share) => (all as f64 * share).round() as u64,
+            Self::Share(share) => (total as f64 * share).round() as u64,
         }
     }
 }
 
-/// Sizes with commas between them.
+/// A comma-separated list of sizes.
 #[derive(Debug, Clone, PartialEq)]
 pub struct MemoryList {
     /// The sizes.
-    pub sizes: Vec<Memory>,
+    pub sizes: Vec<MemorySize>,
     /// The error to report if the sizes are bytes: a comma may then be part of a number.
     pub ambiguity: Option<String>,
 }
@@ -140,37 +140,37 @@ impl FromStr for MemoryList {
 }
 
 /// Default memory sizes, as shares of all objects.
-pub(crate) const USUAL: [f64; 8] = [0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0];
+pub(crate) const DEFAULT_SHARES: [f64; 8] = [0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0];
 
 /// Reads the trace and runs all simulations, on all processors. Blocks.
-pub fn plan(options: &Options) -> Result<Plan, LoadError> {
+pub fn plan_capacity(options: &Options) -> Result<Plan, LoadError> {
     let mut ttls = TtlSources::new(options.ttl, options.site.as_deref());
     let mut clock = TraceClock::default();
-    let (requests, names, left_out) = read(options, &mut ttls, &mut clock)?;
-    let stores: Vec<Store<'_>> =
-        requests.stores.iter().map(|asked| Store::new(&requests, asked)).collect();
-    let everything = requests.upscaled(requests.weights.iter().sum());
-    let usual = USUAL.map(Memory::Share);
-    let memory = if options.memory.is_empty() { &usual[..] } else { &options.memory };
-    let memory = sizes(memory, everything);
+    let (requests, names, skipped) = read_traces(options, &mut ttls, &mut clock)?;
+    let caches: Vec<SimulatedCache<'_>> =
+        requests.caches.iter().map(|stream| SimulatedCache::new(&requests, stream)).collect();
+    let total_size = requests.upscaled(requests.weights.iter().sum());
+    let defaults = DEFAULT_SHARES.map(MemorySize::Share);
+    let memory = if options.memory.is_empty() { &defaults[..] } else { &options.memory };
+    let memory = resolve_sizes(memory, total_size);
     let policies = if options.policies.is_empty() { &Policy::ALL[..] } else { &options.policies };
-    let keepers: Vec<Keeper> =
-        policies.iter().copied().map(Keeper::Policy).chain([Keeper::Bound]).collect();
+    let strategies: Vec<Strategy> =
+        policies.iter().copied().map(Strategy::Policy).chain([Strategy::Bound]).collect();
 
-    let work = Work { requests: &requests, stores: &stores, keepers: &keepers, memory: &memory };
-    let hits = work.hits();
-    let all: Vec<usize> = (0..stores.len()).collect();
-    let several = names.iter().enumerate().filter(|_| names.len() > 1);
-    let region = |(at, region): (usize, &String)| RegionOutlook {
+    let simulation = Simulation { requests: &requests, caches: &caches, strategies: &strategies, memory: &memory };
+    let hits = simulation.simulate_hits();
+    let all: Vec<usize> = (0..caches.len()).collect();
+    let regions = names.iter().enumerate().filter(|_| names.len() > 1);
+    let region = |(index, region): (usize, &String)| RegionResult {
         region: region.clone(),
-        outlook: work.outlook(&hits, &[at]),
+        outlook: simulation.build_result(&hits, &[index]),
     };
-    let is_of_edge = policies.contains(&Stores::EDGE_POLICY);
-    let default = if requests.is_sized { Cache::default().capacity.get() } else { everything };
+    let has_edge_policy = policies.contains(&CacheSettings::EDGE_POLICY);
+    let default = if requests.is_sized { Cache::default().capacity.get() } else { total_size };
     let forecaster = Forecaster {
-        work: &work,
-        policy: policies.first().copied().filter(|_| !is_of_edge).unwrap_or(Stores::EDGE_POLICY),
-        memory: options.memory.first().map_or(default, |memory| memory.of(everything)),
+        simulation: &simulation,
+        policy: policies.first().copied().filter(|_| !has_edge_policy).unwrap_or(CacheSettings::EDGE_POLICY),
+        memory: options.memory.first().map_or(default, |memory| memory.resolve(total_size)),
         has_ttls: ttls.has_any(),
         has_times: clock.has_times(),
     };
@@ -178,85 +178,85 @@ pub fn plan(options: &Options) -> Result<Plan, LoadError> {
     assumptions.push(describe_memory(options, requests.is_sized));
     Ok(Plan {
         version: 1,
-        trace: named(&options.traces),
+        trace: describe_traces(&options.traces),
         unit: if requests.is_sized { Unit::Bytes } else { Unit::Objects },
-        sampled: (requests.halvings > 0).then(|| 1.0 / requests.scale()),
-        notes: notes(&requests, &left_out).into_iter().chain(clock.describe_gaps()).collect(),
-        goal: work.goal(&hits, options.goal, everything),
-        total: work.outlook(&hits, &all),
-        regions: several.map(region).collect(),
-        shield: options.shield.map(|memory| work.shield(policies, memory.of(everything))),
-        disk: work.disks(&sizes(&options.disk, everything)),
-        forecast: forecaster.build_forecast(everything),
+        sampled: (requests.sample_shift > 0).then(|| 1.0 / requests.scale()),
+        notes: build_notes(&requests, &skipped).into_iter().chain(clock.describe_gaps()).collect(),
+        goal: simulation.solve_goal(&hits, options.goal, total_size),
+        total: simulation.build_result(&hits, &all),
+        regions: regions.map(region).collect(),
+        shield: options.shield.map(|memory| simulation.simulate_shield(policies, memory.resolve(total_size))),
+        disk: simulation.simulate_disks(&resolve_sizes(&options.disk, total_size)),
+        forecast: forecaster.build_forecast(total_size),
         assumptions,
     })
 }
 
-/// The assumption about what objects take of the memory.
+/// Describes how much memory each object is assumed to take.
 fn describe_memory(options: &Options, is_sized: bool) -> String {
     match options.overhead {
         _ if !is_sized => "memory is a number of objects (set their size with --size)".to_owned(),
         0 => format!(
             "only bodies take memory (an edge needs about {}B more for each: --overhead)",
-            Stores::EDGE_OVERHEAD
+            CacheSettings::EDGE_OVERHEAD
         ),
         overhead => format!("each object takes {overhead}B in addition to its body"),
     }
 }
 
-/// Each size once, in ascending order.
-fn sizes(sizes: &[Memory], everything: u64) -> Vec<u64> {
-    let mut sizes: Vec<u64> = sizes.iter().map(|size| size.of(everything)).collect();
+/// Resolves the sizes, then sorts and deduplicates them.
+fn resolve_sizes(sizes: &[MemorySize], total_size: u64) -> Vec<u64> {
+    let mut sizes: Vec<u64> = sizes.iter().map(|size| size.resolve(total_size)).collect();
     sizes.sort_unstable();
     sizes.dedup();
     sizes
 }
 
-fn notes(requests: &Requests, left_out: &LeftOut) -> Vec<String> {
+fn build_notes(requests: &SampledTrace, skipped: &LeftOut) -> Vec<String> {
     let mut notes = Vec::new();
-    if requests.halvings > 0 {
+    if requests.sample_shift > 0 {
         notes.push(format!(
             "only one of {} objects was simulated: expect errors of one point in the ratios, and \
              of two or three for the smallest caches",
             requests.scale()
         ));
     }
-    notes.extend(left_out.notes());
+    notes.extend(skipped.notes());
     notes
 }
 
 /// The first file, and how many more there are.
-fn named(traces: &[PathBuf]) -> String {
+fn describe_traces(traces: &[PathBuf]) -> String {
     let first = traces.first().map(|file| file.display().to_string()).unwrap_or_default();
     match traces.len() {
         0 | 1 => first,
-        all => format!("{first} and {} more", all - 1),
+        count => format!("{first} and {} more", count - 1),
     }
 }
 
-/// The requests, names of the regions, and the lines that are no request.
-fn read(
+/// Reads the traces. Returns the requests, the region names, and the skipped lines.
+fn read_traces(
     options: &Options,
     ttls: &mut TtlSources<'_>,
     clock: &mut TraceClock,
-) -> Result<(Requests, Vec<String>, LeftOut), LoadError> {
-    let mut gathering = Gathering::new(options.kept);
-    let mut places = Places::new(&options.shares)?;
-    let (mut number, mut left_out) = (0_u64, LeftOut::default());
+) -> Result<(SampledTrace, Vec<String>, LeftOut), LoadError> {
+    let mut builder = TraceBuilder::new(options.max_requests);
+    let mut assigner = CacheAssigner::new(&options.shares)?;
+    let (mut number, mut skipped) = (0_u64, LeftOut::default());
     let mut empty = LoadError::options("there is no trace to read");
-    for file in in_order(&options.traces)? {
+    for file in sort_log_files(&options.traces)? {
         let mut reader = Reader::open(file)?;
         clock.start_file();
         while let Some(row) = reader.next_row()? {
             number += 1;
-            let store = places.store(row.region.as_deref(), row.client.as_deref(), number);
+            let cache = assigner.select_cache(row.region.as_deref(), row.client.as_deref(), number);
             let (key, reuse) = ttls.classify_row(&row);
             let time = clock.read_time(&row, |cause| reader.broken(cause).to_string());
-            let store = store.map_err(|rule| reader.broken(rule))?;
+            let cache = cache.map_err(|rule| reader.broken(rule))?;
             let (size, time) = (row.size.or(row.sent), time.unwrap_or(f64::NEG_INFINITY));
-            gathering.add_timed(store, key, size, time, reuse);
+            builder.add_timed(cache, key, size, time, reuse);
         }
-        left_out.add(reader.left_out());
+        skipped.add(reader.left_out());
         empty = reader.without_requests().into();
     }
     if number == 0 {
@@ -266,16 +266,16 @@ fn read(
         clock.require_times()?;
     }
     if clock.has_times() {
-        gathering.sort_by_time();
+        builder.sort_by_time();
     } else {
-        gathering.clear_times();
+        builder.clear_times();
     }
-    Ok((gathering.finish(options.size, options.overhead), places.names, left_out))
+    Ok((builder.finish(options.size, options.overhead), assigner.names, skipped))
 }
 
-/// The parts of a log by their first request: the names of rotated logs are in another order. Parts
-/// without dates stay as they are.
-fn in_order(files: &[PathBuf]) -> Result<Vec<&PathBuf>, TraceError> {
+/// Sorts log files by their first request, because the names of rotated logs sort differently.
+/// Files without dates keep their order.
+fn sort_log_files(files: &[PathBuf]) -> Result<Vec<&PathBuf>, TraceError> {
     let given = files.iter().collect();
     // Pipes can be read only once.
     if files.len() < 2 || files.iter().any(|file| !file.is_file()) {
@@ -283,8 +283,8 @@ fn in_order(files: &[PathBuf]) -> Result<Vec<&PathBuf>, TraceError> {
     }
     let mut dated = Vec::new();
     for file in files {
-        match Reader::open(file)?.next_row()?.map(|row| row.at.ok().filter(|at| *at > DATED)) {
-            Some(Some(at)) => dated.push((at, file)),
+        match Reader::open(file)?.next_row()?.map(|row| row.at.ok().filter(|time| *time > MIN_UNIX_TIME)) {
+            Some(Some(time)) => dated.push((time, file)),
             Some(None) => return Ok(given),
             None => dated.push((0.0, file)), // without requests
         }
@@ -293,41 +293,41 @@ fn in_order(files: &[PathBuf]) -> Result<Vec<&PathBuf>, TraceError> {
     Ok(dated.into_iter().map(|(_, file)| file).collect())
 }
 
-/// Assigns requests to stores.
-struct Places {
+/// Assigns requests to the caches of regions.
+struct CacheAssigner {
     names: Vec<String>,
-    spread: Option<Spread>,
+    placement: Option<Placement>,
 }
 
 /// With more regions than this, the column must hold something else.
 const MAX_REGIONS: usize = 1_000;
 
-impl Places {
-    fn new(shares: &Shares) -> Result<Self, LoadError> {
+impl CacheAssigner {
+    fn new(shares: &RegionShares) -> Result<Self, LoadError> {
         let target = |name: &Region| RegionTarget { name: name.clone(), edges: Vec::new() };
         let regions: Vec<RegionTarget> = shares.iter().map(|(name, _)| target(name)).collect();
         let names = regions.iter().map(|region| region.name.to_string()).collect();
-        let spread = (!regions.is_empty()).then(|| Spread::new(&regions, shares)).transpose()?;
-        Ok(Self { names, spread })
+        let placement = (!regions.is_empty()).then(|| Placement::new(&regions, shares)).transpose()?;
+        Ok(Self { names, placement })
     }
 
-    fn store(
+    fn select_cache(
         &mut self,
         region: Option<&str>,
         client: Option<&str>,
         number: u64,
     ) -> Result<u16, String> {
-        let at = match (region, client, &self.spread) {
-            (Some(region), ..) => self.named(region),
-            (None, Some(client), Some(spread)) => spread.of_client(client),
-            (None, None, Some(spread)) => spread.at(hash(&number) as f64 / u64::MAX as f64),
-            (None, _, None) => self.named("all"),
+        let index = match (region, client, &self.placement) {
+            (Some(region), ..) => self.find_or_add(region),
+            (None, Some(client), Some(placement)) => placement.region_for_client(client),
+            (None, None, Some(placement)) => placement.region_at(hash(&number) as f64 / u64::MAX as f64),
+            (None, _, None) => self.find_or_add("all"),
         };
-        let at = u16::try_from(at).ok().filter(|at| usize::from(*at) < MAX_REGIONS);
-        at.ok_or_else(|| format!("there are more than {MAX_REGIONS} regions"))
+        let index = u16::try_from(index).ok().filter(|index| usize::from(*index) < MAX_REGIONS);
+        index.ok_or_else(|| format!("there are more than {MAX_REGIONS} regions"))
     }
 
-    fn named(&mut self, name: &str) -> usize {
+    fn find_or_add(&mut self, name: &str) -> usize {
         self.names.iter().position(|known| known == name).unwrap_or_else(|| {
             self.names.push(name.to_owned());
             self.names.len() - 1

@@ -1,11 +1,12 @@
 //! Simulates eviction policies of caches. The result depends only on the requests.
 //!
-//! Read in this order: [`cache`] the trait; [`queues`] and [`ranks`] data structures; [`lru`],
-//! [`sieve`], [`s3fifo`], [`tinylfu`], [`ranked`] (LFU and GDSF), [`meridian`] the policies;
-//! [`log`] a disk behind the memory; [`bound`] an upper bound for all policies; [`distances`] the whole LRU curve in one pass.
+//! Read in this order: [`build_cache`] the trait; [`queues`] and [`rank_heap`] data structures;
+//! [`lru`], [`sieve`], [`s3fifo`], [`tinylfu`], [`ranked`] (LFU and GDSF), [`meridian`] the
+//! policies; [`disk_log`] a disk tier; [`bound`] an upper bound for all policies;
+//! [`reuse_distance`] the entire LRU curve in one pass.
 //!
 //! # Invariants
-//! - Only bodies count against the capacity, and objects above the whole capacity are never stored.
+//! - Only bodies count against the capacity, and objects larger than the capacity are never cached.
 //! - Each miss admits at most one object; time is the order of requests.
 //! - Objects are numbered from 0, and every table has an entry for each.
 
@@ -16,15 +17,15 @@
 
 pub(crate) mod bound;
 pub(crate) mod cache;
-pub(crate) mod distances;
-pub(crate) mod log;
+pub(crate) mod reuse_distance;
+pub(crate) mod disk_log;
 mod lru;
 mod meridian;
 #[cfg(test)]
 mod naive;
 mod queues;
 mod ranked;
-mod ranks;
+mod rank_heap;
 mod s3fifo;
 mod sieve;
 mod tinylfu;
@@ -40,7 +41,7 @@ use crate::policies::meridian::Meridian;
 use crate::policies::ranked::{EvictionScore, Ranked};
 use crate::policies::s3fifo::S3Fifo;
 use crate::policies::sieve::Sieve;
-use crate::policies::tinylfu::{Shape, TinyLfu};
+use crate::policies::tinylfu::{Segments, TinyLfu};
 
 /// An eviction policy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -55,15 +56,14 @@ pub enum Policy {
     /// Admits an object only if it was requested more often than those that it would evict;
     /// otherwise LRU.
     TinyLfu,
-    /// The same with a small window for new objects and a protected segment (Einziger et al.,
-    /// 2017).
+    /// TinyLFU with a small window for new objects and a protected segment (Einziger et al., 2017).
     WTinyLfu,
     /// Evicts the least frequently used object.
     Lfu,
     /// Frequency divided by size, with ageing: prefers many small objects to few large ones.
     Gdsf,
-    /// The store of a Meridian edge: similar to GDSF, with use counts of evicted objects, and little
-    /// room for those requested once.
+    /// The policy of a Meridian edge: similar to GDSF, with use counts of evicted objects, and a
+    /// small quota for objects requested once.
     Meridian,
 }
 
@@ -95,13 +95,13 @@ impl Policy {
     }
 
     /// An empty cache with this `capacity` for objects of these `sizes`.
-    pub(crate) fn cache(self, capacity: u64, sizes: &[u64]) -> Box<dyn Cache + '_> {
+    pub(crate) fn build_cache(self, capacity: u64, sizes: &[u64]) -> Box<dyn Cache + '_> {
         match self {
             Self::Lru => Box::new(Lru::new(capacity, sizes)),
             Self::Sieve => Box::new(Sieve::new(capacity, sizes)),
             Self::S3Fifo => Box::new(S3Fifo::new(capacity, sizes)),
-            Self::TinyLfu => Box::new(TinyLfu::new(capacity, sizes, Shape::PLAIN)),
-            Self::WTinyLfu => Box::new(TinyLfu::new(capacity, sizes, Shape::WINDOW)),
+            Self::TinyLfu => Box::new(TinyLfu::new(capacity, sizes, Segments::PLAIN)),
+            Self::WTinyLfu => Box::new(TinyLfu::new(capacity, sizes, Segments::WINDOW)),
             Self::Lfu => Box::new(Ranked::new(capacity, sizes, EvictionScore::Frequency)),
             Self::Gdsf => Box::new(Ranked::new(capacity, sizes, EvictionScore::FrequencyOverSize)),
             Self::Meridian => Box::new(Meridian::new(capacity, sizes)),
@@ -152,15 +152,15 @@ mod tests {
         let (popular, others) = (300_u32, 150_000_u32);
         let mut sizes = vec![100_000; popular as usize];
         sizes.resize((popular + others) as usize, 900);
-        let mut cache = policy.cache(64_000_000, &sizes);
+        let mut cache = policy.build_cache(64_000_000, &sizes);
         for round in 0..3 * popular {
-            cache.ask(round % popular);
+            cache.access(round % popular);
         }
         let (mut asked, mut hits) = (0, 0);
         for other in 0..others {
-            cache.ask(popular + other);
+            cache.access(popular + other);
             if other % 100 == 0 {
-                (asked, hits) = (asked + 1, hits + u32::from(cache.ask(other / 100 % popular)));
+                (asked, hits) = (asked + 1, hits + u32::from(cache.access(other / 100 % popular)));
             }
         }
         f64::from(hits) / f64::from(asked)
@@ -179,14 +179,14 @@ mod tests {
         #[test]
         fn policies_equal_their_naive_versions((sizes, asked, capacity) in story()) {
             for policy in Policy::ALL {
-                let mut cache = policy.cache(capacity, &sizes);
+                let mut cache = policy.build_cache(capacity, &sizes);
                 let mut naive = naive::cache(policy, capacity, &sizes);
                 for (at, object) in asked.iter().enumerate() {
                     prop_assert_eq!(
-                        cache.ask(*object), naive.ask(*object),
+                        cache.access(*object), naive.access(*object),
                         "{} differs at request {}", policy, at
                     );
-                    prop_assert_eq!(cache.holds(*object), naive.holds(*object), "{}", policy);
+                    prop_assert_eq!(cache.contains(*object), naive.contains(*object), "{}", policy);
                 }
             }
         }
@@ -196,11 +196,11 @@ mod tests {
             // A tenth of the capacity, the small queue of S3-FIFO, holds all objects.
             let capacity = sizes.iter().sum::<u64>() * 10;
             for policy in Policy::ALL {
-                let mut cache = policy.cache(capacity, &sizes);
+                let mut cache = policy.build_cache(capacity, &sizes);
                 let mut seen = [false; 12];
                 for object in &asked {
                     let was = std::mem::replace(&mut seen[*object as usize], true);
-                    prop_assert_eq!(cache.ask(*object), was, "{}", policy);
+                    prop_assert_eq!(cache.access(*object), was, "{}", policy);
                 }
             }
         }
@@ -209,9 +209,9 @@ mod tests {
         fn objects_larger_than_the_cache_never_hit(asked in vec(0_u32..3, 0..50), odd in any::<bool>()) {
             let sizes = [9, 1, 1 + u64::from(odd)];
             for policy in Policy::ALL {
-                let mut cache = policy.cache(8, &sizes);
+                let mut cache = policy.build_cache(8, &sizes);
                 for object in &asked {
-                    let hit = cache.ask(*object);
+                    let hit = cache.access(*object);
                     prop_assert!(*object != 0 || !hit, "{}", policy);
                 }
             }

@@ -1,54 +1,54 @@
 //! Simulates the sent requests to predict the hit ratio, and to explain the requests to the origin.
 //!
 //! The stream is generated again after the run, so the simulation does not affect the measurement.
-//! It ignores lifetimes, variants and concurrency; their effects are derived from the claims of the
-//! answers.
+//! It ignores TTLs, variants and concurrency; their effects are derived from `Cache-Status` in the
+//! responses.
 
 use std::collections::HashMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::cache_status::Fwd;
-use crate::curves::{Keeper, Store};
+use crate::cache_status::ForwardReason;
+use crate::simulated_cache::{Strategy, SimulatedCache};
 use crate::error::LoadError;
 use crate::hash::hash;
-use crate::options::{Options, Stores};
-use crate::plan::outlook::{Outlook, Ratios};
-use crate::plan::work::Work;
-use crate::plan::{Memory, USUAL};
+use crate::options::{Options, CacheSettings};
+use crate::plan::results::{SimulationResult, HitRatios};
+use crate::plan::simulation::Simulation;
+use crate::plan::{MemorySize, DEFAULT_SHARES};
 use crate::policies::Policy;
-use crate::requests::{Amount, Gathering, Requests};
-use crate::tally::Tally;
-use crate::workload::{Sort, Source};
+use crate::requests::{Traffic, TraceBuilder, SampledTrace};
+use crate::counters::EdgeCounters;
+use crate::workload::{ObjectKind, JobSource};
 
 /// Results of the simulation.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Prediction {
-    /// The assumed policy of the stores.
+    /// The assumed eviction policy.
     pub policy: Policy,
-    /// Memory of each store; absent if unlimited.
+    /// Memory of each cache; absent if unlimited.
     pub memory: Option<u64>,
-    /// The disk behind each store; absent without one.
+    /// Size of each cache's disk; absent without one.
     #[serde(default)]
     pub disk: Option<u64>,
     /// Assumed memory per object in addition to its body.
     pub overhead: u64,
     /// The predicted hit ratios, of memory and disk together.
     #[serde(flatten)]
-    pub ratios: Ratios,
-    /// The share of all requests that only the disk answers; absent without one.
+    pub ratios: HitRatios,
+    /// The share of all requests that hit only on disk; absent without one.
     #[serde(default)]
     pub disk_hit_ratio: Option<f64>,
-    /// Predictions for stores of other sizes.
-    pub outlook: Outlook,
+    /// Predictions for caches of other sizes.
+    pub outlook: SimulationResult,
 }
 
 /// Requests to the origin with a common cause.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Part {
+pub struct CauseCount {
     /// The cause.
     pub cause: Cause,
-    /// Their number; negative if there were fewer than the other parts explain.
+    /// Their number; negative if there were fewer than the other causes explain.
     pub requests: i64,
 }
 
@@ -64,11 +64,11 @@ pub enum Cause {
     Admission,
     /// Another fetch for the object was running, and the cache did not collapse them.
     Together,
-    /// The stored response was stale.
+    /// The cached response was stale.
     Lifetime,
-    /// No stored variant matched.
+    /// No cached variant matched.
     Variant,
-    /// The response must not be stored.
+    /// The response must not be cached.
     Passed,
     /// Caused by the edge itself: refreshes, retries, health checks.
     EdgeItself,
@@ -78,7 +78,7 @@ pub enum Cause {
 
 impl Cause {
     /// A description.
-    pub fn text(self) -> &'static str {
+    pub fn description(self) -> &'static str {
         match self {
             Self::First => "first requests",
             Self::Capacity => "evicted",
@@ -94,138 +94,138 @@ impl Cause {
 }
 
 /// Data for the prediction and the causes.
-pub(crate) struct Simulated {
+pub(crate) struct SimulatedRun {
     pub(crate) prediction: Prediction,
     /// Unavoidable misses, and all predicted ones.
     first: f64,
     missed: f64,
     /// Misses of objects that were not admitted.
-    turned_away: f64,
+    rejected: f64,
 }
 
-/// Limit of requests without sampling.
-const KEPT: usize = 1_000_000;
+/// Max requests without sampling.
+const MAX_SAMPLE: usize = 1_000_000;
 
-/// Generates the stream again, and simulates the stores in `options`. `sizes` are those of the
-/// answers, for objects without a known size. Blocks.
+/// Generates the stream again, and simulates the caches of the edges. `sizes` are the observed
+/// response sizes, for objects without a known size. Blocks.
 pub(crate) fn simulate(
     options: &Options,
-    stores: Stores,
+    caches: CacheSettings,
     planned: u64,
     sent: u64,
     sizes: &HashMap<u64, u64>,
-) -> Result<Simulated, LoadError> {
-    let requests = gather(options, stores.overhead, planned, sent, sizes)?;
-    // Without sizes the limit of memory is unknown.
-    let limit = stores.memory.filter(|_| requests.is_sized);
-    let disk = stores.disk.filter(|size| *size > 0 && requests.is_sized);
-    let with = |disk| -> Vec<Store<'_>> {
-        let all = requests.stores.iter().map(|asked| Store::new(&requests, asked));
-        all.map(|store| store.with_disk(stores.policy, disk)).collect()
+) -> Result<SimulatedRun, LoadError> {
+    let requests = collect_requests(options, caches.overhead, planned, sent, sizes)?;
+    // The memory limit cannot be applied without object sizes.
+    let limit = caches.memory.filter(|_| requests.is_sized);
+    let disk = caches.disk.filter(|size| *size > 0 && requests.is_sized);
+    let build_caches = |disk| -> Vec<SimulatedCache<'_>> {
+        let all = requests.caches.iter().map(|stream| SimulatedCache::new(&requests, stream));
+        all.map(|cache| cache.with_disk(caches.policy, disk)).collect()
     };
-    let simulated = with(disk);
-    let everything = requests.upscaled(requests.weights.iter().sum());
+    let simulated = build_caches(disk);
+    let total_size = requests.upscaled(requests.weights.iter().sum());
     let mut memory: Vec<u64> =
-        USUAL.iter().map(|share| Memory::Share(*share).of(everything)).collect();
+        DEFAULT_SHARES.iter().map(|share| MemorySize::Share(*share).resolve(total_size)).collect();
     memory.extend(limit);
     memory.sort_unstable();
     memory.dedup();
-    let keeper = Keeper::Policy(stores.policy);
-    let keepers: Vec<Keeper> =
-        Policy::ALL.into_iter().map(Keeper::Policy).chain([Keeper::Bound]).collect();
-    let work = Work { requests: &requests, stores: &simulated, keepers: &keepers, memory: &memory };
+    let strategy = Strategy::Policy(caches.policy);
+    let strategies: Vec<Strategy> =
+        Policy::ALL.into_iter().map(Strategy::Policy).chain([Strategy::Bound]).collect();
+    let simulation = Simulation { requests: &requests, caches: &simulated, strategies: &strategies, memory: &memory };
     let all: Vec<usize> = (0..simulated.len()).collect();
-    let outlook = work.outlook(&work.hits(), &all);
+    let outlook = simulation.build_result(&simulation.simulate_hits(), &all);
 
     let total = requests.total().requests;
-    let sum = |stores: &[Store<'_>], memory| {
-        Amount::sum(stores.iter().map(|store| store.hits(keeper, memory)))
+    let sum = |caches: &[SimulatedCache<'_>], memory| {
+        Traffic::sum(caches.iter().map(|cache| cache.hits(strategy, memory)))
     };
     let hits = |memory| sum(&simulated, memory);
     let expected = hits(limit.unwrap_or(u64::MAX));
-    let on_disk = disk.map(|_| expected.minus(sum(&with(None), limit.unwrap_or(u64::MAX))));
+    let on_disk = disk.map(|_| expected.minus(sum(&build_caches(None), limit.unwrap_or(u64::MAX))));
     let prediction = Prediction {
-        policy: stores.policy,
+        policy: caches.policy,
         memory: limit,
         disk,
-        overhead: stores.overhead,
-        ratios: work.ratios(expected, requests.total()),
-        disk_hit_ratio: on_disk.map(|hits| work.ratios(hits, requests.total()).hit_ratio),
+        overhead: caches.overhead,
+        ratios: simulation.ratios(expected, requests.total()),
+        disk_hit_ratio: on_disk.map(|hits| simulation.ratios(hits, requests.total()).hit_ratio),
         outlook,
     };
     let (first, missed) = (total - hits(u64::MAX).requests, total - expected.requests);
-    let away =
-        |store: &Store<'_>| limit.map_or(0.0, |limit| store.turned_away(stores.policy, limit));
-    let turned_away = simulated.iter().map(away).sum();
-    Ok(Simulated { prediction, first, missed, turned_away })
+    let count_rejected =
+        |cache: &SimulatedCache<'_>| limit.map_or(0.0, |limit| cache.count_rejected(caches.policy, limit));
+    let rejected = simulated.iter().map(count_rejected).sum();
+    Ok(SimulatedRun { prediction, first, missed, rejected })
 }
 
-fn gather(
+fn collect_requests(
     options: &Options,
     overhead: u64,
     planned: u64,
     sent: u64,
     sizes: &HashMap<u64, u64>,
-) -> Result<Requests, LoadError> {
-    let mut source = Source::new(options, planned)?;
-    let mut gathering = Gathering::new(KEPT);
+) -> Result<SampledTrace, LoadError> {
+    let mut source = JobSource::new(options, planned)?;
+    let mut builder = TraceBuilder::new(MAX_SAMPLE);
     let before = |region: usize| -> usize {
         options.regions.iter().take(region).map(|region| region.edges.len()).sum()
     };
     let first: Vec<usize> = (0..options.regions.len()).map(before).collect();
     for number in 0..sent {
         if number == options.warm_up {
-            gathering.begin();
+            builder.end_warm_up();
         }
         let Some(job) = source.next_job()? else { break };
-        let store = first.get(job.region).map_or(0, |first| first + job.edge);
-        // Objects that must not be stored count as new each time.
-        let key = if job.sort == Sort::Private { hash(&(job.key, number)) } else { job.key };
+        let cache = first.get(job.region).map_or(0, |first| first + job.edge);
+        // An uncacheable object is treated as new at each request.
+        let key = if job.kind == ObjectKind::Private { hash(&(job.key, number)) } else { job.key };
         let size = job.size.or_else(|| sizes.get(&job.key).copied());
-        gathering.add(u16::try_from(store).unwrap_or(u16::MAX), key, size);
+        builder.add(u16::try_from(cache).unwrap_or(u16::MAX), key, size);
     }
-    Ok(gathering.finish(None, overhead))
+    Ok(builder.finish(None, overhead))
 }
 
-impl Simulated {
-    /// Explains the requests to the origin, using the prediction and the counts in `tally`.
-    pub(crate) fn causes(&self, tally: &Tally, origin_requests: u64) -> Vec<Part> {
-        let claimed = |fwds: &[Fwd]| -> i64 {
-            fwds.iter()
-                .filter_map(|fwd| tally.forwarded.get(fwd))
-                .map(|count| whole(*count as f64))
+impl SimulatedRun {
+    /// Explains the requests to the origin, using the prediction and the counts in `counters`.
+    pub(crate) fn attribute_causes(&self, counters: &EdgeCounters, origin_requests: u64) -> Vec<CauseCount> {
+        let claimed = |reasons: &[ForwardReason]| -> i64 {
+            reasons.iter()
+                .filter_map(|fwd| counters.forwarded.get(fwd))
+                .map(|count| round_count(*count as f64))
                 .sum()
         };
-        let private = whole(tally.private as f64);
-        let passed = claimed(&[Fwd::Bypass, Fwd::Method, Fwd::Request, Fwd::Partial]);
-        let (stale, varied) = (claimed(&[Fwd::Stale]), claimed(&[Fwd::VaryMiss]));
-        let missed = claimed(&[Fwd::UriMiss, Fwd::Miss, Fwd::Other]);
-        let origin = whole(origin_requests as f64);
+        let private = round_count(counters.private as f64);
+        let passed = claimed(&[ForwardReason::Bypass, ForwardReason::Method, ForwardReason::Request, ForwardReason::Partial]);
+        let (stale, varied) = (claimed(&[ForwardReason::Stale]), claimed(&[ForwardReason::VaryMiss]));
+        let missed = claimed(&[ForwardReason::UriMiss, ForwardReason::Miss, ForwardReason::Other]);
+        let origin = round_count(origin_requests as f64);
         // Without claims, the origin's count is used.
-        let all = if tally.unclaimed == tally.answered { origin } else { missed };
-        let itself = origin - (all + stale + varied + passed);
+        let all = if counters.unclaimed == counters.responses { origin } else { missed };
+        let by_edge = origin - (all + stale + varied + passed);
         // In the simulation each private request is a first one.
-        let first = whole(self.first) - private;
-        let admission = whole(self.turned_away);
-        let capacity = whole(self.missed - self.first) - admission;
+        let first = round_count(self.first) - private;
+        let admission = round_count(self.rejected);
+        let capacity = round_count(self.missed - self.first) - admission;
         let parts = [
             (Cause::First, first),
             (Cause::Capacity, capacity),
             (Cause::Admission, admission),
-            (Cause::Together, whole(tally.doubled as f64)),
+            (Cause::Together, round_count(counters.duplicate_fetches as f64)),
             (Cause::Lifetime, stale),
             (Cause::Variant, varied),
             (Cause::Passed, passed.max(private)),
-            (Cause::EdgeItself, itself),
+            (Cause::EdgeItself, by_edge),
         ];
-        let known: i64 = parts.iter().map(|(_, requests)| requests).sum();
-        let parts = parts.into_iter().chain([(Cause::Unexplained, origin - known)]);
+        let explained: i64 = parts.iter().map(|(_, requests)| requests).sum();
+        let parts = parts.into_iter().chain([(Cause::Unexplained, origin - explained)]);
         let parts = parts.filter(|(_, requests)| *requests != 0);
-        parts.map(|(cause, requests)| Part { cause, requests }).collect()
+        parts.map(|(cause, requests)| CauseCount { cause, requests }).collect()
     }
 }
 
 #[expect(clippy::cast_possible_truncation, reason = "a count of requests")]
-fn whole(count: f64) -> i64 {
+fn round_count(count: f64) -> i64 {
     count.round() as i64
 }

@@ -7,14 +7,14 @@ pub trait Progress: Send + Sync {
     /// `done` of `total` requests have ended, `failed` of them with an error.
     fn advance(&self, done: u64, failed: u64, total: u64);
 
-    /// One more second has passed. What the origin counted is known only at the end.
-    fn step(&self, _step: &Step) {}
+    /// Called once per second. The origin's counts are known only at the end of the run.
+    fn report_step(&self, _step: &Step) {}
 }
 
 /// Ignores progress reports.
 #[derive(Debug, Clone, Copy)]
-pub struct Silent;
+pub struct NoProgress;
 
-impl Progress for Silent {
+impl Progress for NoProgress {
     fn advance(&self, _done: u64, _failed: u64, _total: u64) {}
 }

@@ -1,7 +1,7 @@
-//! The figures of a run.
+//! The results of a run.
 //!
 //! There are two kinds of hit ratios: *measured* compares the client's requests with the origin's,
-//! *claimed* uses `Cache-Status` of each answer. They differ for revalidations, background
+//! *claimed* uses `Cache-Status` of each response. They differ for revalidations, background
 //! refreshes, and wrong counts.
 //!
 //! # Invariants
@@ -14,12 +14,12 @@ use hdrhistogram::Histogram;
 use meridian_config::units::{NodeName, Region};
 use serde::{Deserialize, Serialize};
 
-use crate::cache_status::Fwd;
-use crate::counts::Count;
+use crate::cache_status::ForwardReason;
+use crate::upstream_counts::UpstreamCount;
 use crate::estimate::Estimate;
 use crate::machine::Machine;
-use crate::predict::{Part, Prediction};
-use crate::tally::Tally;
+use crate::predict::{CauseCount, Prediction};
+use crate::counters::EdgeCounters;
 use crate::timeline::Step;
 
 pub mod page;
@@ -37,52 +37,53 @@ pub struct Report {
     pub pace: String,
     /// Description of the protocol.
     pub protocol: String,
-    /// Requests that filled the stores before the measurement.
+    /// Requests that filled the caches before the measurement.
     pub warm_up: u64,
     /// Connections per region.
     pub connections: u32,
     /// Stopped before all requests were sent.
     pub stopped: bool,
-    /// Time from the first request to the last answer.
+    /// Time from the first request to the last response.
     pub duration_seconds: f64,
     /// Where requests to the origin were counted.
     pub counted_by: CountedBy,
-    /// Remarks that readers need to interpret the figures; empty in a clean run.
+    /// Notes that help to interpret the results; empty in a clean run.
     pub notes: Vec<String>,
     /// Results of a simulation with the same requests.
     pub predicted: Option<Prediction>,
     /// The edges' estimates for other memory sizes, since their start.
     pub estimated: Option<Estimate>,
-    /// The same for other sizes of their disks.
+    /// The edges' estimates for other disk sizes.
     #[serde(default)]
     pub estimated_by_disk: Option<Estimate>,
     /// Causes of the requests to the origin; their sum is the total.
-    pub causes: Vec<Part>,
+    pub causes: Vec<CauseCount>,
     /// Misses during the run by the cause that the edges report, including those of other clients.
     #[serde(default)]
     pub misses_by_cause: Option<BTreeMap<String, u64>>,
-    /// Since when the hit ratio, claimed or else measured, stayed at its final value, in seconds.
+    /// The time in seconds from which the hit ratio, claimed or else measured, stayed at its final
+    /// value.
     pub steady_since_seconds: Option<f64>,
-    /// The course of the run.
+    /// Statistics over time.
     pub timeline: Vec<Step>,
-    /// Latency of served answers, by claimed outcome.
-    pub latency: Vec<Distribution>,
-    /// Load of the tool itself.
-    pub tool: Tool,
+    /// Latency of successful responses, by claimed outcome.
+    pub latency: Vec<LatencyDistribution>,
+    /// Load of the load generator itself.
+    pub tool: GeneratorLoad,
     /// The machine of the measurement.
     pub machine: Machine,
     /// All regions together.
-    pub total: Figures,
+    pub total: TrafficStats,
     /// Each region.
-    pub regions: Vec<RegionFigures>,
+    pub regions: Vec<RegionStats>,
 }
 
-/// Latency distribution of the answers with one claimed outcome.
+/// Latency distribution of the responses with one claimed outcome.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Distribution {
+pub struct LatencyDistribution {
     /// `hit`, `collapsed`, `forwarded`, or `unclaimed`.
     pub outcome: String,
-    /// Number of answers.
+    /// Number of responses.
     pub answers: u64,
     /// Percentiles.
     pub latency_seconds: Latency,
@@ -90,12 +91,12 @@ pub struct Distribution {
     pub curve: Vec<(f64, f64)>,
 }
 
-/// Load of the tool itself.
+/// Load of the load generator itself.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
-pub struct Tool {
+pub struct GeneratorLoad {
     /// Number of threads.
     pub threads: usize,
-    /// Share of their time in which they worked.
+    /// CPU utilisation of the threads, from 0 to 1.
     pub busy: f64,
     /// Share of their time in which they waited for a processor, if the system reports it.
     #[serde(default)]
@@ -120,40 +121,40 @@ pub enum CountedBy {
 
 /// One region.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct RegionFigures {
+pub struct RegionStats {
     /// Its label.
     pub region: Region,
     /// Its edges together.
     #[serde(flatten)]
-    pub figures: Figures,
+    pub figures: TrafficStats,
     /// Each edge.
-    pub edges: Vec<EdgeFigures>,
+    pub edges: Vec<EdgeStats>,
 }
 
 /// One edge.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct EdgeFigures {
+pub struct EdgeStats {
     /// Its name.
     pub edge: NodeName,
-    /// Its figures.
+    /// Its statistics.
     #[serde(flatten)]
-    pub figures: Figures,
+    pub figures: TrafficStats,
 }
 
-/// The figures of an edge, a region or the whole run.
+/// The statistics of an edge, a region or the entire run.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Figures {
+pub struct TrafficStats {
     /// Finished requests, including errors.
     pub requests: u64,
-    /// Complete answers without an error.
+    /// Complete responses without an error.
     pub served: u64,
     /// Their body bytes.
     pub bytes: u64,
-    /// Complete answers of any status and size: the basis of hit ratios.
+    /// Complete responses of any status and size: the basis of hit ratios.
     pub answered: u64,
     /// Their body bytes.
     pub answered_bytes: u64,
-    /// Requests repeated because the edge had closed an idle connection.
+    /// Requests retried because the edge had closed an idle connection.
     pub retried: u64,
     /// Distinct paths, counted separately at each edge.
     pub distinct: u64,
@@ -161,24 +162,24 @@ pub struct Figures {
     pub origin_requests: Option<u64>,
     /// Body bytes that the origin sent.
     pub origin_bytes: Option<u64>,
-    /// Answers with an error status, which are neither hits nor misses.
+    /// Responses with an error status, which are neither hits nor misses.
     #[serde(default)]
     pub refused: u64,
-    /// Those of them that came from upstream.
+    /// Error responses that came from upstream.
     #[serde(default)]
     pub relayed: u64,
     /// Measured: 1 - (requests to the origin - `relayed`) / (`answered` - `refused`).
     pub hit_ratio: Option<f64>,
-    /// The same with body bytes.
+    /// The measured hit ratio by body bytes.
     pub byte_hit_ratio: Option<f64>,
-    /// Claimed: the share of answers without own upstream request, among those without error and
-    /// with a claim.
+    /// Claimed: the share of responses without their own upstream request, among successful
+    /// responses with a claim.
     pub claimed_hit_ratio: Option<f64>,
     /// The claimed outcomes.
-    pub claimed: Claimed,
+    pub claimed: ClaimedCounts,
     /// Finished requests per second.
     pub requests_per_second: f64,
-    /// Time from sending a request to the last byte of its answer, for served answers.
+    /// Time from sending a request to the last byte of its response, for successful responses.
     pub latency_seconds: Option<Latency>,
     /// Errors by kind: `connect`, `broken`, `timeout`, `wrong-size`, `status-404` and so on.
     pub errors: BTreeMap<String, u64>,
@@ -189,13 +190,13 @@ pub struct Figures {
 
 /// Claimed outcomes by `Cache-Status` (RFC 9211).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Claimed {
+pub struct ClaimedCounts {
     /// `hit`.
     pub hit: u64,
-    /// `fwd` with `collapsed`: answered by another request's fetch.
+    /// `fwd` with `collapsed`: served by another request's fetch.
     pub collapsed: u64,
     /// `fwd`, by reason.
-    pub forwarded: BTreeMap<Fwd, u64>,
+    pub forwarded: BTreeMap<ForwardReason, u64>,
     /// No claim.
     pub nothing: u64,
 }
@@ -215,98 +216,97 @@ pub struct Latency {
     pub max: f64,
 }
 
-impl Figures {
+impl TrafficStats {
     /// Number of failed requests.
     pub fn failed(&self) -> u64 {
         self.errors.values().sum()
     }
 
-    /// Computes the figures; `origin` is absent if requests were not counted there.
-    pub(crate) fn new(tally: &Tally, distinct: u64, origin: Option<Count>, seconds: f64) -> Self {
-        let claimed = Claimed {
-            hit: tally.hits,
-            collapsed: tally.collapsed,
-            forwarded: tally.forwarded.clone(),
-            nothing: tally.unclaimed,
+    /// Computes the statistics; `origin` is absent if requests were not counted there.
+    pub(crate) fn new(counters: &EdgeCounters, distinct: u64, origin: Option<UpstreamCount>, seconds: f64) -> Self {
+        let claimed = ClaimedCounts {
+            hit: counters.hits,
+            collapsed: counters.collapsed,
+            forwarded: counters.forwarded.clone(),
+            nothing: counters.unclaimed,
         };
-        let examples = tally.examples.iter().map(|(kind, path)| (kind.to_string(), path.clone()));
+        let examples = counters.examples.iter().map(|(kind, path)| (kind.to_string(), path.clone()));
         // Errors are neither hits nor misses, and neither are the requests to the origin that they
         // caused.
-        let (refused, relayed) = (tally.refused, tally.relayed);
-        let given = (tally.answered - refused.answers, tally.answered_bytes - refused.bytes);
-        let cost = |count: Count| count.requests.saturating_sub(relayed.answers);
-        let cost_bytes = |count: Count| Some(count.bytes?.saturating_sub(relayed.bytes));
+        let (refused, relayed) = (counters.error_responses, counters.relayed);
+        let successful = (counters.responses - refused.responses, counters.response_bytes - refused.bytes);
+        let cost = |count: UpstreamCount| count.requests.saturating_sub(relayed.responses);
+        let cost_bytes = |count: UpstreamCount| Some(count.bytes?.saturating_sub(relayed.bytes));
         Self {
-            requests: tally.requests,
-            served: tally.served,
-            bytes: tally.bytes,
-            answered: tally.answered,
-            answered_bytes: tally.answered_bytes,
-            retried: tally.retried,
+            requests: counters.requests,
+            served: counters.served,
+            bytes: counters.bytes,
+            answered: counters.responses,
+            answered_bytes: counters.response_bytes,
+            retried: counters.retried,
             distinct,
             origin_requests: origin.map(|count| count.requests),
             origin_bytes: origin.and_then(|count| count.bytes),
-            refused: refused.answers,
-            relayed: relayed.answers,
-            hit_ratio: origin.and_then(|count| saved(cost(count), given.0)),
-            byte_hit_ratio: origin.and_then(|count| saved(cost_bytes(count)?, given.1)),
-            claimed_hit_ratio: share(
+            refused: refused.responses,
+            relayed: relayed.responses,
+            hit_ratio: origin.and_then(|count| saved_fraction(cost(count), successful.0)),
+            byte_hit_ratio: origin.and_then(|count| saved_fraction(cost_bytes(count)?, successful.1)),
+            claimed_hit_ratio: fraction(
                 claimed.hit + claimed.collapsed,
-                given.0.saturating_sub(tally.unclaimed),
+                successful.0.saturating_sub(counters.unclaimed),
             ),
             claimed,
-            requests_per_second: if seconds > 0.0 { tally.requests as f64 / seconds } else { 0.0 },
-            latency_seconds: Latency::of(&tally.all_latency()),
-            errors: tally.errors.iter().map(|(kind, count)| (kind.to_string(), *count)).collect(),
+            requests_per_second: if seconds > 0.0 { counters.requests as f64 / seconds } else { 0.0 },
+            latency_seconds: Latency::from_histogram(&counters.total_latency()),
+            errors: counters.errors.iter().map(|(kind, count)| (kind.to_string(), *count)).collect(),
             error_examples: examples.collect(),
         }
     }
 }
 
 impl Latency {
-    fn of(micros: &Histogram<u64>) -> Option<Self> {
-        let at = |quantile| micros.value_at_quantile(quantile) as f64 / 1e6;
+    fn from_histogram(micros: &Histogram<u64>) -> Option<Self> {
+        let value_at = |quantile| micros.value_at_quantile(quantile) as f64 / 1e6;
         (!micros.is_empty()).then(|| Self {
-            p50: at(0.5),
-            p90: at(0.9),
-            p99: at(0.99),
-            p99_9: at(0.999),
+            p50: value_at(0.5),
+            p90: value_at(0.9),
+            p99: value_at(0.99),
+            p99_9: value_at(0.999),
             max: micros.max() as f64 / 1e6,
         })
     }
 }
 
-impl Distribution {
-    /// One for each outcome that occurred.
-    pub(crate) fn all(tally: &Tally) -> Vec<Self> {
+impl LatencyDistribution {
+    /// One distribution for each outcome that occurred.
+    pub(crate) fn by_outcome(counters: &EdgeCounters) -> Vec<Self> {
         let names = ["hit", "collapsed", "forwarded", "unclaimed"];
-        let of = |(outcome, micros): (&str, &Histogram<u64>)| {
-            let at = |share: &f64| (*share, micros.value_at_quantile(*share) as f64 / 1e6);
+        let build = |(outcome, micros): (&str, &Histogram<u64>)| {
+            let value_at = |share: &f64| (*share, micros.value_at_quantile(*share) as f64 / 1e6);
             Some(Self {
                 outcome: outcome.to_owned(),
                 answers: micros.len(),
-                latency_seconds: Latency::of(micros)?,
-                curve: SHARES.iter().map(at).collect(),
+                latency_seconds: Latency::from_histogram(micros)?,
+                curve: QUANTILES.iter().map(value_at).collect(),
             })
         };
-        names.into_iter().zip(&tally.latency).filter_map(of).collect()
+        names.into_iter().zip(&counters.latency).filter_map(build).collect()
     }
 }
 
-/// Quantiles of a distribution, denser at the end, which matters most to users.
-const SHARES: [f64; 22] = [
+/// Quantiles of a distribution, denser in the tail, which matters most to users.
+const QUANTILES: [f64; 22] = [
     0.0, 0.1, 0.2, 0.3, 0.4, 0.5, 0.6, 0.7, 0.75, 0.8, 0.85, 0.9, 0.925, 0.95, 0.975, 0.99, 0.995,
     0.9975, 0.999, 0.9995, 0.9999, 1.0,
 ];
 
-fn share(part: u64, whole: u64) -> Option<f64> {
-    (whole > 0).then(|| part as f64 / whole as f64)
+fn fraction(part: u64, total: u64) -> Option<f64> {
+    (total > 0).then(|| part as f64 / total as f64)
 }
 
-/// The share of `whole` that did not cost a `part`. Negative if there were more upstream requests
-/// than answers, which is not hidden.
-fn saved(part: u64, whole: u64) -> Option<f64> {
-    share(part, whole).map(|share| 1.0 - share)
+/// `1 - part / whole`. Deliberately negative if there were more upstream requests than responses.
+fn saved_fraction(part: u64, total: u64) -> Option<f64> {
+    fraction(part, total).map(|share| 1.0 - share)
 }
 
 #[cfg(test)]
@@ -315,23 +315,23 @@ mod tests {
 
     use tokio::time::Instant;
 
-    use super::Figures;
-    use crate::cache_status::{Claim, Fwd};
-    use crate::client::{Answer, Failure};
-    use crate::counts::Count;
-    use crate::tally::{Tally, Times};
-    use crate::workload::{Job, Sort};
+    use super::TrafficStats;
+    use crate::cache_status::{CacheClaim, ForwardReason};
+    use crate::client::{ResponseSummary, RequestError};
+    use crate::upstream_counts::UpstreamCount;
+    use crate::counters::{EdgeCounters, RequestTiming};
+    use crate::workload::{Job, ObjectKind};
 
-    fn tally(claims: &[(u64, Claim)], timeouts: u64) -> Tally {
-        let mut tally = Tally::new();
-        let (path, sort) = ("/".parse().unwrap(), Sort::Shared);
-        let job = Job { region: 0, edge: 0, path, size: None, key: 1, due: None, sort };
-        let times = |took| {
-            let (sent, lag) = (Instant::now(), Duration::ZERO);
-            Times { sent, answered: took, took, lag, queued: false }
+    fn tally(claims: &[(u64, CacheClaim)], timeouts: u64) -> EdgeCounters {
+        let mut tally = EdgeCounters::new();
+        let (path, kind) = ("/".parse().unwrap(), ObjectKind::Cacheable);
+        let job = Job { region: 0, edge: 0, path, size: None, key: 1, due: None, kind };
+        let times = |latency| {
+            let (sent_at, lag) = (Instant::now(), Duration::ZERO);
+            RequestTiming { sent_at, response_time: latency, latency, lag, queued: false }
         };
         for (at, (bytes, claim)) in (1_u64..).zip(claims) {
-            let answer = Answer {
+            let answer = ResponseSummary {
                 status: http::StatusCode::OK,
                 bytes: *bytes,
                 claim: *claim,
@@ -342,18 +342,18 @@ mod tests {
             tally.record(&job, times(Duration::from_millis(at)), Ok(answer));
         }
         for _ in 0..timeouts {
-            tally.record(&job, times(Duration::from_secs(9)), Err(Failure::Timeout));
+            tally.record(&job, times(Duration::from_secs(9)), Err(RequestError::Timeout));
         }
         tally
     }
 
     #[test]
     fn measured_and_claimed_ratios_differ() {
-        let forwarded = Claim::Forwarded(Fwd::UriMiss);
-        let collapsed = Claim::Collapsed(Fwd::UriMiss);
+        let forwarded = CacheClaim::Forwarded(ForwardReason::UriMiss);
+        let collapsed = CacheClaim::Collapsed(ForwardReason::UriMiss);
         let tally =
-            tally(&[(100, forwarded), (100, collapsed), (100, Claim::Hit), (700, Claim::Hit)], 1);
-        let figures = Figures::new(&tally, 3, Some(Count { requests: 1, bytes: Some(100) }), 2.0);
+            tally(&[(100, forwarded), (100, collapsed), (100, CacheClaim::Hit), (700, CacheClaim::Hit)], 1);
+        let figures = TrafficStats::new(&tally, 3, Some(UpstreamCount { requests: 1, bytes: Some(100) }), 2.0);
         assert_eq!(figures.hit_ratio, Some(0.75));
         assert_eq!(figures.byte_hit_ratio, Some(0.9));
         assert_eq!(figures.claimed_hit_ratio, Some(0.75));
@@ -365,21 +365,21 @@ mod tests {
 
     #[test]
     fn unmeasured_values_are_absent() {
-        let silent = Figures::new(&tally(&[(1, Claim::Nothing)], 0), 1, None, 1.0);
+        let silent = TrafficStats::new(&tally(&[(1, CacheClaim::Unknown)], 0), 1, None, 1.0);
         assert_eq!((silent.hit_ratio, silent.byte_hit_ratio), (None, None));
         assert_eq!((silent.origin_requests, silent.claimed_hit_ratio), (None, None));
 
-        let nothing = Figures::new(&tally(&[], 3), 1, Some(Count::default()), 1.0);
+        let nothing = TrafficStats::new(&tally(&[], 3), 1, Some(UpstreamCount::default()), 1.0);
         assert_eq!((nothing.hit_ratio, nothing.claimed_hit_ratio), (None, None));
         assert_eq!(nothing.latency_seconds, None, "no answer: no hit ratio of 100 %");
     }
 
     #[test]
     fn more_upstream_requests_than_answers_give_a_negative_ratio() {
-        let figures = Figures::new(
-            &tally(&[(10, Claim::Hit)], 0),
+        let figures = TrafficStats::new(
+            &tally(&[(10, CacheClaim::Hit)], 0),
             1,
-            Some(Count { requests: 3, bytes: Some(10) }),
+            Some(UpstreamCount { requests: 3, bytes: Some(10) }),
             1.0,
         );
         assert_eq!((figures.hit_ratio, figures.byte_hit_ratio), (Some(-2.0), Some(0.0)));

@@ -1,4 +1,4 @@
-//! The requests of a trace or run as numbers, compact enough for repeated simulation.
+//! The requests of a trace or run as object numbers, compact enough for repeated simulation.
 //!
 //! Long streams are sampled by object (SHARDS; Waldspurger et al., 2015): the hash of an object
 //! decides whether all its requests are included. A cache reduced by the same factor then has about
@@ -6,48 +6,48 @@
 //! error caused by a few very popular objects.
 //!
 //! # Invariants
-//! - Keeps at most the number of requests given to [`Gathering::new`].
+//! - Keeps at most the number of requests given to [`TraceBuilder::new`].
 //! - Equal streams give equal samples.
 
 use std::collections::HashMap;
 
 use foldhash::fast::FixedState;
 
-use crate::expiry::{Outcome, Reuse};
+use crate::expiry::{CacheOutcome, Freshness};
 
-/// The requests for one store.
+/// The requests for one cache.
 #[derive(Debug, Default, Clone, PartialEq)]
-pub(crate) struct StoreRequests {
+pub(crate) struct CacheRequests {
     /// The requested objects in order, only those in the sample.
     pub(crate) objects: Vec<u32>,
     /// The time of each, in seconds.
     pub(crate) times: Vec<f64>,
-    /// Number of them that only warm the store.
-    pub(crate) warming: usize,
-    /// Total of all counted requests, including those outside the sample.
-    pub(crate) total: Amount,
+    /// Number of initial requests that only warm the cache.
+    pub(crate) warm_up: usize,
+    /// Total of all measured requests, including those outside the sample.
+    pub(crate) total: Traffic,
 }
 
 /// A number of requests, and their body bytes.
 #[derive(Debug, Default, Clone, Copy, PartialEq)]
-pub(crate) struct Amount {
+pub(crate) struct Traffic {
     pub(crate) requests: f64,
     pub(crate) bytes: f64,
 }
 
-impl Amount {
-    /// What the origin is spared by a request for an object of this size.
-    pub(crate) fn saved_by(outcome: Outcome, size: f64) -> Self {
+impl Traffic {
+    /// The origin traffic that is saved by a request with this outcome, for an object of this size.
+    pub(crate) fn saved_by(outcome: CacheOutcome, size: f64) -> Self {
         match outcome {
-            Outcome::Hit => Self { requests: 1.0, bytes: size },
-            Outcome::Stale | Outcome::Expired => Self { requests: 0.0, bytes: size },
-            Outcome::First | Outcome::Evicted | Outcome::Uncacheable => Self::default(),
+            CacheOutcome::Hit => Self { requests: 1.0, bytes: size },
+            CacheOutcome::Stale | CacheOutcome::Expired => Self { requests: 0.0, bytes: size },
+            CacheOutcome::First | CacheOutcome::Evicted | CacheOutcome::Uncacheable => Self::default(),
         }
     }
 
     pub(crate) fn sum(all: impl Iterator<Item = Self>) -> Self {
-        all.fold(Self::default(), |mut sum, one| {
-            sum.add(one.requests, one.bytes);
+        all.fold(Self::default(), |mut sum, item| {
+            sum.add(item.requests, item.bytes);
             sum
         })
     }
@@ -59,96 +59,96 @@ impl Amount {
 
     /// The difference, but at least zero.
     pub(crate) fn minus(self, other: Self) -> Self {
-        let left = |one: f64, other: f64| (one - other).max(0.0);
+        let subtract = |one: f64, other: f64| (one - other).max(0.0);
         let (requests, bytes) = (self.requests, self.bytes);
-        Self { requests: left(requests, other.requests), bytes: left(bytes, other.bytes) }
+        Self { requests: subtract(requests, other.requests), bytes: subtract(bytes, other.bytes) }
     }
 
-    pub(crate) fn times(self, factor: f64) -> Self {
+    pub(crate) fn scaled_by(self, factor: f64) -> Self {
         Self { requests: self.requests * factor, bytes: self.bytes * factor }
     }
 }
 
-/// A stream of requests for one or more stores.
+/// A sampled stream of requests for one or more caches.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct Requests {
-    /// By store.
-    pub(crate) stores: Vec<StoreRequests>,
-    /// The store of each request, in the order of the stream.
+pub(crate) struct SampledTrace {
+    /// The requests of each cache.
+    pub(crate) caches: Vec<CacheRequests>,
+    /// The cache of each request, in the order of the stream.
     pub(crate) order: Vec<u16>,
     /// Size of each object in bytes, or 1 if unknown.
     pub(crate) sizes: Vec<u64>,
-    /// Memory that each object takes in a store.
+    /// Memory that each object takes in a cache.
     pub(crate) weights: Vec<u64>,
-    /// How each object may be reused.
-    pub(crate) reuse: Vec<Reuse>,
+    /// The cacheability and TTL of each object.
+    pub(crate) reuse: Vec<Freshness>,
     /// The sizes are bytes.
     pub(crate) is_sized: bool,
-    /// One of 2 to the power of this many objects is in the sample.
-    pub(crate) halvings: u32,
+    /// The sample has one in 2^n objects, where n is this value.
+    pub(crate) sample_shift: u32,
 }
 
-/// Collects a stream.
-pub(crate) struct Gathering {
-    most: usize,
+/// Collects and samples a stream of requests.
+pub(crate) struct TraceBuilder {
+    max_requests: usize,
     numbers: HashMap<u64, u32, FixedState>,
     hashes: Vec<u64>,
     sizes: Vec<Option<u64>>,
-    reuse: Vec<Reuse>,
-    totals: Vec<Amount>,
-    /// Store, object and time of each request.
+    reuse: Vec<Freshness>,
+    totals: Vec<Traffic>,
+    /// Cache, object and time of each request.
     requests: Vec<(u16, u32, f64)>,
-    /// Number of them that only warm the stores.
-    warming: usize,
-    halvings: u32,
-    /// Sum and number of known sizes, to estimate unknown ones.
-    reported: (u64, f64),
+    /// Number of initial requests that only warm the caches.
+    warm_up: usize,
+    sample_shift: u32,
+    /// Number and sum of known sizes, to estimate unknown ones.
+    known_sizes: (u64, f64),
 }
 
-impl Gathering {
-    /// Keeps at most `most` requests.
-    pub(crate) fn new(most: usize) -> Self {
+impl TraceBuilder {
+    /// Keeps at most `max_requests` requests.
+    pub(crate) fn new(max_requests: usize) -> Self {
         Self {
-            most,
+            max_requests,
             numbers: HashMap::with_hasher(FixedState::with_seed(0)),
             hashes: Vec::new(),
             sizes: Vec::new(),
             reuse: Vec::new(),
             totals: Vec::new(),
             requests: Vec::new(),
-            warming: 0,
-            halvings: 0,
-            reported: (0, 0.0),
+            warm_up: 0,
+            sample_shift: 0,
+            known_sizes: (0, 0.0),
         }
     }
 
     /// Adds a request; `key` is the hash of its object.
-    pub(crate) fn add(&mut self, store: u16, key: u64, size: Option<u64>) {
-        self.add_timed(store, key, size, 0.0, Reuse::FOREVER);
+    pub(crate) fn add(&mut self, cache: u16, key: u64, size: Option<u64>) {
+        self.add_timed(cache, key, size, 0.0, Freshness::FOREVER);
     }
 
-    /// The same with its time. The first `reuse` of an object counts.
+    /// Adds a request with its time. Only the first `reuse` of an object is used.
     pub(crate) fn add_timed(
         &mut self,
-        store: u16,
+        cache: u16,
         key: u64,
         size: Option<u64>,
         time: f64,
-        reuse: Reuse,
+        reuse: Freshness,
     ) {
-        let at = usize::from(store);
-        if self.totals.len() <= at {
-            self.totals.resize(at + 1, Amount::default());
+        let index = usize::from(cache);
+        if self.totals.len() <= index {
+            self.totals.resize(index + 1, Traffic::default());
         }
         if let Some(size) = size {
-            self.reported = (self.reported.0 + 1, self.reported.1 + size as f64);
+            self.known_sizes = (self.known_sizes.0 + 1, self.known_sizes.1 + size as f64);
         }
-        let mean = self.reported.1 / self.reported.0.max(1) as f64;
-        if let Some(total) = self.totals.get_mut(at) {
+        let mean = self.known_sizes.1 / self.known_sizes.0.max(1) as f64;
+        if let Some(total) = self.totals.get_mut(index) {
             total.requests += 1.0;
             total.bytes += size.map_or(mean, |size| size as f64);
         }
-        if !self.is_in(key) {
+        if !self.is_sampled(key) {
             return;
         }
         let object = *self.numbers.entry(key).or_insert_with(|| {
@@ -160,9 +160,9 @@ impl Gathering {
         if let Some(known) = self.sizes.get_mut(object as usize) {
             *known = (*known).max(size);
         }
-        self.requests.push((store, object, time));
-        if self.requests.len() > self.most {
-            self.halve();
+        self.requests.push((cache, object, time));
+        if self.requests.len() > self.max_requests {
+            self.halve_sample();
         }
     }
 
@@ -180,27 +180,27 @@ impl Gathering {
         self.requests.iter_mut().for_each(|(.., time)| *time = 0.0);
     }
 
-    /// All requests so far only warm the stores.
-    pub(crate) fn begin(&mut self) {
-        self.warming = self.requests.len();
-        self.totals.iter_mut().for_each(|total| *total = Amount::default());
+    /// Marks all requests so far as warm-up.
+    pub(crate) fn end_warm_up(&mut self) {
+        self.warm_up = self.requests.len();
+        self.totals.iter_mut().for_each(|total| *total = Traffic::default());
     }
 
-    fn is_in(&self, key: u64) -> bool {
-        key.trailing_zeros() >= self.halvings
+    fn is_sampled(&self, key: u64) -> bool {
+        key.trailing_zeros() >= self.sample_shift
     }
 
     /// Removes half of the objects with their requests.
-    fn halve(&mut self) {
-        while self.requests.len() > self.most && self.halvings < 60 {
-            self.halvings += 1;
+    fn halve_sample(&mut self) {
+        while self.requests.len() > self.max_requests && self.sample_shift < 60 {
+            self.sample_shift += 1;
             let mut numbers = vec![None; self.hashes.len()];
             let (hashes, sizes) =
                 (std::mem::take(&mut self.hashes), std::mem::take(&mut self.sizes));
             self.numbers.clear();
             let objects = hashes.into_iter().zip(sizes).zip(std::mem::take(&mut self.reuse));
             for (((key, size), reuse), number) in objects.zip(&mut numbers) {
-                if self.is_in(key) {
+                if self.is_sampled(key) {
                     let new = u32::try_from(self.hashes.len()).unwrap_or(u32::MAX);
                     *number = Some(new);
                     self.numbers.insert(key, new);
@@ -209,87 +209,87 @@ impl Gathering {
                     self.reuse.push(reuse);
                 }
             }
-            let (mut at, mut warming) = (0, 0);
+            let (mut index, mut warm_up) = (0, 0);
             self.requests.retain_mut(|(_, object, _)| {
                 let new = numbers.get(*object as usize).copied().flatten();
-                let stays = new.inspect(|new| *object = *new).is_some();
-                warming += usize::from(stays && at < self.warming);
-                at += 1;
-                stays
+                let keep = new.inspect(|new| *object = *new).is_some();
+                warm_up += usize::from(keep && index < self.warm_up);
+                index += 1;
+                keep
             });
-            self.warming = warming;
+            self.warm_up = warm_up;
         }
     }
 
     /// Finishes the stream. Objects without a size get `default`, or the average; each object needs
     /// `overhead` in addition.
-    pub(crate) fn finish(self, default: Option<u64>, overhead: u64) -> Requests {
+    pub(crate) fn finish(self, default: Option<u64>, overhead: u64) -> SampledTrace {
         let known = self.sizes.iter().flatten();
         let (count, sum) = known.fold((0_u64, 0_u64), |(count, sum), size| (count + 1, sum + size));
         let mean = sum.checked_div(count);
-        let stand_in = default.or(mean).unwrap_or(1);
-        let sizes: Vec<u64> = self.sizes.into_iter().map(|size| size.unwrap_or(stand_in)).collect();
+        let fallback = default.or(mean).unwrap_or(1);
+        let sizes: Vec<u64> = self.sizes.into_iter().map(|size| size.unwrap_or(fallback)).collect();
         let totals = self.totals.into_iter();
-        let mut stores: Vec<StoreRequests> =
-            totals.map(|total| StoreRequests { total, ..StoreRequests::default() }).collect();
-        for (at, (store, object, time)) in self.requests.iter().enumerate() {
-            if let Some(asked) = stores.get_mut(usize::from(*store)) {
-                asked.objects.push(*object);
-                asked.times.push(*time);
-                asked.warming += usize::from(at < self.warming);
+        let mut caches: Vec<CacheRequests> =
+            totals.map(|total| CacheRequests { total, ..CacheRequests::default() }).collect();
+        for (index, (cache, object, time)) in self.requests.iter().enumerate() {
+            if let Some(stream) = caches.get_mut(usize::from(*cache)) {
+                stream.objects.push(*object);
+                stream.times.push(*time);
+                stream.warm_up += usize::from(index < self.warm_up);
             }
         }
-        for asked in &mut stores {
-            if self.halvings == 0 {
+        for stream in &mut caches {
+            if self.sample_shift == 0 {
                 // Without sampling, the sizes of the objects are exact.
-                let counted = asked.objects.iter().skip(asked.warming);
+                let counted = stream.objects.iter().skip(stream.warm_up);
                 let sizes = counted.filter_map(|object| sizes.get(*object as usize));
-                asked.total.bytes = sizes.map(|size| *size as f64).sum();
+                stream.total.bytes = sizes.map(|size| *size as f64).sum();
             } else if count == 0 {
-                asked.total.bytes = asked.total.requests * stand_in as f64;
+                stream.total.bytes = stream.total.requests * fallback as f64;
             }
         }
-        let order = self.requests.into_iter().map(|(store, ..)| store).collect();
+        let order = self.requests.into_iter().map(|(cache, ..)| cache).collect();
         let is_sized = default.is_some() || mean.is_some();
         let weights = sizes.iter().map(|size| size + overhead).collect();
-        Requests {
-            stores,
+        SampledTrace {
+            caches,
             order,
             sizes,
             weights,
             reuse: self.reuse,
             is_sized,
-            halvings: self.halvings,
+            sample_shift: self.sample_shift,
         }
     }
 }
 
-impl Requests {
-    /// Total of all counted requests at all stores.
-    pub(crate) fn total(&self) -> Amount {
-        Amount::sum(self.stores.iter().map(|asked| asked.total))
+impl SampledTrace {
+    /// Total of all measured requests at all caches.
+    pub(crate) fn total(&self) -> Traffic {
+        Traffic::sum(self.caches.iter().map(|stream| stream.total))
     }
 
-    /// The factor between the sample and the whole stream.
+    /// The factor between the sample and the entire stream.
     pub(crate) fn scale(&self) -> f64 {
-        2_f64.powi(i32::try_from(self.halvings).unwrap_or(i32::MAX))
+        2_f64.powi(i32::try_from(self.sample_shift).unwrap_or(i32::MAX))
     }
 
-    /// The capacity of a store, scaled to the sample.
+    /// The capacity of a cache, scaled to the sample.
     pub(crate) fn scaled(&self, capacity: u64) -> u64 {
-        capacity >> self.halvings
+        capacity >> self.sample_shift
     }
 
-    /// An amount of the sample, scaled to the whole stream.
+    /// An amount of the sample, scaled to the entire stream.
     pub(crate) fn upscaled(&self, sampled: u64) -> u64 {
-        sampled.saturating_mul(1 << self.halvings.min(63))
+        sampled.saturating_mul(1 << self.sample_shift.min(63))
     }
 
-    /// Number of distinct objects of these stores in the sample, and their total size.
-    pub(crate) fn distinct(&self, stores: &[usize]) -> (u64, u64) {
+    /// Number of distinct objects of these caches in the sample, and their total size.
+    pub(crate) fn count_distinct(&self, caches: &[usize]) -> (u64, u64) {
         let mut seen = vec![false; self.sizes.len()];
-        for asked in stores.iter().filter_map(|at| self.stores.get(*at)) {
-            for object in &asked.objects {
+        for stream in caches.iter().filter_map(|index| self.caches.get(*index)) {
+            for object in &stream.objects {
                 if let Some(seen) = seen.get_mut(*object as usize) {
                     *seen = true;
                 }
@@ -302,48 +302,48 @@ impl Requests {
 
 #[cfg(test)]
 mod tests {
-    use super::Gathering;
+    use super::TraceBuilder;
 
     #[test]
     fn numbers_requests_by_store_and_completes_sizes() {
-        let mut all = Gathering::new(100);
+        let mut all = TraceBuilder::new(100);
         for (store, key, size) in
             [(0, 10, Some(4)), (1, 20, None), (0, 20, Some(8)), (0, 10, Some(6)), (1, 30, None)]
         {
             all.add(store, key, size);
         }
         let requests = all.finish(None, 0);
-        let objects: Vec<&[u32]> = requests.stores.iter().map(|one| &one.objects[..]).collect();
+        let objects: Vec<&[u32]> = requests.caches.iter().map(|one| &one.objects[..]).collect();
         assert_eq!(objects, [&[0, 1, 0][..], &[1, 2]]);
         assert_eq!(requests.order, [0, 1, 0, 0, 1]);
         assert_eq!(requests.sizes, [6, 8, 7], "the largest size told, else the mean");
-        let bytes: Vec<f64> = requests.stores.iter().map(|one| one.total.bytes).collect();
+        let bytes: Vec<f64> = requests.caches.iter().map(|one| one.total.bytes).collect();
         assert_eq!(bytes, [20.0, 15.0]);
-        assert_eq!(requests.distinct(&[0]), (2, 14));
-        assert!(requests.is_sized && requests.halvings == 0);
+        assert_eq!(requests.count_distinct(&[0]), (2, 14));
+        assert!(requests.is_sized && requests.sample_shift == 0);
     }
 
     #[test]
     fn warming_requests_are_kept_but_not_counted() {
-        let mut all = Gathering::new(100);
+        let mut all = TraceBuilder::new(100);
         [1, 2, 3].into_iter().for_each(|key| all.add(0, key, Some(10)));
-        all.begin();
+        all.end_warm_up();
         [1, 4].into_iter().for_each(|key| all.add(0, key, Some(10)));
         let requests = all.finish(None, 0);
-        let asked = &requests.stores[0];
-        assert_eq!((asked.objects.len(), asked.warming), (5, 3));
+        let asked = &requests.caches[0];
+        assert_eq!((asked.objects.len(), asked.warm_up), (5, 3));
         assert_eq!((asked.total.requests, asked.total.bytes), (2.0, 20.0));
     }
 
     #[test]
     fn samples_long_streams_by_object() {
-        let mut all = Gathering::new(1_000);
+        let mut all = TraceBuilder::new(1_000);
         let key = |number: u64| number.wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(32);
         for number in 0..20_000_u64 {
             all.add(0, key(number % 2_000), None);
         }
         let requests = all.finish(None, 0);
-        let asked = &requests.stores[0];
+        let asked = &requests.caches[0];
         assert!(asked.objects.len() <= 1_000 && asked.objects.len() > 250);
         assert_eq!((asked.total.requests, asked.total.bytes), (20_000.0, 20_000.0));
         assert!(!requests.is_sized);
@@ -351,7 +351,7 @@ mod tests {
         let mut counts = vec![0; requests.sizes.len()];
         asked.objects.iter().for_each(|object| counts[*object as usize] += 1);
         assert!(counts.iter().all(|count| *count == 10), "{counts:?}");
-        let about = requests.upscaled(requests.distinct(&[0]).0) as f64;
+        let about = requests.upscaled(requests.count_distinct(&[0]).0) as f64;
         assert!((about / 2_000.0 - 1.0).abs() < 0.4, "{about}");
     }
 }

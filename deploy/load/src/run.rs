@@ -12,98 +12,98 @@ use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::client::{Offer, open};
-use crate::counts::{self, Counter, stores};
-use crate::drive::{Crew, Tallies, drive};
+use crate::client::{HttpVersion, connect};
+use crate::upstream_counts::{self, CounterSource, fetch_cache_settings};
+use crate::workers::{WorkerPool, RunCounters, run_workers};
 use crate::error::LoadError;
-use crate::estimate::estimates;
-use crate::feed::Feed;
+use crate::estimate::fetch_estimates;
+use crate::job_queue::JobQueue;
 use crate::options::{Options, Workload};
-use crate::predict::{Simulated, simulate};
+use crate::predict::{SimulatedRun, simulate};
 use crate::progress::Progress;
 use crate::report::Report;
-use crate::summary::{Counted, Measured, report};
-use crate::watch::Growth;
-use crate::workload::{Source, survey, zipf_requests};
+use crate::summary::{UpstreamTotals, Measurements, build_report};
+use crate::origin_series::OriginSeries;
+use crate::workload::{JobSource, scan_trace, zipf_requests};
 
 /// Runs the load and returns a report. After `stop` it sends no more requests and reports the
 /// results so far. Errors are those that make a run impossible; failed requests are counted.
-/// Dropping the future ends everything at once.
+/// Dropping the future cancels everything immediately.
 pub async fn run(
     options: Options,
     progress: &dyn Progress,
     stop: CancellationToken,
 ) -> Result<Report, LoadError> {
-    options.check()?;
+    options.validate()?;
     let options = Arc::new(options);
-    let (planned, left_out) = requests(&options).await?;
+    let (planned, skipped) = count_requests(&options).await?;
     let warm_up = options.warm_up;
     if warm_up >= planned {
         let rule = format!("{warm_up} of {planned} requests are warm-up: none is left to measure");
         return Err(LoadError::Options { rule });
     }
-    reach(&options).await?;
-    let reported = if options.stores.is_none() { stores(&options).await } else { None };
-    let counter = Counter::of(&options);
+    check_reachable(&options).await?;
+    let reported = if options.caches.is_none() { fetch_cache_settings(&options).await } else { None };
+    let source = CounterSource::from_options(&options);
 
     let allowed = if warm_up == 0 { u64::MAX } else { warm_up };
-    let feed = Arc::new(Feed::new(Source::new(&options, planned)?, allowed));
-    let (mut crew, mut sizes) = (Crew::new(&options)?, HashMap::new());
+    let queue = Arc::new(JobQueue::new(JobSource::new(&options, planned)?, allowed));
+    let (mut pool, mut sizes) = (WorkerPool::new(&options)?, HashMap::new());
     if warm_up > 0 {
-        let unmeasured = Tallies::new(&options.regions);
-        (crew, _) = drive(crew, &feed, &unmeasured, (progress, warm_up), &stop).await?;
+        let unmeasured = RunCounters::new(&options.regions);
+        (pool, _) = run_workers(pool, &queue, &unmeasured, (progress, warm_up), &stop).await?;
         if stop.is_cancelled() {
             return Err(LoadError::options("stopped during warm-up: nothing was measured"));
         }
         sizes = unmeasured.sizes();
-        feed.go_on();
+        queue.resume();
     }
-    let before = if warm_up > 0 { counter.read_settled().await? } else { counter.read().await? };
+    let before = if warm_up > 0 { source.read_settled().await? } else { source.read().await? };
 
-    let tallies = Tallies::new(&options.regions);
-    let purges = counts::purges(&options).await;
-    let causes = counts::read_miss_causes(&options).await;
-    let (started, worked, waited) = (Instant::now(), processor_time(), read_cpu_wait());
-    let driving = drive(crew, &feed, &tallies, (progress, planned - warm_up), &stop);
-    let (driven, growth) = Growth::during(driving, &counter, &before).await;
-    let (_, timeline) = driven?;
-    let (duration, worked) = (started.elapsed(), processor_time().saturating_sub(worked));
-    let waited = read_cpu_wait().saturating_sub(waited);
-    if let Some(error) = feed.failure() {
+    let counters = RunCounters::new(&options.regions);
+    let purges = upstream_counts::fetch_purge_count(&options).await;
+    let causes = upstream_counts::read_miss_causes(&options).await;
+    let (started, cpu_time, cpu_wait) = (Instant::now(), processor_time(), read_cpu_wait());
+    let running = run_workers(pool, &queue, &counters, (progress, planned - warm_up), &stop);
+    let (result, series) = OriginSeries::record_during(running, &source, &before).await;
+    let (_, timeline) = result?;
+    let (duration, cpu_time) = (started.elapsed(), processor_time().saturating_sub(cpu_time));
+    let cpu_wait = read_cpu_wait().saturating_sub(cpu_wait);
+    if let Some(error) = queue.take_error() {
         return Err(error);
     }
-    let counted = Counted::after(counter, before, duration, growth).await;
-    let sent = warm_up + tallies.so_far().0;
-    let stores = options.stores.or(reported.map(|(stores, _)| stores));
-    let simulated = match stores {
-        Some(stores) => {
-            sizes.extend(tallies.sizes());
-            Some(predict(&options, stores, planned, sent, sizes).await?)
+    let counted = UpstreamTotals::finish(source, before, duration, series).await;
+    let sent = warm_up + counters.progress().0;
+    let caches = options.caches.or(reported.map(|(caches, _)| caches));
+    let simulated = match caches {
+        Some(caches) => {
+            sizes.extend(counters.sizes());
+            Some(run_prediction(&options, caches, planned, sent, sizes).await?)
         }
         None => None,
     };
-    let measured = Measured {
-        estimated: estimates(&options).await,
-        tallies: &tallies,
+    let measured = Measurements {
+        estimated: fetch_estimates(&options).await,
+        counters: &counters,
         duration,
         timeline,
-        worked,
-        waited,
-        purges: counts::purges(&options).await.saturating_sub(purges),
+        cpu_time,
+        cpu_wait,
+        purges: upstream_counts::fetch_purge_count(&options).await.saturating_sub(purges),
         threads: Handle::current().metrics().num_workers(),
         stopped: stop.is_cancelled(),
-        was_filled: warm_up == 0 && reported.is_some_and(|(_, filled)| filled),
+        was_warm: warm_up == 0 && reported.is_some_and(|(_, is_warm)| is_warm),
     };
-    let mut report = report(&options, &measured, counted, simulated);
-    report.misses_by_cause = counts::count_causes_since(&options, causes).await;
-    report.notes.extend(left_out.notes());
+    let mut report = build_report(&options, &measured, counted, simulated);
+    report.misses_by_cause = upstream_counts::count_causes_since(&options, causes).await;
+    report.notes.extend(skipped.notes());
     Ok(report)
 }
 
 /// Checks that every edge accepts connections.
-async fn reach(options: &Options) -> Result<(), LoadError> {
+async fn check_reachable(options: &Options) -> Result<(), LoadError> {
     for edge in options.regions.iter().flat_map(|region| &region.edges) {
-        if let Err(source) = open(&edge.url, Offer::Http1).await {
+        if let Err(source) = connect(&edge.url, HttpVersion::Http1).await {
             let (edge, url) = (edge.name.clone(), edge.url.clone());
             return Err(LoadError::Unreachable { edge, url, source });
         }
@@ -116,25 +116,25 @@ fn processor_time() -> Duration {
     Duration::try_from(clock_gettime(ClockId::ProcessCPUTime)).unwrap_or_default()
 }
 
-/// The number of requests, and the lines of a trace that are none; reads it to its end on a blocking
+/// The number of requests, and the skipped lines of a trace. Reads the entire trace on a blocking
 /// thread.
-async fn requests(options: &Arc<Options>) -> Result<(u64, LeftOut), LoadError> {
+async fn count_requests(options: &Arc<Options>) -> Result<(u64, LeftOut), LoadError> {
     let Workload::Trace { file } = &options.workload else {
         return Ok((zipf_requests(options), LeftOut::default()));
     };
     let (file, options) = (file.clone(), Arc::clone(options));
-    let surveyed = spawn_blocking(move || survey(&file, &options)).await;
-    surveyed.map_err(LoadError::Panicked).flatten()
+    let scanned = spawn_blocking(move || scan_trace(&file, &options)).await;
+    scanned.map_err(LoadError::Panicked).flatten()
 }
 
-async fn predict(
+async fn run_prediction(
     options: &Arc<Options>,
-    stores: crate::options::Stores,
+    caches: crate::options::CacheSettings,
     planned: u64,
     sent: u64,
     sizes: HashMap<u64, u64>,
-) -> Result<Simulated, LoadError> {
+) -> Result<SimulatedRun, LoadError> {
     let options = Arc::clone(options);
-    let simulated = spawn_blocking(move || simulate(&options, stores, planned, sent, &sizes)).await;
+    let simulated = spawn_blocking(move || simulate(&options, caches, planned, sent, &sizes)).await;
     simulated.map_err(LoadError::Panicked).flatten()
 }

@@ -28,91 +28,91 @@ use crate::hash::hash;
 /// CSV file with the columns `quantile` (from 0 to 1) and `size`, or `trace:FILE` for the sizes in
 /// a trace.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Sizes {
-    law: Law,
+pub struct SizeDistribution {
+    kind: SizeModel,
 }
 
 #[derive(Debug, Clone, PartialEq)]
-enum Law {
+enum SizeModel {
     Constant(ByteSize),
     Uniform {
         min: ByteSize,
         max: ByteSize,
-        draw: Uniform<u64>,
+        sampler: Uniform<u64>,
     },
     LogNormal {
         median: ByteSize,
         p99: ByteSize,
         max: ByteSize,
-        draw: LogNormal<f64>,
+        sampler: LogNormal<f64>,
     },
     /// Quantiles and sizes in ascending order, interpolated logarithmically.
-    Known {
-        from: String,
+    Empirical {
+        source: String,
         points: Arc<[(f64, f64)]>,
     },
 }
 
-/// Default limit of sizes: the largest body that edges store by default.
+/// Default max size: the largest body that edges cache by default.
 const DEFAULT_MAX: ByteSize = ByteSize::mib(64);
 
 /// 99 % of a normal distribution are below the median plus this many standard deviations.
 const P99_DEVIATIONS: f64 = 2.326_347_874_040_841;
 
-impl Sizes {
+impl SizeDistribution {
     /// The size of object `number`, in bytes.
-    pub fn of(&self, number: u64) -> u64 {
-        match &self.law {
-            Law::Constant(size) => size.get(),
-            Law::Uniform { draw, .. } => draw.sample(&mut ChaCha8Rng::seed_from_u64(number)),
-            Law::LogNormal { draw, max, .. } => {
-                let drawn = draw.sample(&mut ChaCha8Rng::seed_from_u64(number)).round();
-                whole_bytes(drawn).clamp(1, max.get())
+    pub fn size_for(&self, number: u64) -> u64 {
+        match &self.kind {
+            SizeModel::Constant(size) => size.get(),
+            SizeModel::Uniform { sampler, .. } => sampler.sample(&mut ChaCha8Rng::seed_from_u64(number)),
+            SizeModel::LogNormal { sampler, max, .. } => {
+                let drawn = sampler.sample(&mut ChaCha8Rng::seed_from_u64(number)).round();
+                to_bytes(drawn).clamp(1, max.get())
             }
-            Law::Known { points, .. } => {
+            SizeModel::Empirical { points, .. } => {
                 let share = ChaCha8Rng::seed_from_u64(number).random::<f64>();
-                whole_bytes(between(points, share).round())
+                to_bytes(interpolate(points, share).round())
             }
         }
     }
 }
 
 #[expect(clippy::cast_possible_truncation, reason = "saturates, and the caller clamps it")]
-fn whole_bytes(size: f64) -> u64 {
+fn to_bytes(size: f64) -> u64 {
     size as u64
 }
 
-impl FromStr for Sizes {
+impl FromStr for SizeDistribution {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let law = match text.split_once(':') {
-            None => Law::Constant(text.parse().map_err(|rule| format!("{text:?} {rule}"))?),
-            Some(("uniform", parameters)) => uniform(&mut Parameters::parse(parameters)?)?,
-            Some(("lognormal", parameters)) => lognormal(&mut Parameters::parse(parameters)?)?,
-            Some(("quantiles", file)) => known(text, quantiles(Path::new(file))?)?,
-            Some(("trace", file)) => known(text, sizes_of(Path::new(file))?)?,
+        let kind = match text.split_once(':') {
+            None => SizeModel::Constant(text.parse().map_err(|rule| format!("{text:?} {rule}"))?),
+            Some(("uniform", parameters)) => parse_uniform(&mut Parameters::parse(parameters)?)?,
+            Some(("lognormal", parameters)) => parse_lognormal(&mut Parameters::parse(parameters)?)?,
+            Some(("quantiles", file)) => build_empirical(text, read_quantiles(Path::new(file))?)?,
+            Some(("trace", file)) => build_empirical(text, read_trace_sizes(Path::new(file))?)?,
             Some((other, _)) => {
                 let known = "uniform, lognormal, quantiles or trace";
                 return Err(format!("{other:?} is not a distribution: {known}"));
             }
         };
-        Ok(Self { law })
+        Ok(Self { kind })
     }
 }
 
-fn uniform(parameters: &mut Parameters<'_>) -> Result<Law, String> {
+fn parse_uniform(parameters: &mut Parameters<'_>) -> Result<SizeModel, String> {
     let (min, max) = (parameters.required("min")?, parameters.required("max")?);
-    parameters.all_known()?;
-    let draw = Uniform::new_inclusive(min.get(), max.get())
+    parameters.reject_unknown()?;
+    let sampler = Uniform::new_inclusive(min.get(), max.get())
         .map_err(|error| format!("min={min},max={max}: min must not be above max ({error})"))?;
-    Ok(Law::Uniform { min, max, draw })
+    Ok(SizeModel::Uniform { min, max, sampler })
 }
 
-fn lognormal(parameters: &mut Parameters<'_>) -> Result<Law, String> {
+fn parse_lognormal(parameters: &mut Parameters<'_>) -> Result<SizeModel, String> {
     let (median, p99) = (parameters.required("median")?, parameters.required("p99")?);
     let max = parameters.take("max")?.unwrap_or(DEFAULT_MAX);
-    parameters.all_known()?;
+    parameters.reject_unknown()?;
     if median.get() == 0 || p99 < median {
         return Err(format!("median={median},p99={p99}: must be above 0B, p99 not below median"));
     }
@@ -120,16 +120,16 @@ fn lognormal(parameters: &mut Parameters<'_>) -> Result<Law, String> {
         return Err(format!("median={median},max={max}: max must not be below median"));
     }
     let (log_median, log_p99) = ((median.get() as f64).ln(), (p99.get() as f64).ln());
-    let draw = LogNormal::new(log_median, (log_p99 - log_median) / P99_DEVIATIONS)
+    let sampler = LogNormal::new(log_median, (log_p99 - log_median) / P99_DEVIATIONS)
         .map_err(|error| format!("median={median},p99={p99}: {error}"))?;
-    Ok(Law::LogNormal { median, p99, max, draw })
+    Ok(SizeModel::LogNormal { median, p99, max, sampler })
 }
 
 /// The size at a quantile.
-fn between(points: &[(f64, f64)], share: f64) -> f64 {
+fn interpolate(points: &[(f64, f64)], share: f64) -> f64 {
     let above = points.partition_point(|(quantile, _)| *quantile < share);
-    let at = |at: usize| points.get(at).copied();
-    match (above.checked_sub(1).and_then(at), at(above)) {
+    let point = |point: usize| points.get(point).copied();
+    match (above.checked_sub(1).and_then(point), point(above)) {
         (Some((low, small)), Some((high, large))) => {
             let part = (share - low) / (high - low);
             let (small, large) = (small.max(1.0).ln(), large.max(1.0).ln());
@@ -140,41 +140,41 @@ fn between(points: &[(f64, f64)], share: f64) -> f64 {
     }
 }
 
-fn known(text: &str, points: Vec<(f64, f64)>) -> Result<Law, String> {
-    let (quantiles, sizes) = (points.iter().map(|at| at.0), points.iter().map(|at| at.1));
+fn build_empirical(text: &str, points: Vec<(f64, f64)>) -> Result<SizeModel, String> {
+    let (quantiles, sizes) = (points.iter().map(|point| point.0), points.iter().map(|point| point.1));
     if points.is_empty() || !quantiles.is_sorted() || !sizes.is_sorted() {
         return Err(format!("{text:?}: quantiles and sizes are required, and both must increase"));
     }
-    if let Some((other, _)) = points.iter().find(|(at, _)| !(0.0..=1.0).contains(at)) {
+    if let Some((other, _)) = points.iter().find(|(point, _)| !(0.0..=1.0).contains(point)) {
         return Err(format!("{text:?}: {other} is not a quantile: they go from 0 to 1"));
     }
-    Ok(Law::Known { from: text.to_owned(), points: points.into() })
+    Ok(SizeModel::Empirical { source: text.to_owned(), points: points.into() })
 }
 
 /// Reads `quantile,size` rows; sizes may have units.
-fn quantiles(file: &Path) -> Result<Vec<(f64, f64)>, String> {
+fn read_quantiles(file: &Path) -> Result<Vec<(f64, f64)>, String> {
     #[derive(Deserialize)]
     struct Row {
         quantile: f64,
         size: ByteSize,
     }
 
-    let failed = |error: csv::Error| format!("{}: {error}", file.display());
-    let text = File::open(file).and_then(decode_utf8).map_err(|error| failed(error.into()))?;
+    let to_error = |error: csv::Error| format!("{}: {error}", file.display());
+    let text = File::open(file).and_then(decode_utf8).map_err(|error| to_error(error.into()))?;
     let mut rows = csv::ReaderBuilder::new().trim(Trim::All).from_reader(text);
     let point = |row: csv::Result<Row>| row.map(|row| (row.quantile, row.size.get() as f64));
-    rows.deserialize().map(point).collect::<Result<_, _>>().map_err(failed)
+    rows.deserialize().map(point).collect::<Result<_, _>>().map_err(to_error)
 }
 
-/// Limit of quantiles taken from a trace.
+/// Max quantiles taken from a trace.
 const MAX_POINTS: usize = 1_000;
 
 /// The distribution of sizes in a trace, each object counted once.
-fn sizes_of(file: &Path) -> Result<Vec<(f64, f64)>, String> {
-    let failed = |error: TraceError| error.to_string();
-    let mut reader = Reader::open(file).map_err(failed)?;
+fn read_trace_sizes(file: &Path) -> Result<Vec<(f64, f64)>, String> {
+    let to_error = |error: TraceError| error.to_string();
+    let mut reader = Reader::open(file).map_err(to_error)?;
     let mut objects: HashMap<u64, u64> = HashMap::new();
-    while let Some(row) = reader.next_row().map_err(failed)? {
+    while let Some(row) = reader.next_row().map_err(to_error)? {
         if let Some(size) = row.size.or(row.sent) {
             let known = objects.entry(hash(row.path.as_str())).or_default();
             *known = size.max(*known);
@@ -184,9 +184,9 @@ fn sizes_of(file: &Path) -> Result<Vec<(f64, f64)>, String> {
     sizes.sort_unstable();
     let last = sizes.len().saturating_sub(1);
     let steps = last.clamp(1, MAX_POINTS);
-    let at =
+    let point =
         |step: usize| Some((step as f64 / steps as f64, *sizes.get(last * step / steps)? as f64));
-    Ok((0..=steps).filter_map(at).collect())
+    Ok((0..=steps).filter_map(point).collect())
 }
 
 /// Parameters `name=size,name=size`, each used once.
@@ -209,15 +209,15 @@ impl<'a> Parameters<'a> {
     }
 
     fn take(&mut self, name: &str) -> Result<Option<ByteSize>, String> {
-        let at = self.0.iter().position(|(known, _)| *known == name);
-        Ok(at.map(|at| self.0.remove(at).1))
+        let index = self.0.iter().position(|(known, _)| *known == name);
+        Ok(index.map(|index| self.0.remove(index).1))
     }
 
     fn required(&mut self, name: &str) -> Result<ByteSize, String> {
         self.take(name)?.ok_or_else(|| format!("{name}=SIZE is missing"))
     }
 
-    fn all_known(&self) -> Result<(), String> {
+    fn reject_unknown(&self) -> Result<(), String> {
         match self.0.first() {
             None => Ok(()),
             Some((name, _)) => Err(format!("{name:?} is not a parameter of this distribution")),
@@ -225,31 +225,31 @@ impl<'a> Parameters<'a> {
     }
 }
 
-impl fmt::Display for Sizes {
+impl fmt::Display for SizeDistribution {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match &self.law {
-            Law::Constant(size) => size.fmt(f),
-            Law::Uniform { min, max, .. } => write!(f, "uniform:min={min},max={max}"),
-            Law::LogNormal { median, p99, max, .. } => {
+        match &self.kind {
+            SizeModel::Constant(size) => size.fmt(f),
+            SizeModel::Uniform { min, max, .. } => write!(f, "uniform:min={min},max={max}"),
+            SizeModel::LogNormal { median, p99, max, .. } => {
                 write!(f, "lognormal:median={median},p99={p99},max={max}")
             }
-            Law::Known { from, .. } => f.write_str(from),
+            SizeModel::Empirical { source, .. } => f.write_str(source),
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::Sizes;
+    use super::SizeDistribution;
 
     #[test]
     fn distributions_round_trip() {
         for text in
             ["13KiB", "uniform:min=1KiB,max=1MiB", "lognormal:median=13KiB,p99=270KiB,max=64MiB"]
         {
-            assert_eq!(text.parse::<Sizes>().unwrap().to_string(), text);
+            assert_eq!(text.parse::<SizeDistribution>().unwrap().to_string(), text);
         }
-        let defaulted: Sizes = "lognormal:median=13KiB,p99=270KiB".parse().unwrap();
+        let defaulted: SizeDistribution = "lognormal:median=13KiB,p99=270KiB".parse().unwrap();
         assert_eq!(defaulted.to_string(), "lognormal:median=13KiB,p99=270KiB,max=64MiB");
     }
 
@@ -269,15 +269,15 @@ mod tests {
             ("lognormal:", "must be name=size"),
         ];
         for (text, rule) in rows {
-            let error = text.parse::<Sizes>().unwrap_err();
+            let error = text.parse::<SizeDistribution>().unwrap_err();
             assert!(error.contains(rule), "{text}: {error}");
         }
     }
 
     #[test]
     fn sizes_follow_their_distribution() {
-        let sizes: Sizes = "lognormal:median=13KiB,p99=270KiB".parse().unwrap();
-        let mut drawn: Vec<u64> = (1..=20_000).map(|number| sizes.of(number)).collect();
+        let sizes: SizeDistribution = "lognormal:median=13KiB,p99=270KiB".parse().unwrap();
+        let mut drawn: Vec<u64> = (1..=20_000).map(|number| sizes.size_for(number)).collect();
         drawn.sort_unstable();
         let (median, p99) = (drawn[10_000] as f64, drawn[19_800] as f64);
         assert!((median / 13_312.0 - 1.0).abs() < 0.05, "median {median}");
@@ -300,26 +300,26 @@ mod tests {
             (format!("trace:{trace}"), 10, 1_000),
         ];
         for (text, min, max) in rows {
-            let sizes: Sizes = text.parse().unwrap();
+            let sizes: SizeDistribution = text.parse().unwrap();
             assert_eq!(sizes.to_string(), text);
-            let drawn: Vec<u64> = (0..1_000).map(|number| sizes.of(number)).collect();
+            let drawn: Vec<u64> = (0..1_000).map(|number| sizes.size_for(number)).collect();
             assert!(drawn.iter().all(|size| (min..=max).contains(size)), "{text}");
             let large = drawn.iter().filter(|size| **size > (min * max).isqrt()).count();
             let want = if min == 10 { 500 } else { 250 };
             assert!(large.abs_diff(want) < 60, "{text}: {large}");
         }
         let falling = written("f.csv", "quantile,size\n0,2\n1,1\n");
-        assert!(format!("quantiles:{falling}").parse::<Sizes>().unwrap_err().contains("increase"));
+        assert!(format!("quantiles:{falling}").parse::<SizeDistribution>().unwrap_err().contains("increase"));
         let percent = written("p.csv", "quantile,size\n0,1\n50,2\n100,3\n");
-        assert!(format!("quantiles:{percent}").parse::<Sizes>().unwrap_err().contains("50 is no"));
-        assert!("trace:/none".parse::<Sizes>().is_err());
+        assert!(format!("quantiles:{percent}").parse::<SizeDistribution>().unwrap_err().contains("50 is no"));
+        assert!("trace:/none".parse::<SizeDistribution>().is_err());
     }
 
     #[test]
     fn an_object_keeps_its_size() {
-        let sizes: Sizes = "uniform:min=10B,max=20B".parse().unwrap();
-        let first: Vec<u64> = (0..100).map(|number| sizes.of(number)).collect();
-        let again: Vec<u64> = (0..100).map(|number| sizes.of(number)).collect();
+        let sizes: SizeDistribution = "uniform:min=10B,max=20B".parse().unwrap();
+        let first: Vec<u64> = (0..100).map(|number| sizes.size_for(number)).collect();
+        let again: Vec<u64> = (0..100).map(|number| sizes.size_for(number)).collect();
         assert_eq!(first, again);
         assert!(first.iter().all(|size| (10..=20).contains(size)));
         assert!((10..=20).all(|size| first.contains(&size)), "{first:?}");

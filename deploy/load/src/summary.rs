@@ -2,146 +2,146 @@
 
 use std::time::Duration;
 
-use crate::counts::{Count, Counter, Reading};
-use crate::drive::Tallies;
+use crate::upstream_counts::{UpstreamCount, CounterSource, CounterSnapshot};
+use crate::workers::RunCounters;
 use crate::estimate::Estimate;
 use crate::machine::Machine;
-use crate::options::{Objects, Options, Pace, Protocol, Workload};
-use crate::predict::Simulated;
-use crate::report::{CountedBy, Distribution, EdgeFigures, Figures, RegionFigures, Report, Tool};
-use crate::tally::Tally;
+use crate::options::{Objects, Options, Pacing, Protocol, Workload};
+use crate::predict::SimulatedRun;
+use crate::report::{CountedBy, LatencyDistribution, EdgeStats, TrafficStats, RegionStats, Report, GeneratorLoad};
+use crate::counters::EdgeCounters;
 use crate::timeline::{Timeline, steady_since};
-use crate::watch::Growth;
+use crate::origin_series::OriginSeries;
 
 /// Upstream requests during the run, if they were counted.
-pub(crate) struct Counted {
-    by: CountedBy,
-    readings: Option<(Reading, Reading)>,
-    growth: Growth,
+pub(crate) struct UpstreamTotals {
+    counted_by: CountedBy,
+    snapshots: Option<(CounterSnapshot, CounterSnapshot)>,
+    series: OriginSeries,
     notes: Vec<String>,
 }
 
-impl Counted {
-    pub(crate) async fn after(
-        counter: Counter,
-        before: Reading,
+impl UpstreamTotals {
+    pub(crate) async fn finish(
+        source: CounterSource,
+        before: CounterSnapshot,
         duration: Duration,
-        mut growth: Growth,
+        mut series: OriginSeries,
     ) -> Self {
-        let by = match counter {
-            Counter::Origins(..) => CountedBy::Origin,
-            Counter::Edges(_) => CountedBy::Edges,
-            Counter::Nobody => CountedBy::Nobody,
+        let counted_by = match source {
+            CounterSource::Origins(..) => CountedBy::Origin,
+            CounterSource::Edges(_) => CountedBy::Edges,
+            CounterSource::Unavailable => CountedBy::Nobody,
         };
         let mut notes = Vec::new();
-        let readings = match (by, counter.read_settled().await) {
+        let snapshots = match (counted_by, source.read_settled().await) {
             (CountedBy::Nobody, _) => None,
             (_, Ok(after)) => {
-                growth.add(duration.as_secs_f64(), &before, &after);
-                if growth.is_broken {
+                series.push_snapshot(duration.as_secs_f64(), &before, &after);
+                if series.was_reset {
                     let text =
                         "hit ratios are not measured: the counters were reset during the run";
                     notes.push(text.to_owned());
                 }
-                Some((before, after)).filter(|_| !growth.is_broken)
+                Some((before, after)).filter(|_| !series.was_reset)
             }
             (_, Err(error)) => {
                 notes.push(format!("hit ratios are not measured: {error}"));
                 None
             }
         };
-        Self { by, readings, growth, notes }
+        Self { counted_by, snapshots, series, notes }
     }
 
-    fn of(&self, options: &Options, edge: &str) -> Option<Count> {
-        let (before, after) = self.readings.as_ref()?;
-        if !options.is_foreign {
-            return after.since(before, edge);
+    fn for_edge(&self, options: &Options, edge: &str) -> Option<UpstreamCount> {
+        let (before, after) = self.snapshots.as_ref()?;
+        if !options.is_third_party {
+            return after.edge_since(before, edge);
         }
-        // Counted together: usable for a single edge, and for the total.
+        // Only a total was counted, so it can be attributed only if there is a single edge.
         let edges: usize = options.regions.iter().map(|region| region.edges.len()).sum();
-        self.all().filter(|_| edges == 1)
+        self.total().filter(|_| edges == 1)
     }
 
-    fn all(&self) -> Option<Count> {
-        let (before, after) = self.readings.as_ref()?;
-        after.all_since(before)
+    fn total(&self) -> Option<UpstreamCount> {
+        let (before, after) = self.snapshots.as_ref()?;
+        after.total_since(before)
     }
 
-    fn others(&self, edges: &[&str]) -> u64 {
-        let readings = self.readings.as_ref();
-        readings.map_or(0, |(before, after)| after.others_since(before, edges))
+    fn count_others(&self, edges: &[&str]) -> u64 {
+        let snapshots = self.snapshots.as_ref();
+        snapshots.map_or(0, |(before, after)| after.others_since(before, edges))
     }
 }
 
 /// Everything that the run measured.
-pub(crate) struct Measured<'a> {
-    pub(crate) tallies: &'a Tallies,
+pub(crate) struct Measurements<'a> {
+    pub(crate) counters: &'a RunCounters,
     pub(crate) duration: Duration,
     pub(crate) timeline: Timeline,
     /// Processor time of this process.
-    pub(crate) worked: Duration,
+    pub(crate) cpu_time: Duration,
     /// Time spent waiting for a processor.
-    pub(crate) waited: Duration,
+    pub(crate) cpu_wait: Duration,
     /// Purges applied by the edges.
     pub(crate) purges: u64,
     pub(crate) threads: usize,
-    /// It was stopped early.
+    /// The run was stopped early.
     pub(crate) stopped: bool,
     /// Estimates of the edges for other sizes of their memory, and of their disks.
     pub(crate) estimated: [Option<Estimate>; 2],
-    /// The stores were not empty at the start.
-    pub(crate) was_filled: bool,
+    /// The caches were not empty at the start.
+    pub(crate) was_warm: bool,
 }
 
-pub(crate) fn report(
+pub(crate) fn build_report(
     options: &Options,
-    measured: &Measured<'_>,
-    counted: Counted,
-    simulated: Option<Simulated>,
+    measured: &Measurements<'_>,
+    upstream: UpstreamTotals,
+    simulated: Option<SimulatedRun>,
 ) -> Report {
     let seconds = measured.duration.as_secs_f64();
-    let mut total = Sum::new();
+    let mut total = EdgeSum::new();
     let mut regions = Vec::new();
-    for (at, region) in options.regions.iter().enumerate() {
-        let mut sum = Sum::new();
+    for (region_index, region) in options.regions.iter().enumerate() {
+        let mut sum = EdgeSum::new();
         let mut edges = Vec::new();
-        for (place, edge) in region.edges.iter().enumerate() {
-            let origin = counted.of(options, edge.name.as_str());
-            measured.tallies.with(at, place, |tally| {
-                let distinct = tally.asked.len() as u64;
-                let figures = Figures::new(tally, distinct, origin, seconds);
-                edges.push(EdgeFigures { edge: edge.name.clone(), figures });
+        for (edge_index, edge) in region.edges.iter().enumerate() {
+            let origin = upstream.for_edge(options, edge.name.as_str());
+            measured.counters.with_edge(region_index, edge_index, |counters| {
+                let distinct = counters.paths.len() as u64;
+                let stats = TrafficStats::new(counters, distinct, origin, seconds);
+                edges.push(EdgeStats { edge: edge.name.clone(), figures: stats });
                 for sum in [&mut sum, &mut total] {
-                    sum.add(tally, distinct, origin);
+                    sum.add(counters, distinct, origin);
                 }
             });
         }
-        let (region, figures) = (region.name.clone(), sum.figures(seconds));
-        regions.push(RegionFigures { region, figures, edges });
+        let (region, stats) = (region.name.clone(), sum.stats(seconds));
+        regions.push(RegionStats { region, figures: stats, edges });
     }
-    if options.is_foreign {
-        total.origin = counted.all();
+    if options.is_third_party {
+        total.origin = upstream.total();
     }
-    let tool = tool(measured, &total.tally);
-    let timeline = measured.timeline.steps(&counted.growth);
+    let generator = generator_load(measured, &total.counters);
+    let timeline = measured.timeline.steps(&upstream.series);
     let [estimated, estimated_by_disk] = measured.estimated;
-    // The simulation assumes empty stores and no failures; otherwise its parts would be wrong.
-    let is_clean = !measured.was_filled && !is_marred(&total.tally);
+    // The simulation assumes empty caches and no failures; otherwise its causes would be wrong.
+    let is_clean = !measured.was_warm && !has_many_failures(&total.counters);
     let causes = simulated.as_ref().zip(total.origin).filter(|_| is_clean);
-    let causes = causes.map(|(simulated, origin)| simulated.causes(&total.tally, origin.requests));
+    let causes = causes.map(|(simulated, origin)| simulated.attribute_causes(&total.counters, origin.requests));
     Report {
         version: 1,
-        workload: describe(&options.workload),
+        workload: describe_workload(&options.workload),
         seed: options.seed,
-        pace: pace(options.pace),
-        protocol: protocol(options.protocol),
+        pace: describe_pacing(options.pacing),
+        protocol: describe_protocol(options.protocol),
         warm_up: options.warm_up,
         connections: options.connections.get(),
         stopped: measured.stopped,
         duration_seconds: seconds,
-        counted_by: counted.by,
-        notes: notes(options, counted, &total, measured, &tool),
+        counted_by: upstream.counted_by,
+        notes: build_notes(options, upstream, &total, measured, &generator),
         predicted: simulated.map(|simulated| simulated.prediction),
         estimated,
         estimated_by_disk,
@@ -149,90 +149,90 @@ pub(crate) fn report(
         misses_by_cause: None,
         steady_since_seconds: steady_since(&timeline),
         timeline,
-        latency: Distribution::all(&total.tally),
-        tool,
-        machine: Machine::here(),
-        total: total.figures(seconds),
+        latency: LatencyDistribution::by_outcome(&total.counters),
+        tool: generator,
+        machine: Machine::detect(),
+        total: total.stats(seconds),
         regions,
     }
 }
 
-fn tool(measured: &Measured<'_>, tally: &Tally) -> Tool {
-    let had = measured.duration.as_secs_f64() * measured.threads as f64;
-    let share = |time: Duration| if had > 0.0 { time.as_secs_f64() / had } else { 0.0 };
-    Tool {
+fn generator_load(measured: &Measurements<'_>, counters: &EdgeCounters) -> GeneratorLoad {
+    let available = measured.duration.as_secs_f64() * measured.threads as f64;
+    let share = |time: Duration| if available > 0.0 { time.as_secs_f64() / available } else { 0.0 };
+    GeneratorLoad {
         threads: measured.threads,
-        busy: share(measured.worked),
-        waited: share(measured.waited),
-        lag_p99_seconds: tally.lag.value_at_quantile(0.99) as f64 / 1e6,
-        queued: tally.queued,
+        busy: share(measured.cpu_time),
+        waited: share(measured.cpu_wait),
+        lag_p99_seconds: counters.lag.value_at_quantile(0.99) as f64 / 1e6,
+        queued: counters.queued,
     }
 }
 
 /// The sum of several edges.
-struct Sum {
-    tally: Tally,
+struct EdgeSum {
+    counters: EdgeCounters,
     distinct: u64,
-    /// Absent if one of them was not counted.
-    origin: Option<Count>,
+    /// Absent if an edge's upstream requests were not counted.
+    origin: Option<UpstreamCount>,
 }
 
-impl Sum {
+impl EdgeSum {
     fn new() -> Self {
-        Self { tally: Tally::new(), distinct: 0, origin: Some(Count::default()) }
+        Self { counters: EdgeCounters::new(), distinct: 0, origin: Some(UpstreamCount::default()) }
     }
 
-    fn add(&mut self, tally: &Tally, distinct: u64, origin: Option<Count>) {
-        self.tally.add(tally);
+    fn add(&mut self, counters: &EdgeCounters, distinct: u64, origin: Option<UpstreamCount>) {
+        self.counters.merge(counters);
         self.distinct += distinct;
         self.origin = self.origin.zip(origin).map(|(sum, more)| sum.plus(more));
     }
 
-    fn figures(&self, seconds: f64) -> Figures {
-        Figures::new(&self.tally, self.distinct, self.origin, seconds)
+    fn stats(&self, seconds: f64) -> TrafficStats {
+        TrafficStats::new(&self.counters, self.distinct, self.origin, seconds)
     }
 }
 
-/// So many requests failed that the other figures mean little.
-fn is_marred(tally: &Tally) -> bool {
-    tally.failed() * 100 > tally.requests
+/// Whether more than 1 % of the requests failed, so that the other results mean little.
+fn has_many_failures(counters: &EdgeCounters) -> bool {
+    counters.failed() * 100 > counters.requests
 }
 
-/// Above this share of processor time the tool itself may be the bottleneck.
-const BUSY: f64 = 0.9;
+/// Above this CPU utilisation the load generator may be the bottleneck.
+const MAX_BUSY: f64 = 0.9;
 
-/// The same if it waits this share of time for a processor. Some waiting is normal if it shares a
-/// laptop with the server.
-const STARVED: f64 = 0.5;
+/// The load generator may also be the bottleneck if it waits for a CPU for this share of its time.
+/// Some waiting is normal if it shares a laptop with the server.
+const MAX_CPU_WAIT: f64 = 0.5;
 
-/// Shorter runs are not checked.
-const TELLING: Duration = Duration::from_secs(1);
+/// The load of the generator is not checked in shorter runs.
+const MIN_CHECKED_RUN: Duration = Duration::from_secs(1);
 
-/// Requests sent later than this appear slower than they are.
-const LATE: f64 = 0.005;
+/// Max send delay in seconds; requests sent later appear slower than they are.
+const MAX_LAG: f64 = 0.005;
 
-/// Remarks that readers need to interpret the figures.
-fn notes(
+/// Notes that help to interpret the results.
+fn build_notes(
     options: &Options,
-    counted: Counted,
-    total: &Sum,
-    measured: &Measured<'_>,
-    tool: &Tool,
+    upstream: UpstreamTotals,
+    total: &EdgeSum,
+    measured: &Measurements<'_>,
+    generator: &GeneratorLoad,
 ) -> Vec<String> {
     let edges: Vec<&str> = options
         .regions
         .iter()
         .flat_map(|region| region.edges.iter().map(|edge| edge.name.as_str()))
         .collect();
-    let others = if options.is_foreign { 0 } else { counted.others(&edges) };
-    let (lost, tally) = (counted.readings.is_some() && total.origin.is_none(), &total.tally);
-    let unanswered = tally.requests.saturating_sub(tally.answered);
-    let queued = tally.queued * 100 > tally.requests;
-    let figures = total.figures(1.0);
-    let beyond = figures.hit_ratio.zip(figures.claimed_hit_ratio).map(|(hit, said)| hit - said);
+    let others = if options.is_third_party { 0 } else { upstream.count_others(&edges) };
+    let (lost, counters) = (upstream.snapshots.is_some() && total.origin.is_none(), &total.counters);
+    let unanswered = counters.requests.saturating_sub(counters.responses);
+    let queued = counters.queued * 100 > counters.requests;
+    let stats = total.stats(1.0);
+    let excess = stats.hit_ratio.zip(stats.claimed_hit_ratio).map(|(hit, claimed)| hit - claimed);
     let reported = [
         (
-            options.is_foreign && beyond.is_some_and(|more| more > 0.05),
+            options.is_third_party && excess.is_some_and(|more| more > 0.05),
             "the responses claim fewer hits than were measured: perhaps --origin-stats does not \
              belong to the origin of this cache"
                 .to_owned(),
@@ -250,7 +250,7 @@ fn notes(
             format!(
                 "{} requests were due while every connection was busy, which adds to their latency: \
                  try more connections to see whether the server is the cause",
-                tally.queued
+                counters.queued
             ),
         ),
         (lost, "some hit ratios are not measured: counters were reset during the run".to_owned()),
@@ -259,7 +259,7 @@ fn notes(
             format!("{others} more requests reached the origin by other ways than these edges"),
         ),
         (
-            measured.was_filled,
+            measured.was_warm,
             "the caches were not empty at the start, as the prediction assumes: expect more hits"
                 .to_owned(),
         ),
@@ -270,76 +270,76 @@ fn notes(
             ),
         ),
     ];
-    let all = list_generator_notes(options, total, measured, tool).into_iter().chain(reported);
-    let reported = all.filter(|(holds, _)| *holds).map(|(_, text)| text);
-    counted.notes.into_iter().chain(reported).collect()
+    let all = list_generator_notes(options, total, measured, generator).into_iter().chain(reported);
+    let reported = all.filter(|(applies, _)| *applies).map(|(_, text)| text);
+    upstream.notes.into_iter().chain(reported).collect()
 }
 
 /// Remarks on failed requests and on the load generator itself, each with whether it applies.
 fn list_generator_notes(
     options: &Options,
-    total: &Sum,
-    measured: &Measured<'_>,
-    tool: &Tool,
+    total: &EdgeSum,
+    measured: &Measurements<'_>,
+    generator: &GeneratorLoad,
 ) -> [(bool, String); 4] {
-    let tally = &total.tally;
-    let is_late = tool.lag_p99_seconds > LATE && !matches!(options.pace, Pace::Closed { .. });
-    let is_long = measured.duration >= TELLING;
+    let counters = &total.counters;
+    let is_late = generator.lag_p99_seconds > MAX_LAG && !matches!(options.pacing, Pacing::ClosedLoop { .. });
+    let is_long = measured.duration >= MIN_CHECKED_RUN;
     [
         (
-            tally.failed() > 0,
+            counters.failed() > 0,
             format!(
                 "{} of {} requests failed: hit ratios and latencies are those of the others",
-                tally.failed(),
-                tally.requests
+                counters.failed(),
+                counters.requests
             ),
         ),
         (
-            is_long && tool.busy > BUSY,
+            is_long && generator.busy > MAX_BUSY,
             format!(
                 "the load generator was at its limit: {} threads, {:.0} % busy; the server may be even faster",
-                tool.threads,
-                tool.busy * 100.0
+                generator.threads,
+                generator.busy * 100.0
             ),
         ),
         (
-            is_long && tool.waited > STARVED,
+            is_long && generator.waited > MAX_CPU_WAIT,
             format!(
                 "the machine is busy: the tool waited for a processor in {:.0} % of its time, so the \
                  real latencies may be lower",
-                tool.waited * 100.0
+                generator.waited * 100.0
             ),
         ),
         (
             is_late,
             format!(
                 "requests were sent up to {:.1} ms late: latencies are too long by as much",
-                tool.lag_p99_seconds * 1e3
+                generator.lag_p99_seconds * 1e3
             ),
         ),
     ]
 }
 
-fn pace(pace: Pace) -> String {
-    match pace {
-        Pace::Closed { think } if think.is_zero() => "closed loop".to_owned(),
-        Pace::Closed { think } => format!("closed loop, pauses of {think:?}"),
-        Pace::Rate { per_second, day: None } => format!("open loop, {per_second} requests/s"),
-        Pace::Rate { per_second, day: Some(day) } => {
+fn describe_pacing(pacing: Pacing) -> String {
+    match pacing {
+        Pacing::ClosedLoop { think_time } if think_time.is_zero() => "closed loop".to_owned(),
+        Pacing::ClosedLoop { think_time } => format!("closed loop, pauses of {think_time:?}"),
+        Pacing::Rate { per_second, day: None } => format!("open loop, {per_second} requests/s"),
+        Pacing::Rate { per_second, day: Some(day) } => {
             format!("open loop, {per_second} requests/s on average, a day in {day:?}")
         }
-        Pace::Trace { speed } => format!("open loop, the trace at {speed} times its speed"),
+        Pacing::Trace { speed } => format!("open loop, the trace at {speed} times its speed"),
     }
 }
 
-fn protocol(protocol: Protocol) -> String {
+fn describe_protocol(protocol: Protocol) -> String {
     match protocol {
         Protocol::Http1 => "HTTP/1.1".to_owned(),
         Protocol::Http2 { streams } => format!("HTTP/2, {streams} streams each"),
     }
 }
 
-fn describe(workload: &Workload) -> String {
+fn describe_workload(workload: &Workload) -> String {
     match workload {
         Workload::Trace { file } => format!("trace {}", file.display()),
         Workload::Zipf { objects: Objects::Listed(list), alpha } => {

@@ -5,23 +5,23 @@
 
 use crate::columns::{Align, align_columns};
 use crate::estimate::Estimate;
-use crate::plan::outlook::Ratios;
-use crate::predict::{Part, Prediction};
-use crate::report::{CountedBy, Distribution, Figures, Latency, Report};
+use crate::plan::results::HitRatios;
+use crate::predict::{CauseCount, Prediction};
+use crate::report::{CountedBy, LatencyDistribution, TrafficStats, Latency, Report};
 
 /// The complete report, ending with a line break.
 pub fn render(report: &Report) -> String {
     let space = if report.predicted.is_some() { "\n" } else { "" };
     format!(
         "{}\n{}\n{}{space}{}",
-        lines(&headline(report)),
-        align(&rows(report)),
-        align(&outcomes(report)),
-        lines(&remarks(report))
+        join_lines(&headline(report)),
+        align_rows(&region_rows(report)),
+        align_rows(&latency_rows(report)),
+        join_lines(&list_remarks(report))
     )
 }
 
-fn lines(lines: &[String]) -> String {
+fn join_lines(lines: &[String]) -> String {
     lines.iter().map(|line| format!("{line}\n")).collect()
 }
 
@@ -43,27 +43,27 @@ pub(crate) fn headline(report: &Report) -> Vec<String> {
     if report.warm_up > 0 {
         lines.push(format!("{} earlier requests warmed up the caches", report.warm_up));
     }
-    lines.push(explanation(report.counted_by).to_owned());
+    lines.push(describe_counting(report.counted_by).to_owned());
     lines
 }
 
-/// What explains the figures.
-pub(crate) fn remarks(report: &Report) -> Vec<String> {
-    let (mut lines, figures) = (Vec::new(), &report.total);
+/// The lines below the tables: predictions, causes, errors and notes.
+pub(crate) fn list_remarks(report: &Report) -> Vec<String> {
+    let (mut lines, stats) = (Vec::new(), &report.total);
     if let Some(predicted) = &report.predicted {
-        lines.push(format!("predicted: {}", prediction(predicted)));
+        lines.push(format!("predicted: {}", describe_prediction(predicted)));
     }
     let estimates = [("memory", report.estimated), ("disk", report.estimated_by_disk)];
-    for (of, estimate) in estimates {
+    for (item, estimate) in estimates {
         let Some(Estimate { half, twice, four_times }) = estimate else { continue };
-        let [half, twice, four_times] = [half, twice, four_times].map(|of| ratio(Some(of)));
+        let [half, twice, four_times] = [half, twice, four_times].map(|item| format_ratio(Some(item)));
         lines.push(format!(
-            "the edges' own estimates with half, twice and four times the {of}: {half}, {twice}, \
+            "the edges' own estimates with half, twice and four times the {item}: {half}, {twice}, \
              {four_times}"
         ));
     }
     if !report.causes.is_empty() {
-        let part = |part: &Part| format!("{} {}", part.requests, part.cause.text());
+        let part = |part: &CauseCount| format!("{} {}", part.requests, part.cause.description());
         let parts: Vec<String> = report.causes.iter().map(part).collect();
         lines.push(format!("requests to the origin: {}", parts.join(", ")));
     }
@@ -74,11 +74,11 @@ pub(crate) fn remarks(report: &Report) -> Vec<String> {
             causes.iter().map(|(cause, count)| format!("{count} {cause}")).collect();
         lines.push(format!("causes of misses, as the edges report them: {}", parts.join(", ")));
     }
-    if figures.failed() > 0 {
+    if stats.failed() > 0 {
         let kinds: Vec<String> =
-            figures.errors.iter().map(|(kind, count)| format!("{count} {kind}")).collect();
+            stats.errors.iter().map(|(kind, count)| format!("{count} {kind}")).collect();
         lines.push(format!("errors: {}", kinds.join(", ")));
-        let examples = figures.error_examples.iter().map(|(kind, path)| format!("{kind} {path}"));
+        let examples = stats.error_examples.iter().map(|(kind, path)| format!("{kind} {path}"));
         lines.push(format!("  such as: {}", examples.collect::<Vec<_>>().join(", ")));
     }
     if let Some(since) = report.steady_since_seconds.filter(|since| *since > 0.0) {
@@ -90,40 +90,40 @@ pub(crate) fn remarks(report: &Report) -> Vec<String> {
 }
 
 /// The prediction and its assumptions.
-pub(crate) fn prediction(predicted: &Prediction) -> String {
-    let disk = predicted.disk.map(|size| format!(" and {} of disk", bytes(size)));
+pub(crate) fn describe_prediction(predicted: &Prediction) -> String {
+    let disk = predicted.disk.map(|size| format!(" and {} of disk", format_bytes(size)));
     let disk = disk.unwrap_or_default();
-    let stores = match predicted.memory {
+    let caches = match predicted.memory {
         Some(memory) => {
-            format!("caches of {}{disk} with the policy {}", bytes(memory), predicted.policy)
+            format!("caches of {}{disk} with the policy {}", format_bytes(memory), predicted.policy)
         }
         None => "caches of unlimited capacity".to_owned(),
     };
     let on_disk = predicted.disk_hit_ratio.filter(|share| *share > 0.0);
-    let on_disk = on_disk.map(|share| format!("; {} are only on disk", ratio(Some(share))));
-    let Ratios { hit_ratio, byte_hit_ratio } = predicted.ratios;
-    let of_bytes = byte_hit_ratio.map(|bytes| format!(", {} of the bytes", ratio(Some(bytes))));
+    let on_disk = on_disk.map(|share| format!("; {} are only on disk", format_ratio(Some(share))));
+    let HitRatios { hit_ratio, byte_hit_ratio } = predicted.ratios;
+    let by_bytes = byte_hit_ratio.map(|bytes| format!(", {} of the bytes", format_ratio(Some(bytes))));
     format!(
-        "{} of the requests{}, for {stores}{}",
-        ratio(Some(hit_ratio)),
-        of_bytes.unwrap_or_default(),
+        "{} of the requests{}, for {caches}{}",
+        format_ratio(Some(hit_ratio)),
+        by_bytes.unwrap_or_default(),
         on_disk.unwrap_or_default()
     )
 }
 
 /// Latency by claimed outcome.
-pub(crate) fn outcomes(report: &Report) -> Vec<Vec<String>> {
+pub(crate) fn latency_rows(report: &Report) -> Vec<Vec<String>> {
     let header = ["latency of", "answers", "p50", "p90", "p99", "p99.9", "max"];
-    let row = |of: &Distribution| {
-        let all = of.latency_seconds;
-        let times = [all.p50, all.p90, all.p99, all.p99_9, all.max].map(duration);
-        [of.outcome.clone(), of.answers.to_string()].into_iter().chain(times).collect()
+    let row = |entry: &LatencyDistribution| {
+        let all = entry.latency_seconds;
+        let times = [all.p50, all.p90, all.p99, all.p99_9, all.max].map(format_duration);
+        [entry.outcome.clone(), entry.answers.to_string()].into_iter().chain(times).collect()
     };
     let rows = report.latency.iter().map(row);
     [header.map(str::to_owned).to_vec()].into_iter().chain(rows).collect()
 }
 
-fn explanation(counted_by: CountedBy) -> &'static str {
+fn describe_counting(counted_by: CountedBy) -> &'static str {
     match counted_by {
         CountedBy::Origin => "measured: client traffic minus what the origin counted",
         CountedBy::Edges => {
@@ -136,7 +136,7 @@ fn explanation(counted_by: CountedBy) -> &'static str {
 }
 
 /// A table with measured and claimed ratios.
-pub(crate) fn rows(report: &Report) -> Vec<Vec<String>> {
+pub(crate) fn region_rows(report: &Report) -> Vec<Vec<String>> {
     let header = [
         "region",
         "requests",
@@ -155,31 +155,31 @@ pub(crate) fn rows(report: &Report) -> Vec<Vec<String>> {
     ];
     let mut rows = vec![header.map(str::to_owned).to_vec()];
     for region in &report.regions {
-        rows.push(row(region.region.as_str().to_owned(), &region.figures));
+        rows.push(build_row(region.region.as_str().to_owned(), &region.figures));
         if region.edges.len() > 1 {
             for edge in &region.edges {
-                rows.push(row(format!("  {}", edge.edge), &edge.figures));
+                rows.push(build_row(format!("  {}", edge.edge), &edge.figures));
             }
         }
     }
-    rows.push(row("total".to_owned(), &report.total));
+    rows.push(build_row("total".to_owned(), &report.total));
     rows
 }
 
-fn row(name: String, figures: &Figures) -> Vec<String> {
-    let latency = |of: fn(&Latency) -> f64| {
-        figures.latency_seconds.as_ref().map_or_else(absent, |all| duration(of(all)))
+fn build_row(name: String, stats: &TrafficStats) -> Vec<String> {
+    let latency = |get: fn(&Latency) -> f64| {
+        stats.latency_seconds.as_ref().map_or_else(placeholder, |all| format_duration(get(all)))
     };
     vec![
         name,
-        figures.requests.to_string(),
-        figures.failed().to_string(),
-        ratio(figures.hit_ratio),
-        ratio(figures.byte_hit_ratio),
-        ratio(figures.claimed_hit_ratio),
-        figures.origin_requests.map_or_else(absent, |count| count.to_string()),
-        figures.origin_bytes.map_or_else(absent, bytes),
-        figures.distinct.to_string(),
+        stats.requests.to_string(),
+        stats.failed().to_string(),
+        format_ratio(stats.hit_ratio),
+        format_ratio(stats.byte_hit_ratio),
+        format_ratio(stats.claimed_hit_ratio),
+        stats.origin_requests.map_or_else(placeholder, |count| count.to_string()),
+        stats.origin_bytes.map_or_else(placeholder, format_bytes),
+        stats.distinct.to_string(),
         latency(|all| all.p50),
         latency(|all| all.p90),
         latency(|all| all.p99),
@@ -188,16 +188,16 @@ fn row(name: String, figures: &Figures) -> Vec<String> {
     ]
 }
 
-pub(crate) fn absent() -> String {
+pub(crate) fn placeholder() -> String {
     "-".to_owned()
 }
 
-pub(crate) fn ratio(ratio: Option<f64>) -> String {
-    ratio.map_or_else(absent, |ratio| format!("{:.2} %", ratio * 100.0))
+pub(crate) fn format_ratio(ratio: Option<f64>) -> String {
+    ratio.map_or_else(placeholder, |ratio| format!("{:.2} %", ratio * 100.0))
 }
 
 /// Three digits, in a suitable unit.
-pub(crate) fn duration(seconds: f64) -> String {
+pub(crate) fn format_duration(seconds: f64) -> String {
     match seconds {
         short if short < 0.01 => format!("{:.2}ms", short * 1e3),
         middle if middle < 0.1 => format!("{:.1}ms", middle * 1e3),
@@ -206,7 +206,7 @@ pub(crate) fn duration(seconds: f64) -> String {
     }
 }
 
-pub(crate) fn bytes(bytes: u64) -> String {
+pub(crate) fn format_bytes(bytes: u64) -> String {
     const UNITS: [&str; 5] = ["B", "KiB", "MiB", "GiB", "TiB"];
     let mut size = bytes as f64;
     let mut units = UNITS.iter();
@@ -222,7 +222,7 @@ pub(crate) fn bytes(bytes: u64) -> String {
 }
 
 /// Aligns the first column to the left, and the others to the right.
-pub(crate) fn align(rows: &[Vec<String>]) -> String {
+pub(crate) fn align_rows(rows: &[Vec<String>]) -> String {
     let count = rows.iter().map(Vec::len).max().unwrap_or(0);
     let columns: Vec<_> =
         (0..count).map(|index| if index == 0 { Align::Left } else { Align::Right }).collect();
@@ -231,27 +231,27 @@ pub(crate) fn align(rows: &[Vec<String>]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::{align, bytes, duration, ratio};
+    use super::{align_rows, format_bytes, format_duration, format_ratio};
 
     #[test]
     fn aligns_columns() {
         let rows = [["region", "n"], ["fra", "1000"], ["é", "2"]];
         let rows: Vec<Vec<String>> =
             rows.iter().map(|row| row.map(str::to_owned).to_vec()).collect();
-        assert_eq!(align(&rows), "region     n\nfra     1000\né          2\n");
+        assert_eq!(align_rows(&rows), "region     n\nfra     1000\né          2\n");
     }
 
     #[test]
     fn formats_values_briefly() {
         let rows = [(0.000_123, "0.12ms"), (0.0123, "12.3ms"), (0.123, "123ms"), (12.3, "12.30s")];
         for (seconds, want) in rows {
-            assert_eq!(duration(seconds), want);
+            assert_eq!(format_duration(seconds), want);
         }
         let rows = [(0, "0B"), (1023, "1023B"), (1024, "1.0KiB"), (5 << 30, "5.0GiB")];
         for (size, want) in rows {
-            assert_eq!(bytes(size), want);
+            assert_eq!(format_bytes(size), want);
         }
-        assert_eq!(ratio(Some(0.912_34)), "91.23 %");
-        assert_eq!(ratio(None), "-");
+        assert_eq!(format_ratio(Some(0.912_34)), "91.23 %");
+        assert_eq!(format_ratio(None), "-");
     }
 }

@@ -1,12 +1,12 @@
-//! The course of a run, second by second.
+//! The statistics of a run, second by second.
 //!
 //! # Invariants
 //! - At most [`MAX_STEPS`] steps are kept; beyond that, pairs are merged.
 
 use serde::{Deserialize, Serialize};
 
-use crate::tally::Window;
-use crate::watch::Growth;
+use crate::counters::WindowCounters;
+use crate::origin_series::OriginSeries;
 
 /// A plot cannot show more steps.
 const MAX_STEPS: usize = 600;
@@ -22,9 +22,9 @@ pub struct Step {
     pub errors: u64,
     /// Body bytes.
     pub bytes: u64,
-    /// Share of answers that needed no request to the origin.
+    /// Share of responses that needed no request to the origin.
     pub hit_ratio: Option<f64>,
-    /// Share of answers that claim to have needed no own upstream request.
+    /// Share of responses that claim to have needed no upstream request of their own.
     pub claimed_hit_ratio: Option<f64>,
     /// Median latency.
     pub p50_seconds: Option<f64>,
@@ -33,11 +33,12 @@ pub struct Step {
 }
 
 impl Step {
-    /// The step that ended after so many seconds; `cost` is the number of requests to the origin, if it is known.
-    pub(crate) fn new(seconds: f64, window: &Window, cost: Option<f64>) -> Self {
+    /// The step that ended at `seconds`; `origin_count` is the number of requests to the origin, if
+    /// known.
+    pub(crate) fn new(seconds: f64, window: &WindowCounters, origin_count: Option<f64>) -> Self {
         let served = window.requests - window.failed;
-        let cost = cost.filter(|_| served > 0).map(|cost| cost - window.relayed as f64);
-        let at = |quantile| {
+        let origin_count = origin_count.filter(|_| served > 0).map(|origin_count| origin_count - window.relayed as f64);
+        let value_at = |quantile| {
             let is_empty = window.latency.is_empty();
             (!is_empty).then(|| window.latency.value_at_quantile(quantile) as f64 / 1e6)
         };
@@ -46,11 +47,11 @@ impl Step {
             requests: window.requests,
             errors: window.failed,
             bytes: window.bytes,
-            hit_ratio: cost.map(|cost| (1.0 - cost / served as f64).clamp(0.0, 1.0)),
+            hit_ratio: origin_count.map(|origin_count| (1.0 - origin_count / served as f64).clamp(0.0, 1.0)),
             claimed_hit_ratio: (window.claims > 0)
                 .then(|| window.hits as f64 / window.claims as f64),
-            p50_seconds: at(0.5),
-            p99_seconds: at(0.99),
+            p50_seconds: value_at(0.5),
+            p99_seconds: value_at(0.99),
         }
     }
 }
@@ -58,21 +59,21 @@ impl Step {
 /// The steps so far.
 #[derive(Debug, Default)]
 pub(crate) struct Timeline {
-    steps: Vec<(f64, Window)>,
+    steps: Vec<(f64, WindowCounters)>,
     /// Number of windows per step.
-    joined: usize,
+    step_windows: usize,
     /// Number of windows in the last step.
     filled: usize,
 }
 
 impl Timeline {
     /// Adds the counts since the last call.
-    pub(crate) fn add(&mut self, seconds: f64, mut window: Window) {
-        let joined = self.joined.max(1);
-        match self.steps.last_mut().filter(|_| self.filled < joined && self.filled > 0) {
+    pub(crate) fn add(&mut self, seconds: f64, mut window: WindowCounters) {
+        let step_windows = self.step_windows.max(1);
+        match self.steps.last_mut().filter(|_| self.filled < step_windows && self.filled > 0) {
             Some((end, last)) => {
                 *end = seconds;
-                last.take(&mut window);
+                last.drain_from(&mut window);
                 self.filled += 1;
             }
             None => {
@@ -84,42 +85,42 @@ impl Timeline {
             let mut old = std::mem::take(&mut self.steps).into_iter();
             while let Some((mut end, mut first)) = old.next() {
                 if let Some((later, mut second)) = old.next() {
-                    first.take(&mut second);
+                    first.drain_from(&mut second);
                     end = later;
                 }
                 self.steps.push((end, first));
             }
-            self.joined = joined * 2;
-            self.filled = self.joined; // the next window begins a step
+            self.step_windows = step_windows * 2;
+            self.filled = self.step_windows; // the next window begins a step
         }
     }
 
     /// The steps, including the requests at the origin.
-    pub(crate) fn steps(&self, growth: &Growth) -> Vec<Step> {
+    pub(crate) fn steps(&self, series: &OriginSeries) -> Vec<Step> {
         let mut begin = 0.0;
-        let step = |(seconds, window): &(f64, Window)| {
-            let cost = growth.between(std::mem::replace(&mut begin, *seconds), *seconds);
-            Step::new(*seconds, window, cost)
+        let step = |(seconds, window): &(f64, WindowCounters)| {
+            let origin_count = series.requests_between(std::mem::replace(&mut begin, *seconds), *seconds);
+            Step::new(*seconds, window, origin_count)
         };
         self.steps.iter().map(step).collect()
     }
 }
 
 /// Allowed distance from the final hit ratio.
-const STEADY: f64 = 0.02;
+const STEADY_TOLERANCE: f64 = 0.02;
 
-/// Since when the hit ratio stayed at its final value, that of the last quarter; `None` if it never
-/// settled, or the run was too short.
+/// The time from which the hit ratio stayed at its final value, that of the last quarter; `None` if
+/// it never settled, or the run was too short.
 pub(crate) fn steady_since(steps: &[Step]) -> Option<f64> {
     // Uses the claimed ratio, which is exact for each step, or else the measured one.
     let ratio = |step: &Step| Some((step.seconds, step.claimed_hit_ratio.or(step.hit_ratio)?));
     let ratios: Vec<(f64, f64)> = steps.iter().filter_map(ratio).collect();
     let end = ratios.get(ratios.len() - ratios.len() / 4..).filter(|end| end.len() >= 2)?;
     let last = end.iter().map(|(_, ratio)| ratio).sum::<f64>() / end.len() as f64;
-    let unsteady = ratios.iter().rposition(|(_, ratio)| (ratio - last).abs() > STEADY);
+    let unsteady = ratios.iter().rposition(|(_, ratio)| (ratio - last).abs() > STEADY_TOLERANCE);
     match unsteady {
         None => Some(0.0),
-        Some(at) if at + end.len() < ratios.len() => ratios.get(at).map(|(seconds, _)| *seconds),
+        Some(index) if index + end.len() < ratios.len() => ratios.get(index).map(|(seconds, _)| *seconds),
         Some(_) => None,
     }
 }
@@ -127,17 +128,17 @@ pub(crate) fn steady_since(steps: &[Step]) -> Option<f64> {
 #[cfg(test)]
 mod tests {
     use super::{MAX_STEPS, Step, Timeline, steady_since};
-    use crate::tally::Window;
-    use crate::watch::Growth;
+    use crate::counters::WindowCounters;
+    use crate::origin_series::OriginSeries;
 
     #[test]
     fn long_runs_merge_steps_without_losses() {
         let mut timeline = Timeline::default();
         for second in 1..=2_000_u32 {
-            let window = Window { requests: 3, hits: 1, claims: 2, ..Window::default() };
+            let window = WindowCounters { requests: 3, hits: 1, claims: 2, ..WindowCounters::default() };
             timeline.add(f64::from(second), window);
         }
-        let steps = timeline.steps(&Growth::default());
+        let steps = timeline.steps(&OriginSeries::default());
         assert!(steps.len() <= MAX_STEPS && steps.len() > MAX_STEPS / 2, "{}", steps.len());
         assert_eq!(steps.iter().map(|step| step.requests).sum::<u64>(), 6_000);
         assert_eq!(steps.last().unwrap().seconds, 2_000.0);
@@ -151,10 +152,10 @@ mod tests {
             for (second, ratio) in (1_u32..).zip(ratios) {
                 #[expect(clippy::cast_possible_truncation, reason = "of a hundred")]
                 let hits = (ratio * 100.0) as u64;
-                let window = Window { hits, claims: 100, ..Window::default() };
+                let window = WindowCounters { hits, claims: 100, ..WindowCounters::default() };
                 timeline.add(f64::from(second), window);
             }
-            timeline.steps(&Growth::default())
+            timeline.steps(&OriginSeries::default())
         };
         let rows = [
             (&[0.1, 0.5, 0.8, 0.9, 0.9, 0.91, 0.9, 0.9][..], Some(3.0)),

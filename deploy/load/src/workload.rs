@@ -1,7 +1,7 @@
 //! The stream of requests: path, region, edge and expected size of each.
 //!
 //! # Invariants
-//! - The stream depends only on the options, not on answers, threads or time.
+//! - The stream depends only on the options, not on responses, threads or time.
 
 use std::path::Path;
 use std::time::Duration;
@@ -17,11 +17,11 @@ use rand_distr::{Distribution, Zipf};
 
 use crate::error::LoadError;
 use crate::hash::hash;
-use crate::mix::{Choice, Chooser};
-use crate::options::{Listed, Objects, Options, Pace, Workload, ZIPF_REQUESTS};
-use crate::place::Spread;
+use crate::mix::{RequestChoice, MixSampler};
+use crate::options::{ListedObject, Objects, Options, Pacing, Workload, ZIPF_REQUESTS};
+use crate::placement::Placement;
 use crate::schedule::Schedule;
-use crate::sizes::Sizes;
+use crate::sizes::SizeDistribution;
 
 /// One request to be sent.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -39,140 +39,140 @@ pub(crate) struct Job {
     /// When it is due, counted from the start; `None` as soon as a connection is free.
     pub(crate) due: Option<Duration>,
     /// Its kind.
-    pub(crate) sort: Sort,
+    pub(crate) kind: ObjectKind,
 }
 
 /// Kinds of requests that are counted differently.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Sort {
+pub(crate) enum ObjectKind {
     /// A cacheable object.
-    Shared,
-    /// An object that must not be stored.
+    Cacheable,
+    /// An object that must not be cached.
     Private,
     /// A missing object: 404 is correct.
     Missing,
 }
 
 /// The stream of requests of a run.
-pub(crate) struct Source {
+pub(crate) struct JobSource {
     stream: Stream,
-    spread: Spread,
+    placement: Placement,
     random: ChaCha8Rng,
     schedule: Schedule,
-    left: u64,
+    remaining: u64,
 }
 
 enum Stream {
-    Made { ranks: Zipf<f64>, objects: Made, chooser: Chooser, sizes: Option<Sizes> },
+    Generated { ranks: Zipf<f64>, objects: ObjectSet, sampler: MixSampler, sizes: Option<SizeDistribution> },
     Trace(Box<Reader>),
 }
 
 /// Objects of a generated stream, the most popular first.
-enum Made {
+enum ObjectSet {
     Numbered(u64),
-    Listed(Vec<Listed>),
+    Listed(Vec<ListedObject>),
 }
 
-impl Source {
-    /// The stream of a run with at most `requests` requests. A trace must have been
-    /// [surveyed](survey).
+impl JobSource {
+    /// The stream of a run with at most `requests` requests. A trace must have been checked with
+    /// [`scan_trace`].
     pub(crate) fn new(options: &Options, requests: u64) -> Result<Self, LoadError> {
-        let spread = Spread::new(&options.regions, &options.shares)?;
+        let placement = Placement::new(&options.regions, &options.shares)?;
         let mut random = ChaCha8Rng::seed_from_u64(options.seed);
-        let schedule = Schedule::new(options.pace, options.seed);
+        let schedule = Schedule::new(options.pacing, options.seed);
         let (objects, alpha, sizes) = match &options.workload {
             Workload::Trace { file } => {
                 let stream = Stream::Trace(Box::new(Reader::open(file)?));
-                return Ok(Self { stream, spread, random, schedule, left: requests });
+                return Ok(Self { stream, placement, random, schedule, remaining: requests });
             }
             Workload::Zipf { objects: Objects::Numbered { count, sizes }, alpha } => {
-                (Made::Numbered(count.get()), alpha, sizes.clone())
+                (ObjectSet::Numbered(count.get()), alpha, sizes.clone())
             }
             Workload::Zipf { objects: Objects::Listed(list), alpha } => {
                 let mut list = list.clone();
                 list.shuffle(&mut random);
-                (Made::Listed(list), alpha, None)
+                (ObjectSet::Listed(list), alpha, None)
             }
         };
-        let ranks = law(objects.count(), alpha.get())?;
-        let chooser = Chooser::new(options.mix, objects.count(), requests);
-        let stream = Stream::Made { ranks, objects, chooser, sizes };
-        Ok(Self { stream, spread, random, schedule, left: requests })
+        let ranks = build_zipf(objects.count(), alpha.get())?;
+        let sampler = MixSampler::new(options.mix, objects.count(), requests);
+        let stream = Stream::Generated { ranks, objects, sampler, sizes };
+        Ok(Self { stream, placement, random, schedule, remaining: requests })
     }
 
-    pub(crate) fn regions(&self) -> usize {
-        self.spread.regions()
+    pub(crate) fn region_count(&self) -> usize {
+        self.placement.region_count()
     }
 
     /// Restarts the schedule now.
-    pub(crate) fn begin(&mut self) {
-        self.schedule.begin();
+    pub(crate) fn restart_schedule(&mut self) {
+        self.schedule.restart();
     }
 
     /// The next request, or `None` at the end.
     pub(crate) fn next_job(&mut self) -> Result<Option<Job>, LoadError> {
-        let Some(left) = self.left.checked_sub(1) else { return Ok(None) };
-        self.left = left;
-        let (wanted, region, at) = match &mut self.stream {
-            Stream::Made { ranks, objects, chooser, sizes } => {
-                let wanted = match chooser.choose(&mut self.random) {
-                    Choice::Private(number) => Wanted::special("private", number, Sort::Private)?,
-                    Choice::Missing(number) => Wanted::special("missing", number, Sort::Missing)?,
+        let Some(remaining) = self.remaining.checked_sub(1) else { return Ok(None) };
+        self.remaining = remaining;
+        let (target, region, time) = match &mut self.stream {
+            Stream::Generated { ranks, objects, sampler, sizes } => {
+                let target = match sampler.choose(&mut self.random) {
+                    RequestChoice::Private(number) => Target::special("private", number, ObjectKind::Private)?,
+                    RequestChoice::Missing(number) => Target::special("missing", number, ObjectKind::Missing)?,
                     choice => {
                         let rank = match choice {
-                            Choice::Flash => objects.count(),
-                            Choice::Scan(number) => number + 1,
-                            _ => rank(ranks, &mut self.random),
+                            RequestChoice::FlashCrowd => objects.count(),
+                            RequestChoice::Scan(number) => number + 1,
+                            _ => sample_rank(ranks, &mut self.random),
                         };
-                        let Some(object) = objects.of(rank, sizes.as_ref())? else {
+                        let Some(object) = objects.by_rank(rank, sizes.as_ref())? else {
                             return Ok(None);
                         };
-                        if let Choice::Once(number) = choice {
-                            object.once(number)?
+                        if let RequestChoice::Once(number) = choice {
+                            object.with_unique_query(number)?
                         } else {
                             object
                         }
                     }
                 };
-                (wanted, self.spread.at(self.random.random()), None)
+                (target, self.placement.region_at(self.random.random()), None)
             }
             Stream::Trace(reader) => {
                 let Some(row) = reader.next_row()? else { return Ok(None) };
-                let region = region_of(&row, &self.spread, &mut self.random);
-                let (path, size, at) = (row.path, row.size, row.at.ok());
+                let region = select_region(&row, &self.placement, &mut self.random);
+                let (path, size, time) = (row.path, row.size, row.at.ok());
                 let region = region.map_err(|rule| reader.broken(rule))?;
-                (Wanted { path, size, sort: Sort::Shared }, region, at)
+                (Target { path, size, kind: ObjectKind::Cacheable }, region, time)
             }
         };
-        let Wanted { path, size, sort } = wanted;
-        let (key, due) = (hash(path.as_str()), self.schedule.due(at));
-        let edge = self.spread.edge(region, key);
-        Ok(Some(Job { region, edge, path, size, key, due, sort }))
+        let Target { path, size, kind } = target;
+        let (key, due) = (hash(path.as_str()), self.schedule.next_due(time));
+        let edge = self.placement.select_edge(region, key);
+        Ok(Some(Job { region, edge, path, size, key, due, kind }))
     }
 }
 
 /// The requested object.
-struct Wanted {
+struct Target {
     path: PathAndQuery,
     size: Option<u64>,
-    sort: Sort,
+    kind: ObjectKind,
 }
 
-impl Wanted {
-    fn special(folder: &str, number: u64, sort: Sort) -> Result<Self, LoadError> {
-        let path = path_of(&format!("/{folder}/{number}")).map_err(LoadError::options)?;
-        Ok(Self { path, size: None, sort })
+impl Target {
+    fn special(dir: &str, number: u64, kind: ObjectKind) -> Result<Self, LoadError> {
+        let path = path_of(&format!("/{dir}/{number}")).map_err(LoadError::options)?;
+        Ok(Self { path, size: None, kind })
     }
 
     /// The same object with a unique query.
-    fn once(self, number: u64) -> Result<Self, LoadError> {
+    fn with_unique_query(self, number: u64) -> Result<Self, LoadError> {
         let query = if self.path.query().is_some() { '&' } else { '?' };
         let path = path_of(&format!("{}{query}once={number}", self.path));
         Ok(Self { path: path.map_err(LoadError::options)?, ..self })
     }
 }
 
-impl Made {
+impl ObjectSet {
     fn count(&self) -> u64 {
         match self {
             Self::Numbered(count) => *count,
@@ -181,55 +181,55 @@ impl Made {
     }
 
     /// The object with this rank, counted from 1.
-    fn of(&self, rank: u64, sizes: Option<&Sizes>) -> Result<Option<Wanted>, LoadError> {
+    fn by_rank(&self, rank: u64, sizes: Option<&SizeDistribution>) -> Result<Option<Target>, LoadError> {
         Ok(match self {
             Self::Numbered(_) => {
                 let path = path_of(&rank.to_string()).map_err(LoadError::options)?;
-                Some(Wanted { path, size: sizes.map(|sizes| sizes.of(rank)), sort: Sort::Shared })
+                Some(Target { path, size: sizes.map(|sizes| sizes.size_for(rank)), kind: ObjectKind::Cacheable })
             }
             Self::Listed(list) => {
-                let listed = usize::try_from(rank - 1).ok().and_then(|place| list.get(place));
-                listed.cloned().map(|Listed { path, size }| Wanted {
+                let listed = usize::try_from(rank - 1).ok().and_then(|index| list.get(index));
+                listed.cloned().map(|ListedObject { path, size }| Target {
                     path,
                     size,
-                    sort: Sort::Shared,
+                    kind: ObjectKind::Cacheable,
                 })
             }
         })
     }
 }
 
-fn region_of(row: &Row, spread: &Spread, random: &mut ChaCha8Rng) -> Result<usize, String> {
+fn select_region(row: &Row, placement: &Placement, random: &mut ChaCha8Rng) -> Result<usize, String> {
     match (&row.region, &row.client) {
-        (Some(name), _) => spread.named(name),
-        (None, Some(client)) => Ok(spread.of_client(client)),
-        (None, None) => Ok(spread.at(random.random())),
+        (Some(name), _) => placement.find_region(name),
+        (None, Some(client)) => Ok(placement.region_for_client(client)),
+        (None, None) => Ok(placement.region_at(random.random())),
     }
 }
 
-/// Reads a complete trace, and returns the number of requests that a run will send, and the lines
-/// that are none. So errors are reported before the first request. Blocks on the disk.
-pub(crate) fn survey(file: &Path, options: &Options) -> Result<(u64, LeftOut), LoadError> {
-    let spread = Spread::new(&options.regions, &options.shares)?;
-    let most = options.requests.map_or(u64::MAX, std::num::NonZeroU64::get);
-    let needs_times = matches!(options.pace, Pace::Trace { .. });
+/// Reads an entire trace, so that errors are reported before the first request. Returns the number
+/// of requests that a run will send, and the skipped lines. Blocks on the disk.
+pub(crate) fn scan_trace(file: &Path, options: &Options) -> Result<(u64, LeftOut), LoadError> {
+    let placement = Placement::new(&options.regions, &options.shares)?;
+    let max = options.requests.map_or(u64::MAX, std::num::NonZeroU64::get);
+    let needs_times = matches!(options.pacing, Pacing::Trace { .. });
     let mut reader = Reader::open(file)?;
-    let mut found = 0;
-    while found < most {
+    let mut count = 0;
+    while count < max {
         let Some(row) = reader.next_row()? else { break };
-        if needs_times && let Err(why) = row.at {
-            return Err(reader.broken(format!("{why}; the pace of the trace needs it")).into());
+        if needs_times && let Err(cause) = row.at {
+            return Err(reader.broken(format!("{cause}; the pace of the trace needs it")).into());
         }
-        let stranger = row.region.and_then(|name| spread.named(&name).err());
-        if let Some(rule) = stranger {
+        let unknown = row.region.and_then(|name| placement.find_region(&name).err());
+        if let Some(rule) = unknown {
             return Err(reader.broken(rule).into());
         }
-        found += 1;
+        count += 1;
     }
-    if found == 0 {
+    if count == 0 {
         return Err(reader.without_requests().into());
     }
-    Ok((found, reader.left_out().clone()))
+    Ok((count, reader.left_out().clone()))
 }
 
 /// Number of requests in a run with a Zipf distribution.
@@ -238,13 +238,13 @@ pub(crate) fn zipf_requests(options: &Options) -> u64 {
 }
 
 /// The Zipf distribution over `1..=objects`, sampled in constant time (rejection-inversion).
-fn law(objects: u64, alpha: f64) -> Result<Zipf<f64>, LoadError> {
+fn build_zipf(objects: u64, alpha: f64) -> Result<Zipf<f64>, LoadError> {
     Zipf::new(objects as f64, alpha)
         .map_err(|error| LoadError::options(format!("{objects} objects, alpha {alpha}: {error}")))
 }
 
 #[expect(clippy::cast_possible_truncation, reason = "ranks are whole numbers from 1 to 2^53")]
-fn rank(ranks: &Zipf<f64>, random: &mut ChaCha8Rng) -> u64 {
+fn sample_rank(ranks: &Zipf<f64>, random: &mut ChaCha8Rng) -> u64 {
     ranks.sample(random).max(1.0) as u64
 }
 
@@ -257,12 +257,12 @@ mod tests {
     use rand::SeedableRng;
     use rand::rngs::ChaCha8Rng;
 
-    use super::{Job, Sort, Source, law, rank, survey, zipf_requests};
-    use crate::mix::Mix;
+    use super::{Job, ObjectKind, JobSource, build_zipf, sample_rank, scan_trace, zipf_requests};
+    use crate::mix::RequestMix;
     use crate::options::{
-        EdgeTarget, Listed, Objects, Options, Pace, Protocol, RegionTarget, Workload,
+        EdgeTarget, ListedObject, Objects, Options, Pacing, Protocol, RegionTarget, Workload,
     };
-    use crate::spread::Shares;
+    use crate::region_shares::RegionShares;
 
     fn options(workload: Workload) -> Options {
         let region = |name: &str| RegionTarget {
@@ -276,17 +276,17 @@ mod tests {
         Options {
             regions: vec![region("fra"), region("iad")],
             origins: Vec::new(),
-            is_foreign: false,
-            stores: None,
+            is_third_party: false,
+            caches: None,
             host: None,
             workload,
-            mix: Mix::default(),
+            mix: RequestMix::default(),
             requests: NonZeroU64::new(1_000),
             warm_up: 0,
-            pace: Pace::Closed { think: Duration::ZERO },
+            pacing: Pacing::ClosedLoop { think_time: Duration::ZERO },
             connections: NonZeroU32::MIN,
             protocol: Protocol::Http1,
-            shares: Shares::default(),
+            shares: RegionShares::default(),
             seed: 7,
             timeout: Duration::from_secs(1),
         }
@@ -298,7 +298,7 @@ mod tests {
     }
 
     fn all(options: &Options, requests: u64) -> Vec<Job> {
-        let mut source = Source::new(options, requests).unwrap();
+        let mut source = JobSource::new(options, requests).unwrap();
         std::iter::from_fn(|| source.next_job().unwrap()).collect()
     }
 
@@ -308,11 +308,11 @@ mod tests {
     fn frequencies_follow_the_zipf_distribution() {
         const DRAWS: u32 = 200_000;
         for alpha in [0.0, 0.6, 0.9, 1.0, 1.2, 2.0] {
-            let ranks = law(50, alpha).unwrap();
+            let ranks = build_zipf(50, alpha).unwrap();
             let mut random = ChaCha8Rng::seed_from_u64(42);
             let mut found = [0_u32; 50];
             for _ in 0..DRAWS {
-                found[usize::try_from(rank(&ranks, &mut random) - 1).unwrap()] += 1;
+                found[usize::try_from(sample_rank(&ranks, &mut random) - 1).unwrap()] += 1;
             }
             let weight = |at: usize| (at as f64 + 1.0).powf(-alpha);
             let sum: f64 = (0..50).map(weight).sum();
@@ -341,8 +341,8 @@ mod tests {
 
     #[test]
     fn lists_are_shuffled_and_keep_their_sizes() {
-        let list: Vec<Listed> = (0..40)
-            .map(|at| Listed { path: format!("/{at}").parse().unwrap(), size: Some(at) })
+        let list: Vec<ListedObject> = (0..40)
+            .map(|at| ListedObject { path: format!("/{at}").parse().unwrap(), size: Some(at) })
             .collect();
         let workload =
             Workload::Zipf { objects: Objects::Listed(list), alpha: "1.2".parse().unwrap() };
@@ -361,7 +361,7 @@ mod tests {
 
     #[test]
     fn mixes_follow_their_shares() {
-        let mix = Mix { once: 0.2, scan: 0.2, private: 0.1, missing: 0.1, flash_crowd: 0.4 };
+        let mix = RequestMix { once: 0.2, scan: 0.2, private: 0.1, missing: 0.1, flash_crowd: 0.4 };
         let one = Options { mix, ..options(numbered(500)) };
         let jobs = all(&one, 1_000);
         let count = |of: &dyn Fn(&Job) -> bool| jobs.iter().filter(|job| of(job)).count();
@@ -369,9 +369,9 @@ mod tests {
         let distinct: std::collections::HashSet<u64> =
             jobs.iter().filter(|job| job.path.query().is_some()).map(|job| job.key).collect();
         assert!(distinct.len() == once && (150..250).contains(&once), "{once}");
-        let sort = |sort| count(&|job| job.sort == sort);
+        let sort = |sort| count(&|job| job.kind == sort);
         assert!(
-            (70..130).contains(&sort(Sort::Private)) && (70..130).contains(&sort(Sort::Missing))
+            (70..130).contains(&sort(ObjectKind::Private)) && (70..130).contains(&sort(ObjectKind::Missing))
         );
         let crowd =
             |from: usize| jobs[from..from + 200].iter().filter(|job| job.path == "/o/500").count();
@@ -388,7 +388,7 @@ mod tests {
     #[test]
     fn traces_keep_order_and_regions() {
         let (file, options) = trace("key,region,size\n/a,iad,1\n/b,FRA,2\n3,Iad,\n");
-        assert_eq!(survey(file.path(), &options).unwrap().0, 3);
+        assert_eq!(scan_trace(file.path(), &options).unwrap().0, 3);
         let found: Vec<_> = all(&options, 3)
             .into_iter()
             .map(|job| (job.region, job.path.to_string(), job.size))
@@ -417,7 +417,7 @@ mod tests {
         ];
         for (text, rule) in rows {
             let (file, options) = trace(text);
-            let error = survey(file.path(), &options).unwrap_err().to_string();
+            let error = scan_trace(file.path(), &options).unwrap_err().to_string();
             assert!(error.ends_with(rule), "{text:?}: {error}");
         }
     }
@@ -425,11 +425,11 @@ mod tests {
     #[test]
     fn traces_without_times_cannot_set_the_pace() {
         let (file, options) = trace("t,key\n0,1\n,2\n");
-        let options = Options { pace: Pace::Trace { speed: 1.0 }, ..options };
-        let error = survey(file.path(), &options).unwrap_err().to_string();
+        let options = Options { pacing: Pacing::Trace { speed: 1.0 }, ..options };
+        let error = scan_trace(file.path(), &options).unwrap_err().to_string();
         assert!(error.contains(":3: there is no time (t)"), "{error}");
         let (file, _) = trace("time,key\n01/02/2024 10:00,1\n");
-        let error = survey(file.path(), &options).unwrap_err().to_string();
+        let error = scan_trace(file.path(), &options).unwrap_err().to_string();
         assert!(error.contains(":2: \"01/02/2024 10:00\" is neither seconds"), "{error}");
     }
 
@@ -437,7 +437,7 @@ mod tests {
     fn limits_end_a_trace_early() {
         let (file, options) = trace("key\n1\n2\nx\n");
         let options = Options { requests: NonZeroU64::new(2), ..options };
-        assert_eq!(survey(file.path(), &options).unwrap().0, 2);
+        assert_eq!(scan_trace(file.path(), &options).unwrap().0, 2);
         assert_eq!(all(&options, 2).len(), 2);
     }
 }

@@ -8,12 +8,12 @@ use clap::{Args, Subcommand};
 use meridian_config::places::parse_region;
 use meridian_config::units::{ByteSize, HumanDuration, Region};
 use meridian_load::endpoint::Endpoint;
-use meridian_load::lifetimes::Lifetimes;
-use meridian_load::options::{Alpha, Counts};
-use meridian_load::plan::{KEPT, Memory, MemoryList};
+use meridian_load::ttls::TtlDistribution;
+use meridian_load::options::{Alpha, OriginStatsUrl};
+use meridian_load::plan::{MAX_REQUESTS, MemorySize, MemoryList};
 use meridian_load::policies::Policy;
-use meridian_load::sizes::Sizes;
-use meridian_load::spread::Shares;
+use meridian_load::sizes::SizeDistribution;
+use meridian_load::region_shares::RegionShares;
 
 use crate::cli::target::TargetArgs;
 
@@ -87,7 +87,7 @@ pub(crate) struct LoadRunArgs {
     pub(crate) alpha: Option<Alpha>,
     /// Expected sizes of the numbered objects, as in `load objects`; other sizes count as errors
     #[arg(long, value_name = "SIZES", requires = "objects")]
-    pub(crate) sizes: Option<Sizes>,
+    pub(crate) sizes: Option<SizeDistribution>,
     /// Number of requests [default: 100000, or the whole trace]
     #[arg(long, value_name = "N", allow_negative_numbers = true)]
     pub(crate) requests: Option<NonZeroU64>,
@@ -188,7 +188,7 @@ pub(crate) struct ExternalArgs {
     /// Where to read the origin's request count: the admin listener of a Meridian origin, or
     /// nginx's `stub_status`
     #[arg(long, value_name = "URL", requires = "target")]
-    pub(crate) origin_stats: Option<Counts>,
+    pub(crate) origin_stats: Option<OriginStatsUrl>,
     /// Host header to send [default: the host of the cached URLs or the sitemap, or else the address
     /// of the target]
     #[arg(long, value_name = "HOST")]
@@ -251,10 +251,10 @@ pub(crate) struct LoadObjectsArgs {
     /// Sizes: `13KiB`, `uniform:min=1KiB,max=1MiB`, `lognormal:median=13KiB,p99=270KiB`,
     /// `quantiles:FILE` (CSV with `quantile` from 0 to 1 and `size`), `trace:FILE` (as in a trace)
     #[arg(long, value_name = "SIZES", default_value = "lognormal:median=13KiB,p99=270KiB")]
-    pub(crate) sizes: Sizes,
+    pub(crate) sizes: SizeDistribution,
     /// TTLs: `5m`, or several with weights, `30s=1,1h=4` [default: that of `up --ttl`, or 1d]
     #[arg(long, value_name = "LIFETIMES")]
-    pub(crate) lifetimes: Option<Lifetimes>,
+    pub(crate) lifetimes: Option<TtlDistribution>,
     /// Include the private paths for `load run --private`
     #[arg(long)]
     pub(crate) private: bool,
@@ -315,10 +315,10 @@ pub(crate) struct LoadPlanArgs {
     /// Spread the clients over regions with one cache each: `fra,iad` or `fra=2,iad=1` [default:
     /// the regions in the trace, or a single cache]
     #[arg(long, value_name = "REGIONS", value_parser = parse_region_shares)]
-    pub(crate) regions: Option<Shares>,
+    pub(crate) regions: Option<RegionShares>,
     /// Add an origin shield with this much memory
     #[arg(long, value_name = "SIZE")]
-    pub(crate) shield: Option<Memory>,
+    pub(crate) shield: Option<MemorySize>,
     /// Also simulate disk caches of these sizes on each Meridian edge
     #[arg(long, value_name = "SIZES", allow_negative_numbers = true)]
     pub(crate) disk: Vec<MemoryList>,
@@ -353,7 +353,7 @@ fn parse_ttl(text: &str) -> Result<HumanDuration, String> {
 }
 
 fn default_max_requests() -> NonZeroUsize {
-    NonZeroUsize::new(KEPT).unwrap_or(NonZeroUsize::MIN)
+    NonZeroUsize::new(MAX_REQUESTS).unwrap_or(NonZeroUsize::MIN)
 }
 
 /// `90%` or `0.9`.
@@ -365,7 +365,7 @@ pub(super) fn parse_percentage(text: &str) -> Result<f64, String> {
 }
 
 /// `fra,iad` or `fra=2,iad=1`: regions and their weights.
-pub(crate) fn parse_region_shares(text: &str) -> Result<Shares, String> {
+pub(crate) fn parse_region_shares(text: &str) -> Result<RegionShares, String> {
     let shares: Vec<String> = text
         .split(',')
         .map(|part| if part.contains('=') { part.to_owned() } else { format!("{part}=1") })

@@ -126,7 +126,7 @@ pub(crate) async fn run(
     }
 
     let zero = Bound::Exactly(0.0);
-    report.check_count("before: failed requests", normal.traffic.all().errors as f64, zero);
+    report.check_count("before: failed requests", normal.traffic.total().errors as f64, zero);
     check_flaps(report, schedule, edges, &flaps);
     if flaps.only_probing < schedule.flaps {
         return Ok(());
@@ -135,7 +135,7 @@ pub(crate) async fn run(
     let (_, has_closed) = load.measure_recovery(report).await?;
     report.begin_phase("after", "All breakers are closed again.")?;
     let after = load.measure_for(report, report.seconds.div_ceil(2)).await?;
-    let errors = after.traffic.all().errors + load.stop().await?.all().errors;
+    let errors = after.traffic.total().errors + load.stop().await?.total().errors;
     report.check("after: all breakers are closed", has_closed);
     report.check_count("after: failed requests", errors as f64, zero);
     Ok(())
@@ -189,7 +189,7 @@ async fn run_flap(
     flaps.probe_rounds +=
         trips * (max_probe_rounds(schedule.cool_down(), schedule.cool_down_max(), down_for) + 2);
     for phase in [down, up] {
-        flaps.all.traffic.add(&phase.traffic);
+        flaps.all.traffic.merge(&phase.traffic);
     }
     Ok(())
 }
@@ -207,9 +207,9 @@ fn check_flaps(report: &mut Report, schedule: Schedule, edges: u64, flaps: &Flap
         probe_rounds,
     } = flaps;
     let at_most = |max: u64| Bound::AtMost(max as f64);
-    let errors = all.traffic.stored.errors as f64;
+    let errors = all.traffic.cached.errors as f64;
     report.check_count("flapping: errors on cached paths", errors, Bound::Exactly(0.0));
-    let stale = all.traffic.stored.stale as f64;
+    let stale = all.traffic.cached.stale as f64;
     report.check_count("flapping: stale responses instead", stale, Bound::AtLeast(1.0));
     let every_flap = Bound::Exactly(f64::from(schedule.flaps));
     let claim = "down: outages that ended with only probes at the origin";

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use http::uri::PathAndQuery;
-use meridian_load::arrivals::{ClientResult, burst, unique_paths};
+use meridian_load::arrivals::{ClientResult, run_burst, unique_paths};
 use serde_json::json;
 
 use crate::demo::cluster::{ClusterOptions, ClusterRef, DemoCluster};
@@ -58,7 +58,7 @@ pub(crate) async fn run(
             herd.results.iter().filter(|result| result.status == Some(200)).count() as f64;
         let claim = format!("{when}: successful clients");
         report.check_count(&claim, successful, Bound::Exactly(clients as f64));
-        let slowest = herd.results.iter().map(|result| result.took).max();
+        let slowest = herd.results.iter().map(|result| result.elapsed).max();
         let claim = format!("{when}: time until the last response");
         report.record_time(&claim, slowest);
     }
@@ -71,7 +71,7 @@ async fn send_burst(
     clients: usize,
 ) -> Result<Burst, CommandError> {
     let before = cluster.origin_requests().await?;
-    let results = burst(&cluster.edge_endpoints()?, path, clients, Duration::ZERO, TIMEOUT).await?;
+    let results = run_burst(&cluster.edge_endpoints()?, path, clients, Duration::ZERO, TIMEOUT).await?;
     // All clients may have been served stale before the revalidation reached the origin.
     wait_until(async || cluster.edge_stats().await.in_flight == 0).await;
     Ok(Burst { results, origin_requests: cluster.origin_requests().await? - before })

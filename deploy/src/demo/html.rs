@@ -3,9 +3,9 @@
 //! # Invariants
 //! - Text of the report is escaped: it never becomes markup.
 
-use meridian_load::page::plot::{Colour, Curve, Plot, plots};
-use meridian_load::page::scale::{Scale, number};
-use meridian_load::page::{document, section, text};
+use meridian_load::page::plot::{Colour, Curve, Plot, render_plots};
+use meridian_load::page::scale::{Scale, format_number};
+use meridian_load::page::{render_document, render_section, escape_html};
 
 use crate::demo::edge_stats::BREAKER_STATES;
 use crate::demo::report::{Check, Report, Sample, Step, Verdict};
@@ -56,17 +56,17 @@ pub(crate) fn render(report: &Report) -> String {
     let charts = if report.timeline.is_empty() {
         String::new()
     } else {
-        section("Second by second", &plots(&build_plots(report)))
+        render_section("Second by second", &render_plots(&build_plots(report)))
     };
     let body = format!(
         "<p>{about}</p>\n<p class=\"{class}\">{summary}</p>\n{verdicts}<p class=\"soft\">{note}</p>\n\
          {charts}{steps}",
-        about = text(&report.about),
+        about = escape_html(&report.about),
         class = if report.ok { "ok" } else { "failed" },
         verdicts = render_checks(&report.verdicts),
-        steps = section("What was done", &render_steps(&report.marks)),
+        steps = render_section("What was done", &render_steps(&report.marks)),
     );
-    document(&format!("meridian demo {}", report.demo), &body)
+    render_document(&format!("meridian demo {}", report.demo), &body)
 }
 
 fn render_checks(checks: &[Check]) -> String {
@@ -80,9 +80,9 @@ fn render_checks(checks: &[Check]) -> String {
             "<tr><td class=\"words {class}\">{}</td><td class=\"words\">{}</td><td>{}</td>\
              <td class=\"soft\">{}</td></tr>\n",
             check.verdict.text(),
-            text(&check.claim),
-            text(&check.measured),
-            text(&check.limit)
+            escape_html(&check.claim),
+            escape_html(&check.measured),
+            escape_html(&check.limit)
         )
     };
     format!(
@@ -95,8 +95,8 @@ fn render_checks(checks: &[Check]) -> String {
 
 fn render_steps(steps: &[Step]) -> String {
     let row = |step: &Step| {
-        let phase = text(&step.phase);
-        let description = text(&step.text);
+        let phase = escape_html(&step.phase);
+        let description = escape_html(&step.text);
         format!(
             "<tr><td>{:.1} s</td><td class=\"words\"><b>{phase}</b> {description}</td></tr>\n",
             step.at
@@ -110,13 +110,13 @@ fn build_plots(report: &Report) -> [Plot<'static>; 6] {
     let linear_scale = |series: &[Series]| {
         let values =
             series.iter().flat_map(|(_, _, metric)| report.timeline.iter().filter_map(metric));
-        Scale::even(values)
+        Scale::linear(values)
     };
     let plot = |title, series: &[Series]| plot(report, title, series, linear_scale(series));
     let times =
         LATENCIES.iter().flat_map(|(_, _, metric)| report.timeline.iter().filter_map(metric));
     let mut breaker = plot("Worst state of a breaker", &BREAKER);
-    breaker.up = (Scale::Even(3.0), |state| {
+    breaker.y_axis = (Scale::Linear(3.0), |state| {
         let names = BREAKER_STATES.iter().zip(0_u8..);
         let mut names = names.filter(|(_, at)| (f64::from(*at) - state).abs() < 0.5);
         names.next().map_or_else(String::new, |(name, _)| (*name).to_owned())
@@ -128,7 +128,7 @@ fn build_plots(report: &Report) -> [Plot<'static>; 6] {
         plot("Responses per second", &RESPONSES),
         plot("Attempts at the origin per second", &ATTEMPTS),
         breaker,
-        self::plot(report, "Latency in milliseconds", &LATENCIES, Scale::powers(times)),
+        self::plot(report, "Latency in milliseconds", &LATENCIES, Scale::log10(times)),
         plot("Requests of the edges to the origin", &WAITING),
         plot("Resources of the edges", &RESOURCES),
     ]
@@ -163,8 +163,8 @@ fn plot(report: &Report, title: &'static str, series: &[Series], y_scale: Scale)
     Plot {
         title,
         lines: series.iter().map(line).collect(),
-        across: (Scale::Even(ends.fold(1.0, f64::max)), |at| format!("{} s", number(at))),
-        up: (y_scale, number),
+        x_axis: (Scale::Linear(ends.fold(1.0, f64::max)), |at| format!("{} s", format_number(at))),
+        y_axis: (y_scale, format_number),
         marks: report.marks.iter().map(|step| (step.at, step.phase.clone())).collect(),
         dot: None,
     }

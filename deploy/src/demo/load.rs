@@ -11,11 +11,11 @@ use std::thread;
 use std::time::Duration;
 
 use http::uri::PathAndQuery;
-use meridian_load::arrivals::{Arrivals, arrive, burst};
+use meridian_load::arrivals::{ArrivalOptions, run_open_loop, run_burst};
 use meridian_load::catalogue::list_origin;
 use meridian_load::error::LoadError;
-use meridian_load::options::Listed;
-use meridian_load::seen::{Board, Seen};
+use meridian_load::options::ListedObject;
+use meridian_load::client_stats::{SharedStats, ClientStats};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -52,7 +52,7 @@ impl Paths {
     /// Builds the paths from the origin's files: unique queries turn a few files into many URLs.
     pub(crate) async fn discover(cluster: &DemoCluster) -> Result<Self, CommandError> {
         let listed = list_origin(&cluster.origin_admin()?).await?;
-        let is_small = |listed: &&Listed| listed.size.is_none_or(|size| size <= MAX_FILE_SIZE);
+        let is_small = |listed: &&ListedObject| listed.size.is_none_or(|size| size <= MAX_FILE_SIZE);
         let files: Vec<_> = listed.iter().filter(is_small).map(|listed| &listed.path).collect();
         let missing = || CommandError::Failed("the origin lists no small file".to_owned());
         let unique = (*files.first().ok_or_else(missing)?).clone();
@@ -67,7 +67,7 @@ impl Paths {
     pub(crate) async fn warm(&self, cluster: &DemoCluster) -> Result<(), CommandError> {
         for edge in cluster.edge_endpoints()? {
             let results =
-                burst(&[edge], &self.cached, self.cached.len(), Duration::ZERO, TIMEOUT).await?;
+                run_burst(&[edge], &self.cached, self.cached.len(), Duration::ZERO, TIMEOUT).await?;
             if results.iter().any(|result| result.status != Some(200)) {
                 let text = format!("a path was not cached before the demo: {results:?}");
                 return Err(CommandError::Failed(text));
@@ -81,8 +81,8 @@ impl Paths {
 #[derive(Debug)]
 pub(crate) struct Load<'a> {
     pub(crate) cluster: &'a DemoCluster,
-    arrivals: Arrivals,
-    recorder: Arc<Board>,
+    arrivals: ArrivalOptions,
+    recorder: Arc<SharedStats>,
     generator: Generator,
     last_stats: EdgeStats,
     next_sample: Instant,
@@ -98,8 +98,8 @@ struct Generator {
 }
 
 impl Generator {
-    fn start(arrivals: &Arrivals, recorder: &Arc<Board>) -> Result<Self, CommandError> {
-        let arrivals = Arrivals { seed: rand::random(), ..arrivals.clone() };
+    fn start(arrivals: &ArrivalOptions, recorder: &Arc<SharedStats>) -> Result<Self, CommandError> {
+        let arrivals = ArrivalOptions { seed: rand::random(), ..arrivals.clone() };
         let stop = CancellationToken::new();
         let abort = CancellationToken::new();
         let (sender, done) = oneshot::channel();
@@ -108,7 +108,7 @@ impl Generator {
         let runtime = runtime(1)?;
         thread::spawn(move || {
             let result =
-                runtime.block_on(abort.run_until_cancelled(arrive(&arrivals, &recorder, &stop)));
+                runtime.block_on(abort.run_until_cancelled(run_open_loop(&arrivals, &recorder, &stop)));
             runtime.shutdown_timeout(Duration::ZERO);
             // The receiver is dropped only with the load.
             drop(result.map(|result| sender.send(result)));
@@ -127,7 +127,7 @@ impl Generator {
 /// Measurements of one phase.
 #[derive(Debug, Default)]
 pub(crate) struct Phase {
-    pub(crate) traffic: Seen,
+    pub(crate) traffic: ClientStats,
     pub(crate) samples: Vec<Sample>,
     pub(crate) last_stats: EdgeStats,
     /// First attempts at the origin in the last second that were not probes.
@@ -165,17 +165,17 @@ impl<'a> Load<'a> {
         // time out. The timeouts of a running cluster keep more requests in flight.
         #[expect(clippy::cast_possible_truncation, reason = "rates are small whole numbers")]
         let max_in_flight = if cluster.is_private() { 2 * rate as usize } else { 4_000 };
-        let arrivals = Arrivals {
+        let arrivals = ArrivalOptions {
             servers: cluster.edge_endpoints()?,
-            stored: paths.cached.clone(),
+            cached: paths.cached.clone(),
             unique: paths.unique.clone(),
             unique_share,
             rate,
-            most_in_flight: max_in_flight,
+            max_in_flight,
             timeout,
             seed: 0, // new for each start
         };
-        let recorder = Arc::new(Board::default());
+        let recorder = Arc::new(SharedStats::default());
         let last_stats = cluster.edge_stats().await;
         let generator = Generator::start(&arrivals, &recorder)?;
         Ok(Self { cluster, arrivals, recorder, generator, last_stats, next_sample: Instant::now() })
@@ -192,7 +192,7 @@ impl<'a> Load<'a> {
         sleep_until(self.next_sample).await;
         let stats = self.cluster.edge_stats().await;
         let traffic = self.recorder.take();
-        let all = traffic.all();
+        let all = traffic.total();
         let sample = Sample {
             at: report.elapsed_seconds(),
             phase: report.marks.last().map(|step| step.phase.clone()).unwrap_or_default(),
@@ -200,10 +200,10 @@ impl<'a> Load<'a> {
             hits: all.hits,
             stale: all.stale,
             errors: all.errors,
-            stored_errors: traffic.stored.errors,
+            stored_errors: traffic.cached.errors,
             p50_ms: all.latency(0.5).map(milliseconds),
             p99_ms: all.latency(0.99).map(milliseconds),
-            stored_p99_ms: traffic.stored.latency(0.99).map(milliseconds),
+            stored_p99_ms: traffic.cached.latency(0.99).map(milliseconds),
             unsent: traffic.unsent,
             attempts: stats.attempts.saturating_sub(self.last_stats.attempts),
             breaker: stats.worst_breaker_state().to_owned(),
@@ -215,7 +215,7 @@ impl<'a> Load<'a> {
             files: stats.files,
             memory_mib: stats.memory_mib,
         };
-        phase.traffic.add(&traffic);
+        phase.traffic.merge(&traffic);
         phase.samples.push(sample.clone());
         phase.admitted = stats.admitted_since(&self.last_stats);
         phase.last_stats = stats.clone();
@@ -261,7 +261,7 @@ impl<'a> Load<'a> {
         for _ in 0..MAX_SECONDS {
             self.take_sample(report, &mut phase).await?;
             if phase.last_stats.all_closed() {
-                phase.traffic.add(&self.drain().await?);
+                phase.traffic.merge(&self.drain().await?);
                 // The last failures may have reopened a breaker.
                 if self.cluster.edge_stats().await.all_closed() {
                     return Ok((phase, true));
@@ -273,7 +273,7 @@ impl<'a> Load<'a> {
 
     /// Pauses the clients until nothing is in flight, so that no late result counts for the next
     /// phase. Returns the results since the last second.
-    pub(crate) async fn drain(&mut self) -> Result<Seen, CommandError> {
+    pub(crate) async fn drain(&mut self) -> Result<ClientStats, CommandError> {
         self.generator.finish().await?;
         // Waits for background fetches; other clients of a running cluster may keep it busy.
         wait_until(async || self.cluster.edge_stats().await.in_flight == 0).await;
@@ -284,7 +284,7 @@ impl<'a> Load<'a> {
     }
 
     /// Stops the clients. Returns the results since the last second.
-    pub(crate) async fn stop(mut self) -> Result<Seen, CommandError> {
+    pub(crate) async fn stop(mut self) -> Result<ClientStats, CommandError> {
         self.generator.finish().await?;
         Ok(self.recorder.take())
     }

@@ -88,7 +88,7 @@ pub(crate) async fn run(
     let (recovery, has_closed) = load.measure_recovery(report).await?;
     report.begin_phase("after", "All breakers are closed again.")?;
     let mut after = load.measure_for(report, seconds.div_ceil(2)).await?;
-    after.traffic.add(&load.stop().await?);
+    after.traffic.merge(&load.stop().await?);
     after.last_stats = cluster.edge_stats().await;
 
     let results = Results { edges, normal, down, open, recovery, after };
@@ -110,11 +110,11 @@ impl Results {
     fn check_outage(&self, report: &mut Report, has_opened: bool, open_for: Duration) {
         let Self { normal, down, open, recovery, .. } = self;
         let zero = Bound::Exactly(0.0);
-        report.check_count("before: failed requests", normal.traffic.all().errors as f64, zero);
+        report.check_count("before: failed requests", normal.traffic.total().errors as f64, zero);
         let phases = [down, open, recovery];
-        let errors: u64 = phases.iter().map(|phase| phase.traffic.stored.errors).sum();
+        let errors: u64 = phases.iter().map(|phase| phase.traffic.cached.errors).sum();
         report.check_count("outage: errors on cached paths", errors as f64, zero);
-        let stale: u64 = phases.iter().map(|phase| phase.traffic.stored.stale).sum();
+        let stale: u64 = phases.iter().map(|phase| phase.traffic.cached.stale).sum();
         report.check_count("outage: stale responses instead", stale as f64, Bound::AtLeast(1.0));
 
         self.check_all_edges(report, "breakers opened", has_opened);
@@ -146,7 +146,7 @@ impl Results {
             rate,
             "per second",
         );
-        let errors = after.traffic.all().errors as f64;
+        let errors = after.traffic.total().errors as f64;
         report.check_count("after: failed requests", errors, Bound::Exactly(0.0));
     }
 

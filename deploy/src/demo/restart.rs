@@ -7,7 +7,7 @@ use http::uri::PathAndQuery;
 use meridian_control_wire::edge_status::{DiskStatus, EdgeStatus};
 use meridian_control_wire::purge::PurgeSpec;
 use meridian_control_wire::selector::Selector;
-use meridian_load::seen::Seen;
+use meridian_load::client_stats::ClientStats;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::cluster::EdgeEntry;
@@ -61,7 +61,7 @@ pub(crate) async fn run(
     let phase = report.seconds.div_ceil(2);
     let mut load = Load::start(&cluster, &paths, RATE, 0.0, TIMEOUT).await?;
     let mut normal = load.measure_for(report, phase).await?;
-    normal.traffic.add(&load.drain().await?);
+    normal.traffic.merge(&load.drain().await?);
 
     report.begin_phase(
         "killed",
@@ -90,7 +90,7 @@ pub(crate) async fn run(
 
     report.begin_phase("back", &format!("{} restarts with its cache intact.", edge.name))?;
     let mut after = load.measure_for(report, phase).await?;
-    after.traffic.add(&load.stop().await?);
+    after.traffic.merge(&load.stop().await?);
 
     let total = format!("of {URLS}");
     let zero = Bound::Exactly(0.0);
@@ -109,7 +109,7 @@ pub(crate) async fn run(
         "%",
         min,
     );
-    let errors = after.traffic.all().errors as f64;
+    let errors = after.traffic.total().errors as f64;
     report.check_count("back: failed requests", errors, zero);
     report.record_time("from the kill until it is back", Some(downtime));
     Ok(())
@@ -223,6 +223,6 @@ async fn wait_for_restart(cluster: &DemoCluster, killed: &EdgeEntry) -> Result<(
 }
 
 /// In percent.
-fn hit_ratio(traffic: &Seen) -> f64 {
-    100.0 * traffic.stored.hits as f64 / traffic.stored.requests.max(1) as f64
+fn hit_ratio(traffic: &ClientStats) -> f64 {
+    100.0 * traffic.cached.hits as f64 / traffic.cached.requests.max(1) as f64
 }

@@ -10,7 +10,7 @@
 use std::cell::Cell;
 use std::time::Duration;
 
-use meridian_load::arrivals::{ClientResult, burst, unique_paths};
+use meridian_load::arrivals::{ClientResult, run_burst, unique_paths};
 use serde_json::json;
 
 use crate::demo::cluster::{ClusterOptions, ClusterRef, DemoCluster};
@@ -74,12 +74,12 @@ struct BurstResult {
 impl BurstResult {
     /// The p99 latency of requests for cached paths.
     fn p99(&self) -> Duration {
-        self.phase.traffic.stored.latency(0.99).unwrap_or_default()
+        self.phase.traffic.cached.latency(0.99).unwrap_or_default()
     }
 
     /// The longest wait of its clients.
     fn slowest(&self) -> Duration {
-        self.results.iter().map(|result| result.took).max().unwrap_or_default()
+        self.results.iter().map(|result| result.elapsed).max().unwrap_or_default()
     }
 }
 
@@ -156,7 +156,7 @@ pub(crate) async fn run(
 
     report.begin_phase("after", "Everything works again without a restart.")?;
     let mut after = load.measure_for(report, seconds.div_ceil(2)).await?;
-    after.traffic.add(&load.stop().await?);
+    after.traffic.merge(&load.stop().await?);
     let edges = cluster.info.edges.len() as u64;
     let idle = wait_until_idle(&cluster, &normal).await;
     let results = Results {
@@ -197,14 +197,14 @@ impl Burst<'_> {
         let edges = load.cluster.edge_endpoints()?;
         let has_ended = Cell::new(false);
         let clients = async {
-            let results = burst(&edges, &burst_paths, clients, spread_over, timeout).await;
+            let results = run_burst(&edges, &burst_paths, clients, spread_over, timeout).await;
             has_ended.set(true);
             results
         };
         let is_done = |phase: &Phase| has_ended.get() && phase.samples.len() >= seconds as usize;
         let (results, observed) = tokio::join!(clients, load.measure_until(report, is_done));
         let (mut phase, _) = observed?;
-        phase.traffic.add(&load.drain().await?); // the longest waits are the last to end
+        phase.traffic.merge(&load.drain().await?); // the longest waits are the last to end
         Ok(BurstResult { phase, results: results? })
     }
 }
@@ -263,7 +263,7 @@ impl Results {
             table.add_row([name.to_owned(), before, fast, slow, spike, after]);
         }
         let p99 = |phase: &Phase| {
-            let p99 = phase.traffic.stored.latency(0.99);
+            let p99 = phase.traffic.cached.latency(0.99);
             p99.map_or("-".to_owned(), |time| format!("{:.2}", milliseconds(time)))
         };
         let [before, fast, slow, spike, after] = phases.map(p99);
@@ -274,7 +274,7 @@ impl Results {
     fn check(&self, report: &mut Report) {
         let Self { normal, spread, spike, after, idle, .. } = self;
         let zero = Bound::Exactly(0.0);
-        let errors = spread.phase.traffic.stored.errors + spike.phase.traffic.stored.errors;
+        let errors = spread.phase.traffic.cached.errors + spike.phase.traffic.cached.errors;
         report.check_count("slow: errors on cached paths", errors as f64, zero);
         // The burst itself costs latency, so compare it with the burst at a fast origin.
         report.record_time("crowd: p99 of cached paths", Some(self.fast.p99()));
@@ -283,7 +283,7 @@ impl Results {
         self.check_resources(report);
 
         report.check("after: all breakers are closed", self.has_closed);
-        report.check_count("after: failed requests", after.traffic.all().errors as f64, zero);
+        report.check_count("after: failed requests", after.traffic.total().errors as f64, zero);
         let waiting = (idle.in_flight + idle.queue + idle.clients) as f64;
         report.check_count("after: requests in flight or waiting", waiting, zero);
         let max = Bound::AtMost(normal.last_stats.connections as f64);
@@ -314,8 +314,8 @@ impl Results {
     /// response on the busy machine.
     fn max_connections(&self) -> f64 {
         let mut traffic = self.spread.phase.traffic.clone();
-        traffic.add(&self.spike.phase.traffic);
-        let [origin, cached] = [&traffic.unique, &traffic.stored]
+        traffic.merge(&self.spike.phase.traffic);
+        let [origin, cached] = [&traffic.unique, &traffic.cached]
             .map(|class| class.latency(1.0).unwrap_or_default().as_secs_f64());
         let origin = origin.max(self.limits.deadline.as_secs_f64());
         let waiting = self.rate * (UNIQUE_SHARE * origin + (1.0 - UNIQUE_SHARE) * cached);

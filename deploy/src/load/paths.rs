@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use http::Uri;
 use meridian_control_wire::seed::SeedUrl;
-use meridian_load::options::Listed;
+use meridian_load::options::ListedObject;
 
 use crate::cli::load::LoadRunArgs;
 use crate::client::Client;
@@ -25,7 +25,7 @@ const ROBOTS: &str = "/robots.txt";
 pub(super) struct HostPaths {
     /// `None` if the site is served for any host.
     pub(super) host: Option<String>,
-    pub(super) paths: Vec<Listed>,
+    pub(super) paths: Vec<ListedObject>,
 }
 
 /// `admins` are the admin listeners of the edges, and `cache_url` is where one of them serves.
@@ -153,7 +153,7 @@ fn select_host(urls: &[Uri], wanted: Option<&str>, source: &str) -> Option<HostP
         print_notice("URLs of other hosts are left out: choose a host with --host");
     }
     let paths = paths.iter().filter_map(|path| path.parse().ok());
-    let paths = paths.map(|path| Listed { path, size: None }).collect();
+    let paths = paths.map(|path| ListedObject { path, size: None }).collect();
     Some(HostPaths { host: host.map(str::to_owned), paths })
 }
 

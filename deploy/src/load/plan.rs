@@ -9,8 +9,8 @@ use meridian_config::load::load_site;
 use meridian_config::units::{ByteSize, HumanDuration};
 use meridian_edge::{CachePrediction, SiteModel};
 use meridian_load::plan::caching::{Caching, SiteRules};
-use meridian_load::plan::outlook::{Plan, Unit};
-use meridian_load::plan::{Memory, MemoryList, Options, plan};
+use meridian_load::plan::results::{Plan, Unit};
+use meridian_load::plan::{MemorySize, MemoryList, Options, plan_capacity};
 use meridian_load::policies::Policy;
 
 use crate::cli::load::LoadPlanArgs;
@@ -21,10 +21,10 @@ pub(super) fn build_plan(args: &LoadPlanArgs) -> Result<Plan, CommandError> {
     let site = args.site.as_deref().map(load_site).transpose()?;
     let site = site.map(|file| EdgeRules(SiteModel::new(&file.site)));
     let needs_policies = args.lists_policies() || args.json || args.report.is_some();
-    let join = |lists: &[MemoryList]| -> Vec<Memory> {
+    let join = |lists: &[MemoryList]| -> Vec<MemorySize> {
         lists.iter().flat_map(|list| list.sizes.iter().copied()).collect()
     };
-    let result = plan(&Options {
+    let result = plan_capacity(&Options {
         traces: args.trace.clone(),
         policies: if needs_policies { args.policy.clone() } else { vec![Policy::Meridian] },
         memory: join(&args.memory),
@@ -34,7 +34,7 @@ pub(super) fn build_plan(args: &LoadPlanArgs) -> Result<Plan, CommandError> {
         disk: join(&args.disk),
         size: args.size.map(ByteSize::get),
         overhead: args.overhead.get(),
-        kept: args.most.get(),
+        max_requests: args.most.get(),
         ttl: args.ttl.map(HumanDuration::get),
         site: site.map(|site| -> Arc<dyn SiteRules> { Arc::new(site) }),
     })?;

@@ -10,9 +10,9 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, interval, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::{Arrivals, arrive, burst, unique_paths};
+use super::{ArrivalOptions, run_open_loop, run_burst, unique_paths};
 use crate::endpoint::Endpoint;
-use crate::seen::{Board, Seen};
+use crate::client_stats::{SharedStats, ClientStats};
 
 /// A timeout that only ends a hung test.
 const LONG: Duration = Duration::from_secs(120);
@@ -38,27 +38,27 @@ async fn server(answer: &'static str) -> (Endpoint, JoinSet<()>) {
     (endpoint, tasks)
 }
 
-fn arrivals(server: Endpoint) -> Arrivals {
-    Arrivals {
+fn arrivals(server: Endpoint) -> ArrivalOptions {
+    ArrivalOptions {
         servers: vec![server],
-        stored: vec![PathAndQuery::from_static("/kept")],
+        cached: vec![PathAndQuery::from_static("/kept")],
         unique: PathAndQuery::from_static("/new"),
         unique_share: 0.25,
         rate: 200.0,
-        most_in_flight: 8,
+        max_in_flight: 8,
         timeout: Duration::from_millis(400),
         seed: 7,
     }
 }
 
 /// Sends requests until `end` completes.
-async fn send_until(asked: &Arrivals, end: impl AsyncFnOnce(&Board)) -> Seen {
-    let (board, stop) = (Arc::new(Board::default()), CancellationToken::new());
+async fn send_until(asked: &ArrivalOptions, end: impl AsyncFnOnce(&SharedStats)) -> ClientStats {
+    let (board, stop) = (Arc::new(SharedStats::default()), CancellationToken::new());
     let timer = async {
         timeout(LONG, end(board.as_ref())).await.unwrap();
         stop.cancel();
     };
-    let (outcome, ()) = tokio::join!(arrive(asked, &board, &stop), timer);
+    let (outcome, ()) = tokio::join!(run_open_loop(asked, &board, &stop), timer);
     outcome.unwrap();
     board.take()
 }
@@ -67,29 +67,29 @@ async fn send_until(asked: &Arrivals, end: impl AsyncFnOnce(&Board)) -> Seen {
 async fn keeps_the_rate_and_the_shares() {
     let hit = "HTTP/1.1 200 OK\r\ncontent-length: 0\r\ncache-status: e; hit; ttl=-1\r\n\r\n";
     let (endpoint, _server) = server(hit).await;
-    let (asked, begun) = (Arrivals { timeout: LONG, ..arrivals(endpoint) }, Instant::now());
-    let seen = send_until(&asked, async |board: &Board| {
+    let (asked, begun) = (ArrivalOptions { timeout: LONG, ..arrivals(endpoint) }, Instant::now());
+    let seen = send_until(&asked, async |board: &SharedStats| {
         let mut pace = interval(Duration::from_millis(10));
-        while board.lock().stored.requests < 75 {
+        while board.lock().cached.requests < 75 {
             pace.tick().await;
         }
     })
     .await;
-    let (due, all) = (begun.elapsed().as_secs_f64() * asked.rate + 1.0, seen.all());
+    let (due, all) = (begun.elapsed().as_secs_f64() * asked.rate + 1.0, seen.total());
     assert!((all.requests + seen.unsent) as f64 <= due, "{due} were due: {seen:?}");
     assert_eq!((all.requests, 0), (all.stale, all.hits), "{seen:?}");
-    assert_eq!((all.errors, all.broken), (0, 0), "{seen:?}");
-    assert!(seen.unique.requests > 0 && seen.unique.requests < seen.stored.requests, "{seen:?}");
+    assert_eq!((all.errors, all.incomplete), (0, 0), "{seen:?}");
+    assert!(seen.unique.requests > 0 && seen.unique.requests < seen.cached.requests, "{seen:?}");
 }
 
 #[tokio::test(start_paused = true)]
 async fn silent_servers_do_not_delay_the_schedule() {
     let (endpoint, _server) = server("").await;
     let half_a_second = sleep(Duration::from_millis(500));
-    let seen = send_until(&arrivals(endpoint), async move |_: &Board| half_a_second.await).await;
-    let all = seen.all();
+    let seen = send_until(&arrivals(endpoint), async move |_: &SharedStats| half_a_second.await).await;
+    let all = seen.total();
     assert!((100..=101).contains(&(all.requests + seen.unsent)), "{seen:?}");
-    assert_eq!(all.broken, all.requests, "{seen:?}");
+    assert_eq!(all.incomplete, all.requests, "{seen:?}");
     assert!(all.requests <= 16, "eight at a time, each for 400 of 500 ms: {seen:?}");
     assert!(seen.unsent > 20, "{seen:?}");
     assert!(all.latency(0.0).unwrap() >= Duration::from_millis(399), "{seen:?}");
@@ -103,18 +103,18 @@ async fn simultaneous_requests_report_their_results() {
     let (two, _second) = server("HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n").await;
     let paths = unique_paths(&PathAndQuery::from_static("/a?b"), 1, 4).unwrap();
     assert!(paths.iter().all(|path| path.as_str().starts_with("/a?unique=1-")), "{paths:?}");
-    let asked = burst(&[one, two], &paths, 20, Duration::ZERO, LONG).await.unwrap();
+    let asked = run_burst(&[one, two], &paths, 20, Duration::ZERO, LONG).await.unwrap();
     for (status, is_collapsed) in [(503, true), (200, false)] {
         let answered: Vec<_> = asked.iter().filter(|asked| asked.status == Some(status)).collect();
         assert_eq!(answered.len(), 10, "{asked:?}");
         assert!(answered.iter().all(|one| one.is_collapsed == is_collapsed), "{asked:?}");
     }
-    assert!(!asked.iter().any(|asked| asked.is_late), "{asked:?}");
+    assert!(!asked.iter().any(|asked| asked.timed_out), "{asked:?}");
 
     // Separately, because a timeout that must fire could also hit the requests above.
     let (silent, _third) = server("").await;
     let short = Duration::from_millis(100);
-    let asked = burst(&[silent], &paths, 10, Duration::ZERO, short).await.unwrap();
-    let late = asked.iter().filter(|asked| asked.is_late && asked.status.is_none());
+    let asked = run_burst(&[silent], &paths, 10, Duration::ZERO, short).await.unwrap();
+    let late = asked.iter().filter(|asked| asked.timed_out && asked.status.is_none());
     assert_eq!(late.count(), 10, "{asked:?}");
 }

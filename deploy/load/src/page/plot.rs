@@ -5,26 +5,26 @@
 //!
 //! [`layout`]: crate::page::layout
 
-use crate::page::layout::{Anchor, LINE, Label, NARROWEST, cut, rows, spread, thinned, width};
+use crate::page::layout::{Anchor, LINE_HEIGHT, Label, MIN_WIDTH, truncate_text, stack_marks, spread_labels, thin_labels, text_width};
 use crate::page::scale::Scale;
-use crate::page::text;
+use crate::page::escape_html;
 
-/// The least height of the area with the lines.
-const BODY: f64 = 150.0;
-/// From the lowest grid line to the bottom, with the numbers of the horizontal axis.
-const BELOW: f64 = 22.0;
-/// From an axis to its numbers.
-const SPACE: f64 = 6.0;
-/// From the end of a line to its name.
-const LEAD: f64 = 12.0;
-/// The right margin without names: half of the last number.
-const EDGE: f64 = 16.0;
-/// Longer names are cut.
-const LONGEST_NAME: f64 = 100.0;
-/// From the middle of a text to its baseline.
-const MIDDLE: f64 = 4.0;
-/// Horizontal units of the area with the lines.
-const UNITS: f64 = 1000.0;
+/// Min height of the plot area.
+const MIN_HEIGHT: f64 = 150.0;
+/// Space below the plot area, for the tick labels of the x axis.
+const BOTTOM_MARGIN: f64 = 22.0;
+/// Gap between an axis and its tick labels.
+const AXIS_GAP: f64 = 6.0;
+/// Distance from the end of a line to its name.
+const LEADER_LENGTH: f64 = 12.0;
+/// The right margin if no line has a name: half of the last tick label.
+const RIGHT_MARGIN: f64 = 16.0;
+/// Longer names are truncated.
+const MAX_NAME_WIDTH: f64 = 100.0;
+/// Offset from the vertical centre of a text to its baseline.
+const BASELINE: f64 = 4.0;
+/// Width of the plot area's `viewBox`.
+const VIEW_WIDTH: f64 = 1000.0;
 
 /// Colours of lines.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -41,8 +41,8 @@ impl Colour {
     pub const ERRORS: Self = Self("errors");
     /// Costs.
     pub const ATTEMPTS: Self = Self("attempts");
-    /// Equal alternatives.
-    pub const SEVERAL: [Self; 4] = [Self::ATTEMPTS, Self::HITS, Self::STALE, Self::ERRORS];
+    /// Colours for lines without a special meaning.
+    pub const PALETTE: [Self; 4] = [Self::ATTEMPTS, Self::HITS, Self::STALE, Self::ERRORS];
 }
 
 /// A line of a plot.
@@ -50,81 +50,81 @@ impl Colour {
 pub struct Curve {
     /// Its colour.
     pub colour: Colour,
-    /// Its name; empty if the title says it.
+    /// Its name; empty if the title already names it.
     pub name: String,
     /// From left to right; the line is interrupted where there is no value.
     pub points: Vec<(f64, Option<f64>)>,
-    /// A limit, not a result: dashed.
+    /// Drawn dashed, because it is a bound and not a result.
     pub is_limit: bool,
 }
 
 /// Formats a number.
-pub type Unit = fn(f64) -> String;
+pub type AxisFormat = fn(f64) -> String;
 
 /// Lines over a common axis.
 #[derive(Debug, Clone)]
 pub struct Plot<'a> {
-    /// What it shows.
+    /// The title.
     pub title: &'a str,
     /// The lines.
     pub lines: Vec<Curve>,
-    /// The horizontal axis, with the unit of its numbers.
-    pub across: (Scale, Unit),
+    /// The horizontal axis, with the format of its tick labels.
+    pub x_axis: (Scale, AxisFormat),
     /// The vertical axis.
-    pub up: (Scale, Unit),
-    /// Marked places of the horizontal axis in ascending order, with their names.
+    pub y_axis: (Scale, AxisFormat),
+    /// Marked positions on the horizontal axis in ascending order, with their names.
     pub marks: Vec<(f64, String)>,
     /// A single point with its name.
     pub dot: Option<((f64, f64), String)>,
 }
 
-/// The measures of a plot, and its texts.
-struct Frame {
-    /// To the left and to the right of the area with the lines.
+/// The dimensions and labels of a plot.
+struct PlotLayout {
+    /// Left and right of the plot area.
     margins: (f64, f64),
     top: f64,
     base: f64,
-    numbers: Vec<Label>,
+    ticks: Vec<Label>,
     marks: Vec<Label>,
     /// Where each named line ends, its colour, and its name.
     names: Vec<(f64, Colour, Label)>,
     dot: Option<Label>,
 }
 
-/// Plots next to each other, as many as the page has room for.
-pub fn plots(all: &[Plot<'_>]) -> String {
-    let all: String = all.iter().map(Plot::markup).collect();
+/// Renders plots side by side, as many as fit on the page.
+pub fn render_plots(all: &[Plot<'_>]) -> String {
+    let all: String = all.iter().map(Plot::render).collect();
     format!("<div class=\"plots\">{all}</div>\n")
 }
 
 impl Plot<'_> {
     /// The plot as markup.
-    fn markup(&self) -> String {
-        let frame = self.frame();
-        let (title, height) = (text(self.title), frame.base + BELOW);
-        let (left, right) = frame.margins;
-        let mut svg = self.grid(&frame);
-        let lines: String = self.lines.iter().map(|line| self.line(line, &frame)).collect();
+    fn render(&self) -> String {
+        let layout = self.compute_layout();
+        let (title, height) = (escape_html(self.title), layout.base + BOTTOM_MARGIN);
+        let (left, right) = layout.margins;
+        let mut svg = self.render_grid(&layout);
+        let lines: String = self.lines.iter().map(|line| self.render_line(line, &layout)).collect();
         svg += &format!(
-            "<svg width=\"100%\" height=\"{height:.0}\" viewBox=\"0 0 {UNITS} {height:.0}\" \
+            "<svg width=\"100%\" height=\"{height:.0}\" viewBox=\"0 0 {VIEW_WIDTH} {height:.0}\" \
              preserveAspectRatio=\"none\">{lines}</svg>"
         );
-        for (end, colour, name) in &frame.names {
-            let (from, to) = (end, name.y - MIDDLE);
+        for (end, colour, name) in &layout.names {
+            let (from, to) = (end, name.y - BASELINE);
             let Colour(colour) = colour;
             svg += &format!(
                 "<svg x=\"100%\"><path class=\"lead\" d=\"M1 {from:.1}L{:.0} {to:.1}\"/></svg>\
                  <g style=\"--text:var(--{colour})\">{}</g>",
-                LEAD - 2.0,
-                written(name)
+                LEADER_LENGTH - 2.0,
+                render_label(name)
             );
         }
-        if let Some(((across, up), _)) = &self.dot {
-            let (across, up) = (self.across.0.share(*across) * 100.0, self.y(*up, &frame));
-            svg += &format!("<circle cx=\"{across:.2}%\" cy=\"{up:.1}\" r=\"5\"/>");
+        if let Some(((x, y), _)) = &self.dot {
+            let (x, y) = (self.x_axis.0.position(*x) * 100.0, self.y(*y, &layout));
+            svg += &format!("<circle cx=\"{x:.2}%\" cy=\"{y:.1}\" r=\"5\"/>");
         }
-        let texts = frame.numbers.iter().chain(&frame.marks).chain(&frame.dot);
-        svg.extend(texts.map(written));
+        let texts = layout.ticks.iter().chain(&layout.marks).chain(&layout.dot);
+        svg.extend(texts.map(render_label));
         format!(
             "<figure><figcaption>{title}</figcaption><div style=\"padding:0 {right:.0}px 0 \
              {left:.0}px\"><svg height=\"{height:.0}\" role=\"img\" aria-label=\"{title}\">{svg}\
@@ -132,102 +132,102 @@ impl Plot<'_> {
         )
     }
 
-    /// The height of a value, which stays within the plot.
-    fn y(&self, value: f64, frame: &Frame) -> f64 {
-        frame.base - self.up.0.share(value) * (frame.base - frame.top)
+    /// The y coordinate of a value, clamped to the plot.
+    fn y(&self, value: f64, layout: &PlotLayout) -> f64 {
+        layout.base - self.y_axis.0.position(value) * (layout.base - layout.top)
     }
 
-    fn frame(&self) -> Frame {
-        let widest = |texts: &[String]| texts.iter().map(|text| width(text)).fold(0.0, f64::max);
-        let (scale, unit) = self.up;
-        let numbers: Vec<String> = scale.grid().into_iter().map(unit).collect();
-        let names: Vec<String> = self.named().map(|line| cut(&line.name, LONGEST_NAME)).collect();
-        let right = if names.is_empty() { EDGE } else { LEAD + widest(&names) };
-        let margins = (SPACE + widest(&numbers), right);
-        let inner = NARROWEST - margins.0 - margins.1;
-        let share = |(at, name): &(f64, String)| (self.across.0.share(*at), name.clone());
-        let marks = rows(&self.marks.iter().map(share).collect::<Vec<_>>(), inner);
-        let top = marks.iter().map(|mark| mark.y).fold(0.0, f64::max) + LINE;
-        let base = top + BODY.max(names.len() as f64 * LINE);
-        let (numbers, dot) = (Vec::new(), None);
-        let mut frame = Frame { margins, top, base, numbers, marks, names: Vec::new(), dot };
-        frame.numbers = self.numbers(&frame, inner);
-        frame.names = self.names(&frame);
-        frame.dot = self.dot.as_ref().map(|((across, up), name)| {
-            let share = self.across.0.share(*across);
+    fn compute_layout(&self) -> PlotLayout {
+        let widest = |texts: &[String]| texts.iter().map(|text| text_width(text)).fold(0.0, f64::max);
+        let (scale, format) = self.y_axis;
+        let ticks: Vec<String> = scale.ticks().into_iter().map(format).collect();
+        let names: Vec<String> = self.named_lines().map(|line| truncate_text(&line.name, MAX_NAME_WIDTH)).collect();
+        let right = if names.is_empty() { RIGHT_MARGIN } else { LEADER_LENGTH + widest(&names) };
+        let margins = (AXIS_GAP + widest(&ticks), right);
+        let inner = MIN_WIDTH - margins.0 - margins.1;
+        let share = |(position, name): &(f64, String)| (self.x_axis.0.position(*position), name.clone());
+        let marks = stack_marks(&self.marks.iter().map(share).collect::<Vec<_>>(), inner);
+        let top = marks.iter().map(|mark| mark.y).fold(0.0, f64::max) + LINE_HEIGHT;
+        let base = top + MIN_HEIGHT.max(names.len() as f64 * LINE_HEIGHT);
+        let (ticks, dot) = (Vec::new(), None);
+        let mut layout = PlotLayout { margins, top, base, ticks, marks, names: Vec::new(), dot };
+        layout.ticks = self.tick_labels(&layout, inner);
+        layout.names = self.line_labels(&layout);
+        layout.dot = self.dot.as_ref().map(|((dot_x, dot_y), name)| {
+            let share = self.x_axis.0.position(*dot_x);
             let (shift, anchor) =
                 if share > 0.5 { (-9.0, Anchor::End) } else { (9.0, Anchor::Start) };
-            let y = (self.y(*up, &frame) + LINE + MIDDLE).min(base - MIDDLE);
-            Label { text: cut(name, inner / 2.0 - 9.0), share, shift, anchor, y }
+            let y = (self.y(*dot_y, &layout) + LINE_HEIGHT + BASELINE).min(base - BASELINE);
+            Label { text: truncate_text(name, inner / 2.0 - 9.0), share, shift, anchor, y }
         });
-        frame
+        layout
     }
 
-    /// The numbers of both axes.
-    fn numbers(&self, frame: &Frame, inner: f64) -> Vec<Label> {
-        let (scale, unit) = self.up;
-        let up = |value: f64| {
-            let (text, y) = (unit(value), self.y(value, frame) + MIDDLE);
-            Label { text, share: 0.0, shift: -SPACE, anchor: Anchor::End, y }
+    /// The tick labels of both axes.
+    fn tick_labels(&self, layout: &PlotLayout, inner: f64) -> Vec<Label> {
+        let (scale, format) = self.y_axis;
+        let y_ticks = |value: f64| {
+            let (text, y) = (format(value), self.y(value, layout) + BASELINE);
+            Label { text, share: 0.0, shift: -AXIS_GAP, anchor: Anchor::End, y }
         };
-        let up = thinned(scale.grid().into_iter().map(up).collect(), inner);
-        let (scale, unit) = self.across;
-        let across = |value: f64| {
-            let share = scale.share(value);
+        let y_ticks = thin_labels(scale.ticks().into_iter().map(y_ticks).collect(), inner);
+        let (scale, format) = self.x_axis;
+        let x_ticks = |value: f64| {
+            let share = scale.position(value);
             let anchor = if share <= 0.0 { Anchor::Start } else { Anchor::Middle };
-            Label { text: unit(value), share, shift: 0.0, anchor, y: frame.base + LINE + MIDDLE }
+            Label { text: format(value), share, shift: 0.0, anchor, y: layout.base + LINE_HEIGHT + BASELINE }
         };
-        let across = scale.grid().into_iter().map(across);
-        let fits = |label: &Label| label.is_within(inner, frame.margins, frame.base + BELOW);
-        up.into_iter().chain(thinned(across.filter(fits).collect(), inner)).collect()
+        let x_ticks = scale.ticks().into_iter().map(x_ticks);
+        let fits = |label: &Label| label.is_within(inner, layout.margins, layout.base + BOTTOM_MARGIN);
+        y_ticks.into_iter().chain(thin_labels(x_ticks.filter(fits).collect(), inner)).collect()
     }
 
     /// The lines whose names are shown.
-    fn named(&self) -> impl Iterator<Item = &Curve> {
+    fn named_lines(&self) -> impl Iterator<Item = &Curve> {
         let has_values = |line: &Curve| line.points.iter().any(|(_, value)| value.is_some());
         self.lines.iter().filter(move |line| !line.name.is_empty() && has_values(line))
     }
 
     /// The names of the lines, next to their ends.
-    fn names(&self, frame: &Frame) -> Vec<(f64, Colour, Label)> {
+    fn line_labels(&self, layout: &PlotLayout) -> Vec<(f64, Colour, Label)> {
         let end = |line: &Curve| {
             let last = line.points.iter().rev().find_map(|(_, value)| *value);
-            self.y(last.unwrap_or_default(), frame)
+            self.y(last.unwrap_or_default(), layout)
         };
-        let ends: Vec<f64> = self.named().map(end).collect();
-        let places = spread(&ends, frame.top, frame.base);
+        let ends: Vec<f64> = self.named_lines().map(end).collect();
+        let positions = spread_labels(&ends, layout.top, layout.base);
         let label = |((line, end), y): ((&Curve, &f64), f64)| {
-            let text = cut(&line.name, LONGEST_NAME);
+            let text = truncate_text(&line.name, MAX_NAME_WIDTH);
             let label =
-                Label { text, share: 1.0, shift: LEAD, anchor: Anchor::Start, y: y + MIDDLE };
+                Label { text, share: 1.0, shift: LEADER_LENGTH, anchor: Anchor::Start, y: y + BASELINE };
             (*end, line.colour, label)
         };
-        self.named().zip(&ends).zip(places).map(label).collect()
+        self.named_lines().zip(&ends).zip(positions).map(label).collect()
     }
 
-    /// Grid lines, and those of the marks.
-    fn grid(&self, frame: &Frame) -> String {
-        let across = |number: &Label| {
-            let y = number.y - MIDDLE;
+    /// Renders the grid lines and the vertical lines of the marks.
+    fn render_grid(&self, layout: &PlotLayout) -> String {
+        let horizontal = |tick: &Label| {
+            let y = tick.y - BASELINE;
             format!("<line class=\"grid\" x2=\"100%\" y1=\"{y:.1}\" y2=\"{y:.1}\"/>")
         };
-        let numbers = frame.numbers.iter().filter(|number| number.shift < 0.0);
-        let up = |((at, _), name): (&(f64, String), &Label)| {
-            let x = self.across.0.share(*at) * 100.0;
-            let (from, to) = (name.y - 2.0 * MIDDLE, frame.base);
+        let ticks = layout.ticks.iter().filter(|tick| tick.shift < 0.0);
+        let vertical = |((position, _), name): (&(f64, String), &Label)| {
+            let x = self.x_axis.0.position(*position) * 100.0;
+            let (from, to) = (name.y - 2.0 * BASELINE, layout.base);
             format!(
                 "<line class=\"mark\" x1=\"{x:.2}%\" x2=\"{x:.2}%\" y1=\"{from:.0}\" y2=\"{to:.0}\"/>"
             )
         };
-        numbers.map(across).chain(self.marks.iter().zip(&frame.marks).map(up)).collect()
+        ticks.map(horizontal).chain(self.marks.iter().zip(&layout.marks).map(vertical)).collect()
     }
 
-    fn line(&self, line: &Curve, frame: &Frame) -> String {
+    fn render_line(&self, line: &Curve, layout: &PlotLayout) -> String {
         let Colour(colour) = line.colour;
         let class = if line.is_limit { " class=\"limit\"" } else { "" };
-        let point = |(across, up): &(f64, Option<f64>)| {
-            let up = self.y((*up)?, frame);
-            Some(format!("{:.1},{up:.1}", self.across.0.share(*across) * UNITS))
+        let point = |(x, y): &(f64, Option<f64>)| {
+            let y = self.y((*y)?, layout);
+            Some(format!("{:.1},{y:.1}", self.x_axis.0.position(*x) * VIEW_WIDTH))
         };
         let part = |part: &[(f64, Option<f64>)]| {
             let mut points: Vec<String> = part.iter().filter_map(point).collect();
@@ -237,20 +237,20 @@ impl Plot<'_> {
             let points = points.join(" ");
             format!("<polyline{class} stroke=\"var(--{colour})\" points=\"{points}\"/>")
         };
-        let parts = line.points.split(|(_, up)| up.is_none()).filter(|part| !part.is_empty());
+        let parts = line.points.split(|(_, y)| y.is_none()).filter(|part| !part.is_empty());
         parts.map(part).collect()
     }
 }
 
-/// A text as markup.
-fn written(label: &Label) -> String {
+/// Renders a label as SVG.
+fn render_label(label: &Label) -> String {
     let Label { text: content, share, shift, anchor, y } = label;
     let anchor = match anchor {
         Anchor::Start => "",
         Anchor::Middle => " text-anchor=\"middle\"",
         Anchor::End => " text-anchor=\"end\"",
     };
-    let (x, content) = (share * 100.0, text(content));
+    let (x, content) = (share * 100.0, escape_html(content));
     format!("<text x=\"{x:.2}%\" dx=\"{shift:.0}\" y=\"{y:.1}\"{anchor}>{content}</text>")
 }
 

@@ -1,91 +1,90 @@
 //! Scales of a plot's axes.
 
-/// A scale.
+/// The scale of an axis.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Scale {
-    /// From 0 to this.
-    Even(f64),
-    /// From ten to the power of the first number to that of the second.
-    Powers(i32, i32),
-    /// For memory, with a grid of powers of four: from four to the power of the first number to that
-    /// of the second.
-    Quadruples(f64, f64),
+    /// Linear, from 0 to this value.
+    Linear(f64),
+    /// Logarithmic, between these two powers of ten.
+    Log10(i32, i32),
+    /// Logarithmic, between these two powers of four; used for memory sizes.
+    Log4(f64, f64),
 }
 
 impl Scale {
     /// A linear scale for counts.
-    pub fn even(values: impl Iterator<Item = f64>) -> Self {
-        Self::Even(round_up(values.fold(1.0, f64::max)))
+    pub fn linear(values: impl Iterator<Item = f64>) -> Self {
+        Self::Linear(round_up(values.fold(1.0, f64::max)))
     }
 
     /// A logarithmic scale for times in milliseconds, which differ by orders of magnitude.
-    pub fn powers(values: impl Iterator<Item = f64>) -> Self {
-        let (from, to) = exponents(values);
-        Self::Powers(from.max(-3), to)
+    pub fn log10(values: impl Iterator<Item = f64>) -> Self {
+        let (from, to) = exponent_range(values);
+        Self::Log10(from.max(-3), to)
     }
 
     /// A scale for memory, as wide as the values if that includes two grid lines.
-    pub fn quadruples(values: impl Iterator<Item = f64>) -> Self {
+    pub fn log4(values: impl Iterator<Item = f64>) -> Self {
         let exponents = values.filter(|value| *value > 0.0).map(|value| value.log(4.0));
         let (from, to) = exponents
             .fold((f64::MAX, 1.0_f64), |(from, to), value| (from.min(value), to.max(value)));
         let (from, to) = (from.min(to), to);
         if to.floor() > from.ceil() {
-            return Self::Quadruples(from, to);
+            return Self::Log4(from, to);
         }
-        Self::Quadruples(from.floor().min(to.ceil() - 1.0), to.ceil())
+        Self::Log4(from.floor().min(to.ceil() - 1.0), to.ceil())
     }
 
     /// The position of `value`, from 0 to 1.
-    pub fn share(self, value: f64) -> f64 {
+    pub fn position(self, value: f64) -> f64 {
         let between = |base: f64, from: f64, to: f64| {
             ((value.max(f64::MIN_POSITIVE).log(base) - from) / (to - from)).clamp(0.0, 1.0)
         };
         match self {
-            Self::Even(top) => (value / top).clamp(0.0, 1.0),
-            Self::Powers(from, to) => between(10.0, f64::from(from), f64::from(to)),
-            Self::Quadruples(from, to) => between(4.0, from, to),
+            Self::Linear(top) => (value / top).clamp(0.0, 1.0),
+            Self::Log10(from, to) => between(10.0, f64::from(from), f64::from(to)),
+            Self::Log4(from, to) => between(4.0, from, to),
         }
     }
 
     /// The values with grid lines.
-    pub fn grid(self) -> Vec<f64> {
+    pub fn ticks(self) -> Vec<f64> {
         match self {
-            Self::Even(top) => {
-                let step = step(top);
+            Self::Linear(top) => {
+                let step = tick_step(top);
                 (0_u8..=10)
-                    .map(|at| f64::from(at) * step)
-                    .take_while(|at| *at <= top * 1.000_001)
+                    .map(|tick| f64::from(tick) * step)
+                    .take_while(|tick| *tick <= top * 1.000_001)
                     .collect()
             }
-            Self::Powers(from, to) => (from..=to).map(|power| 10_f64.powi(power)).collect(),
-            Self::Quadruples(from, to) => {
+            Self::Log10(from, to) => (from..=to).map(|power| 10_f64.powi(power)).collect(),
+            Self::Log4(from, to) => {
                 let powers = (0_u8..32).map(f64::from);
-                powers.filter(|at| (from..=to).contains(at)).map(|at| 4_f64.powf(at)).collect()
+                powers.filter(|tick| (from..=to).contains(tick)).map(|tick| 4_f64.powf(tick)).collect()
             }
         }
     }
 }
 
-/// A number of an axis, without the errors of its calculation.
-pub fn number(value: f64) -> String {
+/// Formats a tick value, without floating-point noise.
+pub fn format_number(value: f64) -> String {
     ((value * 1e6).round() / 1e6).to_string()
 }
 
-/// The exponents of ten that include all values above 0, and 1 to 10.
+/// The range of powers of ten that covers all positive values, and at least 1 to 10.
 #[expect(clippy::cast_possible_truncation, reason = "logarithms are far within an i32")]
-fn exponents(values: impl Iterator<Item = f64>) -> (i32, i32) {
+fn exponent_range(values: impl Iterator<Item = f64>) -> (i32, i32) {
     let values = values.filter(|value| *value > 0.0);
-    let (least, most) =
-        values.fold((1.0, 10.0), |(least, most), value| (value.min(least), value.max(most)));
-    (f64::log10(least).floor() as i32, f64::log10(most).ceil() as i32)
+    let (min, max) =
+        values.fold((1.0, 10.0), |(min, max), value| (value.min(min), value.max(max)));
+    (f64::log10(min).floor() as i32, f64::log10(max).ceil() as i32)
 }
 
-/// A round number of which two to five fit below `top`; a whole one, unless that is too much.
-fn step(top: f64) -> f64 {
-    let (least, unit) = (top / 5.0, 10_f64.powf((top / 5.0).log10().floor()));
+/// A round step that fits two to five times into `top`; an integer unless `top` is below 1.
+fn tick_step(top: f64) -> f64 {
+    let (min, unit) = (top / 5.0, 10_f64.powf((top / 5.0).log10().floor()));
     let round = [1.0, 2.0, 5.0].map(|digit| digit * unit);
-    let step = round.into_iter().find(|step| *step >= least).unwrap_or(unit * 10.0);
+    let step = round.into_iter().find(|step| *step >= min).unwrap_or(unit * 10.0);
     if top >= 1.0 { step.max(1.0) } else { step }
 }
 
@@ -97,17 +96,17 @@ fn round_up(value: f64) -> f64 {
 
 #[cfg(test)]
 mod tests {
-    use super::{Scale, number, round_up};
+    use super::{Scale, format_number, round_up};
 
     #[test]
     fn logarithmic_scales_include_all_values() {
-        let scale = Scale::powers([0.0, 0.4, 31.0].into_iter());
-        assert_eq!(scale, Scale::Powers(-1, 2));
-        assert_eq!(scale.grid(), [0.1, 1.0, 10.0, 100.0]);
+        let scale = Scale::log10([0.0, 0.4, 31.0].into_iter());
+        assert_eq!(scale, Scale::Log10(-1, 2));
+        assert_eq!(scale.ticks(), [0.1, 1.0, 10.0, 100.0]);
         for (value, want) in [(0.0, 0.0), (0.1, 0.0), (10.0, 2.0 / 3.0), (100.0, 1.0)] {
-            assert!((scale.share(value) - want).abs() < 1e-9, "{value}");
+            assert!((scale.position(value) - want).abs() < 1e-9, "{value}");
         }
-        assert_eq!(Scale::powers([0.0].into_iter()), Scale::Powers(0, 1), "nothing was seen");
+        assert_eq!(Scale::log10([0.0].into_iter()), Scale::Log10(0, 1), "nothing was seen");
     }
 
     #[test]
@@ -119,10 +118,10 @@ mod tests {
             (&[], "1 4", 0.0),
         ];
         for (values, grid, first) in rows {
-            let scale = Scale::quadruples(values.iter().copied());
-            let numbers: Vec<String> = scale.grid().into_iter().map(number).collect();
+            let scale = Scale::log4(values.iter().copied());
+            let numbers: Vec<String> = scale.ticks().into_iter().map(format_number).collect();
             assert_eq!(numbers.join(" "), grid, "{values:?}");
-            let share = values.first().map_or(0.0, |value| scale.share(*value));
+            let share = values.first().map_or(0.0, |value| scale.position(*value));
             assert!((share - first).abs() < 0.01, "{values:?} {share}");
         }
     }
@@ -137,7 +136,7 @@ mod tests {
             (0.6, "0 0.2 0.4 0.6"),
         ];
         for (top, want) in rows {
-            let numbers: Vec<String> = Scale::Even(top).grid().into_iter().map(number).collect();
+            let numbers: Vec<String> = Scale::Linear(top).ticks().into_iter().map(format_number).collect();
             assert_eq!(numbers.join(" "), want);
         }
     }

@@ -1,4 +1,4 @@
-//! Finds the cache key, the TTL and the time of each request, and states what was assumed for them.
+//! Derives the cache key, the TTL and the time of each request, and lists the assumptions made.
 
 use std::fmt::Debug;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use meridian_config::units::HumanDuration;
 use meridian_origin_trace::row::Row;
 
 use crate::error::LoadError;
-use crate::expiry::Reuse;
+use crate::expiry::Freshness;
 use crate::hash::hash;
 
 /// The rules of a site. A trait, because this crate does not depend on the edge.
@@ -33,25 +33,25 @@ pub(super) struct TtlSources<'a> {
     ttl: Option<Duration>,
     site: Option<&'a dyn SiteRules>,
     requests: u64,
-    with_lifetime: u64,
+    with_ttl: u64,
 }
 
 impl<'a> TtlSources<'a> {
     pub(super) fn new(ttl: Option<Duration>, site: Option<&'a dyn SiteRules>) -> Self {
-        Self { ttl, site, requests: 0, with_lifetime: 0 }
+        Self { ttl, site, requests: 0, with_ttl: 0 }
     }
 
-    /// The hash of the row's cache key, and how its response is reused.
-    pub(super) fn classify_row(&mut self, row: &Row) -> (u64, Reuse) {
+    /// The hash of the row's cache key, and the cacheability and TTL of its response.
+    pub(super) fn classify_row(&mut self, row: &Row) -> (u64, Freshness) {
         self.requests += 1;
-        self.with_lifetime += u64::from(row.lifetime.is_some());
+        self.with_ttl += u64::from(row.lifetime.is_some());
         let max_age = row.lifetime.map(Duration::from_secs).or(self.ttl);
         let Some(site) = self.site else {
             let ttl = max_age.map_or(f64::INFINITY, |ttl| ttl.as_secs_f64());
-            return (hash(row.path.as_str()), Reuse { ttl, ..Reuse::FOREVER });
+            return (hash(row.path.as_str()), Freshness { ttl, ..Freshness::FOREVER });
         };
         let Caching { key, ttl, stale_while_revalidate } = site.predict(&row.path, max_age);
-        let reuse = ttl.map_or(Reuse::NEVER, |ttl| Reuse {
+        let reuse = ttl.map_or(Freshness::NEVER, |ttl| Freshness {
             is_cacheable: true,
             ttl: ttl.as_secs_f64(),
             stale_while_revalidate: stale_while_revalidate.as_secs_f64(),
@@ -59,9 +59,9 @@ impl<'a> TtlSources<'a> {
         (hash(key.as_str()), reuse)
     }
 
-    /// Whether anything says how long responses are fresh.
+    /// Whether any source provides TTLs.
     pub(super) fn has_any(&self) -> bool {
-        self.ttl.is_some() || self.site.is_some() || self.with_lifetime > 0
+        self.ttl.is_some() || self.site.is_some() || self.with_ttl > 0
     }
 
     pub(super) fn list_assumptions(&self, has_times: bool) -> Vec<String> {
@@ -72,7 +72,7 @@ impl<'a> TtlSources<'a> {
             (None, Some(_)) => "the origin sends no TTL (set one with --ttl)".to_owned(),
             (None, None) => "nothing expires (set TTLs with --ttl or --site)".to_owned(),
         };
-        let mut lines = vec![match self.with_lifetime {
+        let mut lines = vec![match self.with_ttl {
             0 => default,
             all if all == self.requests => "the origin sends the TTLs in the trace".to_owned(),
             some => format!(
@@ -87,7 +87,7 @@ impl<'a> TtlSources<'a> {
             let text = "an expired response is revalidated: a miss, but no body is transferred";
             lines.push(text.to_owned());
         }
-        let of_site: &[&str] = match self.site {
+        let site_lines: &[&str] = match self.site {
             Some(_) => &[
                 "the site's rules decide cache keys, TTLs and what is cacheable",
                 "rules see only the URL; redirects, access rules and functions are not simulated",
@@ -96,14 +96,14 @@ impl<'a> TtlSources<'a> {
                 &["every response is cacheable, and the URL is its key (add rules with --site)"]
             }
         };
-        lines.extend(of_site.iter().map(|line| (*line).to_owned()));
+        lines.extend(site_lines.iter().map(|line| (*line).to_owned()));
         lines.push("no purges, no Vary, and no cookies; caches start empty".to_owned());
         lines
     }
 }
 
-/// Times before this one (in 1973) count from the start of a trace.
-pub(super) const DATED: f64 = 1e8;
+/// Times below this one (in 1973) are relative to the start of a trace.
+pub(super) const MIN_UNIX_TIME: f64 = 1e8;
 
 /// Puts the rows of all files on one time axis.
 #[derive(Default)]
@@ -130,11 +130,11 @@ impl TraceClock {
         locate: impl Fn(String) -> String,
     ) -> Option<f64> {
         match &row.at {
-            Ok(at) => {
+            Ok(time) => {
                 // A file without dates that starts again at 0 continues the one before it.
-                let before = self.now.filter(|now| *at <= DATED && at < now);
-                let offset = *self.offset.get_or_insert(before.map_or(0.0, |now| now - at));
-                self.now = Some(at + offset);
+                let before = self.now.filter(|now| *time <= MIN_UNIX_TIME && time < now);
+                let offset = *self.offset.get_or_insert(before.map_or(0.0, |now| now - time));
+                self.now = Some(time + offset);
                 self.timed += 1;
             }
             Err(cause) => {
@@ -150,7 +150,7 @@ impl TraceClock {
         self.timed > self.untimed
     }
 
-    /// Refuses `--ttl` for a trace without times, where it would have no effect.
+    /// Rejects `--ttl` for a trace without times, where it would have no effect.
     pub(super) fn require_times(&self) -> Result<(), LoadError> {
         let cause = self.first_untimed.as_ref().filter(|_| !self.has_times());
         cause.map_or(Ok(()), |cause| {

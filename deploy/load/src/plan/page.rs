@@ -1,66 +1,66 @@
-//! A plan as an HTML page: the answer, the memory for the requested hit ratio, a plot for each policy, and all
-//! figures.
+//! Renders a plan as an HTML page: the forecast, the memory for the target hit ratio, a plot for
+//! each policy, and all tables.
 
-use crate::page::plot::{Colour, Curve, Plot, plots};
-use crate::page::scale::{Scale, number};
-use crate::page::{document, paragraphs, section, table, text};
-use crate::plan::outlook::{Need, Outlook, Plan, Ratios, Unit};
+use crate::page::plot::{Colour, Curve, Plot, render_plots};
+use crate::page::scale::{Scale, format_number};
+use crate::page::{render_document, render_paragraphs, render_section, render_table, escape_html};
+use crate::plan::results::{RequiredMemory, SimulationResult, Plan, HitRatios, Unit};
 use crate::plan::text::{
-    DISK, behind, describe_forecast, disk_rows, list_ttl_rows, name_ttl_table, needed, rows,
-    shield_rows, summary,
+    DISK_TITLE, shield_title, describe_forecast, disk_rows, list_ttl_rows, name_ttl_table, format_required, list_policy_rows,
+    shield_rows, summarize_plan,
 };
 use crate::policies::Policy;
-use crate::table::bytes;
+use crate::table::format_bytes;
 
 /// The name of the upper bound among the policies.
 const BOUND: &str = "bound";
 
 /// Explains the lines of the bound.
-pub(crate) const DASHED: &str =
+pub(crate) const BOUND_LEGEND: &str =
     "Dashed: the upper bound for any policy, even one that knows the future.";
 
 /// Writes the page.
-pub fn page(plan: &Plan) -> String {
+pub fn render_page(plan: &Plan) -> String {
     let notes: Vec<String> = plan.notes.iter().map(|note| format!("Note: {note}.")).collect();
-    let mut body = paragraphs(&describe_forecast(plan));
-    body += &(paragraphs(&summary(plan)) + &paragraphs(&notes));
-    body += &section("Assumptions", &paragraphs(&plan.assumptions));
+    let mut body = render_paragraphs(&describe_forecast(plan));
+    body += &(render_paragraphs(&summarize_plan(plan)) + &render_paragraphs(&notes));
+    body += &render_section("Assumptions", &render_paragraphs(&plan.assumptions));
     body +=
-        &section(&format!("Predicted {}", name_ttl_table(plan)), &table(1, &list_ttl_rows(plan)));
-    let title = format!("Memory of each cache for {} of the requests", share(plan.goal.hit_ratio));
-    body += &section(&title, &needs(plan));
+        &render_section(&format!("Predicted {}", name_ttl_table(plan)), &render_table(1, &list_ttl_rows(plan)));
+    let title = format!("Memory of each cache for {} of the requests", format_percent(plan.goal.hit_ratio));
+    body += &render_section(&title, &render_required_memory(plan));
     let policies = plan.total.curves.iter().map(|curve| curve.policy.as_str());
     let policies: Vec<&str> = policies.filter(|policy| *policy != BOUND).collect();
-    let all = policies.iter().map(|policy| hit_ratio(plan.unit, &plan.total, policy, policy));
-    let all = paragraphs(&[DASHED.to_owned()]) + &plots(&all.collect::<Vec<_>>());
-    body += &section("Hit ratio by the memory of each cache", &(all + &figures(plan, &plan.total)));
+    let all = policies.iter().map(|policy| plot_hit_ratio(plan.unit, &plan.total, policy, policy));
+    let all = render_paragraphs(&[BOUND_LEGEND.to_owned()]) + &render_plots(&all.collect::<Vec<_>>());
+    body += &render_section("Hit ratio by the memory of each cache", &(all + &render_tables(plan, &plan.total)));
     if !plan.regions.is_empty() {
-        body += &regions(plan, &policies);
+        body += &render_regions(plan, &policies);
     }
     if let Some(shield) = &plan.shield {
-        let title = behind(plan, shield);
-        body += &section(&format!("Hit ratio {title}"), &table(2, &shield_rows(plan, shield)));
+        let title = shield_title(plan, shield);
+        body += &render_section(&format!("Hit ratio {title}"), &render_table(2, &shield_rows(plan, shield)));
     }
     if !plan.disk.is_empty() {
-        let rows = disk_rows(plan, |of| Some(of.hit_ratio));
-        body += &section(&format!("Request hit ratio {DISK}"), &table(1, &rows));
+        let rows = disk_rows(plan, |ratios| Some(ratios.hit_ratio));
+        body += &render_section(&format!("Request hit ratio {DISK_TITLE}"), &render_table(1, &rows));
     }
-    document(&format!("meridian load plan {}", plan.trace), &body)
+    render_document(&format!("meridian load plan {}", plan.trace), &body)
 }
 
-/// Without the zeros of a round percentage.
-fn share(share: f64) -> String {
-    format!("{} %", number(share * 100.0))
+/// Formats a share as a percentage, without trailing zeros.
+fn format_percent(share: f64) -> String {
+    format!("{} %", format_number(share * 100.0))
 }
 
-/// The memory that each policy needs, the least first.
-fn needs(plan: &Plan) -> String {
-    let mut needs: Vec<&Need> = plan.goal.needs.iter().collect();
+/// The memory that each policy needs, in ascending order.
+fn render_required_memory(plan: &Plan) -> String {
+    let mut needs: Vec<&RequiredMemory> = plan.goal.needs.iter().collect();
     needs.sort_by_key(|need| need.memory.unwrap_or(u64::MAX));
-    let most = needs.iter().filter_map(|need| need.memory).max().unwrap_or(1).max(1);
-    let row = |need: &&Need| {
-        let (policy, memory) = (text(&need.policy), text(&needed(plan.unit, need)));
-        let part = need.memory.map_or(0.0, |memory| memory as f64 / most as f64 * 100.0);
+    let max = needs.iter().filter_map(|need| need.memory).max().unwrap_or(1).max(1);
+    let row = |need: &&RequiredMemory| {
+        let (policy, memory) = (escape_html(&need.policy), escape_html(&format_required(plan.unit, need)));
+        let part = need.memory.map_or(0.0, |memory| memory as f64 / max as f64 * 100.0);
         let bar = format!("<i class=\"bar\" style=\"width:{part:.1}%\"></i>");
         format!("<tr><td class=\"words\">{policy}</td><td>{memory}</td><td>{bar}</td></tr>\n")
     };
@@ -69,14 +69,14 @@ fn needs(plan: &Plan) -> String {
 }
 
 /// The hit ratios of `policy`, and the bound.
-pub(crate) fn hit_ratio<'a>(
+pub(crate) fn plot_hit_ratio<'a>(
     unit: Unit,
-    outlook: &Outlook,
+    result: &SimulationResult,
     policy: &str,
     title: &'a str,
 ) -> Plot<'a> {
-    let line = |name: &str, colour, value: fn(&Ratios) -> Option<f64>| {
-        let curves = outlook
+    let line = |name: &str, colour, value: fn(&HitRatios) -> Option<f64>| {
+        let curves = result
             .curves
             .iter()
             .filter(move |curve| curve.policy == BOUND || curve.policy == policy);
@@ -97,11 +97,11 @@ pub(crate) fn hit_ratio<'a>(
         lines.extend(line("bytes", Colour::STALE, |ratios| ratios.byte_hit_ratio));
     }
     let memory = lines.iter().flat_map(|line| line.points.iter().map(|(memory, _)| *memory));
-    let across = Scale::quadruples(memory);
+    let scale = Scale::log4(memory);
     Plot {
         title,
-        across: (across, if unit == Unit::Bytes { size } else { number }),
-        up: (Scale::Even(100.0), |percent| format!("{percent} %")),
+        x_axis: (scale, if unit == Unit::Bytes { format_size } else { format_number }),
+        y_axis: (Scale::Linear(100.0), |percent| format!("{percent} %")),
         lines,
         marks: Vec::new(),
         dot: None,
@@ -109,36 +109,36 @@ pub(crate) fn hit_ratio<'a>(
 }
 
 /// All ratios as tables.
-pub(crate) fn figures(plan: &Plan, outlook: &Outlook) -> String {
-    let table = |title: &str, of: fn(&Ratios) -> Option<f64>| {
-        format!("<h3>{title}</h3>\n{}", table(1, &rows(plan.unit, outlook, of)))
+pub(crate) fn render_tables(plan: &Plan, result: &SimulationResult) -> String {
+    let table = |title: &str, ratios: fn(&HitRatios) -> Option<f64>| {
+        format!("<h3>{title}</h3>\n{}", render_table(1, &list_policy_rows(plan.unit, result, ratios)))
     };
-    let mut text = table("Requests", |of| Some(of.hit_ratio));
+    let mut text = table("Requests", |ratios| Some(ratios.hit_ratio));
     if plan.unit == Unit::Bytes {
-        text += &table("Bytes", |of| of.byte_hit_ratio);
+        text += &table("Bytes", |ratios| ratios.byte_hit_ratio);
     }
     text
 }
 
-/// A plot for each region with the policy of an edge, if that was planned.
-fn regions(plan: &Plan, policies: &[&str]) -> String {
-    let own = policies.iter().find(|policy| **policy == Policy::Meridian.name());
-    let policy = own.or(policies.first()).copied().unwrap_or_default();
+/// A plot for each region, with the policy of an edge if that was simulated.
+fn render_regions(plan: &Plan, policies: &[&str]) -> String {
+    let meridian = policies.iter().find(|policy| **policy == Policy::Meridian.name());
+    let policy = meridian.or(policies.first()).copied().unwrap_or_default();
     let all = plan
         .regions
         .iter()
-        .map(|region| hit_ratio(plan.unit, &region.outlook, policy, &region.region));
-    let plots = plots(&all.collect::<Vec<_>>());
-    let mut text = section(&format!("Each region with its own cache, {policy}"), &plots);
+        .map(|region| plot_hit_ratio(plan.unit, &region.outlook, policy, &region.region));
+    let plots = render_plots(&all.collect::<Vec<_>>());
+    let mut text = render_section(&format!("Each region with its own cache, {policy}"), &plots);
     for region in &plan.regions {
         let title = format!("Region {}, {} requests", region.region, region.outlook.requests);
-        text += &section(&title, &figures(plan, &region.outlook));
+        text += &render_section(&title, &render_tables(plan, &region.outlook));
     }
     text
 }
 
 /// Formats memory for an axis.
 #[expect(clippy::cast_possible_truncation, reason = "saturates, far beyond any memory")]
-fn size(size: f64) -> String {
-    bytes(size as u64).replace(".0", "")
+fn format_size(size: f64) -> String {
+    format_bytes(size as u64).replace(".0", "")
 }

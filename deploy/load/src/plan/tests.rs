@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use proptest::prelude::{ProptestConfig, prop_assert, proptest};
 
-use super::{KEPT, Memory, MemoryList, Options, plan};
-use crate::plan::outlook::{Plan, Unit};
-use crate::plan::page::page;
+use super::{MAX_REQUESTS, MemorySize, MemoryList, Options, plan_capacity};
+use crate::plan::results::{Plan, Unit};
+use crate::plan::page::render_page;
 use crate::plan::text::{render, render_forecast};
-use crate::spread::Shares;
+use crate::region_shares::RegionShares;
 
 fn options(trace: PathBuf) -> Options {
     Options {
@@ -17,12 +17,12 @@ fn options(trace: PathBuf) -> Options {
         policies: Vec::new(),
         memory: Vec::new(),
         goal: 0.5,
-        shares: Shares::default(),
+        shares: RegionShares::default(),
         shield: None,
         disk: Vec::new(),
         size: None,
         overhead: 0,
-        kept: KEPT,
+        max_requests: MAX_REQUESTS,
         ttl: None,
         site: None,
     }
@@ -35,21 +35,21 @@ fn planned(rows: &str, change: impl FnOnce(&mut Options)) -> Plan {
     std::fs::write(&file, rows).unwrap();
     let mut options = options(file);
     change(&mut options);
-    plan(&options).unwrap()
+    plan_capacity(&options).unwrap()
 }
 
 #[test]
 fn memory_is_an_amount_or_a_share() {
     let rows = [
-        ("64MiB", Memory::Amount(64 << 20)),
-        ("100", Memory::Amount(100)),
-        ("5%", Memory::Share(0.05)),
+        ("64MiB", MemorySize::Amount(64 << 20)),
+        ("100", MemorySize::Amount(100)),
+        ("5%", MemorySize::Share(0.05)),
     ];
     for (text, want) in rows {
         assert_eq!(text.parse(), Ok(want), "{text}");
     }
     for text in ["0%", "101%", "x%", "5 parts"] {
-        assert!(text.parse::<Memory>().is_err(), "{text}");
+        assert!(text.parse::<MemorySize>().is_err(), "{text}");
     }
 }
 
@@ -59,7 +59,7 @@ fn a_plan_has_the_hits_of_each_store() {
     // round.
     let rows = "key,size\n1,10\n2,10\n".to_owned() + &"1,10\n2,10\n".repeat(4);
     let found = planned(&rows, |options| {
-        options.memory = vec![Memory::Amount(10), Memory::Share(1.0)];
+        options.memory = vec![MemorySize::Amount(10), MemorySize::Share(1.0)];
         options.policies = vec!["lru".parse().unwrap()];
     });
     let total = &found.total;
@@ -75,7 +75,7 @@ fn a_plan_has_the_hits_of_each_store() {
     let text = render(&found);
     assert!(text.contains("\nmemory      lru    bound\n10B      0.00 %"), "{text}");
     assert!(text.contains("memory for 50.00 % of the requests: lru 20B, bound 1"), "{text}");
-    let page = page(&found);
+    let page = render_page(&found);
     assert!(page.matches("<figure>").count() == 1, "{page}");
     let json = serde_json::to_string(&found).unwrap();
     assert_eq!(serde_json::from_str::<Plan>(&json).unwrap(), found);
@@ -84,7 +84,7 @@ fn a_plan_has_the_hits_of_each_store() {
 #[test]
 fn regions_have_separate_stores_and_share_a_shield() {
     let rows = "region,key\nfra,1\niad,1\nfra,1\niad,2\nfra,3\n";
-    let found = planned(rows, |options| options.shield = Some(Memory::Share(1.0)));
+    let found = planned(rows, |options| options.shield = Some(MemorySize::Share(1.0)));
     assert_eq!(found.unit, Unit::Objects);
     let regions: Vec<(&str, u64, f64)> = found
         .regions
@@ -108,8 +108,8 @@ fn a_disk_adds_room() {
     // Three objects in turn, and memory for one of them.
     let rows = "key,size\n".to_owned() + &"1,10\n2,10\n3,10\n".repeat(5);
     let found = planned(&rows, |options| {
-        options.memory = vec![Memory::Amount(10)];
-        options.disk = vec![Memory::Share(1.0), Memory::Amount(10), Memory::Amount(30)];
+        options.memory = vec![MemorySize::Amount(10)];
+        options.disk = vec![MemorySize::Share(1.0), MemorySize::Amount(10), MemorySize::Amount(30)];
     });
     let ratios: Vec<(u64, f64)> =
         found.disk.iter().map(|disk| (disk.disk, disk.points[0].ratios.hit_ratio)).collect();
@@ -117,7 +117,7 @@ fn a_disk_adds_room() {
     assert_eq!(ratios, [(0, 0.0), (10, 1.0 / 15.0), (30, 12.0 / 15.0)]);
     let text = render(&found);
     assert!(text.contains("\nmemory  no disk     10B      30B\n10B      0.00 %"), "{text}");
-    assert!(page(&found).contains("with a disk behind each cache"));
+    assert!(render_page(&found).contains("with a disk behind each cache"));
 }
 
 #[test]
@@ -143,7 +143,7 @@ proptest! {
                 continue;
             };
             let again = planned(&format!("key,size\n{rows}"), |options| {
-                options.memory = vec![Memory::Amount(memory)];
+                options.memory = vec![MemorySize::Amount(memory)];
             });
             let curve = again.total.curves.iter().find(|curve| curve.policy == need.policy).unwrap();
             prop_assert!(curve.points[0].ratios.hit_ratio >= 0.5, "{need:?}");
@@ -179,7 +179,7 @@ fn parts_of_a_log_are_read_in_order_of_time() {
     }
     let found = planned("", |options| {
         options.traces = traces.clone();
-        options.memory = vec![Memory::Amount(10)];
+        options.memory = vec![MemorySize::Amount(10)];
         options.policies = vec!["lru".parse().unwrap()];
     });
     assert_eq!((found.total.requests, found.total.objects), (6, 4));
@@ -201,7 +201,7 @@ fn refuses_traces_without_requests() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("t.csv");
     std::fs::write(&file, "key\n").unwrap();
-    let error = plan(&options(file)).unwrap_err().to_string();
+    let error = plan_capacity(&options(file)).unwrap_err().to_string();
     assert!(error.ends_with(":1: the trace contains no request"), "{error}");
 }
 
@@ -214,8 +214,8 @@ fn build_steady_trace(lifetime: &str) -> String {
 #[test]
 fn no_policy_hits_if_every_response_has_expired() {
     let found = planned(&build_steady_trace("100"), |options| {
-        options.shield = Some(Memory::Share(1.0));
-        options.disk = vec![Memory::Share(1.0)];
+        options.shield = Some(MemorySize::Share(1.0));
+        options.disk = vec![MemorySize::Share(1.0)];
     });
     let curves = found.total.curves.iter().flat_map(|curve| &curve.points);
     let mut points = curves.chain(found.disk.iter().flat_map(|disk| &disk.points));
@@ -230,7 +230,7 @@ fn no_policy_hits_if_every_response_has_expired() {
     let text = render_forecast(&found);
     assert!(text.starts_with(want) && text.contains("sends the TTLs in the trace"), "{text}");
     assert!(!text.contains("sieve") && render(&found).contains("sieve"), "{text}");
-    assert!(page(&found).contains("A TTL of at least 10m gives 83.00 %."));
+    assert!(render_page(&found).contains("A TTL of at least 10m gives 83.00 %."));
 }
 
 #[test]
@@ -256,7 +256,7 @@ fn without_ttls_the_answer_is_an_upper_limit() {
 fn advises_more_memory_if_objects_are_evicted() {
     let rows = "key,size\n".to_owned() + &"1,10\n2,10\n".repeat(5);
     let found = planned(&rows, |options| {
-        options.memory = vec![Memory::Amount(10), Memory::Amount(5)];
+        options.memory = vec![MemorySize::Amount(10), MemorySize::Amount(5)];
         options.policies = vec!["lru".parse().unwrap()];
     });
     let text = render_forecast(&found);
@@ -267,7 +267,7 @@ fn advises_more_memory_if_objects_are_evicted() {
 #[test]
 fn an_edge_inherits_the_age_of_its_shield() {
     let rows = "t,region,key,lifetime\n0,fra,1,60\n50,iad,1,60\n55,iad,1,60\n70,iad,1,60\n";
-    let found = planned(rows, |options| options.shield = Some(Memory::Share(1.0)));
+    let found = planned(rows, |options| options.shield = Some(MemorySize::Share(1.0)));
     let last = *found.shield.unwrap().curves[0].points.last().unwrap();
     assert_eq!((last.edges.hit_ratio, last.shield.hit_ratio), (0.25, 0.25));
 }
@@ -285,7 +285,7 @@ fn samples_keep_the_ttl_of_each_object() {
     let row = |at: u32| format!("{at},{},{}\n", at % 2_000, at % 2 * 1_000_000);
     let rows: String = (0..20_000).map(row).collect();
     let found = planned(&format!("t,key,lifetime\n{rows}"), |options| {
-        options.kept = 8_000;
+        options.max_requests = 8_000;
         options.policies = vec!["lru".parse().unwrap()];
     });
     assert!(found.sampled.is_some());
@@ -298,7 +298,7 @@ fn refuses_a_ttl_for_a_trace_without_times() {
     let file = folder.path().join("t.csv");
     std::fs::write(&file, "key\n1\n1\n").unwrap();
     let options = Options { ttl: Some(Duration::from_secs(60)), ..options(file) };
-    let error = plan(&options).unwrap_err().to_string();
+    let error = plan_capacity(&options).unwrap_err().to_string();
     assert!(error.starts_with("--ttl needs the time of each request: "), "{error}");
     assert!(error.ends_with("t.csv:2: there is no time (t)"), "{error}");
 }

@@ -7,36 +7,36 @@
 
 use std::collections::BinaryHeap;
 
-use crate::requests::StoreRequests;
+use crate::requests::CacheRequests;
 
-/// Hits of the optimum for objects of equal size, with room for `capacity` objects.
-pub(crate) fn optimum(objects: &[u32], count: usize, capacity: usize) -> u64 {
+/// Hits of Belady's optimum for objects of equal size, in a cache for `capacity` objects.
+pub(crate) fn belady_hits(objects: &[u32], count: usize, capacity: usize) -> u64 {
     let next = next_uses(objects, count);
-    let mut held: Vec<usize> = vec![NEVER; count]; // the next use of stored objects
-    let (mut kept, mut hits) = (0, 0);
-    let mut latest: BinaryHeap<(usize, u32)> = BinaryHeap::new();
+    let mut next_use: Vec<usize> = vec![NEVER; count]; // the next use of cached objects
+    let (mut cached, mut hits) = (0, 0);
+    let mut heap: BinaryHeap<(usize, u32)> = BinaryHeap::new();
     for (now, object) in objects.iter().enumerate() {
-        let at = *object as usize;
-        if held[at] == now {
+        let index = *object as usize;
+        if next_use[index] == now {
             hits += 1;
-            kept -= 1;
+            cached -= 1;
         }
-        held[at] = next[now];
+        next_use[index] = next[now];
         if next[now] == NEVER {
             continue;
         }
-        latest.push((next[now], *object));
-        kept += 1;
-        while kept > capacity {
-            let Some((due, object)) = latest.pop() else { break };
-            if held[object as usize] == due {
-                held[object as usize] = NEVER;
-                kept -= 1;
+        heap.push((next[now], *object));
+        cached += 1;
+        while cached > capacity {
+            let Some((due, object)) = heap.pop() else { break };
+            if next_use[object as usize] == due {
+                next_use[object as usize] = NEVER;
+                cached -= 1;
             }
         }
         // Removes outdated entries, which would accumulate.
-        if latest.len() > 2 * kept + 1_024 {
-            latest.retain(|(due, _)| *due > now);
+        if heap.len() > 2 * cached + 1_024 {
+            heap.retain(|(due, _)| *due > now);
         }
     }
     hits
@@ -46,10 +46,10 @@ const NEVER: usize = usize::MAX;
 
 /// For each request, the next one for the same object.
 fn next_uses(objects: &[u32], count: usize) -> Vec<usize> {
-    let mut coming = vec![NEVER; count];
+    let mut upcoming = vec![NEVER; count];
     let mut next = vec![NEVER; objects.len()];
     for (now, object) in objects.iter().enumerate().rev() {
-        next[now] = std::mem::replace(&mut coming[*object as usize], now);
+        next[now] = std::mem::replace(&mut upcoming[*object as usize], now);
     }
     next
 }
@@ -62,10 +62,10 @@ pub(crate) struct Bound {
 }
 
 impl Bound {
-    /// The bound for requests or, with the `sizes` of objects, for bytes. Requests that only warm
-    /// the store do not count.
-    pub(crate) fn new(asked: &StoreRequests, weights: &[u64], sizes: Option<&[u64]>) -> Self {
-        let (objects, from) = (&asked.objects, asked.warming);
+    /// The bound for requests or, with the `sizes` of objects, for bytes. Warm-up requests are
+    /// excluded.
+    pub(crate) fn new(stream: &CacheRequests, weights: &[u64], sizes: Option<&[u64]>) -> Self {
+        let (objects, from) = (&stream.objects, stream.warm_up);
         let gain = |object: u32| sizes.map_or(1.0, |sizes| sizes[object as usize] as f64);
         let mut last: Vec<Option<usize>> = vec![None; weights.len()];
         let mut spans: Vec<(f64, f64)> = Vec::new(); // cost and gain
@@ -87,14 +87,14 @@ impl Bound {
     }
 
     /// The maximum that a cache of `capacity` can save.
-    pub(crate) fn saved(&self, capacity: u64) -> f64 {
+    pub(crate) fn max_saved(&self, capacity: u64) -> f64 {
         let budget = capacity as f64 * self.requests;
-        let whole = self.sums.partition_point(|(cost, _)| *cost <= budget);
-        let (cost, gain) = whole.checked_sub(1).map_or((0.0, 0.0), |at| self.sums[at]);
-        // Adds a part of the next one, as if an object could be stored for part of the time.
+        let count = self.sums.partition_point(|(cost, _)| *cost <= budget);
+        let (cost, gain) = count.checked_sub(1).map_or((0.0, 0.0), |index| self.sums[index]);
+        // Add a fraction of the next span, as if an object could be cached for part of the time.
         let part = self
             .sums
-            .get(whole)
+            .get(count)
             .map_or(0.0, |(next, more)| (more - gain) * (budget - cost) / (next - cost));
         gain + part
     }
@@ -105,9 +105,9 @@ mod tests {
     use proptest::collection::vec;
     use proptest::prelude::{prop_assert, prop_assert_eq, proptest};
 
-    use super::{Bound, optimum};
+    use super::{Bound, belady_hits};
     use crate::policies::Policy;
-    use crate::requests::StoreRequests;
+    use crate::requests::CacheRequests;
 
     /// Tries every choice.
     fn best(objects: &[u32], held: &[u32], capacity: usize) -> u64 {
@@ -134,28 +134,28 @@ mod tests {
             objects in vec(0_u32..5, 0..10), capacity in 1_usize..4
         ) {
             let want = best(&objects, &[], capacity);
-            prop_assert_eq!(optimum(&objects, 5, capacity), want);
+            prop_assert_eq!(belady_hits(&objects, 5, capacity), want);
         }
 
         #[test]
         fn no_policy_exceeds_the_bound(
             sizes in vec(1_u64..9, 12), objects in vec(0_u32..12, 1..200), capacity in 1_u64..40
         ) {
-            let asked = StoreRequests { objects: objects.clone(), ..StoreRequests::default() };
-            let most = Bound::new(&asked, &sizes, None).saved(capacity);
-            let most_bytes = Bound::new(&asked, &sizes, Some(&sizes)).saved(capacity);
+            let asked = CacheRequests { objects: objects.clone(), ..CacheRequests::default() };
+            let most = Bound::new(&asked, &sizes, None).max_saved(capacity);
+            let most_bytes = Bound::new(&asked, &sizes, Some(&sizes)).max_saved(capacity);
             let unit = vec![1; 12];
-            let optimum = optimum(&objects, 12, usize::try_from(capacity).unwrap());
+            let optimum = belady_hits(&objects, 12, usize::try_from(capacity).unwrap());
             for policy in Policy::ALL {
                 let (mut hits, mut bytes, mut units) = (0.0, 0.0, 0);
-                let mut cache = policy.cache(capacity, &sizes);
-                let mut even = policy.cache(capacity, &unit);
+                let mut cache = policy.build_cache(capacity, &sizes);
+                let mut even = policy.build_cache(capacity, &unit);
                 for object in &objects {
-                    if cache.ask(*object) {
+                    if cache.access(*object) {
                         hits += 1.0;
                         bytes += sizes[*object as usize] as f64;
                     }
-                    units += u64::from(even.ask(*object));
+                    units += u64::from(even.access(*object));
                 }
                 prop_assert!(hits <= most + 1e-6, "{}: {} above {}", policy, hits, most);
                 prop_assert!(bytes <= most_bytes + 1e-6, "{}", policy);

@@ -2,9 +2,9 @@
 
 /// A cache that a policy manages.
 pub(crate) trait Cache {
-    /// Requests an object, and returns whether it was stored. The policy then decides what stays.
-    fn ask(&mut self, object: u32) -> bool;
+    /// Requests an object, and returns whether it was a hit. The policy then admits and evicts.
+    fn access(&mut self, object: u32) -> bool;
 
-    /// Whether it is stored now.
-    fn holds(&self, object: u32) -> bool;
+    /// Whether the object is cached now.
+    fn contains(&self, object: u32) -> bool;
 }

@@ -7,21 +7,21 @@ pub(super) struct Lru<'a> {
     sizes: &'a [u64],
     capacity: u64,
     used: u64,
-    held: Vec<bool>,
+    cached: Vec<bool>,
     order: Queues,
 }
 
 impl<'a> Lru<'a> {
     pub(super) fn new(capacity: u64, sizes: &'a [u64]) -> Self {
-        let (held, order) = (vec![false; sizes.len()], Queues::new(sizes.len(), 1));
-        Self { sizes, capacity, used: 0, held, order }
+        let (cached, order) = (vec![false; sizes.len()], Queues::new(sizes.len(), 1));
+        Self { sizes, capacity, used: 0, cached, order }
     }
 }
 
 impl Cache for Lru<'_> {
-    fn ask(&mut self, object: u32) -> bool {
-        let (at, size) = (object as usize, self.sizes[object as usize]);
-        if self.held[at] {
+    fn access(&mut self, object: u32) -> bool {
+        let (index, size) = (object as usize, self.sizes[object as usize]);
+        if self.cached[index] {
             self.order.remove(object);
             self.order.push(0, object);
             return true;
@@ -32,16 +32,16 @@ impl Cache for Lru<'_> {
         while self.used + size > self.capacity {
             let Some(oldest) = self.order.oldest(0) else { break };
             self.order.remove(oldest);
-            self.held[oldest as usize] = false;
+            self.cached[oldest as usize] = false;
             self.used -= self.sizes[oldest as usize];
         }
         self.order.push(0, object);
-        self.held[at] = true;
+        self.cached[index] = true;
         self.used += size;
         false
     }
 
-    fn holds(&self, object: u32) -> bool {
-        self.held[object as usize]
+    fn contains(&self, object: u32) -> bool {
+        self.cached[object as usize]
     }
 }

@@ -3,7 +3,7 @@
 
 use crate::policies::Policy;
 use crate::policies::cache::Cache;
-use crate::policies::meridian::{NEW, PARTS, POPULAR, compute_score};
+use crate::policies::meridian::{NEW, NEW_QUOTA_DIVISOR, POPULAR, compute_score};
 
 /// A simple cache: `lists` hold objects from the oldest to the newest.
 struct Naive<'a> {
@@ -236,7 +236,7 @@ impl Naive<'_> {
     }
 
     fn evict_next(&mut self) {
-        let has_too_many_new = self.size(NEW) > self.capacity / PARTS;
+        let has_too_many_new = self.size(NEW) > self.capacity / NEW_QUOTA_DIVISOR;
         let all = self.lists[NEW].iter().chain(&self.lists[POPULAR]).copied();
         let competing = all.filter(|one| !has_too_many_new || self.lists[NEW].contains(one));
         let noted = |object: &u32| self.noted[*object as usize];
@@ -260,7 +260,7 @@ impl Naive<'_> {
 }
 
 impl Cache for Naive<'_> {
-    fn ask(&mut self, object: u32) -> bool {
+    fn access(&mut self, object: u32) -> bool {
         self.now += 1;
         let is_counted = matches!(self.policy, Policy::TinyLfu | Policy::WTinyLfu);
         if self.sizes[object as usize] > self.capacity && !is_counted {
@@ -277,7 +277,7 @@ impl Cache for Naive<'_> {
         }
     }
 
-    fn holds(&self, object: u32) -> bool {
+    fn contains(&self, object: u32) -> bool {
         let is_ghost = |list| self.policy == Policy::S3Fifo && list == 2;
         self.find(object).is_some_and(|(list, _)| !is_ghost(list))
     }

@@ -1,11 +1,11 @@
-//! Queues of numbered objects, each in at most one of them. All operations take constant time and
-//! no memory.
+//! Linked queues of numbered objects, each in at most one of them. All operations take constant
+//! time and do not allocate.
 
 /// Several queues, ordered from the oldest entry to the newest.
 pub(super) struct Queues {
-    /// One link per object, then one for the ends of each queue.
+    /// One link per object, then one sentinel for each queue.
     links: Vec<Link>,
-    ends: usize,
+    first_sentinel: usize,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -15,26 +15,26 @@ struct Link {
 }
 
 /// An object that is in no queue.
-const NOWHERE: Link = Link { older: u32::MAX, newer: u32::MAX };
+const UNLINKED: Link = Link { older: u32::MAX, newer: u32::MAX };
 
 impl Queues {
     /// `count` empty queues for `objects` objects.
     pub(super) fn new(objects: usize, count: usize) -> Self {
-        let mut links = vec![NOWHERE; objects];
-        links.extend((objects..objects + count).map(|end| {
-            let end = number(end);
-            Link { older: end, newer: end }
+        let mut links = vec![UNLINKED; objects];
+        links.extend((objects..objects + count).map(|sentinel| {
+            let sentinel = to_link(sentinel);
+            Link { older: sentinel, newer: sentinel }
         }));
-        Self { links, ends: objects }
+        Self { links, first_sentinel: objects }
     }
 
     /// Adds an object that is in no queue as the newest.
     pub(super) fn push(&mut self, queue: usize, object: u32) {
-        let end = number(self.ends + queue);
-        let newest = self.links[end as usize].older;
-        self.links[object as usize] = Link { older: newest, newer: end };
+        let sentinel = to_link(self.first_sentinel + queue);
+        let newest = self.links[sentinel as usize].older;
+        self.links[object as usize] = Link { older: newest, newer: sentinel };
         self.links[newest as usize].newer = object;
-        self.links[end as usize].older = object;
+        self.links[sentinel as usize].older = object;
     }
 
     /// Removes an object from its queue.
@@ -42,11 +42,11 @@ impl Queues {
         let Link { older, newer } = self.links[object as usize];
         self.links[older as usize].newer = newer;
         self.links[newer as usize].older = older;
-        self.links[object as usize] = NOWHERE;
+        self.links[object as usize] = UNLINKED;
     }
 
     pub(super) fn oldest(&self, queue: usize) -> Option<u32> {
-        self.object(self.links[self.ends + queue].newer)
+        self.object(self.links[self.first_sentinel + queue].newer)
     }
 
     /// The next newer entry in the same queue.
@@ -55,10 +55,10 @@ impl Queues {
     }
 
     fn object(&self, link: u32) -> Option<u32> {
-        ((link as usize) < self.ends).then_some(link)
+        ((link as usize) < self.first_sentinel).then_some(link)
     }
 }
 
-fn number(place: usize) -> u32 {
-    u32::try_from(place).expect("there are fewer than 2^32 objects")
+fn to_link(index: usize) -> u32 {
+    u32::try_from(index).expect("there are fewer than 2^32 objects")
 }

@@ -1,6 +1,6 @@
 //! S3-FIFO (Yang et al., SOSP 2023): new objects enter a small queue. Those requested again move to
-//! the main queue; of others only the name is kept, and if they return, they enter the main queue.
-//! Objects above the size of the small queue are never stored, as in the authors' simulator.
+//! the main queue; the others leave a ghost entry, and enter the main queue if they return. Objects
+//! larger than the small queue are never cached, as in the authors' simulator.
 
 use crate::policies::cache::Cache;
 use crate::policies::queues::Queues;
@@ -17,9 +17,9 @@ pub(super) struct S3Fifo<'a> {
     /// Size of each queue.
     used: [u64; 3],
     order: Queues,
-    place: Vec<Option<u8>>,
-    /// Requests since it entered its queue, up to 3.
-    asked: Vec<u8>,
+    location: Vec<Option<u8>>,
+    /// Requests since each object entered its queue, up to 3.
+    uses: Vec<u8>,
 }
 
 impl<'a> S3Fifo<'a> {
@@ -31,74 +31,74 @@ impl<'a> S3Fifo<'a> {
             small: capacity / 10,
             used: [0; 3],
             order: Queues::new(objects, 3),
-            place: vec![None; objects],
-            asked: vec![0; objects],
+            location: vec![None; objects],
+            uses: vec![0; objects],
         }
     }
 
-    fn enter(&mut self, queue: usize, object: u32) {
+    fn enqueue(&mut self, queue: usize, object: u32) {
         self.order.push(queue, object);
         self.used[queue] += self.sizes[object as usize];
-        self.place[object as usize] = u8::try_from(queue).ok();
+        self.location[object as usize] = u8::try_from(queue).ok();
     }
 
-    fn leave(&mut self, queue: usize, object: u32) {
+    fn dequeue(&mut self, queue: usize, object: u32) {
         self.order.remove(object);
         self.used[queue] -= self.sizes[object as usize];
-        self.place[object as usize] = None;
+        self.location[object as usize] = None;
     }
 
-    /// Frees some room; `false` if nothing was left to do.
-    fn make_room(&mut self) -> bool {
+    /// Evicts or moves the oldest object; `false` if the queue is empty.
+    fn evict_next(&mut self) -> bool {
         let from_small = self.used[SMALL] > self.small || self.used[MAIN] == 0;
         let queue = if from_small { SMALL } else { MAIN };
         let Some(oldest) = self.order.oldest(queue) else { return false };
-        let asked = self.asked[oldest as usize];
-        self.leave(queue, oldest);
-        if from_small && asked > 1 {
-            self.asked[oldest as usize] = 0;
-            self.enter(MAIN, oldest);
+        let uses = self.uses[oldest as usize];
+        self.dequeue(queue, oldest);
+        if from_small && uses > 1 {
+            self.uses[oldest as usize] = 0;
+            self.enqueue(MAIN, oldest);
         } else if from_small {
-            self.enter(GHOSTS, oldest);
-            self.forget();
-        } else if asked > 0 {
-            self.asked[oldest as usize] = asked - 1;
-            self.enter(MAIN, oldest);
+            self.enqueue(GHOSTS, oldest);
+            self.trim_ghosts();
+        } else if uses > 0 {
+            self.uses[oldest as usize] = uses - 1;
+            self.enqueue(MAIN, oldest);
         }
         true
     }
 
-    /// Remembers as many names as the main queue has room for.
-    fn forget(&mut self) {
+    /// Trims the ghost queue to the capacity of the main queue.
+    fn trim_ghosts(&mut self) {
         while self.used[GHOSTS] > self.capacity - self.small {
             let Some(oldest) = self.order.oldest(GHOSTS) else { break };
-            self.leave(GHOSTS, oldest);
+            self.dequeue(GHOSTS, oldest);
         }
     }
 }
 
 impl Cache for S3Fifo<'_> {
-    fn ask(&mut self, object: u32) -> bool {
-        let at = object as usize;
-        let place = self.place[at].map(usize::from);
-        if place == Some(SMALL) || place == Some(MAIN) {
-            self.asked[at] = (self.asked[at] + 1).min(3);
+    fn access(&mut self, object: u32) -> bool {
+        let index = object as usize;
+        let location = self.location[index].map(usize::from);
+        if location == Some(SMALL) || location == Some(MAIN) {
+            self.uses[index] = (self.uses[index] + 1).min(3);
             return true;
         }
-        if self.sizes[at] > self.small {
+        if self.sizes[index] > self.small {
             return false;
         }
-        if place.is_some() {
-            self.leave(GHOSTS, object);
+        if location.is_some() {
+            self.dequeue(GHOSTS, object);
         }
-        let held = |used: &[u64; 3]| used[SMALL] + used[MAIN];
-        while held(&self.used) + self.sizes[at] > self.capacity && self.make_room() {}
-        self.asked[at] = 0;
-        self.enter(if place.is_some() { MAIN } else { SMALL }, object);
+        let cached_size = |used: &[u64; 3]| used[SMALL] + used[MAIN];
+        while cached_size(&self.used) + self.sizes[index] > self.capacity && self.evict_next() {}
+        self.uses[index] = 0;
+        self.enqueue(if location.is_some() { MAIN } else { SMALL }, object);
         false
     }
 
-    fn holds(&self, object: u32) -> bool {
-        self.place[object as usize].is_some_and(|place| usize::from(place) != GHOSTS)
+    fn contains(&self, object: u32) -> bool {
+        self.location[object as usize].is_some_and(|location| usize::from(location) != GHOSTS)
     }
 }

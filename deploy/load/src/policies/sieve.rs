@@ -16,7 +16,7 @@ pub(super) struct Sieve<'a> {
 #[derive(Clone, Copy, PartialEq)]
 enum State {
     Absent,
-    Held,
+    Cached,
     Visited,
 }
 
@@ -27,24 +27,24 @@ impl<'a> Sieve<'a> {
     }
 
     fn evict(&mut self) -> Option<()> {
-        let mut at = self.hand.or_else(|| self.order.oldest(0))?;
-        while self.state[at as usize] == State::Visited {
-            self.state[at as usize] = State::Held;
-            at = self.order.newer(at).or_else(|| self.order.oldest(0))?;
+        let mut victim = self.hand.or_else(|| self.order.oldest(0))?;
+        while self.state[victim as usize] == State::Visited {
+            self.state[victim as usize] = State::Cached;
+            victim = self.order.newer(victim).or_else(|| self.order.oldest(0))?;
         }
-        self.hand = self.order.newer(at);
-        self.order.remove(at);
-        self.state[at as usize] = State::Absent;
-        self.used -= self.sizes[at as usize];
+        self.hand = self.order.newer(victim);
+        self.order.remove(victim);
+        self.state[victim as usize] = State::Absent;
+        self.used -= self.sizes[victim as usize];
         Some(())
     }
 }
 
 impl Cache for Sieve<'_> {
-    fn ask(&mut self, object: u32) -> bool {
-        let (at, size) = (object as usize, self.sizes[object as usize]);
-        if self.state[at] != State::Absent {
-            self.state[at] = State::Visited;
+    fn access(&mut self, object: u32) -> bool {
+        let (index, size) = (object as usize, self.sizes[object as usize]);
+        if self.state[index] != State::Absent {
+            self.state[index] = State::Visited;
             return true;
         }
         if size > self.capacity {
@@ -52,12 +52,12 @@ impl Cache for Sieve<'_> {
         }
         while self.used + size > self.capacity && self.evict().is_some() {}
         self.order.push(0, object);
-        self.state[at] = State::Held;
+        self.state[index] = State::Cached;
         self.used += size;
         false
     }
 
-    fn holds(&self, object: u32) -> bool {
+    fn contains(&self, object: u32) -> bool {
         self.state[object as usize] != State::Absent
     }
 }

@@ -13,14 +13,14 @@ const PROTECTED: usize = 2;
 
 /// Segments of the cache.
 #[derive(Clone, Copy)]
-pub(super) struct Shape {
-    /// Percentage for new objects, which enter freely.
+pub(super) struct Segments {
+    /// Percentage for new objects, which are always admitted.
     window: u64,
     /// Percentage of the rest for objects that were requested again.
     protected: u64,
 }
 
-impl Shape {
+impl Segments {
     /// A single segment, as in moka.
     pub(super) const PLAIN: Self = Self { window: 0, protected: 0 };
     /// As in the paper and in Caffeine.
@@ -31,54 +31,54 @@ pub(super) struct TinyLfu<'a> {
     sizes: &'a [u64],
     capacity: u64,
     /// Capacity of each segment.
-    room: [u64; 3],
+    limits: [u64; 3],
     used: [u64; 3],
     order: Queues,
-    place: Vec<Option<u8>>,
+    location: Vec<Option<u8>>,
     frequency: Vec<u8>,
-    held: u64,
+    cached: u64,
     counted: u64,
 }
 
-/// Counts are halved after this many requests per stored object, as in the paper.
-const SAMPLE: u64 = 10;
+/// Counts are halved after this many requests per cached object, as in the paper.
+const SAMPLE_FACTOR: u64 = 10;
 
 impl<'a> TinyLfu<'a> {
-    pub(super) fn new(capacity: u64, sizes: &'a [u64], shape: Shape) -> Self {
-        let window = (capacity * shape.window).div_ceil(100);
+    pub(super) fn new(capacity: u64, sizes: &'a [u64], segments: Segments) -> Self {
+        let window = (capacity * segments.window).div_ceil(100);
         let main = capacity - window;
         Self {
             sizes,
             capacity,
-            room: [window, main, main * shape.protected / 100],
+            limits: [window, main, main * segments.protected / 100],
             used: [0; 3],
             order: Queues::new(sizes.len(), 3),
-            place: vec![None; sizes.len()],
+            location: vec![None; sizes.len()],
             frequency: vec![0; sizes.len()],
-            held: 0,
+            cached: 0,
             counted: 0,
         }
     }
 
-    fn enter(&mut self, part: usize, object: u32) {
-        self.order.push(part, object);
-        self.used[part] += self.sizes[object as usize];
-        self.place[object as usize] = u8::try_from(part).ok();
-        self.held += 1;
+    fn enqueue(&mut self, segment: usize, object: u32) {
+        self.order.push(segment, object);
+        self.used[segment] += self.sizes[object as usize];
+        self.location[object as usize] = u8::try_from(segment).ok();
+        self.cached += 1;
     }
 
-    fn leave(&mut self, object: u32) {
-        let Some(part) = self.place[object as usize].take() else { return };
+    fn dequeue(&mut self, object: u32) {
+        let Some(segment) = self.location[object as usize].take() else { return };
         self.order.remove(object);
-        self.used[usize::from(part)] -= self.sizes[object as usize];
-        self.held -= 1;
+        self.used[usize::from(segment)] -= self.sizes[object as usize];
+        self.cached -= 1;
     }
 
-    fn count(&mut self, object: u32) {
+    fn record_use(&mut self, object: u32) {
         let frequency = &mut self.frequency[object as usize];
         *frequency = (*frequency + 1).min(15);
         self.counted += 1;
-        if self.counted >= SAMPLE * self.held.max(10) {
+        if self.counted >= SAMPLE_FACTOR * self.cached.max(10) {
             self.frequency.iter_mut().for_each(|frequency| *frequency /= 2);
             self.counted = 0;
         }
@@ -87,34 +87,34 @@ impl<'a> TinyLfu<'a> {
     /// Moves a requested object from probation to the protected segment, which may push others
     /// back.
     fn promote(&mut self, object: u32) {
-        let part = if self.place[object as usize] == Some(0) { WINDOW } else { PROTECTED };
-        self.leave(object);
-        self.enter(part, object);
-        while self.used[PROTECTED] > self.room[PROTECTED] {
+        let segment = if self.location[object as usize] == Some(0) { WINDOW } else { PROTECTED };
+        self.dequeue(object);
+        self.enqueue(segment, object);
+        while self.used[PROTECTED] > self.limits[PROTECTED] {
             let Some(oldest) = self.order.oldest(PROTECTED) else { break };
-            self.leave(oldest);
-            self.enter(PROBATION, oldest);
+            self.dequeue(oldest);
+            self.enqueue(PROBATION, oldest);
         }
     }
 
     /// Admits a candidate if the objects that it would evict were requested less often.
     fn admit(&mut self, candidate: u32) {
         let size = self.sizes[candidate as usize];
-        if size > self.room[PROBATION] {
+        if size > self.limits[PROBATION] {
             return;
         }
-        let held = self.used[PROBATION] + self.used[PROTECTED];
-        let needed = (held + size).saturating_sub(self.room[PROBATION]);
+        let main_used = self.used[PROBATION] + self.used[PROTECTED];
+        let needed = (main_used + size).saturating_sub(self.limits[PROBATION]);
         let (mut freed, mut frequency, mut victims) = (0, 0, 0);
-        let mut part = PROBATION;
-        let mut next = self.order.oldest(part);
+        let mut segment = PROBATION;
+        let mut next = self.order.oldest(segment);
         while freed < needed {
             let Some(victim) = next else {
-                if part == PROTECTED {
+                if segment == PROTECTED {
                     break;
                 }
-                part = PROTECTED;
-                next = self.order.oldest(part);
+                segment = PROTECTED;
+                next = self.order.oldest(segment);
                 continue;
             };
             frequency += u32::from(self.frequency[victim as usize]);
@@ -127,32 +127,32 @@ impl<'a> TinyLfu<'a> {
         }
         for _ in 0..victims {
             let oldest = self.order.oldest(PROBATION).or_else(|| self.order.oldest(PROTECTED));
-            oldest.into_iter().for_each(|victim| self.leave(victim));
+            oldest.into_iter().for_each(|victim| self.dequeue(victim));
         }
-        self.enter(PROBATION, candidate);
+        self.enqueue(PROBATION, candidate);
     }
 }
 
 impl Cache for TinyLfu<'_> {
-    fn ask(&mut self, object: u32) -> bool {
-        self.count(object);
-        if self.place[object as usize].is_some() {
+    fn access(&mut self, object: u32) -> bool {
+        self.record_use(object);
+        if self.location[object as usize].is_some() {
             self.promote(object);
             return true;
         }
         if self.sizes[object as usize] > self.capacity {
             return false;
         }
-        self.enter(WINDOW, object);
-        while self.used[WINDOW] > self.room[WINDOW] {
+        self.enqueue(WINDOW, object);
+        while self.used[WINDOW] > self.limits[WINDOW] {
             let Some(candidate) = self.order.oldest(WINDOW) else { break };
-            self.leave(candidate);
+            self.dequeue(candidate);
             self.admit(candidate);
         }
         false
     }
 
-    fn holds(&self, object: u32) -> bool {
-        self.place[object as usize].is_some()
+    fn contains(&self, object: u32) -> bool {
+        self.location[object as usize].is_some()
     }
 }

@@ -1,51 +1,51 @@
 //! A report as an HTML page: hit ratio and load over time, latency, and the measured point on the
 //! predicted curve.
 
-use crate::page::plot::{Colour, Curve, Plot, Unit, plots};
-use crate::page::scale::{Scale, number};
-use crate::page::{document, paragraphs, section, table};
-use crate::plan::outlook;
-use crate::plan::page::{DASHED, hit_ratio};
-use crate::report::{Distribution, Report};
-use crate::table::{headline, outcomes, remarks, rows};
+use crate::page::plot::{Colour, Curve, Plot, AxisFormat, render_plots};
+use crate::page::scale::{Scale, format_number};
+use crate::page::{render_document, render_paragraphs, render_section, render_table};
+use crate::plan::results;
+use crate::plan::page::{BOUND_LEGEND, plot_hit_ratio};
+use crate::report::{LatencyDistribution, Report};
+use crate::table::{headline, latency_rows, list_remarks, region_rows};
 use crate::timeline::Step;
 
 /// Columns of the table with requests; the others are latencies.
-const REQUESTS: usize = 9;
+const REQUEST_COLUMNS: usize = 9;
 
 /// Writes the page.
-pub fn page(report: &Report) -> String {
-    let all = rows(report);
+pub fn render_page(report: &Report) -> String {
+    let all = region_rows(report);
     let requests: Vec<Vec<String>> =
-        all.iter().map(|row| row.iter().take(REQUESTS).cloned().collect()).collect();
+        all.iter().map(|row| row.iter().take(REQUEST_COLUMNS).cloned().collect()).collect();
     let latency: Vec<Vec<String>> = all
         .iter()
-        .map(|row| row.iter().take(1).chain(row.iter().skip(REQUESTS)).cloned().collect())
+        .map(|row| row.iter().take(1).chain(row.iter().skip(REQUEST_COLUMNS)).cloned().collect())
         .collect();
     let body = [
-        paragraphs(&headline(report)),
-        section("Requests", &table(1, &requests)),
-        plots(&all_plots(report)),
-        paragraphs(&report.predicted.iter().map(|_| DASHED.to_owned()).collect::<Vec<_>>()),
-        section("Latency", &(table(1, &latency) + &table(1, &outcomes(report)))),
-        section("Remarks", &paragraphs(&remarks(report))),
+        render_paragraphs(&headline(report)),
+        render_section("Requests", &render_table(1, &requests)),
+        render_plots(&build_plots(report)),
+        render_paragraphs(&report.predicted.iter().map(|_| BOUND_LEGEND.to_owned()).collect::<Vec<_>>()),
+        render_section("Latency", &(render_table(1, &latency) + &render_table(1, &latency_rows(report)))),
+        render_section("Remarks", &render_paragraphs(&list_remarks(report))),
     ];
-    document("meridian load", &body.concat())
+    render_document("meridian load", &body.concat())
 }
 
-fn all_plots(report: &Report) -> Vec<Plot<'static>> {
+fn build_plots(report: &Report) -> Vec<Plot<'static>> {
     let mut all = Vec::new();
     if report.timeline.len() > 1 {
-        all.extend(over_time(&report.timeline));
+        all.extend(plot_timeline(&report.timeline));
     }
     if !report.latency.is_empty() {
-        all.push(latencies(&report.latency));
+        all.push(plot_latencies(&report.latency));
     }
     if let Some(predicted) = &report.predicted {
         let is_sized = predicted.ratios.byte_hit_ratio.is_some();
-        let unit = if is_sized { outlook::Unit::Bytes } else { outlook::Unit::Objects };
+        let unit = if is_sized { results::Unit::Bytes } else { results::Unit::Objects };
         let title = "Hit ratio by the memory of each cache, predicted";
-        let mut plot = hit_ratio(unit, &predicted.outlook, predicted.policy.name(), title);
+        let mut plot = plot_hit_ratio(unit, &predicted.outlook, predicted.policy.name(), title);
         if let (Some(memory), Some(ratio)) = (predicted.memory, report.total.hit_ratio) {
             plot.dot = Some(((memory as f64, ratio * 100.0), "measured".to_owned()));
         }
@@ -54,15 +54,15 @@ fn all_plots(report: &Report) -> Vec<Plot<'static>> {
     all
 }
 
-fn plot(title: &str, lines: Vec<Curve>, across: (Scale, Unit), up: (Scale, Unit)) -> Plot<'_> {
-    Plot { title, lines, across, up, marks: Vec::new(), dot: None }
+fn new_plot(title: &str, lines: Vec<Curve>, x_axis: (Scale, AxisFormat), y_axis: (Scale, AxisFormat)) -> Plot<'_> {
+    Plot { title, lines, x_axis, y_axis, marks: Vec::new(), dot: None }
 }
 
-fn percent(value: f64) -> String {
-    format!("{} %", number(value))
+fn format_percent(value: f64) -> String {
+    format!("{} %", format_number(value))
 }
 
-fn over_time(steps: &[Step]) -> [Plot<'static>; 3] {
+fn plot_timeline(steps: &[Step]) -> [Plot<'static>; 3] {
     let line = |colour, name: &str, value: &dyn Fn(&Step) -> Option<f64>| Curve {
         colour,
         name: name.to_owned(),
@@ -70,7 +70,7 @@ fn over_time(steps: &[Step]) -> [Plot<'static>; 3] {
         is_limit: false,
     };
     let end = steps.last().map_or(1.0, |step| step.seconds);
-    let across = (Scale::Even(end), (|at| format!("{} s", number(at))) as Unit);
+    let x_axis = (Scale::Linear(end), (|seconds| format!("{} s", format_number(seconds))) as AxisFormat);
     let percent_of = |ratio: Option<f64>| ratio.map(|ratio| ratio * 100.0);
     let ratios = vec![
         line(Colour::ATTEMPTS, "claimed", &|step| percent_of(step.claimed_hit_ratio)),
@@ -92,11 +92,11 @@ fn over_time(steps: &[Step]) -> [Plot<'static>; 3] {
         line(Colour::REQUESTS, "p50", &|step| step.p50_seconds.map(|time| time * 1e3)),
         line(Colour::ERRORS, "p99", &|step| step.p99_seconds.map(|time| time * 1e3)),
     ];
-    let (top, scale) = (Scale::even(values(&rates)), Scale::powers(values(&times)));
+    let (top, scale) = (Scale::linear(values(&rates)), Scale::log10(values(&times)));
     [
-        plot("Hit ratio", ratios, across, (Scale::Even(100.0), percent)),
-        plot("Requests per second", rates, across, (top, number)),
-        plot("Latency in milliseconds", times, across, (scale, number)),
+        new_plot("Hit ratio", ratios, x_axis, (Scale::Linear(100.0), format_percent)),
+        new_plot("Requests per second", rates, x_axis, (top, format_number)),
+        new_plot("Latency in milliseconds", times, x_axis, (scale, format_number)),
     ]
 }
 
@@ -106,16 +106,16 @@ fn values(lines: &[Curve]) -> impl Iterator<Item = f64> {
 }
 
 /// The tail matters most to users, so it gets most of the axis: 99 % is at 2, 99.9 % at 3.
-fn latencies(all: &[Distribution]) -> Plot<'static> {
+fn plot_latencies(distributions: &[LatencyDistribution]) -> Plot<'static> {
     const END: f64 = 4.0;
-    let line = |(of, colour): (&Distribution, Colour)| {
+    let line = |(distribution, colour): (&LatencyDistribution, Colour)| {
         let nines = |share: f64| -(1.0 - share).max(10_f64.powf(-END)).log10();
-        let points = of.curve.iter().map(|(share, time)| (nines(*share), Some(time * 1e3)));
-        Curve { colour, name: of.outcome.clone(), points: points.collect(), is_limit: false }
+        let points = distribution.curve.iter().map(|(share, time)| (nines(*share), Some(time * 1e3)));
+        Curve { colour, name: distribution.outcome.clone(), points: points.collect(), is_limit: false }
     };
-    let lines: Vec<Curve> = all.iter().zip(Colour::SEVERAL).map(line).collect();
-    let scale = Scale::powers(values(&lines));
-    let share: Unit = |nines| percent(100.0 - 100.0 * 10_f64.powf(-nines));
+    let lines: Vec<Curve> = distributions.iter().zip(Colour::PALETTE).map(line).collect();
+    let scale = Scale::log10(values(&lines));
+    let share: AxisFormat = |nines| format_percent(100.0 - 100.0 * 10_f64.powf(-nines));
     let title = "Latency percentiles in milliseconds";
-    plot(title, lines, (Scale::Even(END), share), (scale, number))
+    new_plot(title, lines, (Scale::Linear(END), share), (scale, format_number))
 }

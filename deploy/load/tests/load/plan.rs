@@ -5,10 +5,10 @@
 
 use std::path::PathBuf;
 
-use meridian_load::plan::outlook::{Plan, Ratios};
-use meridian_load::plan::{KEPT, Memory, Options, plan};
+use meridian_load::plan::results::{Plan, HitRatios};
+use meridian_load::plan::{MAX_REQUESTS, MemorySize, Options, plan_capacity};
 use meridian_load::policies::Policy;
-use meridian_load::spread::Shares;
+use meridian_load::region_shares::RegionShares;
 
 fn trace(name: &str) -> Option<PathBuf> {
     let folder = std::env::var_os("MERIDIAN_TRACES").map(PathBuf::from);
@@ -22,14 +22,14 @@ fn options(trace: PathBuf, policies: &[Policy], memory: &[u64]) -> Options {
     Options {
         traces: vec![trace],
         policies: policies.to_vec(),
-        memory: memory.iter().copied().map(Memory::Amount).collect(),
+        memory: memory.iter().copied().map(MemorySize::Amount).collect(),
         goal: 0.5,
-        shares: Shares::default(),
+        shares: RegionShares::default(),
         shield: None,
         disk: Vec::new(),
         size: None,
         overhead: 0,
-        kept: KEPT,
+        max_requests: MAX_REQUESTS,
         ttl: None,
         site: None,
     }
@@ -39,7 +39,7 @@ fn options(trace: PathBuf, policies: &[Policy], memory: &[u64]) -> Options {
 fn missed(plan: &Plan, policy: &str, memory: u64) -> (f64, f64) {
     let curve = plan.total.curves.iter().find(|curve| curve.policy == policy).unwrap();
     let point = curve.points.iter().find(|point| point.memory == memory).unwrap();
-    let Ratios { hit_ratio, byte_hit_ratio } = point.ratios;
+    let HitRatios { hit_ratio, byte_hit_ratio } = point.ratios;
     (1.0 - hit_ratio, 1.0 - byte_hit_ratio.unwrap_or(hit_ratio))
 }
 
@@ -90,7 +90,7 @@ const NEAR: f64 = 0.0005;
 fn lru_sieve_and_the_bound_match_the_reference() {
     for (name, memory, lru, sieve, bound) in SIZED {
         let Some(file) = trace(name) else { return };
-        let plan = plan(&options(file, &[Policy::Lru, Policy::Sieve], &[memory])).unwrap();
+        let plan = plan_capacity(&options(file, &[Policy::Lru, Policy::Sieve], &[memory])).unwrap();
         for (policy, want) in [("lru", lru), ("sieve", sieve), ("bound", bound)] {
             let found = missed(&plan, policy, memory);
             let off = (found.0 - want.0).abs().max((found.1 - want.1).abs());
@@ -111,7 +111,7 @@ const BY_SIZE: [(&str, u64, (f64, f64)); 4] = [
 fn gdsf_rejects_objects_with_low_scores() {
     for (name, memory, want) in BY_SIZE {
         let Some(file) = trace(name) else { return };
-        let plan = plan(&options(file, &[Policy::Gdsf], &[memory])).unwrap();
+        let plan = plan_capacity(&options(file, &[Policy::Gdsf], &[memory])).unwrap();
         let found = missed(&plan, "gdsf", memory);
         let off = (found.0 - want.0).abs().max((found.1 - want.1).abs());
         assert!(off < NEAR, "{name}, {memory}: {found:?}, not {want:?}");
@@ -129,7 +129,7 @@ const UNSIZED: [(u64, [f64; 5]); 3] = [
 fn predictions_match_for_objects_of_equal_size() {
     let Some(file) = trace("web12.csv") else { return };
     let policies = [Policy::Lru, Policy::Sieve, Policy::S3Fifo, Policy::WTinyLfu];
-    let plan = plan(&options(file, &policies, &UNSIZED.map(|(memory, _)| memory))).unwrap();
+    let plan = plan_capacity(&options(file, &policies, &UNSIZED.map(|(memory, _)| memory))).unwrap();
     // Papers and programs interpret the last two policies differently.
     let near =
         [("lru", NEAR), ("sieve", NEAR), ("s3-fifo", 0.01), ("w-tiny-lfu", 0.03), ("bound", NEAR)];
@@ -146,8 +146,8 @@ fn samples_are_close_to_the_whole_trace() {
     let Some(file) = trace("web12.csv") else { return };
     let memory = [688, 1_376, 3_439];
     let whole = options(file, &[Policy::Lru, Policy::S3Fifo], &memory);
-    let part = Options { kept: 30_000, ..whole.clone() };
-    let (whole, part) = (plan(&whole).unwrap(), plan(&part).unwrap());
+    let part = Options { max_requests: 30_000, ..whole.clone() };
+    let (whole, part) = (plan_capacity(&whole).unwrap(), plan_capacity(&part).unwrap());
     assert!(part.sampled.unwrap() <= 0.5 && whole.sampled.is_none());
     for policy in ["lru", "s3-fifo", "bound"] {
         for memory in memory {

@@ -8,9 +8,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use meridian_load::catalogue::list_origin;
-use meridian_load::options::{Counts, Pace, Stores, Workload};
+use meridian_load::options::{OriginStatsUrl, Pacing, CacheSettings, Workload};
 use meridian_load::policies::Policy;
-use meridian_load::progress::{Progress, Silent};
+use meridian_load::progress::{Progress, NoProgress};
 use meridian_load::report::CountedBy;
 use meridian_load::run::run;
 use meridian_load::table::render;
@@ -36,7 +36,7 @@ async fn measured_values_equal_those_of_the_servers() {
         .collect();
     let workload = trace(&folder, &format!("region,key,size\n{rows}"));
     let mut options = options(vec![region("fra", &[&fra]), region("iad", &[&iad])], workload);
-    options.origins = vec![Counts::of_origin(origin.url())];
+    options.origins = vec![OriginStatsUrl::for_origin(origin.url())];
 
     let report = finish(options).await;
 
@@ -121,7 +121,7 @@ async fn counts_errors_by_kind() {
     // Separately, because a timeout that must fire could also hit the requests above.
     options.workload = trace(&folder, "key,size\n/silent,\n");
     options.timeout = Duration::from_millis(100);
-    let total = run(options, &Silent, CancellationToken::new()).await.unwrap().total;
+    let total = run(options, &NoProgress, CancellationToken::new()).await.unwrap().total;
     assert_eq!((total.requests, total.failed(), total.errors.get("timeout")), (1, 1, Some(&1)));
     assert!(total.latency_seconds.is_none(), "failed requests have no latency");
 }
@@ -133,7 +133,7 @@ async fn errors_are_not_hits() {
     let folder = tempfile::tempdir().unwrap();
     let rows = format!("key\n1\n1\n2\n2\n{}", "/status/502\n".repeat(6));
     let mut options = options(vec![region("fra", &[&fra])], trace(&folder, &rows));
-    options.origins = vec![Counts::of_origin(origin.url())];
+    options.origins = vec![OriginStatsUrl::for_origin(origin.url())];
 
     let report = finish(options).await;
 
@@ -165,8 +165,8 @@ async fn reset_counters_give_no_measured_ratio() {
         (0..250).map(|at| format!("{},{}\n", at as f64 / 100.0, at.min(100))).collect();
     let mut options =
         options(vec![region("fra", &[&fra])], trace(&folder, &format!("t,key\n{rows}")));
-    options.origins = vec![Counts::of_origin(origin.url())];
-    options.pace = Pace::Trace { speed: 1.0 };
+    options.origins = vec![OriginStatsUrl::for_origin(origin.url())];
+    options.pacing = Pacing::Trace { speed: 1.0 };
     let restart = RestartAt150(&fra, AtomicBool::new(false));
 
     let report = run(options, &restart, CancellationToken::new()).await.unwrap();
@@ -185,8 +185,8 @@ async fn unknown_sizes_come_from_answers() {
     let folder = tempfile::tempdir().unwrap();
     let rows = format!("key\n{}", "5\n7\n".repeat(10));
     let mut options = options(vec![region("fra", &[&fra])], trace(&folder, &rows));
-    options.stores =
-        Some(Stores { policy: Policy::Lru, memory: Some(10), overhead: 0, disk: None });
+    options.caches =
+        Some(CacheSettings { policy: Policy::Lru, memory: Some(10), overhead: 0, disk: None });
     let predicted = finish(options).await.predicted.unwrap();
     assert_eq!(
         (predicted.memory, predicted.ratios.hit_ratio),
@@ -269,7 +269,7 @@ async fn impossible_runs_fail_at_once() {
     drop(gone);
     let both = options(vec![region("fra", &[&fra]), nobody], numbered(5, "10B"));
     let mut no_origin = options(vec![region("fra", &[&fra])], numbered(5, "10B"));
-    no_origin.origins = vec![Counts::of_origin(both.regions[1].edges[0].url.clone())];
+    no_origin.origins = vec![OriginStatsUrl::for_origin(both.regions[1].edges[0].url.clone())];
     let mut twice = both.clone();
     twice.regions[1] = twice.regions[0].clone();
     let none = options(Vec::new(), numbered(5, "10B"));
@@ -283,7 +283,7 @@ async fn impossible_runs_fail_at_once() {
         (no_file, "cannot read /none"),
     ];
     for (options, want) in rows {
-        let error = run(options, &Silent, CancellationToken::new()).await.unwrap_err().to_string();
+        let error = run(options, &NoProgress, CancellationToken::new()).await.unwrap_err().to_string();
         assert!(error.starts_with(want), "{error}");
     }
     assert_eq!(fra.asked(), 0);

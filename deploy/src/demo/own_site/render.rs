@@ -9,7 +9,7 @@ use std::iter::once;
 
 use meridian_config::units::HumanDuration;
 use meridian_control_wire::outage::Fix;
-use meridian_load::page::{document, paragraphs, section, table, text};
+use meridian_load::page::{render_document, render_paragraphs, render_section, render_table, escape_html};
 
 use crate::demo::own_site::report::{Kind, Report, Row};
 use crate::table::Table;
@@ -46,10 +46,10 @@ fn format_table(cells: &[Vec<String>]) -> Option<String> {
 pub(super) fn format_page(report: &Report) -> String {
     let class = if report.urls.iter().any(Row::is_lost) { "failed" } else { "ok" };
     let mut summary = summarize_outcome(report);
-    let headline = text(&summary.remove(0));
-    let mut body = format!("<p class=\"{class}\">{headline}</p>\n{}", paragraphs(&summary));
-    body.extend(suggest_rule(report).map(|rule| format!("<pre>{}</pre>\n", text(&rule))));
-    body.push_str(&table(1, &count_served(report)));
+    let headline = escape_html(&summary.remove(0));
+    let mut body = format!("<p class=\"{class}\">{headline}</p>\n{}", render_paragraphs(&summary));
+    body.extend(suggest_rule(report).map(|rule| format!("<pre>{}</pre>\n", escape_html(&rule))));
+    body.push_str(&render_table(1, &count_served(report)));
     let tables = [
         ("Why URLs fail", list_causes(report)),
         ("Pages that lose styles or scripts", list_degraded_pages(report)),
@@ -58,9 +58,9 @@ pub(super) fn format_page(report: &Report) -> String {
         ("URLs that failed before the outage", list_urls(report, |row| row.kind == Kind::Broken)),
     ];
     for (title, cells) in tables.iter().filter(|(_, cells)| cells.len() > 1) {
-        body.push_str(&section(
+        body.push_str(&render_section(
             title,
-            &format!("<div class=\"urls\">{}</div>", table(usize::MAX, cells)),
+            &format!("<div class=\"urls\">{}</div>", render_table(usize::MAX, cells)),
         ));
     }
     let method = format!(
@@ -69,8 +69,8 @@ pub(super) fn format_page(report: &Report) -> String {
          steps at a second edge with last_resort = \"{}\". Other hosts, and URLs that scripts compute, were not requested.",
         report.after, report.last_resort
     );
-    body.push_str(&section("What was done", &(paragraphs(&[method]) + &paragraphs(&report.notes))));
-    document(&format!("If {} goes down", report.site), &body)
+    body.push_str(&render_section("What was done", &(render_paragraphs(&[method]) + &render_paragraphs(&report.notes))));
+    render_document(&format!("If {} goes down", report.site), &body)
 }
 
 /// Returns at least one sentence.

@@ -2,12 +2,12 @@
 
 use proptest::prelude::*;
 
-use super::{Colour, Curve, EDGE, Frame, LEAD, Plot, plots};
-use crate::page::layout::{Label, NARROWEST};
+use super::{Colour, Curve, RIGHT_MARGIN, PlotLayout, LEADER_LENGTH, Plot, render_plots};
+use crate::page::layout::{Label, MIN_WIDTH};
 use crate::page::scale::Scale;
 
 /// Widths of columns: phones, paper, and wide windows.
-const WIDTHS: [f64; 5] = [NARROWEST, 358.0, 420.0, 688.0, 1_100.0];
+const WIDTHS: [f64; 5] = [MIN_WIDTH, 358.0, 420.0, 688.0, 1_100.0];
 
 fn line(name: &str, points: &[f64]) -> Curve {
     let points = (0_u8..).map(f64::from).zip(points.iter().copied().map(Some)).collect();
@@ -15,32 +15,32 @@ fn line(name: &str, points: &[f64]) -> Curve {
 }
 
 fn plot(lines: Vec<Curve>, marks: Vec<(f64, String)>, scale: Scale) -> Plot<'static> {
-    let across = (Scale::Even(60.0), (|at| format!("{at} s")) as super::Unit);
+    let x_axis = (Scale::Linear(60.0), (|at| format!("{at} s")) as super::AxisFormat);
     Plot {
         title: "a plot",
         lines,
-        across,
-        up: (scale, |value| value.to_string()),
+        x_axis,
+        y_axis: (scale, |value| value.to_string()),
         marks,
         dot: None,
     }
 }
 
-fn texts(frame: &Frame) -> Vec<&Label> {
+fn texts(frame: &PlotLayout) -> Vec<&Label> {
     let names = frame.names.iter().map(|(.., name)| name);
-    frame.numbers.iter().chain(&frame.marks).chain(names).chain(&frame.dot).collect()
+    frame.ticks.iter().chain(&frame.marks).chain(names).chain(&frame.dot).collect()
 }
 
 /// The texts that overlap others or leave the plot, in a column of some width.
-fn lost(frame: &Frame, texts: &[&Label]) -> Vec<String> {
+fn lost(frame: &PlotLayout, texts: &[&Label]) -> Vec<String> {
     let mut lost = Vec::new();
     for width in WIDTHS {
         let inner = width - frame.margins.0 - frame.margins.1;
         for (at, label) in texts.iter().enumerate() {
-            if !label.is_within(inner, frame.margins, frame.base + super::BELOW) {
+            if !label.is_within(inner, frame.margins, frame.base + super::BOTTOM_MARGIN) {
                 lost.push(format!("{} leaves a plot of {width} px", label.text));
             }
-            let others = texts.iter().skip(at + 1).filter(|other| label.meets(other, inner));
+            let others = texts.iter().skip(at + 1).filter(|other| label.overlaps(other, inner));
             lost.extend(others.map(|other| format!("{} is on {}", label.text, other.text)));
         }
     }
@@ -51,7 +51,7 @@ fn lost(frame: &Frame, texts: &[&Label]) -> Vec<String> {
 fn names_of_similar_lines_are_apart() {
     let ends = [94.1, 94.2, 94.2, 94.3, 94.3, 94.3, 94.4, 94.4, 94.4];
     let lines = ends.map(|end| line("w-tiny-lfu", &[10.0, end])).to_vec();
-    let frame = plot(lines, Vec::new(), Scale::Even(100.0)).frame();
+    let frame = plot(lines, Vec::new(), Scale::Linear(100.0)).compute_layout();
     assert_eq!(lost(&frame, &texts(&frame)), Vec::<String>::new());
 
     // Names right at the ends of their lines would overlap, and this is noticed.
@@ -63,7 +63,7 @@ fn names_of_similar_lines_are_apart() {
 #[test]
 fn a_late_mark_stays_within_the_plot() {
     let marks = vec![(55.0, "recovered".to_owned()), (59.0, "after".to_owned())];
-    let frame = plot(vec![line("", &[1.0])], marks, Scale::Even(1.0)).frame();
+    let frame = plot(vec![line("", &[1.0])], marks, Scale::Linear(1.0)).compute_layout();
     assert_eq!(lost(&frame, &texts(&frame)), Vec::<String>::new());
 
     let beyond = frame.marks.iter().map(|mark| Label { share: 0.99, shift: 3.0, ..mark.clone() });
@@ -74,9 +74,9 @@ fn a_late_mark_stays_within_the_plot() {
 
 #[test]
 fn a_point_beyond_the_axis_stays_within_the_plot() {
-    let mut plot = plot(Vec::new(), Vec::new(), Scale::Even(1.0));
+    let mut plot = plot(Vec::new(), Vec::new(), Scale::Linear(1.0));
     plot.dot = Some(((600.0, 0.5), "measured".to_owned()));
-    let frame = plot.frame();
+    let frame = plot.compute_layout();
     assert_eq!(lost(&frame, &texts(&frame)), Vec::<String>::new());
 }
 
@@ -84,17 +84,17 @@ fn a_point_beyond_the_axis_stays_within_the_plot() {
 fn lines_are_interrupted_where_values_are_missing() {
     let mut gap = line("", &[0.0, 1.0, 0.0, 2.0]);
     gap.points[1].1 = None;
-    let page = plots(&[plot(vec![gap], Vec::new(), Scale::Even(2.0))]);
-    let base = 14.0 + super::BODY;
+    let page = render_plots(&[plot(vec![gap], Vec::new(), Scale::Linear(2.0))]);
+    let base = 14.0 + super::MIN_HEIGHT;
     assert!(page.contains(&format!("points=\"0.0,{base:.1} 0.0,{base:.1}\"")), "{page}");
     assert!(page.contains(&format!("points=\"33.3,{base:.1} 50.0,14.0\"")), "{page}");
 }
 
 fn scales() -> impl Strategy<Value = Scale> {
     prop_oneof![
-        (0.5..1e6).prop_map(Scale::Even),
-        (-3..1, 1..6).prop_map(|(from, to)| Scale::Powers(from, to)),
-        (0.0..8.0, 8.0..20.0).prop_map(|(from, to)| Scale::Quadruples(from, to)),
+        (0.5..1e6).prop_map(Scale::Linear),
+        (-3..1, 1..6).prop_map(|(from, to)| Scale::Log10(from, to)),
+        (0.0..8.0, 8.0..20.0).prop_map(|(from, to)| Scale::Log4(from, to)),
     ]
 }
 
@@ -110,10 +110,10 @@ proptest! {
         marks.sort_by(|(a, _), (b, _)| a.total_cmp(b));
         let lines = lines.iter().map(|(name, end)| line(name, &[0.0, *end])).collect();
         let mut plot = plot(lines, marks, up);
-        plot.across.0 = across;
+        plot.x_axis.0 = across;
         plot.dot = dot.map(|at| (at, "measured".to_owned()));
-        let frame = plot.frame();
-        prop_assert!(frame.margins.1 >= EDGE.min(LEAD));
+        let frame = plot.compute_layout();
+        prop_assert!(frame.margins.1 >= RIGHT_MARGIN.min(LEADER_LENGTH));
         prop_assert_eq!(lost(&frame, &texts(&frame)), Vec::<String>::new());
     }
 }

@@ -4,11 +4,11 @@ use std::num::{NonZeroU32, NonZeroU64};
 use std::time::Duration;
 
 use meridian_load::compare::{self, compare};
-use meridian_load::mix::Mix;
-use meridian_load::options::{Counts, Pace, Protocol, Stores};
+use meridian_load::mix::RequestMix;
+use meridian_load::options::{OriginStatsUrl, Pacing, Protocol, CacheSettings};
 use meridian_load::policies::Policy;
-use meridian_load::predict::{Cause, Part};
-use meridian_load::report::page::page;
+use meridian_load::predict::{Cause, CauseCount};
+use meridian_load::report::page::render_page;
 
 use crate::run::server::Server;
 use crate::run::setting::{filter_notes, finish, numbered, options, region, trace};
@@ -18,7 +18,7 @@ async fn open_loops_keep_their_schedule() {
     let fra = Server::sized("fra-1", 10).await;
     let mut options = options(vec![region("fra", &[&fra])], numbered(50, "10B"));
     options.requests = NonZeroU64::new(300);
-    options.pace = Pace::Rate { per_second: 1_000.0, day: None };
+    options.pacing = Pacing::Rate { per_second: 1_000.0, day: None };
 
     let report = finish(options).await;
 
@@ -36,7 +36,7 @@ async fn latency_counts_from_when_a_request_was_due() {
     let mut options = options(vec![region("fra", &[&fra])], workload);
     options.connections = NonZeroU32::MIN;
     let closed = finish(options.clone()).await;
-    options.pace = Pace::Trace { speed: 1.0 };
+    options.pacing = Pacing::Trace { speed: 1.0 };
 
     let report = finish(options).await;
 
@@ -60,9 +60,9 @@ async fn warm_up_is_not_measured() {
     let rows: String = (0..100).map(|at| format!("{},{}\n", at % 20, at % 20 + 1)).collect();
     let mut options =
         options(vec![region("fra", &[&fra])], trace(&folder, &format!("key,size\n{rows}")));
-    options.origins = vec![Counts::of_origin(origin.url())];
+    options.origins = vec![OriginStatsUrl::for_origin(origin.url())];
     options.warm_up = 20;
-    options.stores = Some(Stores { policy: Policy::Lru, memory: None, overhead: 0, disk: None });
+    options.caches = Some(CacheSettings { policy: Policy::Lru, memory: None, overhead: 0, disk: None });
 
     let report = finish(options).await;
 
@@ -116,16 +116,16 @@ async fn other_caches_are_measured_by_their_origin() {
         options(vec![region("target", &[&cache])], trace(&folder, &format!("key,size\n{rows}")));
     options.regions[0].edges[0].name = "target-1".parse().unwrap();
     options.regions[0].edges[0].admin = None;
-    options.is_foreign = true;
-    options.stores = Some(Stores { policy: Policy::Lru, memory: None, overhead: 0, disk: None });
-    options.origins = vec![Counts::of_origin(origin.url())];
+    options.is_third_party = true;
+    options.caches = Some(CacheSettings { policy: Policy::Lru, memory: None, overhead: 0, disk: None });
+    options.origins = vec![OriginStatsUrl::for_origin(origin.url())];
 
     let report = finish(options).await;
 
     assert_eq!((report.total.hit_ratio, report.total.origin_requests), (Some(0.75), Some(25)));
     assert_eq!(report.regions[0].figures.hit_ratio, Some(0.75));
     assert_eq!(report.predicted.unwrap().ratios.hit_ratio, 0.75);
-    assert_eq!(report.causes, [Part { cause: Cause::First, requests: 25 }]);
+    assert_eq!(report.causes, [CauseCount { cause: Cause::First, requests: 25 }]);
     assert!(filter_notes(&report.notes).is_empty(), "{:?}", report.notes);
 }
 
@@ -139,7 +139,7 @@ async fn missing_objects_count_as_served() {
         alpha: "0.9".parse().unwrap(),
     };
     options.requests = NonZeroU64::new(1_000);
-    options.mix = Mix { missing: 0.3, ..Mix::default() };
+    options.mix = RequestMix { missing: 0.3, ..RequestMix::default() };
 
     let report = finish(options).await;
 
@@ -158,13 +158,13 @@ async fn reports_can_be_shown_and_compared() {
     let workload = trace(&folder, "key,size\n1,2\n1,2\n2,3\n");
     let mut options = options(vec![region("fra", &[&fra])], workload);
     options.connections = NonZeroU32::MIN;
-    options.stores =
-        Some(Stores { policy: Policy::Lru, memory: Some(100), overhead: 0, disk: None });
+    options.caches =
+        Some(CacheSettings { policy: Policy::Lru, memory: Some(100), overhead: 0, disk: None });
     let before = finish(options.clone()).await;
     options.seed = 2;
     let after = finish(options).await;
 
-    let page = page(&before);
+    let page = render_page(&before);
     assert!(page.contains(">measured</text>") && page.contains("<polyline"), "{page}");
     for outside in ["<script", "<link", "src=", "@import", "url("] {
         assert!(!page.contains(outside), "{outside} in {page}");

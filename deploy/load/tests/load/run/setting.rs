@@ -4,14 +4,14 @@ use std::num::{NonZeroU32, NonZeroU64};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use meridian_load::mix::Mix;
+use meridian_load::mix::RequestMix;
 use meridian_load::options::{
-    EdgeTarget, Objects, Options, Pace, Protocol, RegionTarget, Workload,
+    EdgeTarget, Objects, Options, Pacing, Protocol, RegionTarget, Workload,
 };
-use meridian_load::progress::Silent;
+use meridian_load::progress::NoProgress;
 use meridian_load::report::Report;
 use meridian_load::run::run;
-use meridian_load::spread::Shares;
+use meridian_load::region_shares::RegionShares;
 use meridian_load::table::render;
 use tokio_util::sync::CancellationToken;
 
@@ -33,17 +33,17 @@ pub(crate) fn options(regions: Vec<RegionTarget>, workload: Workload) -> Options
     Options {
         regions,
         origins: Vec::new(),
-        is_foreign: false,
-        stores: None,
+        is_third_party: false,
+        caches: None,
         host: None,
         workload,
-        mix: Mix::default(),
+        mix: RequestMix::default(),
         requests: None,
         warm_up: 0,
-        pace: Pace::Closed { think: Duration::ZERO },
+        pacing: Pacing::ClosedLoop { think_time: Duration::ZERO },
         protocol: Protocol::Http1,
         connections: NonZeroU32::new(4).unwrap(),
-        shares: Shares::default(),
+        shares: RegionShares::default(),
         seed: 1,
         timeout: Duration::from_secs(10),
     }
@@ -62,7 +62,7 @@ pub(crate) fn numbered(count: u64, sizes: &str) -> Workload {
 }
 
 pub(crate) async fn finish(options: Options) -> Report {
-    let report = run(options, &Silent, CancellationToken::new()).await.unwrap();
+    let report = run(options, &NoProgress, CancellationToken::new()).await.unwrap();
     let json = serde_json::to_string(&report).unwrap();
     let read: Report = serde_json::from_str(&json).unwrap();
     assert_eq!(render(&read), render(&report), "{json}");

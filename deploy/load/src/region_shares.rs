@@ -9,9 +9,9 @@ use meridian_config::units::Region;
 /// Shares by region, written `fra=2,iad=1` (any scale); regions that are not named get nothing.
 /// Empty: all regions get the same.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct Shares(Vec<(Region, f64)>);
+pub struct RegionShares(Vec<(Region, f64)>);
 
-impl FromStr for Shares {
+impl FromStr for RegionShares {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
@@ -37,16 +37,16 @@ impl FromStr for Shares {
     }
 }
 
-impl fmt::Display for Shares {
+impl fmt::Display for RegionShares {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (at, (region, share)) in self.0.iter().enumerate() {
-            write!(f, "{}{region}={share}", if at == 0 { "" } else { "," })?;
+        for (index, (region, share)) in self.0.iter().enumerate() {
+            write!(f, "{}{region}={share}", if index == 0 { "" } else { "," })?;
         }
         Ok(())
     }
 }
 
-impl Shares {
+impl RegionShares {
     /// The named regions with their shares.
     pub fn iter(&self) -> impl Iterator<Item = (&Region, f64)> {
         self.0.iter().map(|(region, share)| (region, *share))
@@ -60,17 +60,17 @@ impl Shares {
 
 #[cfg(test)]
 mod tests {
-    use super::Shares;
+    use super::RegionShares;
 
     #[test]
     fn shares_round_trip_and_are_checked() {
         for text in ["fra=2,iad=1", "nrt=0.5"] {
-            assert_eq!(text.parse::<Shares>().unwrap().to_string(), text);
+            assert_eq!(text.parse::<RegionShares>().unwrap().to_string(), text);
         }
         for text in
             ["fra", "fra=x", "fra=-1", "fra=1,Frankfurt=2", "fra=0", "two words=1", "fra=inf"]
         {
-            assert!(text.parse::<Shares>().is_err(), "{text}");
+            assert!(text.parse::<RegionShares>().is_err(), "{text}");
         }
     }
 }

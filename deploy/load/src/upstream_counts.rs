@@ -1,10 +1,10 @@
 //! Upstream requests of each edge, as counted by the origin or the edges.
 //!
 //! The origin's count is preferred, because it is independent of the edges. Otherwise the edges'
-//! counters are used, and the report says so.
+//! counters are used, and the report notes this.
 //!
 //! # Invariants
-//! - Only differences are used, so earlier requests do not count.
+//! - Only differences are used, so requests before the run are excluded.
 //! - Other traffic through the same edges during the run cannot be separated; requests that reach
 //!   the origin in other ways are counted separately.
 
@@ -18,26 +18,26 @@ use meridian_control_wire::edge_status::EdgeStatus;
 use serde::Deserialize;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
-use crate::client::fetch;
+use crate::client::fetch_admin;
 use crate::endpoint::Endpoint;
 use crate::error::LoadError;
-use crate::options::{Counts, Options, Stores};
+use crate::options::{OriginStatsUrl, Options, CacheSettings};
 
-/// Size limit of an admin answer: the status of an edge with thousands of sites.
-const LARGEST: usize = 16 << 20;
+/// Max size of an admin response: the status of an edge with thousands of sites.
+const MAX_RESPONSE_SIZE: usize = 16 << 20;
 
-/// Time limit of an admin answer.
+/// Timeout of an admin request.
 const ADMIN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// After the run, counters are read at this interval until they stop changing, ...
-const SETTLE_STEP: Duration = Duration::from_millis(50);
+/// After the run, counters are polled at this interval until they stop changing.
+const SETTLE_INTERVAL: Duration = Duration::from_millis(50);
 
-/// ... but no longer than this, because there may be other traffic.
-const SETTLE: Duration = Duration::from_secs(2);
+/// Max wait for the counters to stop changing, because there may be other traffic.
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Upstream traffic of one edge.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
-pub(crate) struct Count {
+pub(crate) struct UpstreamCount {
     pub(crate) requests: u64,
     /// Absent if bytes are not counted.
     #[serde(rename = "body_bytes", default)]
@@ -46,34 +46,34 @@ pub(crate) struct Count {
 
 /// Where requests are counted.
 #[derive(Debug)]
-pub(crate) enum Counter {
+pub(crate) enum CounterSource {
     /// Origins, and how often their counts were read.
-    Origins(Vec<Counts>, AtomicU64),
+    Origins(Vec<OriginStatsUrl>, AtomicU64),
     /// Admin listeners of edges, by name.
     Edges(Vec<(String, Endpoint)>),
-    /// Nowhere.
-    Nobody,
+    /// No counters are available.
+    Unavailable,
 }
 
-/// One reading.
+/// The values of all counters at one time.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Reading {
-    by: BTreeMap<String, Count>,
+pub(crate) struct CounterSnapshot {
+    by_edge: BTreeMap<String, UpstreamCount>,
     /// Requests without a known edge.
-    rest: Count,
+    unattributed: UpstreamCount,
 }
 
-/// The answer of an origin to `GET /v1/requests`.
+/// An origin's response to `GET /v1/requests`.
 #[derive(Deserialize)]
 struct OriginRequests {
     #[serde(flatten)]
-    total: Count,
+    total: UpstreamCount,
     #[serde(default)]
-    by: BTreeMap<String, Count>,
+    by: BTreeMap<String, UpstreamCount>,
 }
 
-impl Counter {
-    pub(crate) fn of(options: &Options) -> Self {
+impl CounterSource {
+    pub(crate) fn from_options(options: &Options) -> Self {
         if !options.origins.is_empty() {
             return Self::Origins(options.origins.clone(), AtomicU64::new(0));
         }
@@ -81,93 +81,93 @@ impl Counter {
         let admins: Option<Vec<_>> = edges
             .map(|edge| edge.admin.clone().map(|admin| (edge.name.to_string(), admin)))
             .collect();
-        admins.map_or(Self::Nobody, Self::Edges)
+        admins.map_or(Self::Unavailable, Self::Edges)
     }
 
     /// Reads all counters.
-    pub(crate) async fn read(&self) -> Result<Reading, LoadError> {
-        let mut reading = Reading::default();
+    pub(crate) async fn read(&self) -> Result<CounterSnapshot, LoadError> {
+        let mut snapshot = CounterSnapshot::default();
         match self {
-            Self::Origins(origins, readings) => {
-                let number = readings.fetch_add(1, Ordering::Relaxed) + 1;
+            Self::Origins(origins, read_count) => {
+                let number = read_count.fetch_add(1, Ordering::Relaxed) + 1;
                 for origin in origins {
-                    reading.add_origin(&origin_requests(origin, number).await?);
+                    snapshot.add_origin(&fetch_origin_counts(origin, number).await?);
                 }
             }
             Self::Edges(edges) => {
                 for (name, admin) in edges {
-                    reading.by.insert(name.clone(), edge_counters(admin).await?);
+                    snapshot.by_edge.insert(name.clone(), fetch_edge_counts(admin).await?);
                 }
             }
-            Self::Nobody => {}
+            Self::Unavailable => {}
         }
-        Ok(reading)
+        Ok(snapshot)
     }
 
     /// Reads all counters when they have stopped changing: an origin may count a request slightly
     /// after the client has its last byte.
-    pub(crate) async fn read_settled(&self) -> Result<Reading, LoadError> {
-        let end = Instant::now() + SETTLE;
-        let mut pace = interval(SETTLE_STEP);
-        pace.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        pace.tick().await; // the first tick is immediate
+    pub(crate) async fn read_settled(&self) -> Result<CounterSnapshot, LoadError> {
+        let deadline = Instant::now() + SETTLE_TIMEOUT;
+        let mut ticker = interval(SETTLE_INTERVAL);
+        ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        ticker.tick().await; // the first tick is immediate
         let mut last = self.read().await?;
         loop {
-            pace.tick().await;
-            let reading = self.read().await?;
-            if reading == last || Instant::now() >= end {
-                return Ok(reading);
+            ticker.tick().await;
+            let snapshot = self.read().await?;
+            if snapshot == last || Instant::now() >= deadline {
+                return Ok(snapshot);
             }
-            last = reading;
+            last = snapshot;
         }
     }
 }
 
-impl Reading {
+impl CounterSnapshot {
     fn add_origin(&mut self, counted: &OriginRequests) {
-        let mut named = Count::default();
+        let mut named = UpstreamCount::default();
         for (edge, count) in &counted.by {
-            let sum = self.by.entry(edge.clone()).or_default();
+            let sum = self.by_edge.entry(edge.clone()).or_default();
             *sum = sum.plus(*count);
             named = named.plus(*count);
         }
-        self.rest = self.rest.plus(counted.total.minus(named).unwrap_or_default());
+        self.unattributed = self.unattributed.plus(counted.total.minus(named).unwrap_or_default());
     }
 
     /// Total since `before`; `None` if the counters were reset.
-    pub(crate) fn all_since(&self, before: &Self) -> Option<Count> {
+    pub(crate) fn total_since(&self, before: &Self) -> Option<UpstreamCount> {
         let all =
-            |reading: &Self| reading.by.values().fold(reading.rest, |sum, one| sum.plus(*one));
+            |snapshot: &Self| snapshot.by_edge.values().fold(snapshot.unattributed, |sum, count| sum.plus(*count));
         all(self).minus(all(before))
     }
 
     /// Requests of `edge` since `before`; `None` if the counters were reset by a restart.
-    pub(crate) fn since(&self, before: &Self, edge: &str) -> Option<Count> {
-        let count = |reading: &Self| reading.by.get(edge).copied().unwrap_or_default();
+    pub(crate) fn edge_since(&self, before: &Self, edge: &str) -> Option<UpstreamCount> {
+        let count = |snapshot: &Self| snapshot.by_edge.get(edge).copied().unwrap_or_default();
         count(self).minus(count(before))
     }
 
-    /// Requests of all others than `edges` since `before`; zero if the counters were reset.
+    /// Requests since `before` that did not come from `edges`; zero if the counters were reset.
     pub(crate) fn others_since(&self, before: &Self, edges: &[&str]) -> u64 {
-        let of = |reading: &Self| -> u64 {
-            let strangers = reading.by.iter().filter(|(name, _)| !edges.contains(&name.as_str()));
-            strangers.map(|(_, count)| count.requests).sum::<u64>() + reading.rest.requests
+        let count_others = |snapshot: &Self| -> u64 {
+            let others = snapshot.by_edge.iter().filter(|(name, _)| !edges.contains(&name.as_str()));
+            others.map(|(_, count)| count.requests).sum::<u64>() + snapshot.unattributed.requests
         };
-        of(self).saturating_sub(of(before))
+        count_others(self).saturating_sub(count_others(before))
     }
 }
 
-impl Default for Count {
+impl Default for UpstreamCount {
     fn default() -> Self {
         Self { requests: 0, bytes: Some(0) }
     }
 }
 
-impl Count {
+impl UpstreamCount {
     pub(crate) fn plus(self, other: Self) -> Self {
         Self {
             requests: self.requests + other.requests,
-            bytes: self.bytes.zip(other.bytes).map(|(one, other)| one + other),
+            bytes: self.bytes.zip(other.bytes).map(|(own, other)| own + other),
         }
     }
 
@@ -182,73 +182,73 @@ impl Count {
     }
 }
 
-/// Reads the counts of an origin, for the `reading`th time.
-async fn origin_requests(origin: &Counts, reading: u64) -> Result<OriginRequests, LoadError> {
-    let Counts { server, path } = origin;
+/// Reads the counts of an origin. `read_count` is the number of reads so far, including this one.
+async fn fetch_origin_counts(origin: &OriginStatsUrl, read_count: u64) -> Result<OriginRequests, LoadError> {
+    let OriginStatsUrl { server, path } = origin;
     let what = "the origin's request counts";
-    let failed = |reason| LoadError::Admin { what, url: server.clone(), reason };
-    let body = fetch(server, path, LARGEST, ADMIN_TIMEOUT).await.map_err(failed)?;
-    if let Some(requests) = stub_status(&body) {
-        // nginx also counts these readings.
-        let total = Count { requests: requests.saturating_sub(reading), bytes: None };
+    let to_error = |reason| LoadError::Admin { what, url: server.clone(), reason };
+    let body = fetch_admin(server, path, MAX_RESPONSE_SIZE, ADMIN_TIMEOUT).await.map_err(to_error)?;
+    if let Some(requests) = parse_stub_status(&body) {
+        // nginx also counts our own requests for its status page.
+        let total = UpstreamCount { requests: requests.saturating_sub(read_count), bytes: None };
         return Ok(OriginRequests { total, by: BTreeMap::new() });
     }
-    serde_json::from_slice(&body).map_err(|error| failed(error.to_string()))
+    serde_json::from_slice(&body).map_err(|error| to_error(error.to_string()))
 }
 
-/// The number of requests in nginx's `stub_status`: the third number in the line after `server
+/// The number of requests in nginx's `parse_stub_status`: the third number in the line after `server
 /// accepts handled requests`.
-fn stub_status(body: &[u8]) -> Option<u64> {
+fn parse_stub_status(body: &[u8]) -> Option<u64> {
     let text = std::str::from_utf8(body).ok()?;
     let (_, counts) = text.split_once("accepts handled requests")?;
     counts.split_whitespace().nth(2)?.parse().ok()
 }
 
-/// Size of the edges' stores, and whether they were already in use, if all edges report it. The
-/// smallest store counts.
-pub(crate) async fn stores(options: &Options) -> Option<(Stores, bool)> {
-    let (mut least, mut filled, mut disks) = (u64::MAX, false, Vec::new());
+/// The size of the edges' caches, and whether they already have content, if all edges report it.
+/// The smallest cache is used.
+pub(crate) async fn fetch_cache_settings(options: &Options) -> Option<(CacheSettings, bool)> {
+    let (mut min_capacity, mut is_warm, mut disks) = (u64::MAX, false, Vec::new());
     for edge in options.regions.iter().flat_map(|region| &region.edges) {
         let path = PathAndQuery::from_static("/v1/store");
-        let body = fetch(edge.admin.as_ref()?, &path, LARGEST, ADMIN_TIMEOUT).await.ok()?;
+        let body = fetch_admin(edge.admin.as_ref()?, &path, MAX_RESPONSE_SIZE, ADMIN_TIMEOUT).await.ok()?;
         let store: StoreView = serde_json::from_slice(&body).ok()?;
-        let disk = edge_status(edge.admin.as_ref()?).await.ok().and_then(|status| status.disk);
-        least = least.min(store.capacity);
-        filled |= store.urls > 0 || disk.as_ref().is_some_and(|disk| disk.urls > 0);
+        let disk = fetch_edge_status(edge.admin.as_ref()?).await.ok().and_then(|status| status.disk);
+        min_capacity = min_capacity.min(store.capacity);
+        is_warm |= store.urls > 0 || disk.as_ref().is_some_and(|disk| disk.urls > 0);
         disks.push(disk.map(|disk| disk.capacity_bytes));
     }
-    let stores = Stores {
-        policy: Stores::EDGE_POLICY,
-        memory: Some(least),
-        overhead: Stores::EDGE_OVERHEAD,
+    let settings = CacheSettings {
+        policy: CacheSettings::EDGE_POLICY,
+        memory: Some(min_capacity),
+        overhead: CacheSettings::EDGE_OVERHEAD,
         disk: disks.into_iter().min().flatten(),
     };
-    Some((stores, filled))
+    Some((settings, is_warm))
 }
 
 /// Number of purges that the edges have applied, if they report it.
-pub(crate) async fn purges(options: &Options) -> u64 {
-    let mut most = 0;
+pub(crate) async fn fetch_purge_count(options: &Options) -> u64 {
+    let mut max = 0;
     for edge in options.regions.iter().flat_map(|region| &region.edges) {
         let Some(admin) = &edge.admin else { continue };
-        let status = edge_status(admin).await;
-        most = most.max(status.map_or(0, |status| status.purges.applied));
+        let status = fetch_edge_status(admin).await;
+        max = max.max(status.map_or(0, |status| status.purges.applied));
     }
-    most
+    max
 }
 
-/// The requests that all edges have sent upstream, by cause; `None` if one of them does not answer.
+/// The requests that all edges have sent upstream, by cause; `None` if an edge does not respond.
 pub(crate) async fn read_miss_causes(options: &Options) -> Option<BTreeMap<String, u64>> {
     let mut causes = BTreeMap::new();
     for edge in options.regions.iter().flat_map(|region| &region.edges) {
-        for (cause, count) in edge_status(edge.admin.as_ref()?).await.ok()?.requests.by_cause {
+        for (cause, count) in fetch_edge_status(edge.admin.as_ref()?).await.ok()?.requests.by_cause {
             *causes.entry(cause).or_default() += count;
         }
     }
     Some(causes)
 }
 
-/// The misses since the reading `before`, by cause.
+/// The misses since the snapshot `before`, by cause.
 pub(crate) async fn count_causes_since(
     options: &Options,
     before: Option<BTreeMap<String, u64>>,
@@ -269,29 +269,29 @@ fn subtract_causes(
     Some(after)
 }
 
-async fn edge_counters(admin: &Endpoint) -> Result<Count, LoadError> {
-    let EdgeStatus { origins, .. } = edge_status(admin).await?;
+async fn fetch_edge_counts(admin: &Endpoint) -> Result<UpstreamCount, LoadError> {
+    let EdgeStatus { origins, .. } = fetch_edge_status(admin).await?;
     let (attempts, bytes) = (
         origins.iter().map(|origin| origin.attempts).sum(),
         origins.iter().map(|origin| origin.body_bytes).sum(),
     );
-    Ok(Count { requests: attempts, bytes: Some(bytes) })
+    Ok(UpstreamCount { requests: attempts, bytes: Some(bytes) })
 }
 
 /// The status of an edge from its admin listener.
-pub(crate) async fn edge_status(admin: &Endpoint) -> Result<EdgeStatus, LoadError> {
+pub(crate) async fn fetch_edge_status(admin: &Endpoint) -> Result<EdgeStatus, LoadError> {
     let what = "the edge's counters";
     let path = PathAndQuery::from_static("/v1/status");
-    let failed = |reason| LoadError::Admin { what, url: admin.clone(), reason };
-    let body = fetch(admin, &path, LARGEST, ADMIN_TIMEOUT).await.map_err(failed)?;
-    serde_json::from_slice(&body).map_err(|error| failed(error.to_string()))
+    let to_error = |reason| LoadError::Admin { what, url: admin.clone(), reason };
+    let body = fetch_admin(admin, &path, MAX_RESPONSE_SIZE, ADMIN_TIMEOUT).await.map_err(to_error)?;
+    serde_json::from_slice(&body).map_err(|error| to_error(error.to_string()))
 }
 
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeMap;
 
-    use super::{Count, OriginRequests, Reading, stub_status, subtract_causes};
+    use super::{UpstreamCount, OriginRequests, CounterSnapshot, parse_stub_status, subtract_causes};
 
     #[test]
     fn causes_count_from_the_start_of_the_run() {
@@ -304,9 +304,9 @@ mod tests {
         assert_eq!(subtract_causes(causes(&[("first", 9)]), &before), None, "a restart");
     }
 
-    fn reading(json: &str) -> Reading {
+    fn reading(json: &str) -> CounterSnapshot {
         let counted: OriginRequests = serde_json::from_str(json).unwrap();
-        let mut reading = Reading::default();
+        let mut reading = CounterSnapshot::default();
         reading.add_origin(&counted);
         reading
     }
@@ -322,23 +322,23 @@ mod tests {
                 "by":{"fra-1":{"requests":6,"body_bytes":60},"iad-1":{"requests":5,"body_bytes":9},
                 "probe":{"requests":1,"body_bytes":1}}}"#,
         );
-        let count = |requests, bytes| Some(Count { requests, bytes: Some(bytes) });
-        assert_eq!(after.all_since(&before), count(11, 100));
-        assert_eq!(after.since(&before, "fra-1"), count(4, 40));
-        assert_eq!(after.since(&before, "iad-1"), count(5, 9));
-        assert_eq!(after.since(&before, "nrt-1"), count(0, 0));
+        let count = |requests, bytes| Some(UpstreamCount { requests, bytes: Some(bytes) });
+        assert_eq!(after.total_since(&before), count(11, 100));
+        assert_eq!(after.edge_since(&before, "fra-1"), count(4, 40));
+        assert_eq!(after.edge_since(&before, "iad-1"), count(5, 9));
+        assert_eq!(after.edge_since(&before, "nrt-1"), count(0, 0));
         // 11 more in total, 9 of them from the two edges.
         assert_eq!(after.others_since(&before, &["fra-1", "iad-1"]), 2);
-        assert_eq!(before.since(&after, "fra-1"), None, "the counts have gone back");
+        assert_eq!(before.edge_since(&after, "fra-1"), None, "the counts have gone back");
     }
 
     #[test]
     fn nginx_counts_requests_but_no_bytes() {
         let text =
             b"Active connections: 1 \nserver accepts handled requests\n 10 10 23 \nReading: 0";
-        assert_eq!(stub_status(text), Some(23));
-        assert_eq!(stub_status(b"{}"), None);
-        let blind = |requests| Count { requests, bytes: None };
+        assert_eq!(parse_stub_status(text), Some(23));
+        assert_eq!(parse_stub_status(b"{}"), None);
+        let blind = |requests| UpstreamCount { requests, bytes: None };
         assert_eq!(blind(9).minus(blind(4)), Some(blind(5)));
         assert_eq!(blind(4).minus(blind(9)), None);
     }

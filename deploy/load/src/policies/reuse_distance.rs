@@ -1,60 +1,60 @@
-//! Computes the whole LRU curve in one pass (Mattson et al., 1970): a request hits in every cache
+//! Computes the entire LRU curve in one pass (Mattson et al., 1970): a request hits in every cache
 //! that is at least as large as all objects requested since the last request for the same one.
 //!
 //! With sizes this is exact only for capacities of at least the largest object: a smaller cache
-//! never stores what does not fit, and so is not a subset of a larger one.
+//! never admits an object that does not fit, and so is not a subset of a larger one.
 
 /// For each request, the size of the smallest LRU cache in which it hits; `None` for the first
 /// request for an object.
-pub(crate) fn distances(objects: &[u32], sizes: &[u64]) -> Vec<Option<u64>> {
+pub(crate) fn reuse_distances(objects: &[u32], sizes: &[u64]) -> Vec<Option<u64>> {
     let mut last: Vec<Option<usize>> = vec![None; sizes.len()];
-    let mut recent = Recent::new(objects.len());
-    let mut held = 0; // total size of all requested objects
+    let mut tree = FenwickTree::new(objects.len());
+    let mut total = 0; // total size of all requested objects
     let distance = objects.iter().enumerate().map(|(now, object)| {
         let size = sizes[*object as usize];
         let before = last[*object as usize].replace(now);
         let distance = before.map(|before| {
-            let older = recent.sum(before);
-            recent.subtract(before, size);
-            held - older
+            let older = tree.prefix_sum(before);
+            tree.subtract(before, size);
+            total - older
         });
-        held += if before.is_none() { size } else { 0 };
-        recent.add(now, size);
+        total += if before.is_none() { size } else { 0 };
+        tree.add(now, size);
         distance
     });
     distance.collect()
 }
 
 /// Sizes by time of the last request, summed in logarithmic time (Fenwick, 1994).
-struct Recent(Vec<u64>);
+struct FenwickTree(Vec<u64>);
 
-impl Recent {
+impl FenwickTree {
     fn new(length: usize) -> Self {
         Self(vec![0; length + 1])
     }
 
-    fn add(&mut self, at: usize, size: u64) {
-        self.change(at, |sum| *sum += size);
+    fn add(&mut self, index: usize, size: u64) {
+        self.update(index, |sum| *sum += size);
     }
 
-    fn subtract(&mut self, at: usize, size: u64) {
-        self.change(at, |sum| *sum -= size);
+    fn subtract(&mut self, index: usize, size: u64) {
+        self.update(index, |sum| *sum -= size);
     }
 
-    fn change(&mut self, at: usize, change: impl Fn(&mut u64)) {
-        let mut at = at + 1;
-        while let Some(sum) = self.0.get_mut(at) {
+    fn update(&mut self, index: usize, change: impl Fn(&mut u64)) {
+        let mut index = index + 1;
+        while let Some(sum) = self.0.get_mut(index) {
             change(sum);
-            at += at & at.wrapping_neg();
+            index += index & index.wrapping_neg();
         }
     }
 
-    /// The sum of all before `at`.
-    fn sum(&self, mut at: usize) -> u64 {
+    /// The sum of all entries before `index`.
+    fn prefix_sum(&self, mut index: usize) -> u64 {
         let mut sum = 0;
-        while at > 0 {
-            sum += self.0[at];
-            at &= at - 1;
+        while index > 0 {
+            sum += self.0[index];
+            index &= index - 1;
         }
         sum
     }
@@ -65,12 +65,12 @@ mod tests {
     use proptest::collection::vec;
     use proptest::prelude::{prop_assert_eq, proptest};
 
-    use super::distances;
+    use super::reuse_distances;
     use crate::policies::Policy;
 
     #[test]
     fn distances_include_the_object_itself() {
-        let found = distances(&[0, 1, 1, 2, 0, 0], &[5, 1, 2]);
+        let found = reuse_distances(&[0, 1, 1, 2, 0, 0], &[5, 1, 2]);
         assert_eq!(found, [None, None, Some(1), None, Some(8), Some(5)]);
     }
 
@@ -80,10 +80,10 @@ mod tests {
             sizes in vec(1_u64..9, 12), asked in vec(0_u32..12, 0..200), more in 0_u64..50
         ) {
             let capacity = sizes.iter().max().unwrap() + more;
-            let mut cache = Policy::Lru.cache(capacity, &sizes);
-            for (object, distance) in asked.iter().zip(distances(&asked, &sizes)) {
+            let mut cache = Policy::Lru.build_cache(capacity, &sizes);
+            for (object, distance) in asked.iter().zip(reuse_distances(&asked, &sizes)) {
                 let hits = distance.is_some_and(|distance| distance <= capacity);
-                prop_assert_eq!(cache.ask(*object), hits);
+                prop_assert_eq!(cache.access(*object), hits);
             }
         }
     }

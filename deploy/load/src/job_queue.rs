@@ -11,119 +11,119 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 use crate::error::LoadError;
-use crate::workload::{Job, Source};
+use crate::workload::{Job, JobSource};
 
 /// How far the stream may be ahead of a region: enough for short delays, but regions stay at about
 /// the same position of a trace.
 const READ_AHEAD: usize = 1_024;
 
 /// The stream, shared by all connections.
-pub(crate) struct Feed {
-    state: Mutex<State>,
+pub(crate) struct JobQueue {
+    state: Mutex<QueueState>,
     /// Wakes waiting connections after a change.
     changed: Notify,
 }
 
-struct State {
-    source: Source,
-    /// How many more requests may be handed out before [`Feed::go_on`].
-    allowed: u64,
+struct QueueState {
+    source: JobSource,
+    /// How many more requests may be dequeued before [`JobQueue::resume`].
+    budget: u64,
     waiting: Vec<VecDeque<Job>>,
     /// The next request, whose region has a full queue.
-    held: Option<Job>,
-    end: End,
+    blocked: Option<Job>,
+    stream_state: StreamState,
 }
 
-enum End {
-    Ahead,
-    Reached,
+enum StreamState {
+    Open,
+    Ended,
     Failed(Option<LoadError>),
 }
 
-enum Next {
+enum NextJob {
     Job(Job),
-    Nothing,
+    Done,
     /// Another region must take a request first.
     Full,
 }
 
-impl Feed {
-    /// Hands out the first `allowed` requests, and then reports the end.
-    pub(crate) fn new(source: Source, allowed: u64) -> Self {
-        let waiting = (0..source.regions()).map(|_| VecDeque::new()).collect();
-        let state = State { source, allowed, waiting, held: None, end: End::Ahead };
+impl JobQueue {
+    /// Yields the first `budget` requests, and then reports the end.
+    pub(crate) fn new(source: JobSource, budget: u64) -> Self {
+        let waiting = (0..source.region_count()).map(|_| VecDeque::new()).collect();
+        let state = QueueState { source, budget, waiting, blocked: None, stream_state: StreamState::Open };
         Self { state: Mutex::new(state), changed: Notify::new() }
     }
 
-    /// Hands out the remaining requests. Their schedule starts now.
-    pub(crate) fn go_on(&self) {
+    /// Releases the remaining requests after the warm-up. Their schedule starts now.
+    pub(crate) fn resume(&self) {
         let mut state = self.state();
-        state.allowed = u64::MAX;
-        state.source.begin();
+        state.budget = u64::MAX;
+        state.source.restart_schedule();
     }
 
     /// The next request of a region, or `None` at the end. Cancel safe.
-    pub(crate) async fn next(&self, region: usize) -> Option<Job> {
+    pub(crate) async fn next_job(&self, region: usize) -> Option<Job> {
         loop {
             let changed = self.changed.notified();
-            let (next, wake) = self.state().next(region);
+            let (next, wake) = self.state().pop_job(region);
             if wake {
                 self.changed.notify_waiters();
             }
             match next {
-                Next::Job(job) => return Some(job),
-                Next::Nothing => return None,
-                Next::Full => changed.await,
+                NextJob::Job(job) => return Some(job),
+                NextJob::Done => return None,
+                NextJob::Full => changed.await,
             }
         }
     }
 
     /// The error that ended the stream, if any.
-    pub(crate) fn failure(&self) -> Option<LoadError> {
-        match &mut self.state().end {
-            End::Failed(error) => error.take(),
-            End::Ahead | End::Reached => None,
+    pub(crate) fn take_error(&self) -> Option<LoadError> {
+        match &mut self.state().stream_state {
+            StreamState::Failed(error) => error.take(),
+            StreamState::Open | StreamState::Ended => None,
         }
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, QueueState> {
         // A panic ends the run anyway, through its task.
         self.state.lock()
     }
 }
 
-impl State {
+impl QueueState {
     /// The next request of the region, and whether waiting connections should be woken.
-    fn next(&mut self, region: usize) -> (Next, bool) {
-        let Some(own) = self.waiting.get_mut(region) else { return (Next::Nothing, false) };
-        if let Some(job) = own.pop_front() {
-            return (Next::Job(job), own.len() + 1 == READ_AHEAD);
+    fn pop_job(&mut self, region: usize) -> (NextJob, bool) {
+        let Some(jobs) = self.waiting.get_mut(region) else { return (NextJob::Done, false) };
+        if let Some(job) = jobs.pop_front() {
+            return (NextJob::Job(job), jobs.len() + 1 == READ_AHEAD);
         }
         loop {
-            let job = match self.held.take().map_or_else(|| self.read(), Some) {
-                Some(job) if job.region == region => return (Next::Job(job), true),
+            let job = match self.blocked.take().map_or_else(|| self.read_job(), Some) {
+                Some(job) if job.region == region => return (NextJob::Job(job), true),
                 Some(job) => job,
-                None => return (Next::Nothing, true),
+                None => return (NextJob::Done, true),
             };
             match self.waiting.get_mut(job.region) {
                 Some(queue) if queue.len() < READ_AHEAD => queue.push_back(job),
                 _ => {
-                    self.held = Some(job);
-                    return (Next::Full, false);
+                    self.blocked = Some(job);
+                    return (NextJob::Full, false);
                 }
             }
         }
     }
 
-    fn read(&mut self) -> Option<Job> {
-        if !matches!(self.end, End::Ahead) || self.allowed == 0 {
+    fn read_job(&mut self) -> Option<Job> {
+        if !matches!(self.stream_state, StreamState::Open) || self.budget == 0 {
             return None;
         }
-        self.allowed -= 1;
+        self.budget -= 1;
         match self.source.next_job() {
             Ok(Some(job)) => return Some(job),
-            Ok(None) => self.end = End::Reached,
-            Err(error) => self.end = End::Failed(Some(error)),
+            Ok(None) => self.stream_state = StreamState::Ended,
+            Err(error) => self.stream_state = StreamState::Failed(Some(error)),
         }
         None
     }
@@ -136,13 +136,13 @@ mod tests {
     use std::sync::Arc;
     use std::time::Duration;
 
-    use super::{Feed, READ_AHEAD};
-    use crate::mix::Mix;
-    use crate::options::{EdgeTarget, Options, Pace, Protocol, RegionTarget, Workload};
-    use crate::spread::Shares;
-    use crate::workload::Source;
+    use super::{JobQueue, READ_AHEAD};
+    use crate::mix::RequestMix;
+    use crate::options::{EdgeTarget, Options, Pacing, Protocol, RegionTarget, Workload};
+    use crate::region_shares::RegionShares;
+    use crate::workload::JobSource;
 
-    fn feed(rows: impl Iterator<Item = (&'static str, usize)>) -> Feed {
+    fn feed(rows: impl Iterator<Item = (&'static str, usize)>) -> JobQueue {
         let mut file = tempfile::NamedTempFile::new().unwrap();
         writeln!(file, "region,key").unwrap();
         for (region, key) in rows {
@@ -159,26 +159,26 @@ mod tests {
         let options = Options {
             regions: vec![region("fra"), region("iad")],
             origins: Vec::new(),
-            is_foreign: false,
-            stores: None,
+            is_third_party: false,
+            caches: None,
             host: None,
             workload: Workload::Trace { file: file.path().into() },
-            mix: Mix::default(),
+            mix: RequestMix::default(),
             requests: None,
             warm_up: 0,
-            pace: Pace::Closed { think: Duration::ZERO },
+            pacing: Pacing::ClosedLoop { think_time: Duration::ZERO },
             connections: NonZeroU32::MIN,
             protocol: Protocol::Http1,
-            shares: Shares::default(),
+            shares: RegionShares::default(),
             seed: 0,
             timeout: Duration::from_secs(1),
         };
-        Feed::new(Source::new(&options, u64::MAX).unwrap(), u64::MAX)
+        JobQueue::new(JobSource::new(&options, u64::MAX).unwrap(), u64::MAX)
     }
 
-    async fn drain(feed: &Feed, region: usize) -> Vec<String> {
+    async fn drain(feed: &JobQueue, region: usize) -> Vec<String> {
         let mut found = Vec::new();
-        while let Some(job) = feed.next(region).await {
+        while let Some(job) = feed.next_job(region).await {
             found.push(job.path.to_string());
         }
         found
@@ -215,7 +215,7 @@ mod tests {
         let feed = feed([("fra", 1), ("sfo", 2), ("fra", 3)].into_iter());
         assert_eq!(drain(&feed, 0).await, ["/o/1"]);
         assert!(drain(&feed, 1).await.is_empty());
-        let failure = feed.failure().unwrap().to_string();
+        let failure = feed.take_error().unwrap().to_string();
         assert!(failure.ends_with(":3: region \"sfo\" is not one of fra, iad"), "{failure}");
     }
 }

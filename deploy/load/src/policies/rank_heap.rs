@@ -9,23 +9,23 @@ use std::collections::BinaryHeap;
 /// The score, and among equal scores the time of the last request.
 pub(super) type Rank = (u64, u64);
 
-pub(super) struct Ranks {
-    least: BinaryHeap<Reverse<(Rank, u32)>>,
+pub(super) struct RankHeap {
+    heap: BinaryHeap<Reverse<(Rank, u32)>>,
     current: Vec<Rank>,
 }
 
-impl Ranks {
+impl RankHeap {
     pub(super) fn new(objects: usize) -> Self {
-        Self { least: BinaryHeap::new(), current: vec![(0, 0); objects] }
+        Self { heap: BinaryHeap::new(), current: vec![(0, 0); objects] }
     }
 
     /// Adds an object.
     pub(super) fn push(&mut self, object: u32, rank: Rank) {
         self.current[object as usize] = rank;
-        self.least.push(Reverse((rank, object)));
+        self.heap.push(Reverse((rank, object)));
     }
 
-    /// Raises the rank of a stored object.
+    /// Raises the rank of an object in the heap.
     pub(super) fn raise(&mut self, object: u32, rank: Rank) {
         self.current[object as usize] = rank;
     }
@@ -33,10 +33,10 @@ impl Ranks {
     /// Removes the object with the lowest rank.
     pub(super) fn pop(&mut self) -> Option<(u32, Rank)> {
         loop {
-            let mut top = self.least.peek_mut()?;
-            let Reverse((noted, object)) = *top;
+            let mut top = self.heap.peek_mut()?;
+            let Reverse((queued, object)) = *top;
             let current = self.current[object as usize];
-            if noted == current {
+            if queued == current {
                 std::collections::binary_heap::PeekMut::pop(top);
                 return Some((object, current));
             }

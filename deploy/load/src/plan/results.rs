@@ -1,7 +1,7 @@
 //! The result of a plan. Its JSON format is stable within a `version`.
 //!
 //! # Invariants
-//! - Memory is that of each store; ratios refer to all requests of the row.
+//! - Memory is per cache; ratios refer to all requests of the row.
 
 use serde::{Deserialize, Serialize};
 
@@ -16,22 +16,22 @@ pub struct Plan {
     pub unit: Unit,
     /// The share of objects in the sample, if it is not all.
     pub sampled: Option<f64>,
-    /// Remarks that readers need to interpret the figures.
+    /// Notes that help to interpret the results.
     pub notes: Vec<String>,
-    /// All regions together, with one store of the given memory in each.
-    pub total: Outlook,
-    /// For each policy, the memory per store that reaches the requested hit ratio.
+    /// All regions together, with one cache of the given memory in each.
+    pub total: SimulationResult,
+    /// For each policy, the memory per cache that reaches the target hit ratio.
     pub goal: Goal,
     /// Each region, if there are several.
-    pub regions: Vec<RegionOutlook>,
-    /// With a shield behind the stores, if one was requested.
-    pub shield: Option<ShieldOutlook>,
-    /// With a disk behind each store, if sizes were requested; the first entry is without one.
+    pub regions: Vec<RegionResult>,
+    /// With a shield behind the caches, if one was requested.
+    pub shield: Option<ShieldResult>,
+    /// With a disk behind each cache, if sizes were requested; the first entry is without one.
     #[serde(default)]
-    pub disk: Vec<DiskOutlook>,
-    /// The answer for one policy and memory size.
+    pub disk: Vec<DiskResult>,
+    /// The forecast for one policy and memory size.
     pub forecast: Forecast,
-    /// What the simulation takes for granted.
+    /// The assumptions of the simulation.
     pub assumptions: Vec<String>,
 }
 
@@ -44,7 +44,7 @@ pub struct Forecast {
     pub memory: u64,
     /// Its hit ratios.
     #[serde(flatten)]
-    pub ratios: Ratios,
+    pub ratios: HitRatios,
     /// Whether TTLs and times are known. If not, the ratios are upper limits.
     pub models_expiry: bool,
     /// Why the other requests reach the origin.
@@ -55,7 +55,7 @@ pub struct Forecast {
     pub more_memory: Option<Point>,
     /// With shorter TTLs raised to each of these; if no TTL is known, with each for all objects.
     pub other_ttls: Vec<TtlPoint>,
-    /// The same for each memory size.
+    /// The hit ratios with each of these TTLs, for each memory size.
     pub by_ttl: Vec<TtlCurve>,
 }
 
@@ -81,7 +81,7 @@ pub struct TtlPoint {
     pub ttl_seconds: u64,
     /// The hit ratios.
     #[serde(flatten)]
-    pub ratios: Ratios,
+    pub ratios: HitRatios,
 }
 
 /// The curve of one TTL.
@@ -103,9 +103,9 @@ pub enum Unit {
     Objects,
 }
 
-/// Simulated results for the requests of one or more stores.
+/// Simulated results for the requests of one or more caches.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Outlook {
+pub struct SimulationResult {
     /// Number of requests.
     pub requests: u64,
     /// Number of distinct objects; estimated if sampled.
@@ -113,14 +113,14 @@ pub struct Outlook {
     /// Their total size.
     pub working_set: u64,
     /// Hits with unlimited memory, where nothing is evicted.
-    pub unlimited: Ratios,
+    pub unlimited: HitRatios,
     /// One curve per policy, then the bound.
     pub curves: Vec<Curve>,
 }
 
 /// Hit ratios by requests and by bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
-pub struct Ratios {
+pub struct HitRatios {
     /// Share of requests.
     pub hit_ratio: f64,
     /// Share of bytes; absent if sizes are unknown.
@@ -136,56 +136,56 @@ pub struct Curve {
     pub points: Vec<Point>,
 }
 
-/// The hit ratios for one store size.
+/// The hit ratios for one cache size.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub struct Point {
-    /// Memory of each store.
+    /// Memory of each cache.
     pub memory: u64,
     /// The hit ratios.
     #[serde(flatten)]
-    pub ratios: Ratios,
+    pub ratios: HitRatios,
 }
 
 /// The memory needed for a hit ratio.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Goal {
-    /// Of the requests.
+    /// The target request hit ratio.
     pub hit_ratio: f64,
     /// One entry per policy, then the bound.
-    pub needs: Vec<Need>,
+    pub needs: Vec<RequiredMemory>,
 }
 
 /// The memory that one policy needs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Need {
+pub struct RequiredMemory {
     /// Its name, or `bound`.
     pub policy: String,
-    /// Memory of each store; absent if no memory suffices.
+    /// Memory of each cache; absent if no size reaches the target.
     pub memory: Option<u64>,
 }
 
 /// One region.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct RegionOutlook {
+pub struct RegionResult {
     /// Its label.
     pub region: String,
-    /// Its requests.
+    /// The results for its requests.
     #[serde(flatten)]
-    pub outlook: Outlook,
+    pub outlook: SimulationResult,
 }
 
-/// Results with a disk behind each store, for the policy of a Meridian edge.
+/// Results with a disk behind each cache, for the policy of a Meridian edge.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct DiskOutlook {
-    /// Size of the disk of each store; 0: none.
+pub struct DiskResult {
+    /// Size of each cache's disk; 0: none.
     pub disk: u64,
     /// Hits of memory and disk together, in ascending order of memory.
     pub points: Vec<Point>,
 }
 
-/// Results with a shield behind the stores.
+/// Results with a shield behind the caches.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct ShieldOutlook {
+pub struct ShieldResult {
     /// Memory of the shield.
     pub memory: u64,
     /// One curve per policy, used in both tiers.
@@ -197,17 +197,17 @@ pub struct ShieldOutlook {
 pub struct ShieldCurve {
     /// Its name.
     pub policy: String,
-    /// In ascending order of each store's memory.
+    /// In ascending order of edge memory.
     pub points: Vec<ShieldPoint>,
 }
 
 /// Hits of each tier, as shares of all requests.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub struct ShieldPoint {
-    /// Memory of each edge's store.
+    /// Memory of each edge's cache.
     pub memory: u64,
     /// Hits at the edges.
-    pub edges: Ratios,
+    pub edges: HitRatios,
     /// Hits at the shield.
-    pub shield: Ratios,
+    pub shield: HitRatios,
 }

@@ -1,8 +1,8 @@
-//! The disk behind the memory of a Meridian edge: a log of everything until it is full, then of what was
-//! requested twice. Its oldest part makes room; what was requested since it was written is then written
-//! again, up to a half.
+//! Simulates the disk tier of a Meridian edge: a log that admits every object until it is full,
+//! then only objects requested twice. The oldest segment is evicted first; its objects that were
+//! requested since they were written are rewritten, up to half of the segment.
 //!
-//! Absent on purpose: the limit of the write rate.
+//! The write rate limit is not simulated.
 
 use std::cmp::Reverse;
 use std::collections::VecDeque;
@@ -15,18 +15,18 @@ const MIN_USES: u8 = 2;
 /// The edge counts uses on disk up to this number.
 const MAX_HITS: u8 = 3;
 
-/// Memory with a disk behind it, which answers what the memory has let go.
+/// A memory cache with a disk tier, which serves objects that were evicted from memory.
 pub(crate) struct WithDisk<'a> {
     memory: Box<dyn Cache + 'a>,
     sizes: &'a [u64],
     capacity: u64,
     used: u64,
-    /// What is on disk, the oldest first.
+    /// The objects on disk, oldest first.
     log: VecDeque<u32>,
-    held: Vec<bool>,
-    /// Requests since it was written.
+    on_disk: Vec<bool>,
+    /// Requests for each object since it was written.
     hits: Vec<u8>,
-    /// Counted up to [`MIN_USES`].
+    /// Requests for each object, counted up to [`MIN_USES`].
     uses: Vec<u8>,
 }
 
@@ -38,7 +38,7 @@ impl<'a> WithDisk<'a> {
             capacity,
             used: 0,
             log: VecDeque::new(),
-            held: vec![false; sizes.len()],
+            on_disk: vec![false; sizes.len()],
             hits: vec![0; sizes.len()],
             uses: vec![0; sizes.len()],
         }
@@ -47,7 +47,7 @@ impl<'a> WithDisk<'a> {
     fn write(&mut self, object: u32) {
         self.log.push_back(object);
         self.used += self.sizes[object as usize];
-        self.held[object as usize] = true;
+        self.on_disk[object as usize] = true;
         self.hits[object as usize] = 0;
     }
 
@@ -58,17 +58,17 @@ impl<'a> WithDisk<'a> {
             && let Some(object) = self.log.pop_front()
         {
             bytes += self.sizes[object as usize];
-            self.held[object as usize] = false;
+            self.on_disk[object as usize] = false;
             segment.extend((self.hits[object as usize] > 0).then_some(object));
         }
         self.used -= bytes;
         segment.sort_by_key(|object| {
             (Reverse(self.hits[*object as usize]), self.sizes[*object as usize])
         });
-        let mut room = bytes / 2;
+        let mut budget = bytes / 2;
         for object in segment {
-            if let Some(left) = room.checked_sub(self.sizes[object as usize]) {
-                room = left;
+            if let Some(left) = budget.checked_sub(self.sizes[object as usize]) {
+                budget = left;
                 self.write(object);
             }
         }
@@ -76,14 +76,14 @@ impl<'a> WithDisk<'a> {
 }
 
 impl Cache for WithDisk<'_> {
-    fn ask(&mut self, object: u32) -> bool {
-        let at = object as usize;
-        let is_hit = self.memory.ask(object) || self.held[at];
-        self.uses[at] = (self.uses[at] + 1).min(MIN_USES);
-        self.hits[at] = (self.hits[at] + 1).min(MAX_HITS);
+    fn access(&mut self, object: u32) -> bool {
+        let index = object as usize;
+        let is_hit = self.memory.access(object) || self.on_disk[index];
+        self.uses[index] = (self.uses[index] + 1).min(MIN_USES);
+        self.hits[index] = (self.hits[index] + 1).min(MAX_HITS);
         let is_admitted =
-            self.uses[at] == MIN_USES || self.used < self.capacity - self.capacity / 32;
-        if !self.held[at] && is_admitted && self.sizes[at] <= self.capacity {
+            self.uses[index] == MIN_USES || self.used < self.capacity - self.capacity / 32;
+        if !self.on_disk[index] && is_admitted && self.sizes[index] <= self.capacity {
             self.write(object);
             while self.used > self.capacity {
                 self.evict_segment();
@@ -92,8 +92,8 @@ impl Cache for WithDisk<'_> {
         is_hit
     }
 
-    fn holds(&self, object: u32) -> bool {
-        self.memory.holds(object) || self.held[object as usize]
+    fn contains(&self, object: u32) -> bool {
+        self.memory.contains(object) || self.on_disk[object as usize]
     }
 }
 
@@ -106,8 +106,8 @@ mod tests {
     /// The hits of `asked`, objects of size 1, with room for one in memory.
     fn hits(disk: u64, asked: &[u32]) -> Vec<bool> {
         let sizes = [1; 256];
-        let mut cache = WithDisk::new(Policy::Lru.cache(1, &sizes), disk, &sizes);
-        asked.iter().map(|object| cache.ask(*object)).collect()
+        let mut cache = WithDisk::new(Policy::Lru.build_cache(1, &sizes), disk, &sizes);
+        asked.iter().map(|object| cache.access(*object)).collect()
     }
 
     #[test]

@@ -1,0 +1,228 @@
+//! Simulates the hit ratio of one cache for each policy and memory size, with the same requests.
+//!
+//! # Invariants
+//! - Objects larger than the cache are never cached, so the hit ratio may drop where a huge object
+//!   begins to fit, as in real caches.
+
+use std::fmt;
+use std::sync::OnceLock;
+
+use crate::expiry::{ExpiringCache, CacheOutcome, Freshness};
+use crate::policies::Policy;
+use crate::policies::bound::{Bound, belady_hits};
+use crate::policies::cache::Cache;
+use crate::policies::reuse_distance::reuse_distances;
+use crate::policies::disk_log::WithDisk;
+use crate::requests::{Traffic, SampledTrace, CacheRequests};
+
+/// How a simulated cache decides what to evict.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Strategy {
+    /// A real eviction policy.
+    Policy(Policy),
+    /// The upper bound: an oracle that knows future requests.
+    Bound,
+}
+
+impl fmt::Display for Strategy {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Policy(policy) => policy.fmt(f),
+            Self::Bound => f.write_str("bound"),
+        }
+    }
+}
+
+/// One cache with its requests, and with data that is computed once for all capacities.
+pub(crate) struct SimulatedCache<'a> {
+    trace: &'a SampledTrace,
+    requests: &'a CacheRequests,
+    largest: u64,
+    /// Whether any object expires or is uncacheable.
+    has_limits: bool,
+    /// Hits in the sample with unlimited memory.
+    unlimited: OnceLock<Traffic>,
+    /// Size of the disk tier, which only applies when this policy is simulated.
+    disk: Option<(Policy, u64)>,
+    /// Measured requests in the sample, without the warm-up.
+    sampled: Traffic,
+    lru: OnceLock<Vec<(u64, f64)>>,
+    bounds: OnceLock<(Bound, Bound)>,
+}
+
+impl<'a> SimulatedCache<'a> {
+    pub(crate) fn new(trace: &'a SampledTrace, requests: &'a CacheRequests) -> Self {
+        let size = |object: &u32| trace.sizes.get(*object as usize).copied().unwrap_or_default();
+        let counted = requests.objects.iter().skip(requests.warm_up);
+        let sampled = Traffic {
+            requests: counted.len() as f64,
+            bytes: counted.map(|object| size(object) as f64).sum(),
+        };
+        let weight = |object: &u32| trace.weights.get(*object as usize).copied();
+        let largest = requests.objects.iter().filter_map(weight).max().unwrap_or(0);
+        let (lru, bounds) = (OnceLock::new(), OnceLock::new());
+        let has_limits = trace.reuse.iter().any(|reuse| *reuse != Freshness::FOREVER);
+        Self {
+            trace,
+            requests,
+            largest,
+            has_limits,
+            unlimited: OnceLock::new(),
+            disk: None,
+            sampled,
+            lru,
+            bounds,
+        }
+    }
+
+    /// Adds a disk tier of this size, if any, for simulations of `policy`.
+    #[must_use]
+    pub(crate) fn with_disk(self, policy: Policy, size: Option<u64>) -> Self {
+        Self { disk: size.map(|size| (policy, size)), ..self }
+    }
+
+    /// An empty cache. `capacity` is already scaled to the sample.
+    fn build_cache(&self, policy: Policy, capacity: u64) -> Box<dyn Cache + 'a> {
+        let memory = policy.build_cache(capacity, &self.trace.weights);
+        match self.disk.filter(|(on_disk, _)| *on_disk == policy) {
+            Some((_, size)) => {
+                Box::new(WithDisk::new(memory, self.trace.scaled(size), &self.trace.weights))
+            }
+            None => memory,
+        }
+    }
+
+    /// Hits of a cache with this `capacity`.
+    pub(crate) fn hits(&self, strategy: Strategy, capacity: u64) -> Traffic {
+        let hits = self.sampled_hits(strategy, self.trace.scaled(capacity));
+        if strategy != Strategy::Bound || !self.has_limits {
+            return self.upscale_hits(hits);
+        }
+        // The bound ignores TTLs, but no policy has more hits than a cache that never evicts.
+        let max =
+            self.unlimited.get_or_init(|| self.replay(Policy::Lru, u64::MAX, &self.trace.reuse));
+        let (requests, bytes) = (hits.requests.min(max.requests), hits.bytes.min(max.bytes));
+        self.upscale_hits(Traffic { requests, bytes })
+    }
+
+    /// Hits of a cache with this `capacity`, if the objects had other TTLs.
+    pub(crate) fn count_hits_with(&self, policy: Policy, capacity: u64, reuse: &[Freshness]) -> Traffic {
+        self.upscale_hits(self.replay(policy, self.trace.scaled(capacity), reuse))
+    }
+
+    fn upscale_hits(&self, hits: Traffic) -> Traffic {
+        if self.trace.sample_shift == 0 {
+            return hits;
+        }
+        // Scale the misses, not the hits: hits depend on whether a few popular objects are in the
+        // sample.
+        self.requests.total.minus(self.sampled.minus(hits).scaled_by(self.trace.scale()))
+    }
+
+    fn sampled_hits(&self, strategy: Strategy, capacity: u64) -> Traffic {
+        let (stream, sizes) = (self.requests, self.trace.sizes.as_slice());
+        match strategy {
+            Strategy::Policy(Policy::Lru)
+                if capacity >= self.largest && self.disk.is_none() && !self.has_limits =>
+            {
+                let hits = self.lru.get_or_init(|| self.sorted_distances());
+                let count = hits.partition_point(|(distance, _)| *distance <= capacity);
+                let last = count.checked_sub(1).and_then(|last| hits.get(last));
+                Traffic { requests: count as f64, bytes: last.map_or(0.0, |(_, bytes)| *bytes) }
+            }
+            Strategy::Policy(policy) => self.replay(policy, capacity, &self.trace.reuse),
+            Strategy::Bound if !self.trace.is_sized && stream.warm_up == 0 => {
+                let capacity = usize::try_from(self.total_capacity(capacity)).unwrap_or(usize::MAX);
+                let hits = belady_hits(&stream.objects, sizes.len(), capacity) as f64;
+                Traffic { requests: hits, bytes: hits }
+            }
+            Strategy::Bound => {
+                let (requests, bytes) = self.bounds.get_or_init(|| {
+                    let bound = |sizes| Bound::new(stream, &self.trace.weights, sizes);
+                    (bound(None), bound(Some(sizes)))
+                });
+                let capacity = self.total_capacity(capacity);
+                Traffic { requests: requests.max_saved(capacity), bytes: bytes.max_saved(capacity) }
+            }
+        }
+    }
+
+    /// Combined capacity of memory and disk, scaled to the sample.
+    fn total_capacity(&self, memory: u64) -> u64 {
+        memory.saturating_add(self.disk.map_or(0, |(_, size)| self.trace.scaled(size)))
+    }
+
+    fn replay(&self, policy: Policy, capacity: u64, reuse: &[Freshness]) -> Traffic {
+        let outcomes = self.list_outcomes(policy, capacity, reuse);
+        Traffic::sum(outcomes.map(|(outcome, object)| Traffic::saved_by(outcome, self.size(object))))
+    }
+
+    /// The outcome and the object of each measured request. `capacity` is scaled to the sample.
+    pub(crate) fn list_outcomes<'s>(
+        &'s self,
+        policy: Policy,
+        capacity: u64,
+        reuse: &'s [Freshness],
+    ) -> impl Iterator<Item = (CacheOutcome, u32)> {
+        let mut cache = ExpiringCache::new(self.build_cache(policy, capacity), reuse);
+        let requests = self.requests.objects.iter().zip(&self.requests.times).enumerate();
+        requests.filter_map(move |(index, (object, time))| {
+            let outcome = cache.request(*object, *time);
+            (index >= self.requests.warm_up).then_some((outcome, *object))
+        })
+    }
+
+    /// Misses of objects that were denied admission at their last request.
+    pub(crate) fn count_rejected(&self, policy: Policy, capacity: u64) -> f64 {
+        let mut cache = self.build_cache(policy, self.trace.scaled(capacity));
+        let (mut rejected, mut missed) = (vec![false; self.trace.weights.len()], 0.0);
+        for (index, object) in self.requests.objects.iter().enumerate() {
+            let is_hit = cache.access(*object);
+            let Some(rejected) = rejected.get_mut(*object as usize) else { continue };
+            let was_rejected = std::mem::replace(rejected, !cache.contains(*object));
+            missed += f64::from(!is_hit && was_rejected && index >= self.requests.warm_up);
+        }
+        missed * self.trace.scale()
+    }
+
+    fn size(&self, object: u32) -> f64 {
+        self.trace.sizes.get(object as usize).map_or(0.0, |size| *size as f64)
+    }
+
+    /// The reuse distance of each LRU hit in ascending order, with the running sum of bytes.
+    fn sorted_distances(&self) -> Vec<(u64, f64)> {
+        let found = reuse_distances(&self.requests.objects, &self.trace.weights);
+        let counted = found.into_iter().zip(&self.requests.objects).skip(self.requests.warm_up);
+        let mut hits: Vec<(u64, f64)> = counted
+            .filter_map(|(distance, object)| Some((distance?, self.size(*object))))
+            .collect();
+        hits.sort_unstable_by_key(|(distance, _)| *distance);
+        let mut sum = 0.0;
+        for (_, bytes) in &mut hits {
+            sum += *bytes;
+            *bytes = sum;
+        }
+        hits
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::SimulatedCache;
+    use crate::policies::Policy;
+    use crate::requests::TraceBuilder;
+
+    #[test]
+    fn separates_rejected_objects_from_evicted_ones() {
+        let turned_away = |sizes: [u64; 2]| {
+            let mut all = TraceBuilder::new(100);
+            for _ in 0..3 {
+                (0..).zip(sizes).for_each(|(key, size)| all.add(0, key, Some(size)));
+            }
+            let requests = all.finish(None, 0);
+            SimulatedCache::new(&requests, &requests.caches[0]).count_rejected(Policy::Lru, 10)
+        };
+        assert_eq!(turned_away([6, 6]), 0.0, "each has to leave for the other");
+        assert_eq!(turned_away([6, 12]), 2.0, "one is too large, and its first miss is no news");
+    }
+}

@@ -1,0 +1,277 @@
+//! Sends the stream of requests over many connections.
+//!
+//! # Invariants
+//! - A connection has one request at a time, and then takes the next one of its region.
+//! - A scheduled request is never sent early, and its latency counts from when it was due, however
+//!   late it is sent. So an overloaded server cannot slow down its own measurement.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use http::header::HeaderValue;
+use meridian_control_node::sys::platform::Alarm;
+use parking_lot::Mutex;
+use rand::rngs::ChaCha8Rng;
+use rand::{RngExt, SeedableRng};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
+use tokio_util::sync::CancellationToken;
+
+use crate::client::{Client, RequestError, SharedHttp2};
+use crate::error::LoadError;
+use crate::job_queue::JobQueue;
+use crate::options::{Options, Pacing, Protocol, RegionTarget};
+use crate::progress::Progress;
+use crate::counters::{EdgeCounters, RequestTiming, WindowCounters};
+use crate::timeline::{Step, Timeline};
+
+/// Interval of progress reports.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Length of a step in the timeline.
+const TIMELINE_STEP: Duration = Duration::from_secs(1);
+
+/// How long requests may continue after `stop`.
+const STOP_GRACE: Duration = Duration::from_secs(1);
+
+/// Pause after a refused connection, so that an edge that is down for a second fails only that
+/// second's share of the workload.
+const REFUSED_PAUSE: Duration = Duration::from_millis(50);
+
+/// The counters of all edges, by region and edge as in the options.
+#[derive(Clone)]
+pub(crate) struct RunCounters(Arc<Vec<Vec<Mutex<EdgeCounters>>>>);
+
+impl RunCounters {
+    pub(crate) fn new(regions: &[RegionTarget]) -> Self {
+        let for_region =
+            |region: &RegionTarget| region.edges.iter().map(|_| Mutex::new(EdgeCounters::new())).collect();
+        Self(Arc::new(regions.iter().map(for_region).collect()))
+    }
+
+    /// Locks the counters of one edge while `action` runs.
+    pub(crate) fn with_edge<T>(
+        &self,
+        region: usize,
+        edge: usize,
+        action: impl FnOnce(&mut EdgeCounters) -> T,
+    ) -> Option<T> {
+        let edge_counters = self.0.get(region)?.get(edge)?;
+        Some(action(&mut edge_counters.lock()))
+    }
+
+    fn for_each_edge(&self, mut action: impl FnMut(&mut EdgeCounters)) {
+        for edge in self.0.iter().flatten() {
+            action(&mut edge.lock());
+        }
+    }
+
+    /// Number of finished requests, and of failures.
+    pub(crate) fn progress(&self) -> (u64, u64) {
+        let (mut done, mut failed) = (0, 0);
+        self.for_each_edge(|edge| {
+            done += edge.requests;
+            failed += edge.failed();
+        });
+        (done, failed)
+    }
+
+    /// Observed sizes by path, where the workload does not state them.
+    pub(crate) fn sizes(&self) -> HashMap<u64, u64> {
+        let mut sizes = HashMap::new();
+        self.for_each_edge(|edge| sizes.extend(edge.sizes.iter().map(|(key, size)| (*key, *size))));
+        sizes
+    }
+
+    /// Counts since the last call.
+    fn take_window(&self) -> WindowCounters {
+        let mut all = WindowCounters::default();
+        self.for_each_edge(|edge| all.drain_from(&mut edge.window));
+        all
+    }
+}
+
+/// All workers with their connections.
+pub(crate) struct WorkerPool(Vec<Worker>);
+
+/// Sends requests sequentially, to any edge of its region.
+struct Worker {
+    region: usize,
+    /// One client per edge.
+    clients: Vec<Client>,
+    /// Timer for scheduled requests and pauses.
+    alarm: Option<Alarm>,
+    /// Average pause between two requests.
+    think_time: Duration,
+    random: ChaCha8Rng,
+}
+
+impl WorkerPool {
+    /// Connections are opened on demand.
+    pub(crate) fn new(options: &Options) -> Result<Self, LoadError> {
+        let (connection_count, stream_count) = match options.protocol {
+            Protocol::Http1 => (options.connections.get(), 1),
+            Protocol::Http2 { streams } => (options.connections.get(), streams.get()),
+        };
+        let is_shared = matches!(options.protocol, Protocol::Http2 { .. });
+        let mut workers = Vec::new();
+        for (region, target) in options.regions.iter().enumerate() {
+            for _ in 0..connection_count {
+                let connections: Vec<SharedHttp2> =
+                    target.edges.iter().map(|_| SharedHttp2::default()).collect();
+                for _ in 0..stream_count {
+                    let connections = is_shared.then_some(connections.as_slice());
+                    let number = workers.len() as u64;
+                    workers.push(Worker::new(options, region, target, connections, number)?);
+                }
+            }
+        }
+        Ok(Self(workers))
+    }
+}
+
+impl Worker {
+    fn new(
+        options: &Options,
+        region: usize,
+        target: &RegionTarget,
+        connections: Option<&[SharedHttp2]>,
+        number: u64,
+    ) -> Result<Self, LoadError> {
+        let client = |(index, edge): (usize, &crate::options::EdgeTarget)| {
+            let host = options.host.as_deref().unwrap_or_else(|| edge.url.address());
+            let bad_host = || LoadError::options(format!("host {host:?} cannot be sent"));
+            let value = HeaderValue::try_from(host).ok().ok_or_else(bad_host)?;
+            match connections.and_then(|connections| connections.get(index)) {
+                Some(shared) => {
+                    let shared = shared.clone();
+                    let client = Client::with_http2(&edge.url, &value, options.timeout, shared);
+                    client.ok_or_else(bad_host)
+                }
+                None => Ok(Client::new(&edge.url, &value, options.timeout)),
+            }
+        };
+        let think_time = if let Pacing::ClosedLoop { think_time } = options.pacing { think_time } else { Duration::ZERO };
+        let is_timed = !matches!(options.pacing, Pacing::ClosedLoop { .. }) || !think_time.is_zero();
+        let alarm = is_timed.then(Alarm::new).transpose().map_err(LoadError::Timer)?;
+        Ok(Self {
+            region,
+            clients: target.edges.iter().enumerate().map(client).collect::<Result<_, _>>()?,
+            alarm,
+            think_time,
+            random: ChaCha8Rng::seed_from_u64(options.seed.wrapping_add(number)),
+        })
+    }
+
+    /// Sends requests until the stream ends or `stop`.
+    async fn run(mut self, context: WorkerContext) -> Self {
+        let WorkerContext { queue, counters, started_at, stop } = context;
+        while let Some(Some(job)) = stop.run_until_cancelled(queue.next_job(self.region)).await {
+            let dequeued_at = Instant::now();
+            let due = job.due.map(|after| started_at + after);
+            if let (Some(due), Some(alarm)) = (due, &mut self.alarm)
+                && due > dequeued_at
+                && !matches!(stop.run_until_cancelled(alarm.wait_until(due)).await, Some(Ok(())))
+            {
+                break;
+            }
+            let Some(client) = self.clients.get_mut(job.edge) else { break };
+            let sent_at = if due.is_some() { Instant::now() } else { dequeued_at };
+            let outcome = client.get_since(&job.path, sent_at).await;
+            let (from, ended) = (due.unwrap_or(sent_at), Instant::now());
+            let times = RequestTiming {
+                sent_at,
+                response_time: ended - sent_at,
+                latency: ended.saturating_duration_since(from),
+                lag: sent_at.saturating_duration_since(from.max(dequeued_at)),
+                queued: due.is_some_and(|due| due < dequeued_at),
+            };
+            let refused = matches!(outcome, Err(RequestError::Connect(_)));
+            counters.with_edge(self.region, job.edge, |edge| edge.record(&job, times, outcome));
+            // Scheduled requests need no extra pause after a refused connection.
+            let pause = if refused && due.is_none() { REFUSED_PAUSE } else { self.next_pause() };
+            let continues = match &mut self.alarm {
+                _ if pause.is_zero() => true,
+                Some(alarm) => {
+                    let until = alarm.wait_until(Instant::now() + pause);
+                    matches!(stop.run_until_cancelled(until).await, Some(Ok(())))
+                }
+                None => timeout(pause, stop.cancelled()).await.is_err(),
+            };
+            if !continues {
+                break;
+            }
+        }
+        self
+    }
+
+    /// Random pause before the next request, exponentially distributed.
+    fn next_pause(&mut self) -> Duration {
+        if self.think_time.is_zero() {
+            return Duration::ZERO;
+        }
+        self.think_time.mul_f64(-(1.0 - self.random.random::<f64>()).ln())
+    }
+}
+
+/// State shared by all workers.
+#[derive(Clone)]
+struct WorkerContext {
+    queue: Arc<JobQueue>,
+    counters: RunCounters,
+    started_at: Instant,
+    stop: CancellationToken,
+}
+
+/// Runs all workers until the stream ends, and reports progress. After `stop` it waits at most
+/// [`STOP_GRACE`] for requests in flight; workers that are still running then are not returned.
+pub(crate) async fn run_workers(
+    pool: WorkerPool,
+    queue: &Arc<JobQueue>,
+    counters: &RunCounters,
+    progress: (&dyn Progress, u64),
+    stop: &CancellationToken,
+) -> Result<(WorkerPool, Timeline), LoadError> {
+    let started_at = Instant::now();
+    let context =
+        WorkerContext { queue: Arc::clone(queue), counters: counters.clone(), started_at, stop: stop.clone() };
+    let mut tasks = JoinSet::new();
+    for worker in pool.0 {
+        tasks.spawn(worker.run(context.clone()));
+    }
+    let (mut finished, mut timeline, mut next) = (Vec::new(), Timeline::default(), started_at + TIMELINE_STEP);
+    let mut ticker = interval(PROGRESS_INTERVAL);
+    ticker.set_missed_tick_behavior(MissedTickBehavior::Skip);
+    let report_progress = || {
+        let (done, failed) = counters.progress();
+        progress.0.advance(done, failed, progress.1);
+    };
+    loop {
+        tokio::select! { // cancel safe
+            ended = tasks.join_next() => match ended {
+                Some(ended) => finished.push(ended.map_err(LoadError::Panicked)?),
+                None => break,
+            },
+            now = ticker.tick() => {
+                report_progress();
+                if now >= next {
+                    let (seconds, window) = (started_at.elapsed().as_secs_f64(), counters.take_window());
+                    progress.0.report_step(&Step::new(seconds, &window, None));
+                    timeline.add(seconds, window);
+                    next += TIMELINE_STEP;
+                }
+            }
+            () = stop.cancelled() => {
+                let rest = async { while tasks.join_next().await.is_some() {} };
+                if timeout(STOP_GRACE, rest).await.is_err() {
+                    tasks.shutdown().await;
+                }
+                break;
+            }
+        }
+    }
+    report_progress();
+    timeline.add(started_at.elapsed().as_secs_f64(), counters.take_window());
+    Ok((WorkerPool(finished), timeline))
+}
