@@ -3,7 +3,7 @@
 //! # Invariants
 //! - Changes need a token with the scope `operate`, except on loopback. Publishing always needs one
 //!   with the scope `publish`.
-//! - Requests that a web page may have sent are refused: see [`meridian_config::loopback`].
+//! - Requests that a web page may have sent are rejected: see [`meridian_config::loopback`].
 
 use std::sync::Arc;
 
@@ -30,29 +30,29 @@ use serde::Serialize;
 
 use crate::body::Body;
 use crate::faults::{FaultError, FaultList};
-use crate::received::whole;
+use crate::request_body::read_body;
 use crate::releases;
 use crate::releases::api::Authorized;
-use crate::serve::{SERVER_NAME, Site};
+use crate::serve::{SERVER_NAME, OriginState};
 
 /// State of the admin listener.
 #[derive(Debug)]
 pub(crate) struct Admin {
-    pub(crate) site: Arc<Site>,
+    pub(crate) site: Arc<OriginState>,
     /// Applies a changed configuration file.
     pub(crate) reloads: Arc<Reloader<Origin>>,
     pub(crate) guard: LoopbackGuard,
     pub(crate) max_faults: usize,
     pub(crate) body_size: ByteSize,
-    /// Time limit for receiving a body.
+    /// The timeout for receiving a body.
     pub(crate) body_timeout: HumanDuration,
 }
 
 /// The service of the admin listener.
 #[derive(Debug, Clone)]
-pub(crate) struct Operators(pub(crate) Arc<Admin>);
+pub(crate) struct AdminService(pub(crate) Arc<Admin>);
 
-impl HttpService for Operators {
+impl HttpService for AdminService {
     type Body = Body;
 
     async fn call(
@@ -62,50 +62,50 @@ impl HttpService for Operators {
     ) -> Response<Body> {
         let identity = &self.0.site.identity;
         let takes_tokens = identity.accepts_tokens(connection.handshake(), connection.client_ip());
-        let answer = if takes_tokens || !request.headers().contains_key(AUTHORIZATION) {
-            self.0.answer(request).await
+        let result = if takes_tokens || !request.headers().contains_key(AUTHORIZATION) {
+            self.0.route(request).await
         } else {
             Err(Problem::new(Code::Forbidden, PLAINTEXT_TOKEN_ERROR))
         };
-        let mut response = answer.unwrap_or_else(|problem| problem.to_response());
+        let mut response = result.unwrap_or_else(|problem| problem.to_response());
         response.headers_mut().insert(SERVER, SERVER_NAME);
         response
     }
 
     fn track_connection(&self) -> impl Send + 'static {
-        self.0.site.metrics.connection()
+        self.0.site.metrics.track_connection()
     }
 
     fn record_timeout(&self, limit: TimeoutKind) {
-        self.0.site.metrics.overdue(limit);
+        self.0.site.metrics.record_timeout(limit);
     }
 }
 
 impl Admin {
-    async fn answer(&self, request: Request<ClientBody>) -> Result<Response<Body>, Problem> {
+    async fn route(&self, request: Request<ClientBody>) -> Result<Response<Body>, Problem> {
         let checked = loopback::check_request(&self.guard, &request);
-        checked.map_err(|why| Problem::new(Code::ForeignRequest, why))?;
+        checked.map_err(|reason| Problem::new(Code::ForeignRequest, reason))?;
         let (path, method) = (request.uri().path().to_owned(), request.method().clone());
         match (&*path, &method) {
-            ("/healthz", &(Method::GET | Method::HEAD)) => Ok(plain("ok\n")),
-            ("/readyz", &(Method::GET | Method::HEAD)) => self.ready().await,
-            ("/metrics", &(Method::GET | Method::HEAD)) => self.metrics(&request),
-            ("/v1/requests", &(Method::GET | Method::HEAD)) => self.requests(request.uri().query()),
-            ("/v1/paths", &(Method::GET | Method::HEAD)) => self.paths(request.uri().query()).await,
-            ("/v1/faults", &(Method::GET | Method::HEAD)) => json(&self.site.faults.list()),
+            ("/healthz", &(Method::GET | Method::HEAD)) => Ok(text_response("ok\n")),
+            ("/readyz", &(Method::GET | Method::HEAD)) => self.check_ready().await,
+            ("/metrics", &(Method::GET | Method::HEAD)) => self.get_metrics(&request),
+            ("/v1/requests", &(Method::GET | Method::HEAD)) => self.get_requests(request.uri().query()),
+            ("/v1/paths", &(Method::GET | Method::HEAD)) => self.get_paths(request.uri().query()).await,
+            ("/v1/faults", &(Method::GET | Method::HEAD)) => json_response(&self.site.faults.list()),
             ("/v1/faults", &Method::PUT) => self.put_faults(request).await,
             ("/v1/faults", &Method::DELETE) => self.delete_faults(&request),
             ("/v1/reload", &Method::POST) => {
                 let by = self.authorize(&request)?;
                 let reloaded = Arc::clone(&self.reloads).reload_async(by).await;
-                Ok(build_reload_response::<Bytes>(reloaded).map(Body::of))
+                Ok(build_reload_response::<Bytes>(reloaded).map(Body::from_bytes))
             }
             ("/v1/upgrade", &Method::POST) => {
                 let by = self.authorize(&request)?;
-                Ok(upgrade::handle_upgrade::<Bytes>(by).await.map(Body::of))
+                Ok(upgrade::handle_upgrade::<Bytes>(by).await.map(Body::from_bytes))
             }
             ("/v1/reload" | "/v1/upgrade", _) => Err(Problem::not_allowed(&method, "POST")),
-            _ if path.starts_with(releases::api::PATH) => self.releases(request).await,
+            _ if path.starts_with(releases::api::PATH) => self.handle_releases(request).await,
             ("/healthz" | "/readyz" | "/metrics" | "/v1/requests" | "/v1/paths", _) => {
                 Err(Problem::not_allowed(&method, "GET, HEAD"))
             }
@@ -114,48 +114,48 @@ impl Admin {
         }
     }
 
-    async fn ready(&self) -> Result<Response<Body>, Problem> {
+    async fn check_ready(&self) -> Result<Response<Body>, Problem> {
         if self.site.stop.is_cancelled() {
             return Err(Problem::new(Code::NotReady, "the origin is stopping"));
         }
-        match self.site.settings.get().content.trouble().await {
-            None => Ok(plain("ready\n")),
+        match self.site.settings.get().content.readiness_error().await {
+            None => Ok(text_response("ready\n")),
             Some(detail) => Err(Problem::new(Code::NotReady, detail)),
         }
     }
 
-    fn metrics(&self, request: &Request<ClientBody>) -> Result<Response<Body>, Problem> {
+    fn get_metrics(&self, request: &Request<ClientBody>) -> Result<Response<Body>, Problem> {
         let mut text = String::new();
         encode(&mut text, self.site.metrics.registry()).map_err(|error| {
             tracing::error!(%error, "could not write metrics");
             Problem::new(Code::Internal, "could not write metrics")
         })?;
         let (content_type, text) = metrics_format::negotiate_format(request.headers(), text);
-        Ok(with_type(content_type, text))
+        Ok(build_response(content_type, text))
     }
 
-    fn requests(&self, query: Option<&str>) -> Result<Response<Body>, Problem> {
-        let path = path_in(query.unwrap_or_default(), "path")?;
-        let report = self.site.counts.report(path.as_deref()).map_err(|uncounted| {
-            let limit = uncounted.limit;
+    fn get_requests(&self, query: Option<&str>) -> Result<Response<Body>, Problem> {
+        let path = parse_path_param(query.unwrap_or_default(), "path")?;
+        let report = self.site.counts.report(path.as_deref()).map_err(|error| {
+            let limit = error.limit;
             let detail =
                 format!("this path is not counted: limits.max_counted_paths = {limit} was reached");
             Problem::new(Code::NotFound, detail)
         })?;
-        json(&report)
+        json_response(&report)
     }
 
-    async fn paths(&self, query: Option<&str>) -> Result<Response<Body>, Problem> {
-        let after = path_in(query.unwrap_or_default(), "after")?;
-        let released = self.site.releases.as_ref();
-        match released.and_then(|releases| releases.list(after.as_deref())) {
-            Some(listing) => json(&listing),
-            None => json(&self.site.settings.get().content.list(after).await?),
+    async fn get_paths(&self, query: Option<&str>) -> Result<Response<Body>, Problem> {
+        let after = parse_path_param(query.unwrap_or_default(), "after")?;
+        let published = self.site.releases.as_ref();
+        match published.and_then(|releases| releases.list(after.as_deref())) {
+            Some(listing) => json_response(&listing),
+            None => json_response(&self.site.settings.get().content.list(after).await?),
         }
     }
 
     /// Releases need a token even on loopback.
-    async fn releases(&self, request: Request<ClientBody>) -> Result<Response<Body>, Problem> {
+    async fn handle_releases(&self, request: Request<ClientBody>) -> Result<Response<Body>, Problem> {
         let releases = self.site.releases.as_ref().ok_or_else(|| {
             let detail = "nothing can be published here: releases.folder is not set";
             Problem::new(Code::NotOffered, detail)
@@ -163,22 +163,22 @@ impl Admin {
         if [Method::GET, Method::HEAD].contains(request.method()) {
             let path = request.uri().path().strip_prefix(releases::api::PATH).unwrap_or_default();
             return match path.strip_prefix('/') {
-                None => json(&releases.status()),
-                Some(release) => json(&releases.manifest(release).await?),
+                None => json_response(&releases.status()),
+                Some(release) => json_response(&releases.manifest(release).await?),
             };
         }
         let settings = self.site.settings.get();
         let by = settings.tokens.authorize(request.headers(), Scope::Publish)?;
-        let who = Authorized { by, patience: self.body_timeout };
-        json(&releases.change(request, who).await?)
+        let auth = Authorized { by, body_timeout: self.body_timeout };
+        json_response(&releases.handle_change(request, auth).await?)
     }
 
     async fn put_faults(&self, request: Request<ClientBody>) -> Result<Response<Body>, Problem> {
         let by = self.authorize(&request)?;
         let body =
-            whole(request.into_body(), "limits.body_size", self.body_size, self.body_timeout)
+            read_body(request.into_body(), "limits.body_size", self.body_size, self.body_timeout)
                 .await?;
-        let list = FaultList::read(&body, self.max_faults).map_err(|error| {
+        let list = FaultList::parse(&body, self.max_faults).map_err(|error| {
             let code = match error {
                 FaultError::Malformed { .. } => Code::BadRequest,
                 FaultError::TooMany { .. } => Code::TooLarge,
@@ -187,17 +187,17 @@ impl Admin {
         })?;
         self.site.faults.replace(&list);
         tracing::info!(by, faults = list.faults.len(), "faults set");
-        json(&list)
+        json_response(&list)
     }
 
     fn delete_faults(&self, request: &Request<ClientBody>) -> Result<Response<Body>, Problem> {
         let by = self.authorize(request)?;
         self.site.faults.replace(&FaultList::default());
         tracing::info!(by, "faults removed");
-        json(&FaultList::default())
+        json_response(&FaultList::default())
     }
 
-    /// The name of the token for a change; not required on loopback.
+    /// Authorizes a change and returns the name of its token. No token is required on loopback.
     fn authorize(&self, request: &Request<ClientBody>) -> Result<String, Problem> {
         if self.guard.is_loopback() {
             return Ok("loopback".to_owned());
@@ -208,7 +208,7 @@ impl Admin {
 }
 
 /// The decoded path in the query parameter `name`, which must be the only one.
-fn path_in(query: &str, name: &str) -> Result<Option<String>, Problem> {
+fn parse_path_param(query: &str, name: &str) -> Result<Option<String>, Problem> {
     let mut path = None;
     for param in parse_params(query) {
         let bad =
@@ -229,20 +229,20 @@ fn path_in(query: &str, name: &str) -> Result<Option<String>, Problem> {
     Ok(path)
 }
 
-fn plain(text: &'static str) -> Response<Body> {
-    with_type("text/plain; charset=utf-8", text)
+fn text_response(text: &'static str) -> Response<Body> {
+    build_response("text/plain; charset=utf-8", text)
 }
 
-fn json(value: &impl Serialize) -> Result<Response<Body>, Problem> {
+fn json_response(value: &impl Serialize) -> Result<Response<Body>, Problem> {
     let text = serde_json::to_vec(value).map_err(|error| {
         tracing::error!(%error, "could not serialise a response as JSON");
         Problem::new(Code::Internal, "the response could not be written")
     })?;
-    Ok(with_type("application/json", text))
+    Ok(build_response("application/json", text))
 }
 
-fn with_type(content_type: &'static str, body: impl Into<Bytes>) -> Response<Body> {
-    let mut response = Response::new(Body::of(body));
+fn build_response(content_type: &'static str, body: impl Into<Bytes>) -> Response<Body> {
+    let mut response = Response::new(Body::from_bytes(body));
     let headers = response.headers_mut();
     headers.insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
     headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
@@ -251,7 +251,7 @@ fn with_type(content_type: &'static str, body: impl Into<Bytes>) -> Response<Bod
 
 #[cfg(test)]
 mod tests {
-    use super::path_in;
+    use super::parse_path_param;
 
     #[test]
     fn the_query_names_one_path_or_none() {
@@ -269,7 +269,7 @@ mod tests {
             ("path=/%ff", Err("\"path=/%ff\": path must be UTF-8")),
         ];
         for (query, want) in rows {
-            let got = path_in(query, "path").map_err(|problem| problem.detail);
+            let got = parse_path_param(query, "path").map_err(|problem| problem.detail);
             assert_eq!(got.as_ref().map(Option::as_deref).map_err(|e| &**e), want, "{query}");
         }
     }

@@ -1,7 +1,7 @@
-//! The body of a response, read or generated as the client takes it.
+//! The body of a response, read or generated as the client consumes it.
 //!
 //! # Invariants
-//! - Sends exactly the promised number of bytes, or fails and closes the connection.
+//! - Sends exactly the declared number of bytes, or fails and closes the connection.
 //! - Keeps at most one chunk in memory, whatever the size.
 
 use std::collections::VecDeque;
@@ -16,12 +16,12 @@ use bytes::Bytes;
 use http_body::{Frame, SizeHint};
 use tokio::task::{JoinHandle, spawn_blocking};
 
-use crate::account::Account;
-use crate::synthetic::Pattern;
-use crate::version::Version;
+use crate::request_tracker::RequestTracker;
+use crate::synthetic::Generator;
+use crate::version::FileVersion;
 
-/// Bytes read or generated at once.
-const CHUNK: u64 = 64 << 10;
+/// Bytes read or generated per chunk.
+const CHUNK_SIZE: u64 = 64 << 10;
 
 /// Source of a representation's bytes.
 #[derive(Debug, Clone)]
@@ -29,25 +29,25 @@ pub(crate) enum Source {
     /// In memory.
     Memory(Bytes),
     /// Generated.
-    Made(Pattern),
-    /// Read from a file, while it is the version that was hashed.
-    File(Arc<File>, Version),
+    Generated(Generator),
+    /// Read from a file, as long as it is still the version that was hashed.
+    File(Arc<File>, FileVersion),
 }
 
-/// A piece of a body.
+/// A segment of a body.
 #[derive(Debug)]
-pub(crate) enum Piece {
-    /// Text between parts.
+pub(crate) enum Segment {
+    /// Literal bytes, such as multipart delimiters.
     Text(Bytes),
-    /// `length` bytes of the source from `at`.
-    Stretch { at: u64, length: u64 },
+    /// `length` bytes of the source from `offset`.
+    Range { offset: u64, length: u64 },
 }
 
-impl Piece {
+impl Segment {
     fn length(&self) -> u64 {
         match self {
             Self::Text(text) => length_of(text),
-            Self::Stretch { length, .. } => *length,
+            Self::Range { length, .. } => *length,
         }
     }
 }
@@ -59,42 +59,42 @@ fn length_of(bytes: &Bytes) -> u64 {
 /// The body of a response.
 #[derive(Debug)]
 pub(crate) struct Body {
-    pieces: VecDeque<Piece>,
+    segments: VecDeque<Segment>,
     source: Source,
     remaining: u64,
     reading: Option<JoinHandle<io::Result<Bytes>>>,
     /// Counts the request; absent at the admin listener.
-    account: Option<Account>,
-    /// A fault: closes the connection after this many bytes.
+    tracker: Option<RequestTracker>,
+    /// An injected fault: closes the connection after this many bytes.
     cut_after: Option<u64>,
 }
 
 impl Body {
     pub(crate) fn empty() -> Self {
-        Self::pieces(Source::Memory(Bytes::new()), [])
+        Self::from_segments(Source::Memory(Bytes::new()), [])
     }
 
     /// A body in memory.
-    pub(crate) fn of(bytes: impl Into<Bytes>) -> Self {
-        Self::pieces(Source::Memory(Bytes::new()), [Piece::Text(bytes.into())])
+    pub(crate) fn from_bytes(bytes: impl Into<Bytes>) -> Self {
+        Self::from_segments(Source::Memory(Bytes::new()), [Segment::Text(bytes.into())])
     }
 
-    /// A body of several pieces of `source`.
-    pub(crate) fn pieces(source: Source, pieces: impl IntoIterator<Item = Piece>) -> Self {
-        let pieces: VecDeque<Piece> =
-            pieces.into_iter().filter(|piece| piece.length() > 0).collect();
-        let remaining = pieces.iter().map(Piece::length).fold(0, u64::saturating_add);
-        Self { pieces, source, remaining, reading: None, account: None, cut_after: None }
+    /// A body of several segments of `source`.
+    pub(crate) fn from_segments(source: Source, segments: impl IntoIterator<Item = Segment>) -> Self {
+        let segments: VecDeque<Segment> =
+            segments.into_iter().filter(|segment| segment.length() > 0).collect();
+        let remaining = segments.iter().map(Segment::length).fold(0, u64::saturating_add);
+        Self { segments, source, remaining, reading: None, tracker: None, cut_after: None }
     }
 
-    /// Counts sent bytes for `account`.
-    pub(crate) fn counted(mut self, account: Account) -> Self {
-        self.account = Some(account);
+    /// Counts sent bytes for `tracker`.
+    pub(crate) fn with_tracker(mut self, tracker: RequestTracker) -> Self {
+        self.tracker = Some(tracker);
         self
     }
 
     /// Closes the connection after `bytes`, if the body is longer, and returns whether it is. Needs
-    /// [`Self::counted`].
+    /// [`Self::with_tracker`].
     pub(crate) fn cut_after(&mut self, bytes: u64) -> bool {
         let cuts = bytes < self.remaining;
         if cuts {
@@ -103,7 +103,7 @@ impl Body {
         cuts
     }
 
-    /// The next bytes of the first piece.
+    /// The next chunk of the first segment.
     fn poll_chunk(&mut self, context: &mut Context<'_>) -> Poll<Option<io::Result<Bytes>>> {
         loop {
             if let Some(reading) = self.reading.as_mut() {
@@ -111,65 +111,65 @@ impl Body {
                 self.reading = None;
                 return Poll::Ready(Some(read.map_err(io::Error::other).flatten()));
             }
-            let Some(piece) = self.pieces.front_mut() else { return Poll::Ready(None) };
-            let (from, length) = match piece {
-                Piece::Text(text) => {
+            let Some(segment) = self.segments.front_mut() else { return Poll::Ready(None) };
+            let (start, length) = match segment {
+                Segment::Text(text) => {
                     let text = std::mem::take(text);
-                    self.pieces.pop_front();
+                    self.segments.pop_front();
                     return Poll::Ready(Some(Ok(text)));
                 }
-                Piece::Stretch { length: 0, .. } => {
-                    self.pieces.pop_front();
+                Segment::Range { length: 0, .. } => {
+                    self.segments.pop_front();
                     continue;
                 }
-                Piece::Stretch { at, length } => {
-                    let (from, chunk) = (*at, CHUNK.min(*length));
-                    *at += chunk;
+                Segment::Range { offset, length } => {
+                    let (start, chunk) = (*offset, CHUNK_SIZE.min(*length));
+                    *offset += chunk;
                     *length -= chunk;
-                    (from, usize::try_from(chunk).unwrap_or_default())
+                    (start, usize::try_from(chunk).unwrap_or_default())
                 }
             };
             match &self.source {
                 Source::Memory(bytes) => {
-                    let from = usize::try_from(from).unwrap_or(usize::MAX);
-                    let end = from.saturating_add(length);
-                    let there = end <= bytes.len();
-                    let bytes = there.then(|| bytes.slice(from..end));
-                    return Poll::Ready(Some(bytes.ok_or_else(|| gone("the body ended early"))));
+                    let start = usize::try_from(start).unwrap_or(usize::MAX);
+                    let end = start.saturating_add(length);
+                    let in_bounds = end <= bytes.len();
+                    let bytes = in_bounds.then(|| bytes.slice(start..end));
+                    return Poll::Ready(Some(bytes.ok_or_else(|| invalid_data("the body ended early"))));
                 }
-                Source::Made(pattern) => {
-                    let mut made = vec![0; length];
-                    pattern.fill(from, &mut made);
-                    return Poll::Ready(Some(Ok(made.into())));
+                Source::Generated(pattern) => {
+                    let mut buffer = vec![0; length];
+                    pattern.fill(start, &mut buffer);
+                    return Poll::Ready(Some(Ok(buffer.into())));
                 }
                 Source::File(file, version) => {
                     let (file, version) = (Arc::clone(file), *version);
                     self.reading =
-                        Some(spawn_blocking(move || read_chunk(&file, version, from, length)));
+                        Some(spawn_blocking(move || read_chunk(&file, version, start, length)));
                 }
             }
         }
     }
 }
 
-fn gone(why: &'static str) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, why)
+fn invalid_data(message: &'static str) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, message)
 }
 
 /// Reads, and then checks whether the file is still the version that was hashed.
-fn read_chunk(file: &File, version: Version, from: u64, length: usize) -> io::Result<Bytes> {
+fn read_chunk(file: &File, version: FileVersion, start: u64, length: usize) -> io::Result<Bytes> {
     let mut chunk = vec![0; length];
-    file.read_exact_at(&mut chunk, from)?;
-    if version.holds_same_content(&Version::of(&file.metadata()?)) {
+    file.read_exact_at(&mut chunk, start)?;
+    if version.has_same_content(&FileVersion::from_metadata(&file.metadata()?)) {
         Ok(chunk.into())
     } else {
-        Err(gone("the file changed while it was sent"))
+        Err(invalid_data("the file changed while it was sent"))
     }
 }
 
 impl From<Bytes> for Body {
     fn from(bytes: Bytes) -> Self {
-        Self::of(bytes)
+        Self::from_bytes(bytes)
     }
 }
 
@@ -183,8 +183,8 @@ impl http_body::Body for Body {
     ) -> Poll<Option<Result<Frame<Bytes>, io::Error>>> {
         let this = &mut *self;
         if this.cut_after == Some(0) {
-            if let Some(account) = &this.account {
-                account.connection().close_when_flushed();
+            if let Some(tracker) = &this.tracker {
+                tracker.connection().close_when_flushed();
             }
             return Poll::Pending; // this body is dropped with the connection
         }
@@ -196,14 +196,14 @@ impl http_body::Body for Body {
             }
             Some(Ok(chunk)) => chunk,
         };
-        if let Some(left) = &mut this.cut_after {
-            chunk.truncate(usize::try_from(*left).unwrap_or(usize::MAX));
-            *left -= length_of(&chunk);
+        if let Some(remaining) = &mut this.cut_after {
+            chunk.truncate(usize::try_from(*remaining).unwrap_or(usize::MAX));
+            *remaining -= length_of(&chunk);
         }
         let length = length_of(&chunk);
         this.remaining -= length;
-        if let Some(account) = &mut this.account {
-            account.sends(length);
+        if let Some(tracker) = &mut this.tracker {
+            tracker.record_bytes(length);
         }
         Poll::Ready(Some(Ok(Frame::data(chunk))))
     }

@@ -1,7 +1,7 @@
-//! Header fields for caches and purges: `Cache-Control`, `Surrogate-Key`.
+//! Response headers for caches and purges: `Cache-Control`, `Surrogate-Key`.
 //!
-//! Depends on the path, not on the file: a missing file gets [`MISSING`], so that a long lifetime
-//! for files does not apply to their absence.
+//! They depend on the path, not on the file. A missing file gets [`NOT_FOUND_TTL`], so that a long
+//! TTL for files does not apply to a 404.
 //!
 //! # Invariants
 //! - Rules match the decoded path, so that no spelling avoids a tag and thereby a purge.
@@ -16,7 +16,7 @@ use crate::error::RunError;
 pub(crate) const SURROGATE_KEY: HeaderName = HeaderName::from_static("surrogate-key");
 
 /// The default `Cache-Control`.
-pub(crate) const UNLESS_TOLD: HeaderValue = HeaderValue::from_static("max-age=60");
+pub(crate) const DEFAULT_CACHE_CONTROL: HeaderValue = HeaderValue::from_static("max-age=60");
 
 /// For versioned names: their bytes never change (RFC 8246).
 const IMMUTABLE: HeaderValue = HeaderValue::from_static("public, max-age=31536000, immutable");
@@ -24,72 +24,73 @@ const IMMUTABLE: HeaderValue = HeaderValue::from_static("public, max-age=3153600
 /// `CDN-Cache-Control` (RFC 9213).
 const CDN_CACHE_CONTROL: HeaderName = HeaderName::from_static("cdn-cache-control");
 
-/// For browsers, on released pages: they validate each time, because purges do not reach them.
-const PAGE: HeaderValue = HeaderValue::from_static("max-age=0");
+/// For browsers, on the pages of a release: they revalidate each time, because purges do not reach
+/// them.
+const PAGE_CACHE_CONTROL: HeaderValue = HeaderValue::from_static("max-age=0");
 
 /// For a 404: long enough to absorb many requests, short enough for new files.
-pub(crate) const MISSING: HeaderValue = HeaderValue::from_static("max-age=5");
+pub(crate) const NOT_FOUND_TTL: HeaderValue = HeaderValue::from_static("max-age=5");
 
 /// The rules of an origin, in order.
 #[derive(Debug)]
-pub(crate) struct Caching {
-    rules: Vec<Fields>,
-    unless_told: HeaderValue,
+pub(crate) struct CacheHeaders {
+    rules: Vec<HeaderRule>,
+    default: HeaderValue,
 }
 
 #[derive(Debug)]
-struct Fields {
+struct HeaderRule {
     path: PathPattern,
     cache_control: Option<HeaderValue>,
     surrogate_key: Option<HeaderValue>,
 }
 
-impl Caching {
-    /// `unless_told` is the `Cache-Control` for paths without a rule.
-    pub(crate) fn new(rules: &[Rule], unless_told: HeaderValue) -> Result<Self, RunError> {
-        let each = |(index, rule): (usize, &Rule)| {
-            let field = |key: &'static str, text: &Option<String>| {
+impl CacheHeaders {
+    /// `default` is the `Cache-Control` for paths without a rule.
+    pub(crate) fn new(rules: &[Rule], default: HeaderValue) -> Result<Self, RunError> {
+        let compile = |(index, rule): (usize, &Rule)| {
+            let parse = |key: &'static str, text: &Option<String>| {
                 let value = text.as_deref().map(HeaderValue::from_str).transpose();
                 value.map_err(|source| RunError::Rule { index, key, source })
             };
-            Ok(Fields {
+            Ok(HeaderRule {
                 path: rule.path.clone(),
-                cache_control: field("cache_control", &rule.cache_control)?,
-                surrogate_key: field("surrogate_key", &rule.surrogate_key)?,
+                cache_control: parse("cache_control", &rule.cache_control)?,
+                surrogate_key: parse("surrogate_key", &rule.surrogate_key)?,
             })
         };
-        let rules = rules.iter().enumerate().map(each).collect::<Result<_, RunError>>()?;
-        Ok(Self { rules, unless_told })
+        let rules = rules.iter().enumerate().map(compile).collect::<Result<_, RunError>>()?;
+        Ok(Self { rules, default })
     }
 
-    /// Adds the fields for the decoded `path`. The file may have its own `lifetime` in seconds;
-    /// rules override it.
-    pub(crate) fn apply(&self, path: &str, lifetime: Option<u32>, headers: &mut HeaderMap) {
+    /// Adds the headers for the decoded `path`. The file may have its own `ttl` in seconds; rules
+    /// override it.
+    pub(crate) fn apply(&self, path: &str, ttl: Option<u32>, headers: &mut HeaderMap) {
         let matching = || self.rules.iter().filter(|rule| rule.path.matches(path));
         let rule = matching().find_map(|rule| rule.cache_control.as_ref());
-        let cache_control = match (rule, lifetime) {
+        let cache_control = match (rule, ttl) {
             (None, Some(seconds)) => HeaderValue::try_from(format!("public, max-age={seconds}"))
                 .expect("a number is visible ASCII"),
-            (rule, _) => rule.unwrap_or(&self.unless_told).clone(),
+            (rule, _) => rule.unwrap_or(&self.default).clone(),
         };
         headers.insert(CACHE_CONTROL, cache_control);
-        self.tag(path, headers);
+        self.apply_tags(path, headers);
     }
 
-    /// Changes the fields for a released file. Edges keep pages like any other response, because
-    /// purges reach them. Rules apply to pages, but not to versioned names.
-    pub(crate) fn release(&self, path: &str, is_immutable: bool, headers: &mut HeaderMap) {
-        let reported = |rule: &Fields| rule.cache_control.is_some() && rule.path.matches(path);
+    /// Adjusts the headers for a file of a release. Edges cache pages like any other response,
+    /// because purges reach them. Rules apply to pages, but not to versioned names.
+    pub(crate) fn apply_release(&self, path: &str, is_immutable: bool, headers: &mut HeaderMap) {
+        let has_override = |rule: &HeaderRule| rule.cache_control.is_some() && rule.path.matches(path);
         if is_immutable {
             headers.insert(CACHE_CONTROL, IMMUTABLE);
-        } else if !self.rules.iter().any(reported) {
-            headers.insert(CACHE_CONTROL, PAGE);
-            headers.insert(CDN_CACHE_CONTROL, self.unless_told.clone());
+        } else if !self.rules.iter().any(has_override) {
+            headers.insert(CACHE_CONTROL, PAGE_CACHE_CONTROL);
+            headers.insert(CDN_CACHE_CONTROL, self.default.clone());
         }
     }
 
     /// Adds only the tags, so that a 404 can be purged.
-    pub(crate) fn tag(&self, path: &str, headers: &mut HeaderMap) {
+    pub(crate) fn apply_tags(&self, path: &str, headers: &mut HeaderMap) {
         let matching = self.rules.iter().filter(|rule| rule.path.matches(path));
         if let Some(tags) = { matching }.find_map(|rule| rule.surrogate_key.as_ref()) {
             headers.insert(SURROGATE_KEY, tags.clone());
@@ -99,8 +100,8 @@ impl Caching {
 
 /// Adds `tags` to the existing ones.
 pub(crate) fn add_tags(tags: &[String], headers: &mut HeaderMap) {
-    let there = headers.get(SURROGATE_KEY).and_then(|value| value.to_str().ok());
-    let all: Vec<&str> = there.into_iter().chain(tags.iter().map(String::as_str)).collect();
+    let existing = headers.get(SURROGATE_KEY).and_then(|value| value.to_str().ok());
+    let all: Vec<&str> = existing.into_iter().chain(tags.iter().map(String::as_str)).collect();
     if let Ok(value) = HeaderValue::from_str(&all.join(" ")) {
         headers.insert(SURROGATE_KEY, value);
     }
@@ -112,7 +113,7 @@ mod tests {
     use http::header::{CACHE_CONTROL, HeaderValue};
     use meridian_config::origin::Rule;
 
-    use super::{CDN_CACHE_CONTROL, Caching, SURROGATE_KEY, add_tags};
+    use super::{CDN_CACHE_CONTROL, CacheHeaders, SURROGATE_KEY, add_tags};
     use crate::error::RunError;
 
     fn rule(path: &str, cache_control: Option<&str>, surrogate_key: Option<&str>) -> Rule {
@@ -130,7 +131,7 @@ mod tests {
             rule("*.png", Some("max-age=5"), Some("png")),
             rule("/img/*", Some("max-age=7"), None),
         ];
-        let caching = Caching::new(&rules, HeaderValue::from_static("max-age=60")).unwrap();
+        let caching = CacheHeaders::new(&rules, HeaderValue::from_static("max-age=60")).unwrap();
         let rows = [
             ("/img/a.png", None, "max-age=5", Some("images")),
             ("/img/a.gif", Some(9), "max-age=7", Some("images")),
@@ -150,7 +151,7 @@ mod tests {
     #[test]
     fn versioned_names_are_immutable_and_pages_are_kept_by_edges() {
         let rules = [rule("/told/*", Some("max-age=5"), Some("a b"))];
-        let caching = Caching::new(&rules, HeaderValue::from_static("max-age=60")).unwrap();
+        let caching = CacheHeaders::new(&rules, HeaderValue::from_static("max-age=60")).unwrap();
         let year = "public, max-age=31536000, immutable";
         let rows = [
             ("/app.css", true, year, None),
@@ -161,7 +162,7 @@ mod tests {
         for (path, is_immutable, browsers, edges) in rows {
             let mut headers = HeaderMap::new();
             caching.apply(path, None, &mut headers);
-            caching.release(path, is_immutable, &mut headers);
+            caching.apply_release(path, is_immutable, &mut headers);
             assert_eq!(headers.get(CACHE_CONTROL).unwrap(), browsers, "{path}");
             let reported = headers.get(CDN_CACHE_CONTROL).map(|value| value.to_str().unwrap());
             assert_eq!(reported, edges, "{path}");
@@ -174,7 +175,7 @@ mod tests {
     #[test]
     fn names_rules_with_invalid_fields() {
         let rules = [rule("/a", Some("ok"), None), rule("/b", None, Some("a\nb"))];
-        let refused = Caching::new(&rules, HeaderValue::from_static("no-store")).unwrap_err();
+        let refused = CacheHeaders::new(&rules, HeaderValue::from_static("no-store")).unwrap_err();
         assert!(matches!(refused, RunError::Rule { index: 1, key: "surrogate_key", .. }));
     }
 }

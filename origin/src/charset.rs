@@ -11,13 +11,13 @@ use std::borrow::Cow;
 use html5gum::{StartTag, Token, Tokenizer};
 
 /// A declaration must be within this many bytes (HTML §4.2.5.4, CSS Syntax 3 §3.2).
-const HEAD: usize = 1_024;
+const HEAD_LEN: usize = 1_024;
 
-/// Limit of examined bytes.
+/// Max number of examined bytes.
 const MAX_EXAMINED: usize = 4 << 20;
 
-/// Length limit of a charset name (RFC 2978 §2.3).
-const LONGEST_NAME: usize = 40;
+/// Max length of a charset name (RFC 2978 §2.3).
+const MAX_NAME_LEN: usize = 40;
 
 const UTF_8: &str = "utf-8";
 
@@ -34,122 +34,122 @@ pub(crate) enum Language {
     Plain,
 }
 
-/// Examines a text, piece by piece.
+/// Examines a text chunk by chunk.
 #[derive(Debug, Clone, Default)]
-pub struct Probe {
+pub struct CharsetDetector {
     head: Vec<u8>,
     length: usize,
-    seen: Seen,
-    /// The beginning of a character that continues in the next piece.
-    cut: Vec<u8>,
+    encoding: Encoding,
+    /// The first bytes of a character that continues in the next chunk.
+    partial: Vec<u8>,
 }
 
-/// What all bytes so far have in common.
+/// The narrowest encoding that fits all bytes so far.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-enum Seen {
+enum Encoding {
     #[default]
     Ascii,
     Utf8,
     Other,
 }
 
-impl Probe {
+impl CharsetDetector {
     /// Examines a complete text.
-    pub fn of(text: &[u8]) -> Self {
-        let mut probe = Self::default();
-        probe.push(text);
-        probe
+    pub fn from_bytes(text: &[u8]) -> Self {
+        let mut detector = Self::default();
+        detector.push(text);
+        detector
     }
 
     /// Adds the next bytes.
-    pub(crate) fn push(&mut self, piece: &[u8]) {
-        let piece = piece.get(..MAX_EXAMINED - self.length).unwrap_or(piece);
-        self.length += piece.len();
-        self.head.extend(piece.iter().take(HEAD - self.head.len()));
-        if self.seen == Seen::Other {
+    pub(crate) fn push(&mut self, chunk: &[u8]) {
+        let chunk = chunk.get(..MAX_EXAMINED - self.length).unwrap_or(chunk);
+        self.length += chunk.len();
+        self.head.extend(chunk.iter().take(HEAD_LEN - self.head.len()));
+        if self.encoding == Encoding::Other {
             return;
         }
-        let mut cut = std::mem::take(&mut self.cut);
-        let bytes = if cut.is_empty() {
-            Cow::Borrowed(piece)
+        let mut partial = std::mem::take(&mut self.partial);
+        let bytes = if partial.is_empty() {
+            Cow::Borrowed(chunk)
         } else {
-            cut.extend(piece);
-            Cow::Owned(cut)
+            partial.extend(chunk);
+            Cow::Owned(partial)
         };
         let valid = match str::from_utf8(&bytes) {
             Ok(_) => bytes.len(),
             Err(error) if error.error_len().is_none() => error.valid_up_to(),
-            Err(_) => return self.seen = Seen::Other,
+            Err(_) => return self.encoding = Encoding::Other,
         };
-        let (whole, cut) = bytes.split_at_checked(valid).unwrap_or_default();
-        self.cut = cut.to_vec();
-        if !whole.is_ascii() {
-            self.seen = Seen::Utf8;
+        let (complete, partial) = bytes.split_at_checked(valid).unwrap_or_default();
+        self.partial = partial.to_vec();
+        if !complete.is_ascii() {
+            self.encoding = Encoding::Utf8;
         }
     }
 
     /// Whether more bytes would not change the result.
-    pub(crate) fn is_full(&self) -> bool {
+    pub(crate) fn is_done(&self) -> bool {
         self.length == MAX_EXAMINED
     }
 
-    /// The charset to send with the text; `None` if only the reader can guess it.
+    /// The charset to send with the text; `None` if the client has to guess it.
     pub(crate) fn charset(&self, language: Language) -> Option<String> {
-        let is_cut = !self.cut.is_empty() && !self.is_full();
-        let seen = if is_cut { Seen::Other } else { self.seen };
-        let known = match self.head.as_slice() {
+        let is_truncated = !self.partial.is_empty() && !self.is_done();
+        let encoding = if is_truncated { Encoding::Other } else { self.encoding };
+        let charset = match self.head.as_slice() {
             [0xef, 0xbb, 0xbf, ..] => Some(UTF_8),
             [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => Some("utf-16"), // the mark gives the byte order
             // Ignores the declaration: text in another charset is hardly ever valid UTF-8.
-            _ if seen == Seen::Utf8 => Some(UTF_8),
+            _ if encoding == Encoding::Utf8 => Some(UTF_8),
             _ => None,
         };
-        let known = known.map(str::to_owned).or_else(|| declared(&self.head, language));
-        known.or_else(|| (seen == Seen::Ascii).then(|| UTF_8.to_owned()))
+        let charset = charset.map(str::to_owned).or_else(|| declared_charset(&self.head, language));
+        charset.or_else(|| (encoding == Encoding::Ascii).then(|| UTF_8.to_owned()))
     }
 }
 
-fn declared(head: &[u8], language: Language) -> Option<String> {
+fn declared_charset(head: &[u8], language: Language) -> Option<String> {
     match language {
-        Language::Html => in_html(head).or_else(|| in_xml(head)),
-        Language::Css => in_css(head),
-        Language::Xml => in_xml(head),
+        Language::Html => html_charset(head).or_else(|| xml_charset(head)),
+        Language::Css => css_charset(head),
+        Language::Xml => xml_charset(head),
         Language::Plain => None,
     }
 }
 
-fn in_html(head: &[u8]) -> Option<String> {
+fn html_charset(head: &[u8]) -> Option<String> {
     Tokenizer::new(head).find_map(|Ok(token)| match token {
-        Token::StartTag(tag) if **tag.name == *b"meta" => in_meta(&tag),
+        Token::StartTag(tag) if **tag.name == *b"meta" => meta_charset(&tag),
         _ => None,
     })
 }
 
-fn in_meta(tag: &StartTag<()>) -> Option<String> {
+fn meta_charset(tag: &StartTag<()>) -> Option<String> {
     let value = |name: &[u8]| tag.attributes.get(name).map(|value| String::from_utf8_lossy(value));
-    if let Some(charset) = value(b"charset").as_deref().and_then(label) {
+    if let Some(charset) = value(b"charset").as_deref().and_then(parse_label) {
         return Some(charset);
     }
     let is_type = value(b"http-equiv")?.eq_ignore_ascii_case("content-type");
-    label(behind("charset", &value(b"content")?)?).filter(|_| is_type)
+    parse_label(find_value("charset", &value(b"content")?)?).filter(|_| is_type)
 }
 
-fn in_css(head: &[u8]) -> Option<String> {
+fn css_charset(head: &[u8]) -> Option<String> {
     let rest = head.strip_prefix(b"@charset \"")?;
-    let end = rest.windows(2).position(|two| two == b"\";")?;
-    label(str::from_utf8(rest.get(..end)?).ok()?)
+    let end = rest.windows(2).position(|pair| pair == b"\";")?;
+    parse_label(str::from_utf8(rest.get(..end)?).ok()?)
 }
 
-fn in_xml(head: &[u8]) -> Option<String> {
+fn xml_charset(head: &[u8]) -> Option<String> {
     let text = String::from_utf8_lossy(head);
     let (declaration, _) = text.strip_prefix("<?xml")?.split_once("?>")?;
-    label(behind("encoding", declaration)?)
+    parse_label(find_value("encoding", declaration)?)
 }
 
 /// The text after `key` and `=`, in quotes or up to a space or semicolon (HTML §2.6.6).
-fn behind<'t>(key: &str, text: &'t str) -> Option<&'t str> {
-    text.to_ascii_lowercase().match_indices(key).find_map(|(at, _)| {
-        let value = text.get(at + key.len()..)?.trim_start().strip_prefix('=')?.trim_start();
+fn find_value<'t>(key: &str, text: &'t str) -> Option<&'t str> {
+    text.to_ascii_lowercase().match_indices(key).find_map(|(index, _)| {
+        let value = text.get(index + key.len()..)?.trim_start().strip_prefix('=')?.trim_start();
         match value.chars().next().filter(|first| "\"'".contains(*first)) {
             Some(quote) => value.split(quote).nth(1),
             None => value.split([' ', '\t', '\n', '\r', ';']).next(),
@@ -158,10 +158,10 @@ fn behind<'t>(key: &str, text: &'t str) -> Option<&'t str> {
 }
 
 /// A declared charset name, if it is well formed. Browsers ignore unknown ones.
-fn label(name: &str) -> Option<String> {
+fn parse_label(name: &str) -> Option<String> {
     let name = name.trim();
     let is_name = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.+".contains(&byte);
-    if name.is_empty() || name.len() > LONGEST_NAME || !name.bytes().all(is_name) {
+    if name.is_empty() || name.len() > MAX_NAME_LEN || !name.bytes().all(is_name) {
         return None;
     }
     // If the declaration is readable as ASCII, the text is not UTF-16 (HTML §13.2.3.2).
@@ -172,10 +172,10 @@ fn label(name: &str) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use super::{HEAD, Language, MAX_EXAMINED, Probe};
+    use super::{HEAD_LEN, Language, MAX_EXAMINED, CharsetDetector};
 
     fn charset(language: Language, text: &[u8]) -> Option<String> {
-        Probe::of(text).charset(language)
+        CharsetDetector::from_bytes(text).charset(language)
     }
 
     #[test]
@@ -237,7 +237,7 @@ mod tests {
     fn declarations_count_within_the_first_1024_bytes() {
         let declaration = "<meta charset=koi8-r>";
         for (space, want) in [(0, Some("koi8-r")), (1, None)] {
-            let before = " ".repeat(HEAD - declaration.len() + space);
+            let before = " ".repeat(HEAD_LEN - declaration.len() + space);
             let text = [before.as_bytes(), declaration.as_bytes(), b"\xe9"].concat();
             assert_eq!(charset(Language::Html, &text).as_deref(), want, "{space}");
         }
@@ -248,16 +248,16 @@ mod tests {
         for text in ["a\u{e9}\u{20ac}\u{1f600}".as_bytes(), b"abc", b"a\xe2\x82", b"\xe9abc"] {
             let whole = charset(Language::Plain, text);
             for length in 1..=text.len() {
-                let mut probe = Probe::default();
+                let mut probe = CharsetDetector::default();
                 text.chunks(length).for_each(|piece| probe.push(piece));
                 assert_eq!(probe.charset(Language::Plain), whole, "{text:?} by {length}");
             }
         }
-        let mut long = Probe::of(&vec![b'a'; MAX_EXAMINED - 1]);
+        let mut long = CharsetDetector::from_bytes(&vec![b'a'; MAX_EXAMINED - 1]);
         long.push("\u{e9}".as_bytes());
-        assert!(long.is_full());
+        assert!(long.is_done());
         long.push(b"\xe9");
-        assert_eq!((long.head.len(), long.length), (HEAD, MAX_EXAMINED));
+        assert_eq!((long.head.len(), long.length), (HEAD_LEN, MAX_EXAMINED));
         assert_eq!(long.charset(Language::Plain).as_deref(), Some("utf-8"));
     }
 }

@@ -1,9 +1,10 @@
-//! Requests and body bytes by path and by client.
+//! Counts requests and body bytes by path and by client.
 //!
 //! The client is the last pseudonym in `Via` (RFC 9110 §7.6.3): the edge that sent the request.
 //!
 //! # Invariants
-//! - A request is counted before it is answered or meets a fault; its bytes as they are sent.
+//! - A request is counted before it is served or a fault applies; its bytes are counted as they are
+//!   sent.
 //! - Totals stay exact if there are more paths or edges than can be counted separately.
 
 use std::collections::{BTreeMap, HashMap};
@@ -16,34 +17,34 @@ use http::header::VIA;
 use parking_lot::Mutex;
 use serde::Serialize;
 
-/// Clients without `Via`.
+/// The name for clients without `Via`.
 const DIRECT: &str = "direct";
-/// Edges beyond the limit.
+/// The name for edges beyond the limit.
 const OTHER: &str = "other";
-/// Length limit of a pseudonym: that of a node's name.
+/// Max length of a pseudonym: same as for a node's name.
 const MAX_PSEUDONYM: usize = 63;
 
-/// The requests of one edge for one path.
+/// The counters of one edge for one path.
 #[derive(Debug, Default)]
-pub(crate) struct Tally {
+pub(crate) struct Counters {
     requests: AtomicU64,
     body_bytes: AtomicU64,
-    /// Totals of all paths.
-    total: Option<Arc<Tally>>,
+    /// The edge's totals over all paths.
+    total: Option<Arc<Counters>>,
 }
 
-impl Tally {
-    fn asked(&self) {
+impl Counters {
+    fn record_request(&self) {
         self.requests.fetch_add(1, Ordering::Relaxed);
         if let Some(total) = &self.total {
-            total.asked();
+            total.record_request();
         }
     }
 
-    pub(crate) fn sends(&self, bytes: u64) {
+    pub(crate) fn record_bytes(&self, bytes: u64) {
         self.body_bytes.fetch_add(bytes, Ordering::Relaxed);
         if let Some(total) = &self.total {
-            total.sends(bytes);
+            total.record_bytes(bytes);
         }
     }
 }
@@ -55,101 +56,101 @@ struct EdgeIndex(u32);
 #[derive(Debug, Default)]
 struct Table {
     indices: HashMap<Box<str>, EdgeIndex>,
-    edges: Vec<(Box<str>, Arc<Tally>)>,
+    edges: Vec<(Box<str>, Arc<Counters>)>,
     /// By path with its query. Sorted, so that all queries of a path are adjacent.
-    paths: BTreeMap<Box<str>, Vec<(EdgeIndex, Arc<Tally>)>>,
-    /// Some paths are counted together.
+    paths: BTreeMap<Box<str>, Vec<(EdgeIndex, Arc<Counters>)>>,
+    /// The path limit was reached, so some paths appear only in the totals.
     overflowed: bool,
 }
 
 /// All counts of an origin.
 #[derive(Debug)]
-pub(crate) struct Counts {
+pub(crate) struct RequestCounts {
     table: Mutex<Table>,
     max_paths: usize,
     max_edges: usize,
 }
 
-/// The answer of `GET /v1/requests`.
+/// The response to `GET /v1/requests`.
 #[derive(Debug, Default, PartialEq, Eq, Serialize)]
 pub(crate) struct Report {
     path: Option<String>,
     requests: u64,
     body_bytes: u64,
-    by: BTreeMap<String, Share>,
+    by: BTreeMap<String, EdgeCounts>,
 }
 
 /// One edge's part of a [`Report`].
 #[derive(Debug, Default, PartialEq, Eq, Serialize)]
-struct Share {
+struct EdgeCounts {
     requests: u64,
     body_bytes: u64,
 }
 
 /// The path was not counted, possibly because of the limit.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Uncounted {
+pub(crate) struct NotCounted {
     pub(crate) limit: usize,
 }
 
-impl Counts {
+impl RequestCounts {
     pub(crate) fn new(max_paths: usize, max_edges: usize) -> Self {
         Self { table: Mutex::default(), max_paths, max_edges }
     }
 
     /// Counts a request for `target`, a path with its query, and returns the counter for its bytes.
-    pub(crate) fn asked(&self, target: &str, headers: &HeaderMap) -> Arc<Tally> {
+    pub(crate) fn record_request(&self, target: &str, headers: &HeaderMap) -> Arc<Counters> {
         let by = last_pseudonym(headers).unwrap_or(DIRECT);
         let mut table = self.table.lock();
-        let (edge, total) = table.edge(by, self.max_edges);
-        let tally = table.path(target, self.max_paths).map(|by_edge| {
-            let known = by_edge.iter().find(|(index, _)| *index == edge);
-            if let Some((_, tally)) = known {
-                return Arc::clone(tally);
+        let (edge, total) = table.edge_entry(by, self.max_edges);
+        let counters = table.path_entry(target, self.max_paths).map(|by_edge| {
+            let existing = by_edge.iter().find(|(index, _)| *index == edge);
+            if let Some((_, counters)) = existing {
+                return Arc::clone(counters);
             }
-            let tally = Arc::new(Tally { total: Some(Arc::clone(&total)), ..Tally::default() });
-            by_edge.push((edge, Arc::clone(&tally)));
-            tally
+            let counters = Arc::new(Counters { total: Some(Arc::clone(&total)), ..Counters::default() });
+            by_edge.push((edge, Arc::clone(&counters)));
+            counters
         });
         drop(table);
-        let tally = tally.unwrap_or(total);
-        tally.asked();
-        tally
+        let counters = counters.unwrap_or(total);
+        counters.record_request();
+        counters
     }
 
-    /// Counts for `path`: exactly, if it has a query, else for all its queries; without `path`, for
-    /// everything.
-    pub(crate) fn report(&self, path: Option<&str>) -> Result<Report, Uncounted> {
+    /// The counts for `path`: for that exact target if it has a query, else for all its queries.
+    /// Without `path`, the totals.
+    pub(crate) fn report(&self, path: Option<&str>) -> Result<Report, NotCounted> {
         let table = self.table.lock();
         let mut report = Report { path: path.map(str::to_owned), ..Report::default() };
         let Some(path) = path else {
-            for (name, tally) in &table.edges {
-                report.add(name, tally);
+            for (name, counters) in &table.edges {
+                report.add(name, counters);
             }
             return Ok(report);
         };
         let mut found = false;
-        for by_edge in table.of(path) {
+        for by_edge in table.entries_for(path) {
             found = true;
-            for (EdgeIndex(index), tally) in by_edge {
+            for (EdgeIndex(index), counters) in by_edge {
                 let index = usize::try_from(*index).unwrap_or(usize::MAX);
                 if let Some((name, _)) = table.edges.get(index) {
-                    report.add(name, tally);
+                    report.add(name, counters);
                 }
             }
         }
         if found || !table.overflowed {
             Ok(report)
         } else {
-            Err(Uncounted { limit: self.max_paths })
+            Err(NotCounted { limit: self.max_paths })
         }
     }
 }
 
 impl Table {
-    fn edge(&mut self, name: &str, most: usize) -> (EdgeIndex, Arc<Tally>) {
-        let room = self.edges.len() < most || [DIRECT, OTHER].contains(&name);
-        let name = if room || self.indices.contains_key(name) { name } else { OTHER };
+    fn edge_entry(&mut self, name: &str, max: usize) -> (EdgeIndex, Arc<Counters>) {
+        let has_capacity = self.edges.len() < max || [DIRECT, OTHER].contains(&name);
+        let name = if has_capacity || self.indices.contains_key(name) { name } else { OTHER };
         let next = EdgeIndex(u32::try_from(self.edges.len()).unwrap_or(u32::MAX));
         let index = match self.indices.get(name) {
             Some(index) => *index,
@@ -159,14 +160,14 @@ impl Table {
                 next
             }
         };
-        let place = usize::try_from(index.0).unwrap_or(usize::MAX);
-        let total = self.edges.get(place).map(|(_, total)| Arc::clone(total));
+        let position = usize::try_from(index.0).unwrap_or(usize::MAX);
+        let total = self.edges.get(position).map(|(_, total)| Arc::clone(total));
         (index, total.unwrap_or_default())
     }
 
-    fn path(&mut self, target: &str, most: usize) -> Option<&mut Vec<(EdgeIndex, Arc<Tally>)>> {
+    fn path_entry(&mut self, target: &str, max: usize) -> Option<&mut Vec<(EdgeIndex, Arc<Counters>)>> {
         if !self.paths.contains_key(target) {
-            if self.paths.len() >= most {
+            if self.paths.len() >= max {
                 self.overflowed = true;
                 return None;
             }
@@ -175,10 +176,10 @@ impl Table {
         self.paths.get_mut(target)
     }
 
-    fn of<'t>(&'t self, path: &str) -> impl Iterator<Item = &'t Vec<(EdgeIndex, Arc<Tally>)>> {
+    fn entries_for<'t>(&'t self, path: &str) -> impl Iterator<Item = &'t Vec<(EdgeIndex, Arc<Counters>)>> {
         let queries = (!path.contains('?')).then(|| {
-            let (first, behind) = (format!("{path}?"), format!("{path}@")); // '@' follows '?' in ASCII
-            let bounds = (Bound::Included(&*first), Bound::Excluded(&*behind));
+            let (first, end) = (format!("{path}?"), format!("{path}@")); // '@' follows '?' in ASCII
+            let bounds = (Bound::Included(&*first), Bound::Excluded(&*end));
             self.paths.range::<str, _>(bounds).map(|(_, by_edge)| by_edge)
         });
         self.paths.get(path).into_iter().chain(queries.into_iter().flatten())
@@ -186,14 +187,14 @@ impl Table {
 }
 
 impl Report {
-    fn add(&mut self, name: &str, tally: &Tally) {
-        let requests = tally.requests.load(Ordering::Relaxed);
-        let body_bytes = tally.body_bytes.load(Ordering::Relaxed);
+    fn add(&mut self, name: &str, counters: &Counters) {
+        let requests = counters.requests.load(Ordering::Relaxed);
+        let body_bytes = counters.body_bytes.load(Ordering::Relaxed);
         self.requests += requests;
         self.body_bytes += body_bytes;
-        let share = self.by.entry(name.to_owned()).or_default();
-        share.requests += requests;
-        share.body_bytes += body_bytes;
+        let entry = self.by.entry(name.to_owned()).or_default();
+        entry.requests += requests;
+        entry.body_bytes += body_bytes;
     }
 }
 
@@ -201,11 +202,11 @@ impl Report {
 fn last_pseudonym(headers: &HeaderMap) -> Option<&str> {
     let line = headers.get_all(VIA).iter().next_back()?.to_str().ok()?;
     let (mut depth, mut last) = (0_u32, 0); // comments may be nested and contain commas
-    for (at, byte) in line.bytes().enumerate() {
+    for (index, byte) in line.bytes().enumerate() {
         match byte {
             b'(' => depth += 1,
             b')' => depth = depth.saturating_sub(1),
-            b',' if depth == 0 => last = at + 1,
+            b',' if depth == 0 => last = index + 1,
             _ => {}
         }
     }
@@ -221,7 +222,7 @@ mod tests {
     use http::HeaderMap;
     use http::header::VIA;
 
-    use super::{Counts, Uncounted, last_pseudonym};
+    use super::{RequestCounts, NotCounted, last_pseudonym};
 
     fn via(lines: &[&str]) -> HeaderMap {
         let mut headers = HeaderMap::new();
@@ -231,7 +232,7 @@ mod tests {
         headers
     }
 
-    fn counted(counts: &Counts, path: Option<&str>) -> String {
+    fn counted(counts: &RequestCounts, path: Option<&str>) -> String {
         serde_json::to_string(&counts.report(path).unwrap()).unwrap()
     }
 
@@ -257,11 +258,11 @@ mod tests {
 
     #[test]
     fn counts_by_path_and_edge() {
-        let counts = Counts::new(10, 10);
-        counts.asked("/a", &via(&["1.1 fra-1"])).sends(5);
-        counts.asked("/a", &via(&["1.1 fra-1"])).sends(7);
-        counts.asked("/a?q=1", &via(&["1.1 iad-1"])).sends(1);
-        counts.asked("/ab", &via(&[])).sends(100);
+        let counts = RequestCounts::new(10, 10);
+        counts.record_request("/a", &via(&["1.1 fra-1"])).record_bytes(5);
+        counts.record_request("/a", &via(&["1.1 fra-1"])).record_bytes(7);
+        counts.record_request("/a?q=1", &via(&["1.1 iad-1"])).record_bytes(1);
+        counts.record_request("/ab", &via(&[])).record_bytes(100);
         assert_eq!(
             counted(&counts, Some("/a")),
             r#"{"path":"/a","requests":3,"body_bytes":13,"by":{"fra-1":{"requests":2,"body_bytes":12},"iad-1":{"requests":1,"body_bytes":1}}}"#
@@ -281,11 +282,11 @@ mod tests {
 
     #[test]
     fn counts_paths_and_edges_beyond_the_limit_together() {
-        let counts = Counts::new(2, 2);
+        let counts = RequestCounts::new(2, 2);
         for (target, edge) in [("/a", "1.1 e1"), ("/b", "1.1 e2"), ("/c", "1.1 e3")] {
-            counts.asked(target, &via(&[edge])).sends(1);
+            counts.record_request(target, &via(&[edge])).record_bytes(1);
         }
-        assert_eq!(counts.report(Some("/c")).unwrap_err(), Uncounted { limit: 2 });
+        assert_eq!(counts.report(Some("/c")).unwrap_err(), NotCounted { limit: 2 });
         assert_eq!(
             counted(&counts, None),
             r#"{"path":null,"requests":3,"body_bytes":3,"by":{"e1":{"requests":1,"body_bytes":1},"e2":{"requests":1,"body_bytes":1},"other":{"requests":1,"body_bytes":1}}}"#

@@ -10,43 +10,43 @@ use meridian_control_node::identity::IdentityError;
 use meridian_control_node::tokens::TokenError;
 use tokio::task::JoinError;
 
-use crate::orders::book::BookError;
+use crate::orders::store::OrderStoreError;
 
 impl From<TokenError> for RunError {
-    fn from(TokenError { name, file, why }: TokenError) -> Self {
-        Self::Token { name, file, why }
+    fn from(TokenError { name, file, why: reason }: TokenError) -> Self {
+        Self::Token { name, file, reason }
     }
 }
 
 /// Why an origin did not start or failed. Each message names the remedy.
 #[derive(Debug, thiserror::Error)]
 pub enum RunError {
-    /// The folder is unreadable.
+    /// The content directory is unreadable.
     #[error("content.folder {path:?} cannot be read: name a folder that exists and is readable")]
-    Folder {
-        /// The folder as configured.
+    Directory {
+        /// The directory as configured.
         path: PathBuf,
         /// Error of the operating system.
         source: io::Error,
     },
-    /// The path is not a folder.
+    /// The path is not a directory.
     #[error("content.folder {path:?} is not a folder: name one, or use content.trace for a file")]
-    NotAFolder {
+    NotADirectory {
         /// The path as configured.
         path: PathBuf,
     },
     /// The trace is unreadable or invalid.
-    #[error("content.trace {path:?}: {why}")]
+    #[error("content.trace {path:?}: {reason}")]
     Trace {
         /// The file as configured.
         path: PathBuf,
         /// Line, value and rule.
-        why: String,
+        reason: String,
     },
     /// The content is missing or ambiguous.
     #[error("[content] must have exactly one of folder, trace and sample")]
     Content,
-    /// A header field of a rule is invalid.
+    /// A header value of a rule is invalid.
     #[error("rule[{index}].{key} is not a valid header value: use visible ASCII characters only")]
     Rule {
         /// Index of the rule.
@@ -56,48 +56,48 @@ pub enum RunError {
         /// The error.
         source: http::header::InvalidHeaderValue,
     },
-    /// The order book is unusable.
+    /// The order database is unusable.
     #[error("orders.file {path:?} cannot be used: {}", source.remedy())]
     Orders {
         /// The file as configured.
         path: PathBuf,
         /// The error.
-        source: BookError,
+        source: OrderStoreError,
     },
-    /// The folder of releases is unusable.
+    /// The releases directory is unusable.
     #[error(
         "releases.folder {path:?} cannot be used: name a dedicated folder, and keep all its files"
     )]
     Releases {
-        /// The folder as configured.
+        /// The directory as configured.
         path: PathBuf,
         /// The error.
         source: io::Error,
     },
-    /// It is not known which release to serve.
-    #[error("{file:?} {why}")]
+    /// The release history is unreadable, so the current release is unknown.
+    #[error("{file:?} {reason}")]
     History {
         /// The history of releases.
         file: PathBuf,
         /// What is wrong with it, and the remedy.
-        why: String,
+        reason: String,
     },
     /// A token is unusable.
-    #[error("token {name:?}: {file:?} {why}")]
+    #[error("token {name:?}: {file:?} {reason}")]
     Token {
         /// The token's name.
         name: String,
         /// Its file.
         file: PathBuf,
         /// The error, without the secret.
-        why: String,
+        reason: String,
     },
     /// The certificate of this origin is unusable.
     #[error(transparent)]
     Identity(#[from] IdentityError),
     /// Changes would be possible without a token.
     #[error("admin {0} is not a loopback address: add a [[token]], or use a loopback address")]
-    Unguarded(SocketAddr),
+    AdminWithoutToken(SocketAddr),
     /// A listener could not be opened.
     #[error("{key} {address} cannot be listened on: free it, or choose another (port 0: any)")]
     Listen {

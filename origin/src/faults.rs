@@ -16,7 +16,7 @@ use parking_lot::{Mutex, RwLock};
 use rand::{Rng, RngExt};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
-/// The body of `PUT /v1/faults`, and of its answer.
+/// The body of `PUT /v1/faults`, and of its response.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct FaultList {
@@ -39,19 +39,19 @@ pub(crate) struct Fault {
     #[serde(skip_serializing_if = "Option::is_none")]
     first: Option<u64>,
 
-    /// Delays everything else.
+    /// A delay before all other effects.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) delay: Option<HumanDuration>,
-    /// Never answers.
-    #[serde(skip_serializing_if = "is_off")]
+    /// Never responds.
+    #[serde(skip_serializing_if = "is_false")]
     pub(crate) hang: bool,
     /// Closes the connection with RST.
-    #[serde(skip_serializing_if = "is_off")]
+    #[serde(skip_serializing_if = "is_false")]
     pub(crate) reset: bool,
-    /// Processes the request, then closes the connection without an answer.
-    #[serde(skip_serializing_if = "is_off")]
+    /// Processes the request, then closes the connection without a response.
+    #[serde(skip_serializing_if = "is_false")]
     pub(crate) lose_reply: bool,
-    /// Answers with this status.
+    /// Responds with this status.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) status: Option<FinalStatus>,
     /// Closes the connection after this many bytes of the body.
@@ -60,8 +60,8 @@ pub(crate) struct Fault {
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde asks for a reference")]
-fn is_off(switch: &bool) -> bool {
-    !switch
+fn is_false(value: &bool) -> bool {
+    !value
 }
 
 /// A method; case matters.
@@ -119,38 +119,38 @@ impl<'de> Deserialize<'de> for FinalStatus {
 /// Why a list of faults is invalid.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum FaultError {
-    #[error("{at}: {why}")]
-    Malformed { at: String, why: String },
-    #[error("there are {count} faults; limits.max_faults is {most}")]
-    TooMany { count: usize, most: usize },
+    #[error("{path}: {reason}")]
+    Malformed { path: String, reason: String },
+    #[error("there are {count} faults; limits.max_faults is {max}")]
+    TooMany { count: usize, max: usize },
 }
 
 impl FaultList {
     /// Parses the body of a PUT.
-    pub(crate) fn read(body: &[u8], most: usize) -> Result<Self, FaultError> {
+    pub(crate) fn parse(body: &[u8], max: usize) -> Result<Self, FaultError> {
         let json = &mut serde_json::Deserializer::from_slice(body);
         let list: Self = serde_path_to_error::deserialize(&mut *json).map_err(|error| {
-            FaultError::Malformed { at: error.path().to_string(), why: error.inner().to_string() }
+            FaultError::Malformed { path: error.path().to_string(), reason: error.inner().to_string() }
         })?;
         json.end().map_err(|error| FaultError::Malformed {
-            at: "behind the list".to_owned(),
-            why: error.to_string(),
+            path: "behind the list".to_owned(),
+            reason: error.to_string(),
         })?;
         let count = list.faults.len();
-        if count > most { Err(FaultError::TooMany { count, most }) } else { Ok(list) }
+        if count > max { Err(FaultError::TooMany { count, max }) } else { Ok(list) }
     }
 }
 
 /// An active fault.
 #[derive(Debug)]
-struct Active {
+struct ActiveFault {
     fault: Arc<Fault>,
     matched: AtomicU64,
 }
 
 /// The active faults.
 pub(crate) struct Faults {
-    list: RwLock<Vec<Active>>,
+    list: RwLock<Vec<ActiveFault>>,
     rng: Mutex<Box<dyn Rng + Send>>,
 }
 
@@ -161,15 +161,15 @@ impl fmt::Debug for Faults {
 }
 
 impl Faults {
-    /// No faults; `rng` selects requests for `share`.
-    pub(crate) fn none(rng: Box<dyn Rng + Send>) -> Self {
+    /// Starts without faults; `rng` selects requests for `share`.
+    pub(crate) fn new(rng: Box<dyn Rng + Send>) -> Self {
         Self { list: RwLock::default(), rng: Mutex::new(rng) }
     }
 
     /// Replaces all faults, and resets the counts for `first`.
     pub(crate) fn replace(&self, list: &FaultList) {
         let active =
-            |fault: &Fault| Active { fault: Arc::new(fault.clone()), matched: AtomicU64::new(0) };
+            |fault: &Fault| ActiveFault { fault: Arc::new(fault.clone()), matched: AtomicU64::new(0) };
         *self.list.write() = list.faults.iter().map(active).collect();
     }
 
@@ -179,26 +179,26 @@ impl Faults {
     }
 
     /// The fault for a request, if any.
-    pub(crate) fn meet(&self, method: &Method, path: &str) -> Option<Arc<Fault>> {
+    pub(crate) fn select(&self, method: &Method, path: &str) -> Option<Arc<Fault>> {
         let list = self.list.read();
-        let fires = |active: &&Active| {
+        let fires = |active: &&ActiveFault| {
             let Fault { first, share, .. } = &*active.fault;
             active.fault.matches(method, path)
                 && first.is_none_or(|n| active.matched.fetch_add(1, Ordering::Relaxed) < n)
-                && share.is_none_or(|share| self.draw() < share.get())
+                && share.is_none_or(|share| self.random_fraction() < share.get())
         };
         list.iter().find(fires).map(|active| Arc::clone(&active.fault))
     }
 
-    /// From 0 to below 1: a share of 0 never applies, a share of 1 always.
-    fn draw(&self) -> f64 {
+    /// A random number in `[0, 1)`: a share of 0 never applies, a share of 1 always does.
+    fn random_fraction(&self) -> f64 {
         self.rng.lock().random()
     }
 }
 
 impl Fault {
     fn matches(&self, method: &Method, path: &str) -> bool {
-        self.method.as_ref().is_none_or(|named| named.0 == *method)
+        self.method.as_ref().is_none_or(|expected| expected.0 == *method)
             && self.path.as_ref().is_none_or(|pattern| pattern.matches(path))
     }
 }
@@ -212,11 +212,11 @@ mod tests {
     use super::{FaultList, Faults};
 
     fn read(json: &str) -> Result<FaultList, String> {
-        FaultList::read(json.as_bytes(), 2).map_err(|error| error.to_string())
+        FaultList::parse(json.as_bytes(), 2).map_err(|error| error.to_string())
     }
 
     fn faults(json: &str) -> Faults {
-        let faults = Faults::none(Box::new(StdRng::seed_from_u64(7)));
+        let faults = Faults::new(Box::new(StdRng::seed_from_u64(7)));
         faults.replace(&read(json).unwrap());
         faults
     }
@@ -259,7 +259,7 @@ mod tests {
         );
         let rows = [("GET", "/a", Some(500)), ("HEAD", "/ab", Some(501)), ("GET", "/b", None)];
         for (method, path, want) in rows {
-            let met = faults.meet(&method.parse::<Method>().unwrap(), path);
+            let met = faults.select(&method.parse::<Method>().unwrap(), path);
             let status = met.map(|fault| fault.status.unwrap().0.as_u16());
             assert_eq!(status, want, "{method} {path}");
         }
@@ -269,7 +269,7 @@ mod tests {
     fn first_counts_until_the_list_is_replaced() {
         let json = r#"{"faults":[{"path":"/a","first":2}]}"#;
         let faults = faults(json);
-        let meets = |path: &str| faults.meet(&Method::GET, path).is_some();
+        let meets = |path: &str| faults.select(&Method::GET, path).is_some();
         assert!(!meets("/b"));
         assert_eq!([meets("/a"), meets("/a"), meets("/a")], [true, true, false]);
         faults.replace(&read(json).unwrap());
@@ -280,7 +280,7 @@ mod tests {
     fn share_selects_some_of_the_requests() {
         let met = |share: &str| {
             let faults = faults(&format!(r#"{{"faults":[{{"share":{share}}}]}}"#));
-            (0..10_000).filter(|_| faults.meet(&Method::GET, "/").is_some()).count()
+            (0..10_000).filter(|_| faults.select(&Method::GET, "/").is_some()).count()
         };
         assert_eq!(met("0"), 0);
         assert_eq!(met("1"), 10_000);

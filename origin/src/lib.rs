@@ -1,29 +1,29 @@
 //! An origin server for edges, or a stand-in for tests.
 //!
 //! - [`bind`], [`run`]: start and stop; [`error`]: errors of both
-//! - `bounds`: converts configured limits
+//! - `request_limits`: converts configured limits
 //! - `serve`: handles a request; `target`: its path and query; `faults`: delay, 5xx, cut;
-//!   `account`, `counts`, `metrics`: counters
+//!   `request_tracker`, `counts`, `metrics`: counters
 //! - `settings`: what a changed configuration replaces
-//! - `content`: the served content; `folder`, `trace`, `sample`: its three kinds; `version`:
+//! - `content`: the served content; `directory`, `trace`, `sample`: its three kinds; `version`:
 //!   versions of a file; [`synthetic`]: bytes of a trace's objects; `representation`: the result of
 //!   a lookup, with its type ([`media`]) and [`charset`]; `listing`: lists of paths;
 //!   [`private_key`]: files that are left out
 //! - [`releases`]: published sites, which replace the content; [`manifest`]: the files of a release;
 //!   [`versioned_name`]: which of them are versions of each other
-//! - `answer`: conditions and ranges; `caching`: header fields; `body`: sends the bytes
-//! - `orders`: an order book with idempotent writes; `idempotency`, `turns`: keys and their locks;
-//!   `received`: bodies of requests; `moment`: times
+//! - `response`: conditions and ranges; `caching`: header fields; `body`: sends the bytes
+//! - `orders`: an order book with idempotent writes; `idempotency`, `key_locks`: keys and their locks;
+//!   `request_body`: bodies of requests; `timestamp`: times
 //! - `admin`: the admin listener
 //!
 //! Absent on purpose: the work of edges, which the origin only counts by `Via`, and precompressed
 //! variants.
 
-mod bounds;
+mod request_limits;
 
 mod serve;
 
-mod account;
+mod request_tracker;
 mod counts;
 mod faults;
 mod metrics;
@@ -33,7 +33,7 @@ mod content;
 mod listing;
 mod settings;
 
-mod folder;
+mod directory;
 pub mod private_key;
 mod sample;
 mod trace;
@@ -49,15 +49,15 @@ mod representation;
 pub mod synthetic;
 mod version;
 
-mod answer;
+mod response;
 mod body;
 mod caching;
 
 mod idempotency;
-mod moment;
+mod timestamp;
 mod orders;
-mod received;
-mod turns;
+mod request_body;
+mod key_locks;
 
 mod admin;
 
@@ -82,30 +82,30 @@ use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
 use tokio_util::sync::CancellationToken;
 
-use crate::admin::{Admin, Operators};
-use crate::bounds::{count, limits_of};
-use crate::counts::Counts;
+use crate::admin::{Admin, AdminService};
+use crate::request_limits::{to_usize, connection_limits};
+use crate::counts::RequestCounts;
 use crate::error::RunError;
 use crate::faults::Faults;
 use crate::metrics::Metrics;
-use crate::orders::Orders;
+use crate::orders::OrderService;
 use crate::releases::Releases;
-use crate::serve::{Data, Site};
-use crate::settings::{Current, Settings};
+use crate::serve::{DataService, OriginState};
+use crate::settings::{SharedSettings, Settings};
 
 /// The future of a running origin. Boxed, so that callers do not compile it again.
-pub type Running = Pin<Box<dyn Future<Output = Result<(), RunError>> + Send>>;
+pub type ServeFuture = Pin<Box<dyn Future<Output = Result<(), RunError>> + Send>>;
 
 /// Runs an origin until `stop`, then drains it.
 ///
 /// # Errors
-/// If a file or address in the configuration is unusable, before any request is answered; or for an
+/// If a file or address in the configuration is unusable, before any request is served; or for an
 /// internal error.
 pub async fn run(config: origin::Origin, stop: CancellationToken) -> Result<(), RunError> {
     bind(config).await?.serve(stop).await
 }
 
-/// Like [`run`], with the configuration of `reloads` and all that it takes over later.
+/// Like [`run`], with the configuration from `reloads`, including later reloads.
 ///
 /// # Errors
 /// Like [`run`].
@@ -117,15 +117,15 @@ pub async fn run_reloading(
     Origin { reloads, ..origin }.serve(stop).await
 }
 
-/// Has `reloads` change the settings of `site` from now on.
-fn take_from(
+/// Registers a callback with `reloads` that replaces the settings of `site`.
+fn register_reload(
     reloads: Arc<Reloader<origin::Origin>>,
-    site: &Arc<Site>,
+    site: &Arc<OriginState>,
 ) -> Arc<Reloader<origin::Origin>> {
     let site = Arc::downgrade(site);
     reloads.set_handler(move |config| {
         let site = site.upgrade().ok_or("the origin has stopped")?;
-        let settings = Settings::read(config, &site.metrics, Some(&site.settings.get()));
+        let settings = Settings::load(config, &site.metrics, Some(&site.settings.get()));
         site.settings.replace(settings.map_err(|error| error.to_string())?);
         Ok(())
     });
@@ -148,7 +148,7 @@ pub async fn bind_with(
     config: origin::Origin,
     rng: impl Rng + Send + 'static,
 ) -> Result<Origin, RunError> {
-    // The task ends with its blocking work; a panic in it becomes ours.
+    // The task ends with its blocking work; a panic in it is propagated.
     let prepared = spawn_blocking(move || Prepared::new(config, Box::new(rng))).await??;
     let (data, data_address) = listen("listen", prepared.config.listen).await?;
     let (admin, admin_address) = listen("admin", prepared.config.admin).await?;
@@ -162,9 +162,9 @@ async fn listen(
     key: &'static str,
     address: SocketAddr,
 ) -> Result<(TcpListener, SocketAddr), RunError> {
-    let broken = |source| RunError::Listen { key, address, source };
-    let listener = sys::listen(address).await.map_err(broken)?;
-    let bound = listener.local_addr().map_err(broken)?;
+    let to_error = |source| RunError::Listen { key, address, source };
+    let listener = sys::listen(address).await.map_err(to_error)?;
+    let bound = listener.local_addr().map_err(to_error)?;
     Ok((listener, bound))
 }
 
@@ -177,7 +177,7 @@ pub struct Addresses {
     pub admin: SocketAddr,
 }
 
-/// An origin with open listeners that does not answer yet.
+/// An origin with open listeners that does not serve requests yet.
 #[derive(Debug)]
 pub struct Origin {
     prepared: Prepared,
@@ -198,35 +198,35 @@ impl Origin {
     ///
     /// # Errors
     /// An internal error.
-    pub fn serve(self, stop: CancellationToken) -> Running {
-        Box::pin(self.served(stop))
+    pub fn serve(self, stop: CancellationToken) -> ServeFuture {
+        Box::pin(self.serve_inner(stop))
     }
 
-    async fn served(self, stop: CancellationToken) -> Result<(), RunError> {
+    async fn serve_inner(self, stop: CancellationToken) -> Result<(), RunError> {
         let Prepared { config, site } = self.prepared;
         let limits = &config.limits;
-        let site = Arc::new(Site { stop: stop.clone(), ..site });
-        let of_connections = Limits { tls: site.identity.tls(), ..limits_of(limits) };
+        let site = Arc::new(OriginState { stop: stop.clone(), ..site });
+        let conn_limits = Limits { tls: site.identity.tls(), ..connection_limits(limits) };
         let admin = Admin {
             site: Arc::clone(&site),
-            reloads: take_from(self.reloads, &site),
+            reloads: register_reload(self.reloads, &site),
             guard: LoopbackGuard::new(self.addresses.admin)
                 .with_hosts(&config.admin_hosts, [config.name.as_str()]),
-            max_faults: count(limits.max_faults.get()),
+            max_faults: to_usize(limits.max_faults.get()),
             body_size: limits.body_size,
             body_timeout: limits.header_timeout,
         };
         let stop_admin = CancellationToken::new();
         let mut tasks = Tasks::new();
         tasks.spawn(handover::take_over(stop_admin.clone()));
-        let data = listener::serve(self.data, of_connections.clone(), Data(site), stop);
-        let data_ends = stop_admin.clone().drop_guard();
+        let data = listener::serve(self.data, conn_limits.clone(), DataService(site), stop);
+        let stop_guard = stop_admin.clone().drop_guard();
         tasks.spawn(async move {
             data.await;
-            drop(data_ends); // also after a panic
+            drop(stop_guard); // also after a panic
         });
-        let admin = Operators(Arc::new(admin));
-        tasks.spawn(listener::serve(self.admin, of_connections, admin, stop_admin));
+        let admin = AdminService(Arc::new(admin));
+        tasks.spawn(listener::serve(self.admin, conn_limits, admin, stop_admin));
         tracing::info!(
             name = %config.name,
             listen = %self.addresses.data,
@@ -234,8 +234,8 @@ impl Origin {
             "origin ready"
         );
         let mut outcome = Ok(());
-        while let Some(ended) = tasks.join_next().await {
-            outcome = outcome.and(ended.map_err(RunError::Panicked));
+        while let Some(result) = tasks.join_next().await {
+            outcome = outcome.and(result.map_err(RunError::Panicked));
         }
         outcome
     }
@@ -246,42 +246,42 @@ impl Origin {
 struct Prepared {
     config: origin::Origin,
     /// Its cancellation token is set later.
-    site: Site,
+    site: OriginState,
 }
 
 impl Prepared {
     /// Blocks.
     fn new(config: origin::Origin, rng: Box<dyn Rng + Send>) -> Result<Self, RunError> {
         if !config.admin.ip().to_canonical().is_loopback() && config.token.is_empty() {
-            return Err(RunError::Unguarded(config.admin));
+            return Err(RunError::AdminWithoutToken(config.admin));
         }
-        let site = site(&config, rng)?;
+        let site = build_site(&config, rng)?;
         Ok(Self { config, site })
     }
 }
 
-fn orders(config: &origin::Origin, metrics: &Arc<Metrics>) -> Result<Option<Orders>, RunError> {
+fn open_orders(config: &origin::Origin, metrics: &Arc<Metrics>) -> Result<Option<OrderService>, RunError> {
     let Some(path) = &config.orders.file else { return Ok(None) };
-    let open = Orders::open(path, &config.orders, &config.limits, metrics);
+    let open = OrderService::open(path, &config.orders, &config.limits, metrics);
     open.map(Some).map_err(|source| RunError::Orders { path: path.clone(), source })
 }
 
-fn site(config: &origin::Origin, rng: Box<dyn Rng + Send>) -> Result<Site, RunError> {
+fn build_site(config: &origin::Origin, rng: Box<dyn Rng + Send>) -> Result<OriginState, RunError> {
     let (limits, metrics) = (&config.limits, Arc::new(Metrics::new()));
-    let settings = Settings::read(config, &metrics, None)?;
+    let settings = Settings::load(config, &metrics, None)?;
     let releases = config.releases.folder.as_deref();
-    Ok(Site {
+    Ok(OriginState {
         identity: Identity::read(config.identity.as_ref(), NodeRole::Origin)?,
-        settings: Current::new(settings),
-        releases: releases.map(|folder| Releases::open(folder, &config.releases)).transpose()?,
-        orders: orders(config, &metrics)?,
-        counts: Arc::new(Counts::new(
-            count(limits.max_counted_paths.get()),
-            count(limits.max_counted_edges.get()),
+        settings: SharedSettings::new(settings),
+        releases: releases.map(|dir| Releases::open(dir, &config.releases)).transpose()?,
+        orders: open_orders(config, &metrics)?,
+        counts: Arc::new(RequestCounts::new(
+            to_usize(limits.max_counted_paths.get()),
+            to_usize(limits.max_counted_edges.get()),
         )),
-        faults: Arc::new(Faults::none(rng)),
-        held: Semaphore::new(count(limits.max_held.get())),
-        max_ranges: count(limits.max_ranges.get()),
+        faults: Arc::new(Faults::new(rng)),
+        hold_permits: Semaphore::new(to_usize(limits.max_held.get())),
+        max_ranges: to_usize(limits.max_ranges.get()),
         metrics,
         stop: CancellationToken::new(),
     })

@@ -10,7 +10,7 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Serialize;
 
 /// Paths per page.
-const PAGE: usize = 1_000;
+const PAGE_SIZE: usize = 1_000;
 
 /// One page.
 #[derive(Debug, PartialEq, Eq, Serialize)]
@@ -29,39 +29,39 @@ pub(crate) struct Entry {
 
 /// Accepts paths in any order, and keeps the first page after `after`.
 #[derive(Debug)]
-pub(crate) struct Collector<'a> {
+pub(crate) struct PageCollector<'a> {
     after: Option<&'a str>,
-    kept: BTreeMap<String, u64>,
-    most: usize,
+    entries: BTreeMap<String, u64>,
+    page_size: usize,
 }
 
-impl<'a> Collector<'a> {
+impl<'a> PageCollector<'a> {
     pub(crate) fn new(after: Option<&'a str>) -> Self {
-        Self { after, kept: BTreeMap::new(), most: PAGE }
+        Self { after, entries: BTreeMap::new(), page_size: PAGE_SIZE }
     }
 
     pub(crate) fn offer(&mut self, path: &str, size: u64) {
-        let is_behind = self.after.is_none_or(|after| path > after);
-        // One more than a page shows that there is a next one.
-        let is_full = self.kept.len() > self.most;
-        let comes_late = || self.kept.last_key_value().is_some_and(|(last, _)| *path > **last);
-        if !is_behind || is_full && comes_late() {
+        let is_after = self.after.is_none_or(|after| path > after);
+        // One extra entry shows that there is a next page.
+        let is_full = self.entries.len() > self.page_size;
+        let is_past_end = || self.entries.last_key_value().is_some_and(|(last, _)| *path > **last);
+        if !is_after || is_full && is_past_end() {
             return;
         }
-        self.kept.insert(path.to_owned(), size);
-        if self.kept.len() > self.most + 1 {
-            self.kept.pop_last();
+        self.entries.insert(path.to_owned(), size);
+        if self.entries.len() > self.page_size + 1 {
+            self.entries.pop_last();
         }
     }
 
-    pub(crate) fn page(mut self) -> Listing {
-        let has_more = self.kept.len() > self.most;
+    pub(crate) fn into_page(mut self) -> Listing {
+        let has_more = self.entries.len() > self.page_size;
         if has_more {
-            self.kept.pop_last();
+            self.entries.pop_last();
         }
-        let last = self.kept.last_key_value().filter(|_| has_more);
+        let last = self.entries.last_key_value().filter(|_| has_more);
         let next = last.map(|(path, _)| utf8_percent_encode(path, NON_ALPHANUMERIC).to_string());
-        let paths = self.kept.into_iter().map(|(path, size)| Entry { path, size }).collect();
+        let paths = self.entries.into_iter().map(|(path, size)| Entry { path, size }).collect();
         Listing { paths, next }
     }
 }
@@ -70,7 +70,7 @@ impl<'a> Collector<'a> {
 mod tests {
     use percent_encoding::percent_decode_str;
 
-    use super::Collector;
+    use super::PageCollector;
 
     #[test]
     fn pages_are_complete_and_sorted() {
@@ -81,11 +81,11 @@ mod tests {
             want.sort();
             let (mut got, mut after, mut turned) = (Vec::new(), None::<String>, 0);
             loop {
-                let mut collector = Collector { most: 3, ..Collector::new(after.as_deref()) };
+                let mut collector = PageCollector { page_size: 3, ..PageCollector::new(after.as_deref()) };
                 for path in &offered {
                     collector.offer(path, 1);
                 }
-                let page = collector.page();
+                let page = collector.into_page();
                 assert!(page.paths.len() <= 3);
                 got.extend(page.paths.into_iter().map(|entry| entry.path));
                 turned += 1;

@@ -10,17 +10,17 @@ use percent_encoding::{AsciiSet, utf8_percent_encode};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-use crate::target::{SEGMENT, is_hidden};
+use crate::target::{SEGMENT_ESCAPES, is_hidden};
 
 /// Characters that must be escaped in a path.
-const PATH: AsciiSet = SEGMENT.remove(b'/');
+const PATH_ESCAPES: AsciiSet = SEGMENT_ESCAPES.remove(b'/');
 
-/// Length limit of a path, in bytes.
+/// Max length of a path, in bytes.
 const MAX_PATH: usize = 4_096;
-/// Length limit of a tag, in bytes: below that of purges.
-const LONGEST_TAG: usize = 1_000;
+/// Max length of a tag, in bytes: below the limit for purges.
+const MAX_TAG_LEN: usize = 1_000;
 /// Hexadecimal digits in a release's name.
-const NAME: usize = 16;
+const NAME_LEN: usize = 16;
 
 /// A release.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -44,7 +44,7 @@ pub struct Entry {
 }
 
 impl Manifest {
-    /// The name of the release: the beginning of a hash of its content.
+    /// The name of the release: a prefix of the hash of its content.
     pub fn name(&self) -> String {
         let mut digest = Sha256::new();
         for (path, entry) in &self.files {
@@ -54,43 +54,43 @@ impl Manifest {
             }
         }
         let mut name = hex::encode(&digest.finalize());
-        name.truncate(NAME);
+        name.truncate(NAME_LEN);
         name
     }
 
-    /// The size of each content, by hash.
-    pub fn contents(&self) -> BTreeMap<&str, u64> {
+    /// The size of each blob, by hash.
+    pub fn blob_sizes(&self) -> BTreeMap<&str, u64> {
         self.files.values().map(|entry| (entry.sha256.as_str(), entry.size)).collect()
     }
 
-    /// Checks the manifest; reports the first violated rule with its path.
+    /// Validates the manifest.
     ///
     /// # Errors
-    /// That rule.
+    /// The first violated rule, with its path.
     pub fn check(&self, max_file: u64) -> Result<(), String> {
         let mut sizes: BTreeMap<&str, u64> = BTreeMap::new();
         for (path, entry) in &self.files {
-            let fails = |rule: String| Err(format!("files[{path:?}]{rule}"));
+            let fail = |rule: String| Err(format!("files[{path:?}]{rule}"));
             let mut names = path.split('/');
             let is_name = |name: &str| !matches!(name, "" | "." | "..") && !name.contains('\\');
             let is_path = names.next() == Some("") && names.clone().next().is_some();
             let is_path = is_path && names.clone().all(is_name) && path.len() <= MAX_PATH;
             if !is_path || path.chars().any(char::is_control) {
-                return fails(format!(": a path is /name/name, of at most {MAX_PATH} bytes"));
+                return fail(format!(": a path is /name/name, of at most {MAX_PATH} bytes"));
             }
             if names.any(|name| is_hidden(name.as_bytes())) {
-                return fails(": nothing is served under such a name".to_owned());
+                return fail(": nothing is served under such a name".to_owned());
             }
             if !is_digest(&entry.sha256) {
                 let value = &entry.sha256;
-                return fails(format!(".sha256 = {value:?}: must be 64 digits of 0-9 and a-f"));
+                return fail(format!(".sha256 = {value:?}: must be 64 digits of 0-9 and a-f"));
             }
             if entry.size > max_file {
                 let size = entry.size;
-                return fails(format!(".size = {size}: must be at most {max_file} bytes"));
+                return fail(format!(".size = {size}: must be at most {max_file} bytes"));
             }
             if sizes.insert(&entry.sha256, entry.size).is_some_and(|size| size != entry.size) {
-                return fails(".size: another file with this sha256 has another size".to_owned());
+                return fail(".size: another file with this sha256 has another size".to_owned());
             }
         }
         Ok(())
@@ -98,21 +98,21 @@ impl Manifest {
 
     /// Paths that differ from `before` and may be cached by clients: added, removed or changed
     /// ones, without immutable paths.
-    pub fn changes(&self, before: &Self) -> Vec<String> {
+    pub fn changed_paths(&self, before: &Self) -> Vec<String> {
         let paths: BTreeSet<&String> = self.files.keys().chain(before.files.keys()).collect();
         let differs = |path: &&String| {
             let (old, new) = (before.files.get(*path), self.files.get(*path));
-            let is_fixed = old.into_iter().chain(new).all(|entry| entry.immutable);
-            !is_fixed && old.map(|old| &old.sha256) != new.map(|new| &new.sha256)
+            let is_immutable = old.into_iter().chain(new).all(|entry| entry.immutable);
+            !is_immutable && old.map(|old| &old.sha256) != new.map(|new| &new.sha256)
         };
         paths.into_iter().filter(differs).cloned().collect()
     }
 
     /// An immutable path whose content differs in `other`.
-    pub fn contradiction(&self, other: &Self) -> Option<&str> {
+    pub fn find_conflict(&self, other: &Self) -> Option<&str> {
         let differs = |(path, entry): &(&String, &Entry)| {
-            let there = other.files.get(*path).filter(|there| there.immutable && entry.immutable);
-            there.is_some_and(|there| there.sha256 != entry.sha256)
+            let other_entry = other.files.get(*path).filter(|other_entry| other_entry.immutable && entry.immutable);
+            other_entry.is_some_and(|other_entry| other_entry.sha256 != entry.sha256)
         };
         self.files.iter().find(differs).map(|(path, _)| path.as_str())
     }
@@ -122,19 +122,19 @@ impl Manifest {
 pub const UNVERSIONED: &str = "file:*";
 
 /// The decoded `path`, escaped for a request.
-pub fn written(path: &str) -> String {
-    utf8_percent_encode(path, &PATH).to_string()
+pub fn encode_path(path: &str) -> String {
+    utf8_percent_encode(path, &PATH_ESCAPES).to_string()
 }
 
 /// The tag (`Surrogate-Key`) of responses that depend on the file at `path`, with which a purge
 /// finds them under every query. Very long paths share a tag and are purged together.
-pub fn tag(path: &str) -> String {
-    let mut tag = format!("file:{}", written(path));
-    tag.truncate(LONGEST_TAG); // all of it is ASCII
+pub fn file_tag(path: &str) -> String {
+    let mut tag = format!("file:{}", encode_path(path));
+    tag.truncate(MAX_TAG_LEN); // all of it is ASCII
     tag
 }
 
-/// Whether `text` is a SHA-256 in this notation.
+/// Whether `text` is a SHA-256 in lower-case hex.
 pub(crate) fn is_digest(text: &str) -> bool {
     text.len() == 64 && text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
 }
@@ -171,9 +171,9 @@ mod tests {
             manifest(&[("/a", 1, false), ("/b", 2, false), ("/c", 3, false), ("/v1", 4, true)]);
         let after =
             manifest(&[("/a", 1, false), ("/b", 9, false), ("/d", 3, false), ("/v2", 5, true)]);
-        assert_eq!(after.changes(&before), ["/b", "/c", "/d"]);
-        assert_eq!(before.changes(&after), ["/b", "/c", "/d"], "and back");
-        assert_eq!(after.changes(&after), [""; 0]);
+        assert_eq!(after.changed_paths(&before), ["/b", "/c", "/d"]);
+        assert_eq!(before.changed_paths(&after), ["/b", "/c", "/d"], "and back");
+        assert_eq!(after.changed_paths(&after), [""; 0]);
     }
 
     #[test]
@@ -185,7 +185,7 @@ mod tests {
             (manifest(&[("/a", 2, false), ("/c", 2, true)]), None),
         ];
         for (after, want) in rows {
-            assert_eq!(after.contradiction(&before), want);
+            assert_eq!(after.find_conflict(&before), want);
         }
     }
 

@@ -3,33 +3,33 @@
 use http::header::HeaderValue;
 use mime_guess::{Mime, mime};
 
-use crate::charset::{Language, Probe};
+use crate::charset::{Language, CharsetDetector};
 
 /// Whether the `Content-Type` of the file depends on its bytes.
 pub(crate) fn is_text(name: &str) -> bool {
-    guessed(name).is_some_and(|mime| language(&mime).is_some())
+    guess_mime(name).is_some_and(|mime| charset_language(&mime).is_some())
 }
 
 /// `Content-Type` by the extension; texts include their charset, if it is known.
-pub fn content_type(name: &str, text: &Probe) -> HeaderValue {
-    let typed = guessed(name).and_then(|mime| {
-        let charset = language(&mime).and_then(|language| text.charset(language));
+pub fn content_type(name: &str, detector: &CharsetDetector) -> HeaderValue {
+    let guessed = guess_mime(name).and_then(|mime| {
+        let charset = charset_language(&mime).and_then(|language| detector.charset(language));
         let value = match charset {
             Some(charset) => HeaderValue::from_str(&format!("{mime}; charset={charset}")),
             None => HeaderValue::from_str(mime.as_ref()),
         };
         value.ok()
     });
-    typed.unwrap_or_else(|| HeaderValue::from_static("application/octet-stream"))
+    guessed.unwrap_or_else(|| HeaderValue::from_static("application/octet-stream"))
 }
 
-fn guessed(name: &str) -> Option<Mime> {
+fn guess_mime(name: &str) -> Option<Mime> {
     mime_guess::from_path(name).first()
 }
 
 /// How texts of this type declare their charset; `None` if the type needs none: JSON is always
 /// UTF-8 (RFC 8259 §8.1), and XML applications declare it themselves.
-fn language(mime: &Mime) -> Option<Language> {
+fn charset_language(mime: &Mime) -> Option<Language> {
     if mime.type_() != mime::TEXT || mime.get_param(mime::CHARSET).is_some() {
         return None;
     }
@@ -44,7 +44,7 @@ fn language(mime: &Mime) -> Option<Language> {
 #[cfg(test)]
 mod tests {
     use super::{content_type, is_text};
-    use crate::charset::Probe;
+    use crate::charset::CharsetDetector;
 
     #[test]
     fn types_follow_extensions_and_texts_have_charsets() {
@@ -61,7 +61,7 @@ mod tests {
             ("a.tar.gz", "application/gzip"),
         ];
         for (name, want) in rows {
-            assert_eq!(content_type(name, &Probe::default()), want, "{name}");
+            assert_eq!(content_type(name, &CharsetDetector::default()), want, "{name}");
             assert_eq!(is_text(name), want.starts_with("text/"), "{name}");
         }
     }
@@ -79,7 +79,7 @@ mod tests {
             ("a.svg", "image/svg+xml"),
         ];
         for (name, want) in rows {
-            assert_eq!(content_type(name, &Probe::of(text)), want, "{name}");
+            assert_eq!(content_type(name, &CharsetDetector::from_bytes(text)), want, "{name}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! All metrics of an origin, each with the meaning of a rise.
+//! All metrics of an origin. Each help text says what a rise means.
 
 use std::time::Duration;
 
@@ -20,8 +20,8 @@ pub(crate) enum Outcome {
     Redirection,
     ClientError,
     ServerError,
-    /// Not answered: the client left, or a fault or shutdown ended it.
-    Unanswered,
+    /// No response: the client disconnected, or a fault or shutdown ended the request.
+    NoResponse,
 }
 
 impl Outcome {
@@ -31,12 +31,12 @@ impl Outcome {
         Self::Redirection,
         Self::ClientError,
         Self::ServerError,
-        Self::Unanswered,
+        Self::NoResponse,
     ];
 
-    pub(crate) fn of(status: Option<StatusCode>) -> Self {
+    pub(crate) fn from_status(status: Option<StatusCode>) -> Self {
         match status.map(|status| status.as_u16() / 100) {
-            None => Self::Unanswered,
+            None => Self::NoResponse,
             Some(1) => Self::Informational,
             Some(2) => Self::Success,
             Some(3) => Self::Redirection,
@@ -52,14 +52,14 @@ impl Outcome {
             Self::Redirection => "3xx",
             Self::ClientError => "4xx",
             Self::ServerError => "5xx",
-            Self::Unanswered => "none",
+            Self::NoResponse => "none",
         }
     }
 }
 
 /// Effects of a fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(crate) enum Harm {
+pub(crate) enum FaultEffect {
     Delay,
     Hang,
     Status,
@@ -70,7 +70,7 @@ pub(crate) enum Harm {
     Shed,
 }
 
-impl Harm {
+impl FaultEffect {
     const ALL: [Self; 7] = [
         Self::Delay,
         Self::Hang,
@@ -96,23 +96,23 @@ impl Harm {
 
 /// Results of an order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(crate) enum Ordered {
+pub(crate) enum OrderResult {
     /// Added.
     Placed,
     /// Repeated with its key.
     Replayed,
-    /// Refused: the key belongs to another order or is in use, or a limit is reached.
-    Refused,
+    /// The key belongs to another order or is in use, or a limit is reached.
+    Rejected,
 }
 
-impl Ordered {
-    const ALL: [Self; 3] = [Self::Placed, Self::Replayed, Self::Refused];
+impl OrderResult {
+    const ALL: [Self; 3] = [Self::Placed, Self::Replayed, Self::Rejected];
 
     const fn token(self) -> &'static str {
         match self {
             Self::Placed => "placed",
             Self::Replayed => "replayed",
-            Self::Refused => "refused",
+            Self::Rejected => "refused",
         }
     }
 }
@@ -127,7 +127,7 @@ macro_rules! label_by_token {
     )*};
 }
 
-label_by_token!(Outcome, Harm, Ordered);
+label_by_token!(Outcome, FaultEffect, OrderResult);
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct ByStatus {
@@ -136,12 +136,12 @@ struct ByStatus {
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct ByFault {
-    fault: Harm,
+    fault: FaultEffect,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct ByResult {
-    result: Ordered,
+    result: OrderResult,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
@@ -149,7 +149,6 @@ struct ByLimit {
     limit: &'static str,
 }
 
-/// The metrics.
 #[derive(Debug)]
 pub(crate) struct Metrics {
     requests: Family<ByStatus, Counter>,
@@ -160,7 +159,7 @@ pub(crate) struct Metrics {
     orders: Family<ByResult, Counter>,
     connections: Gauge,
     accepted: Counter,
-    overdue: Family<ByLimit, Counter>,
+    timeouts: Family<ByLimit, Counter>,
     hashes: Counter,
     hashed_bytes: Counter,
     registry: Registry,
@@ -179,7 +178,7 @@ impl Metrics {
             orders: Family::default(),
             connections: Gauge::default(),
             accepted: Counter::default(),
-            overdue: Family::default(),
+            timeouts: Family::default(),
             hashes: Counter::default(),
             hashed_bytes: Counter::default(),
             registry: Registry::with_prefix("origin"),
@@ -187,14 +186,14 @@ impl Metrics {
         for status in Outcome::ALL {
             drop(metrics.requests.get_or_create(&ByStatus { status }));
         }
-        for fault in Harm::ALL {
+        for fault in FaultEffect::ALL {
             drop(metrics.faults.get_or_create(&ByFault { fault }));
         }
-        for result in Ordered::ALL {
+        for result in OrderResult::ALL {
             drop(metrics.orders.get_or_create(&ByResult { result }));
         }
         for limit in TimeoutKind::ALL {
-            drop(metrics.overdue.get_or_create(&ByLimit { limit: limit.label() }));
+            drop(metrics.timeouts.get_or_create(&ByLimit { limit: limit.label() }));
         }
         metrics.register_requests();
         metrics.register_connections();
@@ -256,7 +255,7 @@ impl Metrics {
             "connections_overdue",
             "Connections closed because of a limit. head_timeout: slow or hostile clients; \
              send_timeout: stalled readers; idle_timeout is harmless",
-            self.overdue.clone(),
+            self.timeouts.clone(),
         );
         registry.register(
             "hashes",
@@ -277,56 +276,56 @@ impl Metrics {
         &self.registry
     }
 
-    pub(crate) fn request(&self, status: Outcome, took: Duration) {
+    pub(crate) fn record_request(&self, status: Outcome, elapsed: Duration) {
         self.requests.get_or_create(&ByStatus { status }).inc();
-        self.duration.observe(took.as_secs_f64());
+        self.duration.observe(elapsed.as_secs_f64());
     }
 
-    pub(crate) fn sends(&self, bytes: u64) {
+    pub(crate) fn record_bytes(&self, bytes: u64) {
         self.body_bytes.inc_by(bytes);
     }
 
-    pub(crate) fn fault(&self, fault: Harm) {
+    pub(crate) fn record_fault(&self, fault: FaultEffect) {
         self.faults.get_or_create(&ByFault { fault }).inc();
     }
 
-    pub(crate) fn ordered(&self, result: Ordered) {
+    pub(crate) fn record_order(&self, result: OrderResult) {
         self.orders.get_or_create(&ByResult { result }).inc();
     }
 
-    pub(crate) fn overdue(&self, limit: TimeoutKind) {
-        self.overdue.get_or_create(&ByLimit { limit: limit.label() }).inc();
+    pub(crate) fn record_timeout(&self, limit: TimeoutKind) {
+        self.timeouts.get_or_create(&ByLimit { limit: limit.label() }).inc();
     }
 
-    pub(crate) fn hashed(&self, bytes: u64) {
+    pub(crate) fn record_hash(&self, bytes: u64) {
         self.hashes.inc();
         self.hashed_bytes.inc_by(bytes);
     }
 
     /// Counts an open connection until the guard is dropped.
-    pub(crate) fn connection(&self) -> Raised {
+    pub(crate) fn track_connection(&self) -> GaugeGuard {
         self.accepted.inc();
-        Raised::raise(&self.connections)
+        GaugeGuard::new(&self.connections)
     }
 
     /// Counts a request held by a fault until the guard is dropped.
-    pub(crate) fn held(&self) -> Raised {
-        Raised::raise(&self.held)
+    pub(crate) fn track_held(&self) -> GaugeGuard {
+        GaugeGuard::new(&self.held)
     }
 }
 
-/// Raises a gauge by one until it is dropped.
+/// Increments a gauge until it is dropped.
 #[derive(Debug)]
-pub(crate) struct Raised(Gauge);
+pub(crate) struct GaugeGuard(Gauge);
 
-impl Raised {
-    fn raise(gauge: &Gauge) -> Self {
+impl GaugeGuard {
+    fn new(gauge: &Gauge) -> Self {
         gauge.inc();
         Self(gauge.clone())
     }
 }
 
-impl Drop for Raised {
+impl Drop for GaugeGuard {
     fn drop(&mut self) {
         self.0.dec();
     }

@@ -1,22 +1,22 @@
-//! `/v1/orders`: a small order book that demonstrates lost replies and idempotency keys.
+//! `/v1/orders`: a small order service that demonstrates lost responses and idempotency keys.
 //!
 //! A POST with an `Idempotency-Key` has one effect, however often it is sent: later ones get the
 //! first result, with `Idempotency-Replayed: true`. Without a key each request is a new order.
 //!
-//! | request | answer |
+//! | request | response |
 //! | --- | --- |
 //! | `POST /v1/orders`, any JSON | 201, `Location`, `{"id","order","at","key_expires"}` |
 //! | `GET /v1/orders?after=ID` | `{"count","orders":[...],"next":ID or null}`, the oldest first |
 //! | `GET /v1/orders/ID` | the order |
 //!
 //! Errors: 422 `idempotency_mismatch`, 409 `idempotency_in_flight` (with `duplicates = "refuse"`),
-//! 503 `overloaded` if the book is full or a duplicate waited too long, 503 `disk_full`.
+//! 503 `overloaded` if the store is full or a duplicate waited too long, 503 `disk_full`.
 //!
 //! # Invariants
-//! - An order and its key are on disk before it is answered.
+//! - An order and its key are on disk before the response is sent.
 
-pub(crate) mod book;
-mod reopening;
+pub(crate) mod store;
+mod database;
 
 use std::path::Path;
 use std::sync::Arc;
@@ -36,24 +36,24 @@ use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
 use crate::body::Body;
-use crate::idempotency::key;
-use crate::metrics::{Metrics, Ordered};
-use crate::moment::{now_ms, rfc3339};
-use crate::orders::book::{Book, BookError, Order, Placed, Wish};
-use crate::received::whole;
-use crate::turns::{Turn, Turns};
+use crate::idempotency::parse_key;
+use crate::metrics::{Metrics, OrderResult};
+use crate::timestamp::{now_ms, rfc3339};
+use crate::orders::store::{OrderStore, OrderStoreError, Order, PlaceResult, OrderRequest};
+use crate::request_body::read_body;
+use crate::key_locks::{KeyGuard, KeyLocks};
 
 /// Path of the API.
 pub(crate) const PATH: &str = "/v1/orders";
 
 /// Orders per page of the list.
-const PAGE: usize = 1_000;
+const PAGE_SIZE: usize = 1_000;
 
-/// The order book and its settings.
+/// The order store and its settings.
 #[derive(Debug)]
-pub(crate) struct Orders {
-    book: Arc<Book>,
-    turns: Turns,
+pub(crate) struct OrderService {
+    store: Arc<OrderStore>,
+    locks: KeyLocks,
     config: OrdersConfig,
     limits: Limits,
     metrics: Arc<Metrics>,
@@ -61,7 +61,7 @@ pub(crate) struct Orders {
 
 /// An order in a response.
 #[derive(Serialize)]
-struct View {
+struct OrderView {
     id: String,
     order: Value,
     /// RFC 3339, UTC.
@@ -74,43 +74,43 @@ struct View {
 #[derive(Serialize)]
 struct Page {
     count: u64,
-    orders: Vec<View>,
+    orders: Vec<OrderView>,
     next: Option<String>,
 }
 
-impl Orders {
-    /// Opens the book. Blocks.
+impl OrderService {
+    /// Opens the store. Blocks.
     pub(crate) fn open(
         file: &Path,
         config: &OrdersConfig,
         limits: &Limits,
         metrics: &Arc<Metrics>,
-    ) -> Result<Self, BookError> {
-        let most = (u64::from(config.max_orders.get()), u64::from(config.max_keys.get()));
+    ) -> Result<Self, OrderStoreError> {
+        let max = (u64::from(config.max_orders.get()), u64::from(config.max_keys.get()));
         Ok(Self {
-            book: Arc::new(Book::open(file, most.0, most.1)?),
-            turns: Turns::default(),
+            store: Arc::new(OrderStore::open(file, max.0, max.1)?),
+            locks: KeyLocks::default(),
             config: config.clone(),
             limits: limits.clone(),
             metrics: Arc::clone(metrics),
         })
     }
 
-    /// Whether `path` belongs to the order book.
-    pub(crate) fn has(path: &str) -> bool {
+    /// Whether `path` belongs to the order API.
+    pub(crate) fn is_order_path(path: &str) -> bool {
         path.strip_prefix(PATH).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
     }
 
-    /// Answers a request to the order book.
-    pub(crate) async fn answer(&self, head: &Parts, body: ClientBody) -> Response<Body> {
+    /// Handles a request to the order API.
+    pub(crate) async fn handle(&self, head: &Parts, body: ClientBody) -> Response<Body> {
         let path = head.uri.path().strip_prefix(PATH).unwrap_or_default();
-        let answer = match (&head.method, path.strip_prefix('/')) {
+        let result = match (&head.method, path.strip_prefix('/')) {
             (&Method::POST, None) => self.post(head, body).await,
             (&Method::GET | &Method::HEAD, None) => self.list(head.uri.query()).await,
-            (&Method::GET | &Method::HEAD, Some(id)) => self.order(id).await,
+            (&Method::GET | &Method::HEAD, Some(id)) => self.get_order(id).await,
             (method, _) => Err(Problem::not_allowed(method, "GET, HEAD, POST")),
         };
-        answer.unwrap_or_else(|problem| {
+        result.unwrap_or_else(|problem| {
             let mut response = problem.to_response();
             if problem.code == Code::IdempotencyInFlight {
                 response.headers_mut().insert(RETRY_AFTER, HeaderValue::from_static("1"));
@@ -120,82 +120,82 @@ impl Orders {
     }
 
     async fn post(&self, head: &Parts, body: ClientBody) -> Result<Response<Body>, Problem> {
-        let key = key(&head.headers)?;
+        let key = parse_key(&head.headers)?;
         let body =
-            whole(body, "limits.body_size", self.limits.body_size, self.limits.header_timeout)
+            read_body(body, "limits.body_size", self.limits.body_size, self.limits.header_timeout)
                 .await?;
-        let order = order_in(&body)?;
+        let order = parse_order(&body)?;
         let expiry = u64::try_from(self.config.key_expiry.get().as_millis()).unwrap_or(u64::MAX);
         let fingerprint = hex::encode(&Sha256::digest(&body));
-        let wish = Wish { key, fingerprint, order, now_ms: now_ms(), key_lasts_ms: expiry };
-        let placed = self.place(wish).await?;
+        let request = OrderRequest { key, fingerprint, order, now_ms: now_ms(), key_ttl_ms: expiry };
+        let placed = self.place(request).await?;
         let (order, kind) = match placed {
-            Placed::Now(order) => (order, Ordered::Placed),
-            Placed::Before(order) => (order, Ordered::Replayed),
-            Placed::Mismatch => {
-                self.metrics.ordered(Ordered::Refused);
+            PlaceResult::Created(order) => (order, OrderResult::Placed),
+            PlaceResult::Replayed(order) => (order, OrderResult::Replayed),
+            PlaceResult::Mismatch => {
+                self.metrics.record_order(OrderResult::Rejected);
                 let detail = "this Idempotency-Key was used with a different order";
                 return Err(Problem::new(Code::IdempotencyMismatch, detail));
             }
-            Placed::Full(limit) => {
-                self.metrics.ordered(Ordered::Refused);
+            PlaceResult::Full(limit) => {
+                self.metrics.record_order(OrderResult::Rejected);
                 let detail = format!("the order book is full: {limit}");
                 return Err(Problem::new(Code::Overloaded, detail));
             }
         };
-        self.metrics.ordered(kind);
+        self.metrics.record_order(kind);
         let location = format!("{PATH}/{}", order.number);
-        let mut response = json(StatusCode::CREATED, &View::of(order))?;
-        let fields = response.headers_mut();
+        let mut response = json_response(StatusCode::CREATED, &OrderView::new(order))?;
+        let headers = response.headers_mut();
         if let Ok(location) = HeaderValue::from_str(&location) {
-            fields.insert(LOCATION, location);
+            headers.insert(LOCATION, location);
         }
-        if kind == Ordered::Replayed {
-            fields.insert("idempotency-replayed", HeaderValue::from_static("true"));
+        if kind == OrderResult::Replayed {
+            headers.insert("idempotency-replayed", HeaderValue::from_static("true"));
         }
         Ok(response)
     }
 
     /// Adds the order, unless its key was used before. Requests with the same key run one after the
     /// other.
-    async fn place(&self, wish: Wish) -> Result<Placed, Problem> {
-        let Some(key) = wish.key.clone() else { return self.work(wish).await };
-        let (wish, before) = self.recorded(wish).await?;
-        if let Some(before) = before {
-            return Ok(before);
+    async fn place(&self, request: OrderRequest) -> Result<PlaceResult, Problem> {
+        let Some(key) = request.key.clone() else { return self.process(request).await };
+        let (request, earlier) = self.find_earlier(request).await?;
+        if let Some(earlier) = earlier {
+            return Ok(earlier);
         }
-        let _turn = self.turn(&key).await?;
-        match self.recorded(wish).await? {
-            (_, Some(before)) => Ok(before), // by an earlier request
-            (wish, None) => self.work(wish).await,
+        let _guard = self.lock_key(&key).await?;
+        match self.find_earlier(request).await? {
+            (_, Some(earlier)) => Ok(earlier), // placed while this request waited
+            (request, None) => self.process(request).await,
         }
     }
 
-    async fn recorded(&self, wish: Wish) -> Result<(Wish, Option<Placed>), Problem> {
-        let wish = wish.at(now_ms());
-        self.with_book(move |book| book.recorded(&wish).map(|before| (wish, before))).await
+    async fn find_earlier(&self, request: OrderRequest) -> Result<(OrderRequest, Option<PlaceResult>), Problem> {
+        let request = request.with_time(now_ms());
+        self.with_store(move |store| store.find_earlier(&request).map(|earlier| (request, earlier))).await
     }
 
-    async fn work(&self, wish: Wish) -> Result<Placed, Problem> {
+    async fn process(&self, request: OrderRequest) -> Result<PlaceResult, Problem> {
         sleep(self.config.work.get()).await;
-        let wish = wish.at(now_ms());
-        self.with_book(move |book| book.place(wish)).await
+        let request = request.with_time(now_ms());
+        self.with_store(move |store| store.place(request)).await
     }
 
-    /// Waits for other requests with `key`, or refuses, as configured.
-    async fn turn(&self, key: &str) -> Result<Turn, Problem> {
+    /// Locks `key`. If another request has it, waits or rejects, as configured.
+    async fn lock_key(&self, key: &str) -> Result<KeyGuard, Problem> {
         match self.config.duplicates {
-            Duplicates::Refuse => self.turns.take(key).map_err(|_busy| {
-                self.metrics.ordered(Ordered::Refused);
+            Duplicates::Refuse => self.locks.try_lock(key).map_err(|_busy| {
+                self.metrics.record_order(OrderResult::Rejected);
                 let detail = "an order with this Idempotency-Key is in progress";
                 Problem::new(Code::IdempotencyInFlight, detail)
             }),
             Duplicates::Wait => {
-                let most = self.config.max_wait.get();
-                timeout(most, self.turns.wait(key)).await.map_err(|_elapsed| {
-                    self.metrics.ordered(Ordered::Refused);
+                let max = self.config.max_wait.get();
+                timeout(max, self.locks.lock(key)).await.map_err(|_elapsed| {
+                    self.metrics.record_order(OrderResult::Rejected);
                     let detail =
-                        format!("the first order with this key has taken more than {most:?}");
+                        format!("the first order with this key has taken more than {max:?}");
                     Problem::new(Code::Overloaded, detail)
                 })
             }
@@ -211,30 +211,30 @@ impl Orders {
                 return Err(Problem::new(Code::BadRequest, detail));
             }
         };
-        let (count, orders) = self.with_book(move |book| book.list(after, PAGE)).await?;
-        let last = orders.last().filter(|_| orders.len() == PAGE);
+        let (count, orders) = self.with_store(move |store| store.list(after, PAGE_SIZE)).await?;
+        let last = orders.last().filter(|_| orders.len() == PAGE_SIZE);
         let next = last.map(|order| order.number.to_string());
-        let orders = orders.into_iter().map(View::of).collect();
-        json(StatusCode::OK, &Page { count, orders, next })
+        let orders = orders.into_iter().map(OrderView::new).collect();
+        json_response(StatusCode::OK, &Page { count, orders, next })
     }
 
-    async fn order(&self, id: &str) -> Result<Response<Body>, Problem> {
-        let nothing = || Problem::new(Code::NotFound, "there is no such order");
-        let number = id.parse().map_err(|_not_a_number| nothing())?;
-        let order = self.with_book(move |book| book.order(number)).await?;
-        json(StatusCode::OK, &View::of(order.ok_or_else(nothing)?))
+    async fn get_order(&self, id: &str) -> Result<Response<Body>, Problem> {
+        let not_found = || Problem::new(Code::NotFound, "there is no such order");
+        let number = id.parse().map_err(|_not_a_number| not_found())?;
+        let order = self.with_store(move |store| store.get(number)).await?;
+        json_response(StatusCode::OK, &OrderView::new(order.ok_or_else(not_found)?))
     }
 
-    /// Runs `work` on a blocking thread. It continues even if the client leaves.
-    async fn with_book<T: Send + 'static>(
+    /// Runs `work` on a blocking thread. It continues even if the client disconnects.
+    async fn with_store<T: Send + 'static>(
         &self,
-        work: impl FnOnce(&Book) -> Result<T, BookError> + Send + 'static,
+        work: impl FnOnce(&OrderStore) -> Result<T, OrderStoreError> + Send + 'static,
     ) -> Result<T, Problem> {
-        let book = Arc::clone(&self.book);
-        let done = spawn_blocking(move || work(&book)).await;
-        match done {
-            Ok(Ok(done)) => Ok(done),
-            Ok(Err(BookError::DiskFull)) => {
+        let store = Arc::clone(&self.store);
+        let result = spawn_blocking(move || work(&store)).await;
+        match result {
+            Ok(Ok(result)) => Ok(result),
+            Ok(Err(OrderStoreError::DiskFull)) => {
                 tracing::error!("order refused: the disk of orders.file is full");
                 let detail = "the disk of orders.file is full; nothing was ordered";
                 Err(Problem::new(Code::DiskFull, detail))
@@ -251,8 +251,8 @@ impl Orders {
     }
 }
 
-impl View {
-    fn of(order: Order) -> Self {
+impl OrderView {
+    fn new(order: Order) -> Self {
         Self {
             id: order.number.to_string(),
             order: order.order,
@@ -262,18 +262,18 @@ impl View {
     }
 }
 
-fn json(status: StatusCode, value: &impl Serialize) -> Result<Response<Body>, Problem> {
+fn json_response(status: StatusCode, value: &impl Serialize) -> Result<Response<Body>, Problem> {
     let text = serde_json::to_vec(value)
         .map_err(|error| Problem::new(Code::Internal, format!("cannot be written: {error}")))?;
-    let mut response = Response::new(Body::of(text));
+    let mut response = Response::new(Body::from_bytes(text));
     *response.status_mut() = status;
-    let fields = response.headers_mut();
-    fields.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
-    fields.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    let headers = response.headers_mut();
+    headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
     Ok(response)
 }
 
-fn order_in(body: &Bytes) -> Result<Value, Problem> {
+fn parse_order(body: &Bytes) -> Result<Value, Problem> {
     serde_json::from_slice(body)
         .map_err(|error| Problem::new(Code::BadRequest, format!("the order is not JSON: {error}")))
 }

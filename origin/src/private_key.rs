@@ -10,27 +10,27 @@ use std::path::PathBuf;
 use meridian_control_tls::pem::extract_ascii;
 use parking_lot::Mutex;
 
-/// The beginnings of files that hold keys and certificates as text.
-const ARMOUR: [&str; 3] = ["-----BEGIN ", "Bag Attributes", "PuTTY-User-Key-File-"];
+/// How text files with keys and certificates start.
+const PEM_PREFIXES: [&str; 3] = ["-----BEGIN ", "Bag Attributes", "PuTTY-User-Key-File-"];
 
-/// Bytes that show whether a file begins like this.
-const START: usize = 1_024;
+/// Bytes that are read to check for such a prefix.
+const PROBE_LEN: usize = 1_024;
 
 /// Bytes that are searched for a key: certificates may come first.
-const SEARCHED: usize = 256 << 10;
+const SEARCH_LEN: usize = 256 << 10;
 
-/// Limit of remembered files.
-const MAX_TOLD: usize = 1_000;
+/// Max number of files that are logged.
+const MAX_LOGGED: usize = 1_000;
 
-/// Whether a file that begins like this may hold keys; nearly all do not.
-fn is_armoured(start: &[u8]) -> bool {
-    let text = extract_ascii(start.get(..START).unwrap_or(start));
-    ARMOUR.iter().any(|armour| text.trim_start().starts_with(armour))
+/// Whether a file with this `start` may contain keys; nearly all files do not.
+fn has_pem_prefix(start: &[u8]) -> bool {
+    let text = extract_ascii(start.get(..PROBE_LEN).unwrap_or(start));
+    PEM_PREFIXES.iter().any(|prefix| text.trim_start().starts_with(prefix))
 }
 
-/// Whether a file that begins like this is a private key. Pages may show one.
+/// Whether a file with this `start` is a private key. A page that merely quotes a key is not.
 pub fn is_private_key(start: &[u8]) -> bool {
-    if !is_armoured(start) {
+    if !has_pem_prefix(start) {
         return false;
     }
     let text = extract_ascii(start);
@@ -41,28 +41,28 @@ pub fn is_private_key(start: &[u8]) -> bool {
 }
 
 /// Whether `file` is a private key. Blocks.
-pub(crate) fn holds_private_key(file: &File) -> io::Result<bool> {
-    let mut start = [0; START];
+pub(crate) fn is_private_key_file(file: &File) -> io::Result<bool> {
+    let mut start = [0; PROBE_LEN];
     let read = file.read_at(&mut start, 0)?;
-    if !is_armoured(start.get(..read).unwrap_or_default()) {
+    if !has_pem_prefix(start.get(..read).unwrap_or_default()) {
         return Ok(false);
     }
-    let mut all = vec![0; SEARCHED];
+    let mut all = vec![0; SEARCH_LEN];
     let read = file.read_at(&mut all, 0)?;
     Ok(is_private_key(all.get(..read).unwrap_or_default()))
 }
 
-/// The private keys that the log has named.
+/// The private keys that have been logged.
 #[derive(Debug, Default)]
-pub(crate) struct Told(Mutex<Vec<PathBuf>>);
+pub(crate) struct LoggedKeys(Mutex<Vec<PathBuf>>);
 
-impl Told {
-    /// Names `path` in the log, once.
-    pub(crate) fn tell(&self, path: PathBuf) {
-        let mut told = self.0.lock();
-        if told.len() < MAX_TOLD && !told.contains(&path) {
+impl LoggedKeys {
+    /// Logs a warning for `path`, once.
+    pub(crate) fn warn_once(&self, path: PathBuf) {
+        let mut logged = self.0.lock();
+        if logged.len() < MAX_LOGGED && !logged.contains(&path) {
             tracing::warn!(?path, "not serving a private key in the folder");
-            told.push(path);
+            logged.push(path);
         }
     }
 }
@@ -71,7 +71,7 @@ impl Told {
 mod tests {
     use std::fs::{self, File};
 
-    use super::{START, holds_private_key};
+    use super::{PROBE_LEN, is_private_key_file};
 
     #[test]
     fn recognises_private_keys_by_their_content() {
@@ -83,7 +83,7 @@ mod tests {
             (key("RSA PRIVATE KEY"), true),
             (key("OPENSSH PRIVATE KEY"), true),
             (key("PGP PRIVATE KEY BLOCK"), true),
-            (certificate.repeat(START / 10) + &key("EC PRIVATE KEY"), true),
+            (certificate.repeat(PROBE_LEN / 10) + &key("EC PRIVATE KEY"), true),
             (format!("\u{feff}\r\n{}", key("PRIVATE KEY")), true),
             (format!("Bag Attributes\n{}", key("ENCRYPTED PRIVATE KEY")), true),
             (format!("{}{}", certificate.trim_end(), key("PRIVATE KEY")), true),
@@ -98,7 +98,7 @@ mod tests {
             let utf16: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
             for bytes in [text.as_bytes(), utf16.as_slice()] {
                 fs::write(&file, bytes).unwrap();
-                let found = holds_private_key(&File::open(&file).unwrap()).unwrap();
+                let found = is_private_key_file(&File::open(&file).unwrap()).unwrap();
                 assert_eq!(found, want, "{text}");
             }
         }

@@ -8,14 +8,14 @@ use crate::body::Source;
 
 /// The result of a lookup.
 #[derive(Debug)]
-pub(crate) enum Found {
-    Here(Representation),
-    /// A folder that was requested without a slash at the end.
-    Elsewhere,
+pub(crate) enum Lookup {
+    Found(Representation),
+    /// A directory that was requested without a trailing slash.
+    Redirect,
     /// Not found, with an optional error page.
     Missing(Option<Representation>),
     /// Not available for the given reason.
-    Nothing(Problem),
+    Failed(Problem),
 }
 
 /// A representation (RFC 9110 §3.2) that can be sent completely or in part.
@@ -24,8 +24,8 @@ pub(crate) struct Representation {
     /// Without `date`, which is the time of the response.
     pub(crate) validators: Validators,
     pub(crate) content_type: HeaderValue,
-    /// Its lifetime in seconds, if known; a rule for its path takes precedence.
-    pub(crate) lifetime: Option<u32>,
+    /// Its TTL in seconds, if known; a rule for its path takes precedence.
+    pub(crate) ttl: Option<u32>,
     pub(crate) length: u64,
     pub(crate) source: Source,
 }

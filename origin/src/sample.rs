@@ -1,4 +1,4 @@
-//! The built-in sample site, which shows who answered each request.
+//! The built-in sample site, which shows which node served each request.
 
 use std::collections::HashMap;
 
@@ -9,10 +9,10 @@ use meridian_edge_rules::validate::{EntityTag, Validators};
 use sha2::{Digest, Sha256};
 
 use crate::body::Source;
-use crate::charset::Probe;
-use crate::listing::{Collector, Listing};
+use crate::charset::CharsetDetector;
+use crate::listing::{PageCollector, Listing};
 use crate::media::content_type;
-use crate::representation::{Found, Representation};
+use crate::representation::{Lookup, Representation};
 use crate::target::Target;
 
 /// The files, by path. `/` is `/index.html`.
@@ -33,38 +33,38 @@ pub(crate) struct Sample {
 
 impl Sample {
     pub(crate) fn new() -> Self {
-        let files = FILES.into_iter().map(|(path, content)| (path, representation(path, content)));
+        let files = FILES.into_iter().map(|(path, content)| (path, to_representation(path, content)));
         Self { files: files.collect() }
     }
 
     /// A page of the list of files.
     pub(crate) fn list(&self, after: Option<&str>) -> Listing {
-        let mut collector = Collector::new(after);
-        for (path, found) in &self.files {
-            collector.offer(path, found.length);
+        let mut collector = PageCollector::new(after);
+        for (path, file) in &self.files {
+            collector.offer(path, file.length);
         }
-        collector.page()
+        collector.into_page()
     }
 
-    pub(crate) fn find(&self, target: &Target) -> Found {
-        if let Err(bad) = target.check() {
-            return Found::Nothing(Problem::new(Code::BadRequest, bad.to_string()));
+    pub(crate) fn find(&self, target: &Target) -> Lookup {
+        if let Err(error) = target.check() {
+            return Lookup::Failed(Problem::new(Code::BadRequest, error.to_string()));
         }
         let path = if target.path == "/" { "/index.html" } else { &*target.path };
         match self.files.get(path) {
-            Some(found) => Found::Here(found.clone()),
-            None => Found::Missing(self.files.get("/404.html").cloned()),
+            Some(file) => Lookup::Found(file.clone()),
+            None => Lookup::Missing(self.files.get("/404.html").cloned()),
         }
     }
 }
 
 /// Without `Last-Modified`, because an embedded file has no meaningful date.
-fn representation(path: &str, content: &'static [u8]) -> Representation {
+fn to_representation(path: &str, content: &'static [u8]) -> Representation {
     let tag = EntityTag::strong(&hex::encode(&Sha256::digest(content)));
     Representation {
         validators: Validators { etag: tag, ..Validators::default() },
-        content_type: content_type(path, &Probe::of(content)),
-        lifetime: None,
+        content_type: content_type(path, &CharsetDetector::from_bytes(content)),
+        ttl: None,
         length: u64::try_from(content.len()).unwrap_or(u64::MAX),
         source: Source::Memory(Bytes::from_static(content)),
     }
@@ -73,7 +73,7 @@ fn representation(path: &str, content: &'static [u8]) -> Representation {
 #[cfg(test)]
 mod tests {
     use super::{FILES, Sample};
-    use crate::representation::Found;
+    use crate::representation::Lookup;
     use crate::target::Target;
 
     #[test]
@@ -90,8 +90,8 @@ mod tests {
                         continue; // within the page
                     }
                     assert!(link.starts_with('/'), "{path} links to {link}, outside of the site");
-                    let found = sample.find(&Target::of(&link.parse().unwrap()));
-                    assert!(matches!(found, Found::Here(_)), "{path} links to {link}");
+                    let found = sample.find(&Target::from_uri(&link.parse().unwrap()));
+                    assert!(matches!(found, Lookup::Found(_)), "{path} links to {link}");
                     links += 1;
                 }
             }
@@ -101,8 +101,8 @@ mod tests {
 
     #[test]
     fn missing_files_get_the_error_page() {
-        let found = Sample::new().find(&Target::of(&"/nothing".parse().unwrap()));
-        let Found::Missing(Some(page)) = found else { panic!("{found:?}") };
+        let found = Sample::new().find(&Target::from_uri(&"/nothing".parse().unwrap()));
+        let Lookup::Missing(Some(page)) = found else { panic!("{found:?}") };
         assert_eq!(page.content_type, "text/html; charset=utf-8");
     }
 }

@@ -1,4 +1,4 @@
-//! What a changed configuration replaces while the origin runs: content, header fields and tokens.
+//! The settings that a reload replaces while the origin runs: content, headers and tokens.
 
 use std::sync::Arc;
 
@@ -6,49 +6,49 @@ use meridian_config::origin;
 use meridian_control_node::tokens::Tokens;
 use parking_lot::RwLock;
 
-use crate::bounds::count;
-use crate::caching::{self, Caching};
+use crate::request_limits::to_usize;
+use crate::caching::{self, CacheHeaders};
 use crate::content::Content;
 use crate::error::RunError;
-use crate::folder::Folder;
+use crate::directory::Directory;
 use crate::metrics::Metrics;
 use crate::sample::Sample;
 use crate::trace::{self, Trace};
 
-/// See the module.
 #[derive(Debug)]
 pub(crate) struct Settings {
     pub(crate) content: Arc<Content>,
-    pub(crate) caching: Caching,
+    pub(crate) caching: CacheHeaders,
     pub(crate) tokens: Tokens,
     /// Whether each request is logged.
     pub(crate) access_log: bool,
-    /// What the content was made from.
+    /// The configuration that `content` was loaded from.
     source: origin::Content,
 }
 
 impl Settings {
-    /// Reads what `config` names. The content goes on if it is that of `before`. Blocks.
+    /// Loads the files that `config` names. Reuses the content of `previous` if its configuration
+    /// is unchanged. Blocks.
     ///
     /// # Errors
-    /// If a file in it is unusable.
-    pub(crate) fn read(
+    /// If one of the files is unusable.
+    pub(crate) fn load(
         config: &origin::Origin,
         metrics: &Arc<Metrics>,
-        before: Option<&Self>,
+        previous: Option<&Self>,
     ) -> Result<Self, RunError> {
-        let same = before.filter(|before| before.source == config.content);
-        let content = match same {
-            Some(same) => Arc::clone(&same.content),
-            None => Arc::new(content(config, metrics)?),
+        let unchanged = previous.filter(|previous| previous.source == config.content);
+        let content = match unchanged {
+            Some(unchanged) => Arc::clone(&unchanged.content),
+            None => Arc::new(load_content(config, metrics)?),
         };
-        let unless_told = match &*content {
+        let default = match &*content {
             Content::Trace(_) => trace::CACHE_CONTROL,
-            Content::Folder(_) | Content::Sample(_) => caching::UNLESS_TOLD,
+            Content::Directory(_) | Content::Sample(_) => caching::DEFAULT_CACHE_CONTROL,
         };
         Ok(Self {
             content,
-            caching: Caching::new(&config.rule, unless_told)?,
+            caching: CacheHeaders::new(&config.rule, default)?,
             tokens: Tokens::read(&config.token)?,
             access_log: config.log.access,
             source: config.content.clone(),
@@ -56,12 +56,12 @@ impl Settings {
     }
 }
 
-fn content(config: &origin::Origin, metrics: &Arc<Metrics>) -> Result<Content, RunError> {
-    let origin::Content { folder, trace, sample, default_size } = &config.content;
-    match (folder, trace, sample) {
+fn load_content(config: &origin::Origin, metrics: &Arc<Metrics>) -> Result<Content, RunError> {
+    let origin::Content { folder: dir, trace, sample, default_size } = &config.content;
+    match (dir, trace, sample) {
         (Some(path), None, false) => {
-            let most = count(config.limits.max_hashed_files.get());
-            Folder::open(path, most, Arc::clone(metrics)).map(Content::Folder)
+            let max = to_usize(config.limits.max_hashed_files.get());
+            Directory::open(path, max, Arc::clone(metrics)).map(Content::Directory)
         }
         (None, Some(path), false) => {
             let trace = Trace::read(path, *default_size)?;
@@ -73,11 +73,11 @@ fn content(config: &origin::Origin, metrics: &Arc<Metrics>) -> Result<Content, R
     }
 }
 
-/// The settings that count now. A request keeps those that it began with.
+/// The current settings. A request keeps the settings that it started with.
 #[derive(Debug)]
-pub(crate) struct Current(RwLock<Arc<Settings>>);
+pub(crate) struct SharedSettings(RwLock<Arc<Settings>>);
 
-impl Current {
+impl SharedSettings {
     pub(crate) fn new(settings: Settings) -> Self {
         Self(RwLock::new(Arc::new(settings)))
     }

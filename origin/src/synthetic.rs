@@ -6,24 +6,24 @@
 
 use sha2::{Digest, Sha256};
 
-/// Writes the bytes of the object `key` from position `at` into `out`.
+/// Writes the bytes of the object `key` from position `offset` into `out`.
 ///
 /// `key` is the request target without scheme and host: `/o/17` for the numeric key 17. The bytes
 /// are the words `w(0)`, `w(1)`, … in little-endian order, eight bytes each, where `w(i)` is the
 /// output `i` of SplitMix64 seeded with the first eight bytes, little-endian, of the SHA-256 of
 /// `key`.
-pub fn fill(key: &str, at: u64, out: &mut [u8]) {
-    Pattern::of(key).fill(at, out);
+pub fn fill(key: &str, offset: u64, out: &mut [u8]) {
+    Generator::new(key).fill(offset, out);
 }
 
-/// The bytes of one object.
+/// Generates the bytes of one object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Pattern {
+pub(crate) struct Generator {
     seed: u64,
 }
 
-impl Pattern {
-    pub(crate) fn of(key: &str) -> Self {
+impl Generator {
+    pub(crate) fn new(key: &str) -> Self {
         let digest = Sha256::digest(key.as_bytes());
         let seed = digest.iter().take(8).rev().fold(0, |seed, byte| seed << 8 | u64::from(*byte));
         Self { seed }
@@ -38,10 +38,10 @@ impl Pattern {
         (z ^ (z >> 31)).to_le_bytes()
     }
 
-    /// Writes the bytes from position `at` on into `out`.
-    pub(crate) fn fill(self, at: u64, out: &mut [u8]) {
-        let mut index = at / 8;
-        let skipped = usize::try_from(at % 8).unwrap_or_default();
+    /// Writes the bytes from position `offset` on into `out`.
+    pub(crate) fn fill(self, offset: u64, out: &mut [u8]) {
+        let mut index = offset / 8;
+        let skipped = usize::try_from(offset % 8).unwrap_or_default();
         let (first, rest) = out.split_at_mut(out.len().min((8 - skipped) % 8));
         if !first.is_empty() {
             for (to, from) in first.iter_mut().zip(self.word(index).iter().skip(skipped)) {

@@ -1,9 +1,9 @@
-//! Parses request targets, so that no spelling leads out of a folder.
+//! Parses request targets, so that no spelling can escape the served directory.
 //!
 //! # Invariants
 //! - A decoded segment is a single name: no separator, dot segment or control character.
-//! - Names of secrets and of version control are never served, in any folder ([`is_hidden`]); other
-//!   names with a leading dot are normal files.
+//! - Names of secrets and of version control are never served, in any directory ([`is_hidden`]);
+//!   other names with a leading dot are normal files.
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
@@ -13,7 +13,7 @@ use http::Uri;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode};
 
 /// Characters that must be escaped in a path segment (RFC 3986 §3.3).
-pub(crate) const SEGMENT: AsciiSet = {
+pub(crate) const SEGMENT_ESCAPES: AsciiSet = {
     let unreserved = NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
     let delimiters = unreserved.remove(b'!').remove(b'$').remove(b'&').remove(b'\'').remove(b'(');
     let delimiters = delimiters.remove(b')').remove(b'*').remove(b'+').remove(b',').remove(b';');
@@ -22,7 +22,7 @@ pub(crate) const SEGMENT: AsciiSet = {
 
 /// Why a path is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum BadPath {
+pub(crate) enum PathError {
     #[error("the path must start with '/'")]
     NotAbsolute,
     #[error("'%' in the path must be followed by two hexadecimal digits")]
@@ -39,54 +39,54 @@ pub(crate) enum BadPath {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Target {
     /// Path and query as received.
-    pub(crate) written: String,
-    /// The decoded path, for patterns; as written if it is a [`BadPath`].
+    pub(crate) raw: String,
+    /// The decoded path, for patterns; as written if it is a [`PathError`].
     pub(crate) path: String,
     /// The decoded segments; the last one is empty after a final slash.
-    segments: Result<Vec<Vec<u8>>, BadPath>,
+    segments: Result<Vec<Vec<u8>>, PathError>,
 }
 
-/// A path within a folder.
+/// A path within the served directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Inside {
-    /// Relative to the folder; empty for the folder itself.
+pub(crate) struct RelativePath {
+    /// Relative to the directory; empty for the directory itself.
     pub(crate) path: PathBuf,
-    /// It ends with a slash, and thus names a folder.
-    pub(crate) is_folder: bool,
+    /// It ends with a slash, and thus names a directory.
+    pub(crate) is_dir: bool,
 }
 
 impl Target {
-    pub(crate) fn of(uri: &Uri) -> Self {
-        let raw = uri.path();
-        let written = uri.path_and_query().map_or_else(|| raw.to_owned(), ToString::to_string);
-        let segments = segments(raw);
+    pub(crate) fn from_uri(uri: &Uri) -> Self {
+        let raw_path = uri.path();
+        let raw = uri.path_and_query().map_or_else(|| raw_path.to_owned(), ToString::to_string);
+        let segments = decode_segments(raw_path);
         let path = match &segments {
             Ok(segments) => {
                 let lossy = segments.iter().map(|segment| String::from_utf8_lossy(segment));
-                lossy.fold(String::with_capacity(raw.len()), |path, name| path + "/" + &name)
+                lossy.fold(String::with_capacity(raw_path.len()), |path, name| path + "/" + &name)
             }
-            Err(_) => raw.to_owned(),
+            Err(_) => raw_path.to_owned(),
         };
-        Self { written, path, segments }
+        Self { raw, path, segments }
     }
 
     /// The path as written, without the query.
-    pub(crate) fn written_path(&self) -> &str {
-        self.written.split_once('?').map_or(&*self.written, |(path, _)| path)
+    pub(crate) fn raw_path(&self) -> &str {
+        self.raw.split_once('?').map_or(&*self.raw, |(path, _)| path)
     }
 
     /// Checks the path.
-    pub(crate) fn check(&self) -> Result<(), BadPath> {
-        self.segments.as_ref().map(drop).map_err(BadPath::clone)
+    pub(crate) fn check(&self) -> Result<(), PathError> {
+        self.segments.as_ref().map(drop).map_err(PathError::clone)
     }
 
-    /// The path within a folder; `None` for hidden names.
-    pub(crate) fn inside(&self) -> Result<Option<Inside>, BadPath> {
-        let segments = self.segments.as_ref().map_err(BadPath::clone)?;
-        let Some((last, folders)) = segments.split_last() else {
-            return Err(BadPath::NotAbsolute);
+    /// The path within the served directory; `None` for hidden names.
+    pub(crate) fn relative_path(&self) -> Result<Option<RelativePath>, PathError> {
+        let segments = self.segments.as_ref().map_err(PathError::clone)?;
+        let Some((last, dirs)) = segments.split_last() else {
+            return Err(PathError::NotAbsolute);
         };
-        let names = folders.iter().chain((!last.is_empty()).then_some(last));
+        let names = dirs.iter().chain((!last.is_empty()).then_some(last));
         let mut path = PathBuf::new();
         for name in names {
             if name.is_empty() || is_hidden(name) {
@@ -94,13 +94,13 @@ impl Target {
             }
             path.push(OsStr::from_bytes(name));
         }
-        Ok(Some(Inside { path, is_folder: last.is_empty() }))
+        Ok(Some(RelativePath { path, is_dir: last.is_empty() }))
     }
 }
 
 /// Prefixes of hidden names: version control, credentials, settings of servers and shells, and
-/// Meridian's own folder, which holds a token.
-const HIDDEN: [&[u8]; 16] = [
+/// Meridian's own directory, which contains a token.
+const HIDDEN_PREFIXES: [&[u8]; 16] = [
     b".git",
     b".hg",
     b".svn",
@@ -119,36 +119,36 @@ const HIDDEN: [&[u8]; 16] = [
     b".meridian",
 ];
 
-/// Whether a file or folder with this name is hidden.
+/// Whether a file or directory with this name is hidden.
 pub fn is_hidden(name: &[u8]) -> bool {
     let lower = name.to_ascii_lowercase(); // some file systems ignore case
-    HIDDEN.iter().any(|start| lower.starts_with(start))
+    HIDDEN_PREFIXES.iter().any(|start| lower.starts_with(start))
 }
 
-fn segments(path: &str) -> Result<Vec<Vec<u8>>, BadPath> {
-    let rest = path.strip_prefix('/').ok_or(BadPath::NotAbsolute)?;
-    rest.split('/').map(segment).collect()
+fn decode_segments(path: &str) -> Result<Vec<Vec<u8>>, PathError> {
+    let rest = path.strip_prefix('/').ok_or(PathError::NotAbsolute)?;
+    rest.split('/').map(decode_segment).collect()
 }
 
-fn segment(raw: &str) -> Result<Vec<u8>, BadPath> {
+fn decode_segment(raw: &str) -> Result<Vec<u8>, PathError> {
     let escapes = raw.split('%').skip(1);
     let is_hex = |text: &str| text.bytes().take(2).filter(u8::is_ascii_hexdigit).count() == 2;
     if !{ escapes }.all(is_hex) {
-        return Err(BadPath::Escape);
+        return Err(PathError::Escape);
     }
     let name: Vec<u8> = percent_decode(raw.as_bytes()).collect();
     if let Some(byte) = name.iter().find(|byte| b"/\\".contains(byte)) {
-        return Err(BadPath::Separator(*byte));
+        return Err(PathError::Separator(*byte));
     }
     if let Some(byte) = name.iter().find(|byte| byte.is_ascii_control()) {
-        return Err(BadPath::Control(*byte));
+        return Err(PathError::Control(*byte));
     }
-    if [&b"."[..], b".."].contains(&&*name) { Err(BadPath::DotSegment) } else { Ok(name) }
+    if [&b"."[..], b".."].contains(&&*name) { Err(PathError::DotSegment) } else { Ok(name) }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{BadPath, Target};
+    use super::{PathError, Target};
 
     #[test]
     fn paths_stay_inside_the_folder() {
@@ -170,22 +170,22 @@ mod tests {
             ("/.git/config", Ok(None)),
             ("/%2egit/config", Ok(None)),
             ("/.well-known/x", Ok(Some((".well-known/x", false)))),
-            ("/..", Err(BadPath::DotSegment)),
-            ("/a/../../etc/passwd", Err(BadPath::DotSegment)),
-            ("/%2e%2e/x", Err(BadPath::DotSegment)),
-            ("/.%2E/x", Err(BadPath::DotSegment)),
-            ("/a/./b", Err(BadPath::DotSegment)),
-            ("/..%2fx", Err(BadPath::Separator(b'/'))),
-            ("/..%5cx", Err(BadPath::Separator(b'\\'))),
-            ("/a%00.html", Err(BadPath::Control(0))),
-            ("/a%0d%0ab", Err(BadPath::Control(13))),
-            ("/a%", Err(BadPath::Escape)),
-            ("/a%2", Err(BadPath::Escape)),
-            ("/a%2gb", Err(BadPath::Escape)),
+            ("/..", Err(PathError::DotSegment)),
+            ("/a/../../etc/passwd", Err(PathError::DotSegment)),
+            ("/%2e%2e/x", Err(PathError::DotSegment)),
+            ("/.%2E/x", Err(PathError::DotSegment)),
+            ("/a/./b", Err(PathError::DotSegment)),
+            ("/..%2fx", Err(PathError::Separator(b'/'))),
+            ("/..%5cx", Err(PathError::Separator(b'\\'))),
+            ("/a%00.html", Err(PathError::Control(0))),
+            ("/a%0d%0ab", Err(PathError::Control(13))),
+            ("/a%", Err(PathError::Escape)),
+            ("/a%2", Err(PathError::Escape)),
+            ("/a%2gb", Err(PathError::Escape)),
         ];
         for (uri, want) in rows {
-            let inside = Target::of(&uri.parse().unwrap()).inside();
-            let got = inside.map(|inside| inside.map(|i| (i.path, i.is_folder)));
+            let inside = Target::from_uri(&uri.parse().unwrap()).relative_path();
+            let got = inside.map(|inside| inside.map(|i| (i.path, i.is_dir)));
             let want = want.map(|inside| inside.map(|(path, folder)| (path.into(), folder)));
             assert_eq!(got, want, "{uri}");
         }
@@ -193,15 +193,15 @@ mod tests {
 
     #[test]
     fn decodes_only_once() {
-        let target = Target::of(&"/%252e%252e/x".parse().unwrap());
+        let target = Target::from_uri(&"/%252e%252e/x".parse().unwrap());
         assert_eq!(target.path, "/%2e%2e/x");
     }
 
     #[test]
     fn options_and_connect_targets_have_no_path() {
         for uri in ["*", "example.org:80"] {
-            let target = Target::of(&uri.parse().unwrap());
-            assert_eq!(target.check(), Err(BadPath::NotAbsolute), "{uri}");
+            let target = Target::from_uri(&uri.parse().unwrap());
+            assert_eq!(target.check(), Err(PathError::NotAbsolute), "{uri}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Synthetic objects from a trace, with the size that it states, generated on request.
+//! Synthetic objects from a trace, generated on request with the size that the trace gives.
 //!
 //! # Invariants
 //! - An object takes memory only for its key and size.
@@ -17,9 +17,9 @@ use sha2::{Digest, Sha256};
 
 use crate::body::Source;
 use crate::error::RunError;
-use crate::listing::{Collector, Listing};
-use crate::representation::{Found, Representation};
-use crate::synthetic::Pattern;
+use crate::listing::{PageCollector, Listing};
+use crate::representation::{Lookup, Representation};
+use crate::synthetic::Generator;
 use crate::target::Target;
 
 /// The default `Cache-Control`: objects of a trace never change.
@@ -34,7 +34,7 @@ pub(crate) struct Trace {
     /// By request target, as written in the trace.
     objects: HashMap<Box<str>, Object>,
     /// The trace's spelling by normalised target, where both differ.
-    written: HashMap<Box<str>, Box<str>>,
+    spellings: HashMap<Box<str>, Box<str>>,
     /// The size of objects without one.
     default_size: u64,
 }
@@ -44,27 +44,27 @@ struct Object {
     /// `None` for the default.
     size: Option<u64>,
     /// In seconds; `None` for the default.
-    lifetime: Option<u32>,
+    ttl: Option<u32>,
 }
 
 impl Trace {
-    /// Reads the objects of a trace or log. The first size of an object counts or, in a log, the
+    /// Reads the objects of a trace or log. An object gets its first size or, in a log, its
     /// largest. Blocks.
     pub(crate) fn read(path: &Path, default_size: Option<ByteSize>) -> Result<Self, RunError> {
-        let broken = |error| {
-            let why = match error {
+        let to_error = |error| {
+            let reason = match error {
                 TraceError::Read { source, .. } => format!("cannot be read: {source}"),
                 TraceError::Row { line, rule, .. } => format!("line {line}: {rule}"),
             };
-            RunError::Trace { path: path.to_owned(), why }
+            RunError::Trace { path: path.to_owned(), reason }
         };
-        let mut reader = Reader::open(path).map_err(broken)?;
+        let mut reader = Reader::open(path).map_err(to_error)?;
         let (mut objects, mut resized) = (HashMap::<Box<str>, Object>::new(), 0_u64);
-        while let Some(row) = reader.next_row().map_err(broken)? {
-            let lifetime = row.lifetime.map(|seconds| u32::try_from(seconds).unwrap_or(u32::MAX));
+        while let Some(row) = reader.next_row().map_err(to_error)? {
+            let ttl = row.lifetime.map(|seconds| u32::try_from(seconds).unwrap_or(u32::MAX));
             let object = objects
                 .entry(row.path.as_str().into())
-                .or_insert(Object { size: row.size, lifetime });
+                .or_insert(Object { size: row.size, ttl });
             match row.size {
                 None => object.size = object.size.max(row.sent),
                 size if object.size.is_none() => object.size = size,
@@ -72,7 +72,7 @@ impl Trace {
             }
         }
         if objects.is_empty() {
-            return Err(broken(reader.without_requests()));
+            return Err(to_error(reader.without_requests()));
         }
         if resized > 0 {
             tracing::warn!(lines = resized, "ignoring further sizes of objects");
@@ -80,83 +80,84 @@ impl Trace {
         if let LeftOut { unreadable, first: Some(first), .. } = reader.left_out() {
             tracing::warn!(lines = unreadable, first, "skipped unreadable lines of the trace");
         }
-        let written = objects.keys().filter_map(|key| {
-            let normal = normalised(key);
-            (normal != **key).then(|| (normal.into(), key.clone()))
+        let spellings = objects.keys().filter_map(|key| {
+            let normalized = normalize(key);
+            (normalized != **key).then(|| (normalized.into(), key.clone()))
         });
         let default_size = default_size.unwrap_or(DEFAULT_SIZE).get();
-        Ok(Self { written: written.collect(), objects, default_size })
+        Ok(Self { spellings: spellings.collect(), objects, default_size })
     }
 
     pub(crate) fn len(&self) -> usize {
         self.objects.len()
     }
 
-    /// The object for a target or, as usual with an unknown query, for its path.
-    fn object(&self, target: &str) -> Option<(&str, Object)> {
+    /// The object for a target. If its query is unknown, falls back to its path, as servers usually
+    /// do.
+    fn find_object(&self, target: &str) -> Option<(&str, Object)> {
         let (path, query) = target.split_once('?').unwrap_or((target, ""));
-        self.exactly(target).or_else(|| self.exactly(path).filter(|_| !query.is_empty()))
+        self.find_exact(target).or_else(|| self.find_exact(path).filter(|_| !query.is_empty()))
     }
 
     /// Also finds equivalent spellings, because proxies may have changed the target.
-    fn exactly(&self, target: &str) -> Option<(&str, Object)> {
-        let as_written = self.objects.get_key_value(target);
-        let (key, object) = as_written.or_else(|| {
-            let normal = normalised(target);
-            let written = self.written.get(&*normal).map_or(&*normal, |written| written);
-            self.objects.get_key_value(written)
+    fn find_exact(&self, target: &str) -> Option<(&str, Object)> {
+        let exact = self.objects.get_key_value(target);
+        let (key, object) = exact.or_else(|| {
+            let normalized = normalize(target);
+            let spelling = self.spellings.get(&*normalized).map_or(&*normalized, |spelling| spelling);
+            self.objects.get_key_value(spelling)
         })?;
         Some((key, *object))
     }
 
     /// A page of the list of objects.
     pub(crate) fn list(&self, after: Option<&str>) -> Listing {
-        let mut collector = Collector::new(after);
+        let mut collector = PageCollector::new(after);
         for (target, object) in &self.objects {
             collector.offer(target, object.size.unwrap_or(self.default_size));
         }
-        collector.page()
+        collector.into_page()
     }
 
-    pub(crate) fn find(&self, target: &Target) -> Found {
-        let Some((key, object)) = self.object(&target.written) else {
+    pub(crate) fn find(&self, target: &Target) -> Lookup {
+        let Some((key, object)) = self.find_object(&target.raw) else {
             let detail = "the trace has no object with this path and query";
-            return Found::Nothing(Problem::new(Code::NotFound, detail));
+            return Lookup::Failed(Problem::new(Code::NotFound, detail));
         };
-        let (size, lifetime) = (object.size.unwrap_or(self.default_size), object.lifetime);
+        let (size, ttl) = (object.size.unwrap_or(self.default_size), object.ttl);
         let mut tag = Sha256::new();
         tag.update(key.as_bytes());
-        tag.update(b" "); // no key holds a space, so keys and sizes cannot be confused
+        tag.update(b" "); // no key contains a space, so keys and sizes cannot be confused
         tag.update(size.to_string());
         let tag = hex::encode(&tag.finalize());
-        Found::Here(Representation {
+        Lookup::Found(Representation {
             validators: Validators { etag: EntityTag::strong(&tag), ..Validators::default() },
             content_type: HeaderValue::from_static("application/octet-stream"),
-            lifetime,
+            ttl,
             length: size,
-            source: Source::Made(Pattern::of(key)),
+            source: Source::Generated(Generator::new(key)),
         })
     }
 }
 
 /// Normalises a target (RFC 3986 §6.2.2): escapes in upper case, and only where needed.
-fn normalised(target: &str) -> String {
-    let mut pieces = target.split('%');
-    let mut normal = pieces.next().unwrap_or_default().to_owned();
-    for piece in pieces {
-        let (digits, rest) = piece.split_at_checked(2).unwrap_or((piece, ""));
+fn normalize(target: &str) -> String {
+    let mut parts = target.split('%');
+    let mut normalized = parts.next().unwrap_or_default().to_owned();
+    for part in parts {
+        let (digits, rest) = part.split_at_checked(2).unwrap_or((part, ""));
         match u8::from_str_radix(digits, 16) {
             Ok(byte) if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) => {
-                normal.push(char::from(byte));
+                normalized.push(char::from(byte));
             }
             _ => {
-                normal.push('%');
-                normal.push_str(&digits.to_ascii_uppercase());
+                normalized.push('%');
+                normalized.push_str(&digits.to_ascii_uppercase());
             }
         }
-        normal.push_str(rest);
+        normalized.push_str(rest);
     }
-    normal
+    normalized
 }
 
 #[cfg(test)]

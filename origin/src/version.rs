@@ -12,7 +12,7 @@ const SETTLED_AFTER: Duration = Duration::from_millis(20);
 
 /// A version of a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(crate) struct Version {
+pub(crate) struct FileVersion {
     device: u64,
     inode: u64,
     length: u64,
@@ -20,8 +20,8 @@ pub(crate) struct Version {
     changed: (i64, i64),
 }
 
-impl Version {
-    pub(crate) fn of(metadata: &Metadata) -> Self {
+impl FileVersion {
+    pub(crate) fn from_metadata(metadata: &Metadata) -> Self {
         Self {
             device: metadata.dev(),
             inode: metadata.ino(),
@@ -37,27 +37,27 @@ impl Version {
 
     /// Time of the last modification. `None` before 1970.
     pub(crate) fn modified(&self) -> Option<HttpDate> {
-        at(self.modified.0, self.modified.1).map(HttpDate::from)
+        to_system_time(self.modified.0, self.modified.1).map(HttpDate::from)
     }
 
     /// Whether the content equals that of `other`, the same file at another time. Renaming changes
     /// the version but not the content, so a replaced file is still sent completely.
-    pub(crate) fn holds_same_content(&self, other: &Self) -> bool {
+    pub(crate) fn has_same_content(&self, other: &Self) -> bool {
         let file = |version: &Self| (version.device, version.inode);
         let content = |version: &Self| (version.length, version.modified);
         file(self) == file(other) && content(self) == content(other)
     }
 
-    /// How long until its times are reliable; `None` if they are at `now`.
-    pub(crate) fn unsettled_for(&self, now: SystemTime) -> Option<Duration> {
-        let age = now.duration_since(at(self.changed.0, self.changed.1)?);
+    /// How long until its timestamps are reliable; `None` if they already are at `now`.
+    pub(crate) fn settle_delay(&self, now: SystemTime) -> Option<Duration> {
+        let age = now.duration_since(to_system_time(self.changed.0, self.changed.1)?);
         // A change in the future comes from another machine's clock: do not wait.
-        let left = SETTLED_AFTER.checked_sub(age.ok()?)?;
-        (!left.is_zero()).then_some(left)
+        let remaining = SETTLED_AFTER.checked_sub(age.ok()?)?;
+        (!remaining.is_zero()).then_some(remaining)
     }
 }
 
-fn at(seconds: i64, nanoseconds: i64) -> Option<SystemTime> {
-    let since = Duration::new(u64::try_from(seconds).ok()?, u32::try_from(nanoseconds).ok()?);
-    SystemTime::UNIX_EPOCH.checked_add(since)
+fn to_system_time(seconds: i64, nanoseconds: i64) -> Option<SystemTime> {
+    let elapsed = Duration::new(u64::try_from(seconds).ok()?, u32::try_from(nanoseconds).ok()?);
+    SystemTime::UNIX_EPOCH.checked_add(elapsed)
 }

@@ -4,7 +4,7 @@
 use http::HeaderMap;
 use meridian_edge_rules::dictionary::set_pattern;
 
-use crate::manifest::written;
+use crate::manifest::encode_path;
 
 /// The usual length of a hash. Longer ones have only letters and digits.
 const MIN_HASH: usize = 8;
@@ -14,8 +14,8 @@ const EXTENSIONS: [&str; 6] = [".css", ".js", ".json", ".mjs", ".svg", ".wasm"];
 /// The parts of `path` before and after its hash, if it is worth a delta.
 pub fn split_at_hash(path: &str) -> Option<[&str; 2]> {
     let (stem, extension) = path.split_at(path.rfind('.')?);
-    let long = stem.trim_end_matches(|letter: char| letter.is_ascii_alphanumeric()).len();
-    let (before, hash) = stem.split_at_checked(long.min(stem.len().checked_sub(MIN_HASH)?))?;
+    let hash_start = stem.trim_end_matches(|c: char| c.is_ascii_alphanumeric()).len();
+    let (before, hash) = stem.split_at_checked(hash_start.min(stem.len().checked_sub(MIN_HASH)?))?;
     let is_hash = hash.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte));
     (is_hash && before.ends_with(['.', '-']) && EXTENSIONS.contains(&extension))
         .then_some([before, extension])
@@ -24,7 +24,7 @@ pub fn split_at_hash(path: &str) -> Option<[&str; 2]> {
 /// Adds `Use-As-Dictionary` for the immutable file at `path`. The pattern is relative, so that it survives a rewrite.
 pub(crate) fn announce_dictionary(path: &str, headers: &mut HeaderMap) {
     if let Some(parts) = path.rsplit('/').next().and_then(split_at_hash) {
-        set_pattern(headers, &parts.map(written));
+        set_pattern(headers, &parts.map(encode_path));
     }
 }
 

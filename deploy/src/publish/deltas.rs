@@ -14,7 +14,7 @@ use http::header::{ACCEPT_ENCODING, CONTENT_ENCODING, CONTENT_LENGTH};
 use http::{HeaderMap, HeaderValue, Method};
 use meridian_config::edge::compression::Compression;
 use meridian_config::hex;
-use meridian_origin::manifest::{Entry, Manifest, written};
+use meridian_origin::manifest::{Entry, Manifest, encode_path};
 use meridian_origin::versioned_name::split_at_hash;
 use serde::Serialize;
 use tokio::task::JoinSet;
@@ -101,7 +101,7 @@ fn list_pairs(before: &Manifest, after: &Manifest) -> Vec<FilePair> {
     new.sort_by_key(|(_, entry)| Reverse(entry.size));
     let pairs = new.into_iter().filter_map(|(new, _)| {
         let (old, entry) = old.get(&split_at_hash(new)?)?;
-        Some(FilePair { old: written(old), old_sha256: entry.sha256.clone(), new: written(new) })
+        Some(FilePair { old: encode_path(old), old_sha256: entry.sha256.clone(), new: encode_path(new) })
     });
     pairs.take(MAX_FILES).collect()
 }

@@ -70,10 +70,10 @@ impl PublishPlan {
         let (files, versioned) = count_files(release);
         let empty = Manifest::default();
         let before = current.map_or(&empty, |(_, manifest)| manifest);
-        let existing = before.contents();
+        let existing = before.blob_sizes();
         let new: Vec<u64> = upload
             .manifest
-            .contents()
+            .blob_sizes()
             .into_iter()
             .filter(|(sha256, _)| !existing.contains_key(sha256))
             .map(|(_, size)| size)
@@ -86,7 +86,7 @@ impl PublishPlan {
             versioned,
             new_contents: new.len(),
             new_bytes: new.iter().sum(),
-            changed: upload.manifest.changes(before),
+            changed: upload.manifest.changed_paths(before),
             names: versions.map(|(path, file)| (file.source.clone(), path.clone())).collect(),
             references: release.report.clone(),
         }

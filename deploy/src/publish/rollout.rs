@@ -9,7 +9,7 @@ use std::sync::Arc;
 use meridian_config::hex;
 use meridian_control_wire::purge::PurgeSpec;
 use meridian_control_wire::selector::{Selector, check_batch};
-use meridian_origin::manifest::{Manifest, UNVERSIONED, tag, written};
+use meridian_origin::manifest::{Manifest, UNVERSIONED, file_tag, encode_path};
 use serde::Serialize;
 use sha2::{Digest, Sha256};
 use tokio::time::Instant;
@@ -160,13 +160,13 @@ impl<'a> Rollout<'a> {
 /// Selectors for the files at `paths`: their URLs, and tags that match them with any query. If
 /// these are too many for one purge, selects everything without a versioned name.
 fn path_selectors(host: Option<&str>, paths: &[&str]) -> Vec<Selector> {
-    let tags = || paths.iter().map(|path| Selector::Tag(tag(path)));
+    let tags = || paths.iter().map(|path| Selector::Tag(file_tag(path)));
     let urls = paths.iter().flat_map(|path| {
         let dir = path.strip_suffix(INDEX).map(|dir| format!("{dir}/"));
         [Some((*path).to_owned()), dir].into_iter().flatten()
     });
     let urls =
-        urls.map(|path| Selector::Url(format!("{}{}", host.unwrap_or_default(), written(&path))));
+        urls.map(|path| Selector::Url(format!("{}{}", host.unwrap_or_default(), encode_path(&path))));
     let candidates: [Vec<Selector>; 2] = [urls.chain(tags()).collect(), tags().collect()];
     let fitting = candidates.into_iter().find(|batch| check_batch(batch).is_ok());
     fitting.unwrap_or_else(|| vec![Selector::Tag(UNVERSIONED.to_owned())])

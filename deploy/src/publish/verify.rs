@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use meridian_config::hex;
-use meridian_origin::manifest::{Manifest, written};
+use meridian_origin::manifest::{Manifest, encode_path};
 use meridian_origin_release::loaded;
 use serde::Serialize;
 use sha2::{Digest, Sha256};
@@ -75,7 +75,7 @@ async fn verify_edge(
         if seen.len() >= MAX_PAGES + MAX_ASSETS || !seen.insert(path.clone()) {
             continue;
         }
-        let difference = match client.get_bytes(&written(&path)).await {
+        let difference = match client.get_bytes(&encode_path(&path)).await {
             Err(error) => Some(error_chain(&error)),
             Ok(bytes) => {
                 let digest = hex::encode(&Sha256::digest(&bytes));

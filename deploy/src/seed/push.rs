@@ -17,7 +17,7 @@ use indicatif::ProgressBar;
 use meridian_config::units::HumanDuration;
 use meridian_control_wire::edge_admin::StoreView;
 use meridian_control_wire::seed::{Timestamp, SeedFailure, SeedProgress};
-use meridian_origin::charset::Probe;
+use meridian_origin::charset::CharsetDetector;
 use meridian_origin::media::content_type;
 use serde::Serialize;
 use sha2::{Digest as _, Sha256};
@@ -159,7 +159,7 @@ async fn upload_file(to: &PushTarget, path: &str, file: &Path, options: PushOpti
     let read = file.to_owned();
     let read = spawn_blocking(move || fs::read(read)).await;
     let body = read.map_err(io::Error::other).flatten().map_err(unreadable)?;
-    let content_type = content_type(path, &Probe::of(&body));
+    let content_type = content_type(path, &CharsetDetector::from_bytes(&body));
     let (size, body) = (body.len() as u64, bytes::Bytes::from(body));
     let header = |text: String| {
         HeaderValue::try_from(text).map_err(|error| CommandError::Failed(error.to_string()))

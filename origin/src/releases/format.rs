@@ -1,4 +1,4 @@
-//! Versions of the JSON files of releases. A file that states none has the first one.
+//! Format versions of the JSON files of releases. A file without a version has version 1.
 
 use std::path::Path;
 use std::{fs, io};
@@ -8,16 +8,16 @@ use serde::de::DeserializeOwned;
 
 /// Why a file cannot be used.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Unreadable {
+pub(crate) enum LoadError {
     #[error("cannot be read: {0}")]
     Io(#[from] io::Error),
     #[error("is damaged: {0}")]
     Damaged(String),
-    #[error("was written by a newer Meridian: it has version {found}, this one reads {known}")]
-    Newer { found: u64, known: u64 },
+    #[error("was written by a newer Meridian: it has version {found}, this one reads {supported}")]
+    Newer { found: u64, supported: u64 },
 }
 
-impl From<serde_json::Error> for Unreadable {
+impl From<serde_json::Error> for LoadError {
     fn from(error: serde_json::Error) -> Self {
         Self::Damaged(error.to_string())
     }
@@ -25,22 +25,22 @@ impl From<serde_json::Error> for Unreadable {
 
 /// The field that all versions have.
 #[derive(Deserialize)]
-struct Stated {
-    #[serde(default = "first")]
+struct VersionField {
+    #[serde(default = "default_version")]
     version: u64,
 }
 
-fn first() -> u64 {
+fn default_version() -> u64 {
     1
 }
 
-/// Reads `file`, if it has no later version than `known`.
-pub(crate) fn read<T: DeserializeOwned>(file: &Path, known: u64) -> Result<T, Unreadable> {
+/// Reads `file`, unless its version is newer than `supported`.
+pub(crate) fn read_versioned<T: DeserializeOwned>(file: &Path, supported: u64) -> Result<T, LoadError> {
     let text = fs::read(file)?;
-    // Before the rest, which a later version may write differently.
-    let Stated { version: found } = serde_json::from_slice(&text)?;
-    if found > known {
-        return Err(Unreadable::Newer { found, known });
+    // Check the version first: a newer format may not parse.
+    let VersionField { version: found } = serde_json::from_slice(&text)?;
+    if found > supported {
+        return Err(LoadError::Newer { found, supported });
     }
     Ok(serde_json::from_slice(&text)?)
 }
@@ -52,7 +52,7 @@ mod tests {
 
     use serde_json::Value;
 
-    use super::read;
+    use super::read_versioned;
 
     #[test]
     fn reads_no_later_version() {
@@ -67,7 +67,7 @@ mod tests {
         ];
         for (text, want) in rows {
             fs::write(&file, text).unwrap();
-            let fields = read::<BTreeMap<String, Value>>(&file, 2).map(|fields| fields.len());
+            let fields = read_versioned::<BTreeMap<String, Value>>(&file, 2).map(|fields| fields.len());
             match (fields, want) {
                 (Ok(found), Ok(want)) => assert_eq!(found, want, "{text}"),
                 (Err(error), Err(want)) => assert!(error.to_string().contains(want), "{error}"),

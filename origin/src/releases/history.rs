@@ -1,23 +1,23 @@
 //! The history of releases: prepared and published ones, with their idempotency keys.
 //!
-//! Pure; [`crate::releases::shelf`] handles the disk.
+//! Pure; [`crate::releases::blob_store`] handles the disk.
 //!
 //! # Invariants
-//! - A key belongs to one order: repeating it changes nothing, and a different order is refused. So
-//!   a late repetition never undoes a newer switch.
-//! - The release of the last switch is served, and always kept.
+//! - A key belongs to one change: retrying it has no effect, and a different change is rejected. So
+//!   a late retry never undoes a newer switch.
+//! - The release of the last switch is served, and always retained.
 
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-/// Limit of remembered orders and keys.
+/// Max number of remembered changes and keys.
 const MAX_REMEMBERED: usize = 1_000;
 
-/// The effect of an order.
+/// The effect of a change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Act {
+pub(crate) enum Action {
     /// Prepares a release.
     Prepare,
     /// Publishes a release.
@@ -35,30 +35,30 @@ pub(crate) struct Switch {
     pub(crate) before: Option<String>,
 }
 
-/// One order.
+/// One recorded change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ReleaseChange {
     pub(crate) key: String,
     pub(crate) release: String,
-    pub(crate) act: Act,
+    pub(crate) act: Action,
     pub(crate) at_ms: u64,
     /// Name of the token.
     pub(crate) by: String,
 }
 
-/// Author, key and time of an order.
+/// Author, idempotency key and time of a change.
 #[derive(Debug, Clone)]
-pub(crate) struct Signed {
+pub(crate) struct ChangeMeta {
     pub(crate) key: String,
     pub(crate) by: String,
     pub(crate) at_ms: u64,
 }
 
-/// The key was used for a different order.
+/// The key was used for a different change.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Mismatch;
+pub(crate) struct KeyMismatch;
 
-/// All orders, the oldest first.
+/// All changes, the oldest first.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct History {
     orders: Vec<ReleaseChange>,
@@ -73,89 +73,89 @@ impl History {
 
     /// The last switch, and its release unless it led back to the content.
     fn last_switch(&self) -> Option<(Option<&str>, &Switch)> {
-        self.orders.iter().rev().find_map(|order| match &order.act {
-            Act::Switch(switch) => Some((Some(order.release.as_str()), switch)),
-            Act::Withdraw(switch) => Some((None, switch)),
-            Act::Prepare => None,
+        self.orders.iter().rev().find_map(|change| match &change.act {
+            Action::Switch(switch) => Some((Some(change.release.as_str()), switch)),
+            Action::Withdraw(switch) => Some((None, switch)),
+            Action::Prepare => None,
         })
     }
 
-    /// The last order for `release`.
-    pub(crate) fn last_of(&self, release: &str) -> Option<&ReleaseChange> {
-        self.orders.iter().rev().find(|order| order.release == release)
+    /// The last change for `release`.
+    pub(crate) fn last_change(&self, release: &str) -> Option<&ReleaseChange> {
+        self.orders.iter().rev().find(|change| change.release == release)
     }
 
     /// Whether `release` was ever published, as far as remembered.
-    pub(crate) fn was_served(&self, release: &str) -> bool {
-        self.orders.iter().any(|order| order.release == release && order.act != Act::Prepare)
+    pub(crate) fn was_published(&self, release: &str) -> bool {
+        self.orders.iter().any(|change| change.release == release && change.act != Action::Prepare)
     }
 
     /// Records that `release` is being prepared. Returns whether it was recorded before.
-    pub(crate) fn prepare(&mut self, release: &str, signed: Signed) -> Result<bool, Mismatch> {
-        if let Some(order) = self.recorded(&signed.key) {
-            let is_same = order.release == release && order.act == Act::Prepare;
-            return if is_same { Ok(true) } else { Err(Mismatch) };
+    pub(crate) fn prepare(&mut self, release: &str, meta: ChangeMeta) -> Result<bool, KeyMismatch> {
+        if let Some(change) = self.find_by_key(&meta.key) {
+            let is_same = change.release == release && change.act == Action::Prepare;
+            return if is_same { Ok(true) } else { Err(KeyMismatch) };
         }
-        self.add(release, Act::Prepare, signed);
+        self.add(release, Action::Prepare, meta);
         Ok(false)
     }
 
-    /// Publishes `release`, or returns to the content without one. Returns the switch, and whether
-    /// it is a repetition.
+    /// Publishes `release`, or returns to the origin's own content without one. Returns the switch,
+    /// and whether the request was a retry.
     pub(crate) fn switch(
         &mut self,
         release: Option<&str>,
-        signed: Signed,
-    ) -> Result<(Switch, bool), Mismatch> {
-        if let Some(order) = self.recorded(&signed.key) {
-            return match (&order.act, release) {
-                (Act::Switch(switch), Some(release)) if order.release == release => {
+        meta: ChangeMeta,
+    ) -> Result<(Switch, bool), KeyMismatch> {
+        if let Some(change) = self.find_by_key(&meta.key) {
+            return match (&change.act, release) {
+                (Action::Switch(switch), Some(release)) if change.release == release => {
                     Ok((switch.clone(), true))
                 }
-                (Act::Withdraw(switch), None) => Ok((switch.clone(), true)),
-                _ => Err(Mismatch),
+                (Action::Withdraw(switch), None) => Ok((switch.clone(), true)),
+                _ => Err(KeyMismatch),
             };
         }
         let switch = match self.last_switch() {
-            // Nothing changes, but the purge after the first switch may be missing.
+            // Nothing changes, but the purge after the original switch may not have been sent.
             Some((current, last)) if current == release => last.clone(),
             Some((current, last)) => {
                 Switch { number: last.number + 1, before: current.map(str::to_owned) }
             }
             None => Switch { number: 1, before: None },
         };
-        let act = if release.is_some() { Act::Switch } else { Act::Withdraw };
-        self.add(release.unwrap_or_default(), act(switch.clone()), signed);
+        let action = if release.is_some() { Action::Switch } else { Action::Withdraw };
+        self.add(release.unwrap_or_default(), action(switch.clone()), meta);
         Ok((switch, false))
     }
 
-    /// The last `most` published releases, and as many that were prepared later or never published.
-    pub(crate) fn kept(&self, most: usize) -> BTreeSet<&str> {
-        let newest = |wanted: fn(&Act) -> bool| {
-            let mut kept = BTreeSet::new();
-            for order in self.orders.iter().rev().filter(|order| wanted(&order.act)) {
-                if kept.len() == most {
+    /// The last `max` published releases, and as many that were prepared later or never published.
+    pub(crate) fn retained(&self, max: usize) -> BTreeSet<&str> {
+        let newest = |filter: fn(&Action) -> bool| {
+            let mut releases = BTreeSet::new();
+            for change in self.orders.iter().rev().filter(|change| filter(&change.act)) {
+                if releases.len() == max {
                     break;
                 }
-                kept.insert(order.release.as_str());
+                releases.insert(change.release.as_str());
             }
-            kept
+            releases
         };
-        let served = newest(|act| matches!(act, Act::Switch(_)));
-        let came = newest(|act| *act == Act::Prepare);
-        served.union(&came).copied().collect()
+        let published = newest(|action| matches!(action, Action::Switch(_)));
+        let prepared = newest(|action| *action == Action::Prepare);
+        published.union(&prepared).copied().collect()
     }
 
-    fn recorded(&self, key: &str) -> Option<&ReleaseChange> {
-        self.orders.iter().rev().find(|order| order.key == key)
+    fn find_by_key(&self, key: &str) -> Option<&ReleaseChange> {
+        self.orders.iter().rev().find(|change| change.key == key)
     }
 
-    fn add(&mut self, release: &str, act: Act, signed: Signed) {
-        let Signed { key, by, at_ms } = signed;
-        self.orders.push(ReleaseChange { key, release: release.to_owned(), act, at_ms, by });
+    fn add(&mut self, release: &str, action: Action, meta: ChangeMeta) {
+        let ChangeMeta { key, by, at_ms } = meta;
+        self.orders.push(ReleaseChange { key, release: release.to_owned(), act: action, at_ms, by });
         if self.orders.len() > MAX_REMEMBERED {
             // The last switch is always kept, as it names the current release.
-            let last = self.orders.iter().rposition(|order| order.act != Act::Prepare);
+            let last = self.orders.iter().rposition(|change| change.act != Action::Prepare);
             self.orders.remove(usize::from(last == Some(0)));
         }
     }
@@ -163,10 +163,10 @@ impl History {
 
 #[cfg(test)]
 mod tests {
-    use super::{History, MAX_REMEMBERED, Mismatch, Signed, Switch};
+    use super::{History, MAX_REMEMBERED, KeyMismatch, ChangeMeta, Switch};
 
-    fn signed(key: &str) -> Signed {
-        Signed { key: key.to_owned(), by: "test".to_owned(), at_ms: 0 }
+    fn signed(key: &str) -> ChangeMeta {
+        ChangeMeta { key: key.to_owned(), by: "test".to_owned(), at_ms: 0 }
     }
 
     fn switch(number: u64, before: &str) -> Switch {
@@ -181,7 +181,7 @@ mod tests {
             ("b", "k2", Ok((switch(2, "a"), false)), "b"),
             ("a", "k1", Ok((switch(1, ""), true)), "b"),
             ("b", "k3", Ok((switch(2, "a"), false)), "b"), // already published: the same switch
-            ("a", "k2", Err(Mismatch), "b"),
+            ("a", "k2", Err(KeyMismatch), "b"),
             ("a", "k4", Ok((switch(3, "b"), false)), "a"), // a rollback
             ("b", "k3", Ok((switch(2, "a"), true)), "a"),
         ];
@@ -189,7 +189,7 @@ mod tests {
             assert_eq!(history.switch(Some(release), signed(key)), want, "{release} {key}");
             assert_eq!(history.current().map(|(release, _)| release), Some(current));
         }
-        assert_eq!(history.prepare("a", signed("k1")), Err(Mismatch));
+        assert_eq!(history.prepare("a", signed("k1")), Err(KeyMismatch));
         assert_eq!(history.prepare("a", signed("k5")), Ok(false));
         assert_eq!(history.prepare("a", signed("k5")), Ok(true));
     }
@@ -200,9 +200,9 @@ mod tests {
         history.switch(Some("a"), signed("k1")).unwrap();
         assert_eq!(history.switch(None, signed("k2")), Ok((switch(2, "a"), false)));
         assert_eq!(history.switch(None, signed("k2")), Ok((switch(2, "a"), true)));
-        assert_eq!(history.switch(Some("a"), signed("k2")), Err(Mismatch));
+        assert_eq!(history.switch(Some("a"), signed("k2")), Err(KeyMismatch));
         assert_eq!(history.current(), None);
-        assert!(history.kept(1).contains("a"));
+        assert!(history.retained(1).contains("a"));
         assert_eq!(history.switch(Some("a"), signed("k3")), Ok((switch(3, ""), false)));
         assert_eq!(history.current().map(|(release, _)| release), Some("a"));
     }
@@ -218,12 +218,12 @@ mod tests {
         for release in ["x", "y", "z"] {
             history.prepare(release, signed(release)).unwrap();
         }
-        assert_eq!(Vec::from_iter(history.kept(2)), ["b", "c", "y", "z"]);
+        assert_eq!(Vec::from_iter(history.retained(2)), ["b", "c", "y", "z"]);
         for n in 0..2 * MAX_REMEMBERED {
             history.prepare(&n.to_string(), signed(&n.to_string())).unwrap();
         }
         assert_eq!(history.orders.len(), MAX_REMEMBERED);
         assert_eq!(history.current().map(|(release, _)| release), Some("b"));
-        assert!(history.kept(2).contains("b"));
+        assert!(history.retained(2).contains("b"));
     }
 }

@@ -1,5 +1,5 @@
-//! Caches facts about each version of a file: its strong tag, the SHA-256 of its content, and its
-//! `Content-Type`.
+//! Caches metadata for each version of a file: its strong `ETag`, which is the SHA-256 of its
+//! content, and its `Content-Type`.
 //!
 //! # Invariants
 //! - Concurrent requests for a version read it once.
@@ -20,17 +20,17 @@ use sha2::{Digest, Sha256};
 use tokio::sync::{OnceCell, Semaphore};
 use tokio::task::spawn_blocking;
 
-use crate::charset::Probe;
+use crate::charset::CharsetDetector;
 use crate::media::{content_type, is_text};
 use crate::metrics::Metrics;
-use crate::version::Version;
+use crate::version::FileVersion;
 
-/// Limit of concurrent hashing, which leaves processor time for other work.
-const AT_ONCE: usize = 2;
-/// Bytes read at once.
-const CHUNK: usize = 256 << 10;
+/// Max files hashed concurrently, to leave CPU time for other work.
+const MAX_CONCURRENT: usize = 2;
+/// Bytes per read.
+const CHUNK_SIZE: usize = 256 << 10;
 
-/// Why there is no tag.
+/// Why a file could not be hashed.
 #[derive(Debug)]
 pub(crate) enum HashError {
     /// The file has changed.
@@ -38,44 +38,44 @@ pub(crate) enum HashError {
     Unreadable(io::Error),
 }
 
-/// Facts about a version.
+/// The metadata of one version of a file.
 #[derive(Debug, Clone)]
-pub(crate) struct Facts {
+pub(crate) struct FileInfo {
     pub(crate) tag: EntityTag,
     pub(crate) content_type: HeaderValue,
 }
 
-type Cell = Arc<OnceCell<Facts>>;
+type Cell = Arc<OnceCell<FileInfo>>;
 
 #[derive(Debug, Default)]
-struct Known {
-    facts: HashMap<PathBuf, (Version, Cell)>,
+struct Entries {
+    cells: HashMap<PathBuf, (FileVersion, Cell)>,
     /// From the oldest to the newest; each path once.
     order: VecDeque<PathBuf>,
 }
 
-/// Known facts, and files that are being read.
+/// The cached metadata, including files that are still being hashed.
 #[derive(Debug)]
-pub(crate) struct Hashes {
-    known: Mutex<Known>,
-    most: usize,
+pub(crate) struct HashCache {
+    entries: Mutex<Entries>,
+    capacity: usize,
     permits: Semaphore,
     metrics: Arc<Metrics>,
 }
 
-impl Hashes {
-    pub(crate) fn new(most: usize, metrics: Arc<Metrics>) -> Self {
-        Self { known: Mutex::default(), most, permits: Semaphore::new(AT_ONCE), metrics }
+impl HashCache {
+    pub(crate) fn new(capacity: usize, metrics: Arc<Metrics>) -> Self {
+        Self { entries: Mutex::default(), capacity, permits: Semaphore::new(MAX_CONCURRENT), metrics }
     }
 
-    /// Facts about `file` at `path` with this `version`. If the reading request is dropped, another
-    /// waiting one continues.
-    pub(crate) async fn of(
+    /// The metadata of `file` at `path` with this `version`. If the request that hashes it is
+    /// dropped, another waiting one takes over.
+    pub(crate) async fn get_or_compute(
         &self,
         path: &Path,
-        version: Version,
+        version: FileVersion,
         file: &Arc<File>,
-    ) -> Result<Facts, HashError> {
+    ) -> Result<FileInfo, HashError> {
         let cell = self.cell(path, version);
         let compute = || async {
             // The semaphore is never closed; without a permit, hashing would only use more
@@ -83,63 +83,63 @@ impl Hashes {
             let _permit = self.permits.acquire().await.ok();
             let file = Arc::clone(file);
             let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
-            let read = spawn_blocking(move || read(&file, version, &name)).await;
-            let facts = read.map_err(|error| HashError::Unreadable(io::Error::other(error)))?;
-            self.metrics.hashed(version.length());
-            facts
+            let result = spawn_blocking(move || hash_file(&file, version, &name)).await;
+            let info = result.map_err(|error| HashError::Unreadable(io::Error::other(error)))?;
+            self.metrics.record_hash(version.length());
+            info
         };
         cell.get_or_try_init(compute).await.cloned()
     }
 
-    fn cell(&self, path: &Path, version: Version) -> Cell {
-        let mut known = self.known.lock();
-        if let Some((of, cell)) = known.facts.get_mut(path) {
-            if *of != version {
-                (*of, *cell) = (version, Cell::default());
+    fn cell(&self, path: &Path, version: FileVersion) -> Cell {
+        let mut entries = self.entries.lock();
+        if let Some((cached_version, cell)) = entries.cells.get_mut(path) {
+            if *cached_version != version {
+                (*cached_version, *cell) = (version, Cell::default());
             }
             return Arc::clone(cell);
         }
-        if known.facts.len() >= self.most
-            && let Some(oldest) = known.order.pop_front()
+        if entries.cells.len() >= self.capacity
+            && let Some(oldest) = entries.order.pop_front()
         {
-            known.facts.remove(&oldest);
+            entries.cells.remove(&oldest);
         }
         let cell = Cell::default();
-        known.order.push_back(path.to_owned());
-        known.facts.insert(path.to_owned(), (version, Arc::clone(&cell)));
+        entries.order.push_back(path.to_owned());
+        entries.cells.insert(path.to_owned(), (version, Arc::clone(&cell)));
         cell
     }
 }
 
-/// Reads `file` with this `name`. Blocks.
-fn read(file: &File, version: Version, name: &str) -> Result<Facts, HashError> {
-    let (mut digest, mut probe, is_text) = (Sha256::new(), Probe::default(), is_text(name));
-    let mut chunk = vec![0; CHUNK];
-    let mut at = 0;
+/// Hashes `file`, and detects its type from its `name` and content. Blocks.
+fn hash_file(file: &File, version: FileVersion, name: &str) -> Result<FileInfo, HashError> {
+    let (mut digest, mut detector, is_text) = (Sha256::new(), CharsetDetector::default(), is_text(name));
+    let mut chunk = vec![0; CHUNK_SIZE];
+    let mut offset = 0;
     loop {
-        match file.read_at(&mut chunk, at) {
+        match file.read_at(&mut chunk, offset) {
             Ok(0) => break,
-            Ok(read) => {
-                let piece = chunk.get(..read).unwrap_or_default();
-                digest.update(piece);
+            Ok(len) => {
+                let bytes = chunk.get(..len).unwrap_or_default();
+                digest.update(bytes);
                 if is_text {
-                    probe.push(piece);
+                    detector.push(bytes);
                 }
-                at += u64::try_from(read).unwrap_or_default();
+                offset += u64::try_from(len).unwrap_or_default();
             }
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
             Err(error) => return Err(HashError::Unreadable(error)),
         }
-        if at > version.length() {
+        if offset > version.length() {
             break;
         }
     }
-    let now = file.metadata().map_err(HashError::Unreadable)?;
-    if at != version.length() || !version.holds_same_content(&Version::of(&now)) {
+    let metadata = file.metadata().map_err(HashError::Unreadable)?;
+    if offset != version.length() || !version.has_same_content(&FileVersion::from_metadata(&metadata)) {
         return Err(HashError::Changed);
     }
     let tag = EntityTag::strong(&hex::encode(&digest.finalize())).ok_or(HashError::Changed)?;
-    Ok(Facts { tag, content_type: content_type(name, &probe) })
+    Ok(FileInfo { tag, content_type: content_type(name, &detector) })
 }
 
 #[cfg(test)]
@@ -149,9 +149,9 @@ mod tests {
 
     use tempfile::TempDir;
 
-    use super::Hashes;
+    use super::HashCache;
     use crate::metrics::Metrics;
-    use crate::version::Version;
+    use crate::version::FileVersion;
 
     fn computed(metrics: &Metrics) -> u64 {
         let mut text = String::new();
@@ -164,27 +164,27 @@ mod tests {
     async fn concurrent_requests_hash_once_within_the_limit() {
         let dir = TempDir::new().unwrap();
         let metrics = Arc::new(Metrics::new());
-        let hashes = Arc::new(Hashes::new(2, Arc::clone(&metrics)));
+        let hashes = Arc::new(HashCache::new(2, Arc::clone(&metrics)));
         let file = |name: &str| {
             let path = dir.path().join(name);
             if !path.exists() {
                 fs::write(&path, name.repeat(100_000)).unwrap();
             }
             let file = Arc::new(File::open(&path).unwrap());
-            let version = Version::of(&file.metadata().unwrap());
+            let version = FileVersion::from_metadata(&file.metadata().unwrap());
             (path, version, file)
         };
         let mut tasks = tokio::task::JoinSet::new();
         for _ in 0..100 {
             let ((path, version, file), hashes) = (file("a"), Arc::clone(&hashes));
-            tasks.spawn(async move { hashes.of(&path, version, &file).await.unwrap() });
+            tasks.spawn(async move { hashes.get_or_compute(&path, version, &file).await.unwrap() });
         }
         let tags = tasks.join_all().await;
         assert!(tags.iter().all(|facts| facts.tag == tags[0].tag));
         assert_eq!(computed(&metrics), 1);
         for (name, want) in [("b", 2), ("a", 2), ("c", 3), ("b", 3), ("a", 4)] {
             let (path, version, file) = file(name);
-            hashes.of(&path, version, &file).await.unwrap();
+            hashes.get_or_compute(&path, version, &file).await.unwrap();
             assert_eq!(computed(&metrics), want, "{name}");
         }
     }

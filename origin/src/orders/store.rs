@@ -1,11 +1,11 @@
-//! The order book on disk, with the record of each `Idempotency-Key`.
+//! Stores orders on disk, with a record for each `Idempotency-Key`.
 //!
 //! # Invariants
 //! - An order and the record of its key are written in one transaction.
 //! - Transactions are sequential: of two requests with one key, the second sees the first.
 //! - The number of orders and records is limited; records expire.
-//! - After an error of the disk the file is opened anew, which shows whether the order is in it.
-//! - A file of a later format is refused, and stays as it is.
+//! - After a disk error the file is reopened, which shows whether the order was written.
+//! - A file of a newer format is rejected and left unchanged.
 //!
 //! All calls block on the disk. Reads no clock.
 
@@ -18,41 +18,41 @@ use redb::{TableDefinition, WriteTransaction};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::orders::reopening::{Opener, Reopening};
+use crate::orders::database::{Opener, ReopenableDatabase};
 
 /// Orders by number.
 const ORDERS: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("orders");
 /// The request and result for each key.
 const KEYS: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("keys");
 /// The same keys by expiry, in milliseconds since 1970.
-const ENDS: TableDefinition<'_, (u64, &str), ()> = TableDefinition::new("ends");
+const EXPIRIES: TableDefinition<'_, (u64, &str), ()> = TableDefinition::new("ends");
 
-/// The format of this file; the first files have no such table.
-const FILE: TableDefinition<'_, &str, u64> = TableDefinition::new("file");
+/// The format version of this file; the oldest files have no such table.
+const META: TableDefinition<'_, &str, u64> = TableDefinition::new("file");
 const FORMAT: u64 = 1;
 
 /// Memory for redb's pages; its own default is 1 GiB.
 const PAGE_CACHE: usize = 4 << 20;
 /// Expired records removed by one transaction: more than it adds.
-const PRUNED: usize = 16;
-/// For this time after an order found no room on the disk, further ones are refused without a try.
-const REFUSED_MS: u64 = 1_000;
+const PRUNE_BATCH: usize = 16;
+/// After an order fails on a full disk, further orders are rejected without an attempt for this
+/// long.
+const DISK_FULL_BACKOFF_MS: u64 = 1_000;
 
-/// The book.
 #[derive(Debug)]
-pub(crate) struct Book {
-    database: Reopening,
+pub(crate) struct OrderStore {
+    database: ReopenableDatabase,
     /// Allows one writer at a time.
     writer: Mutex<()>,
     /// When the disk was last found full, in milliseconds since 1970.
-    full_ms: AtomicU64,
+    full_at_ms: AtomicU64,
     max_orders: u64,
     max_keys: u64,
 }
 
 /// A requested order.
 #[derive(Debug)]
-pub(crate) struct Wish {
+pub(crate) struct OrderRequest {
     /// Its `Idempotency-Key`.
     pub(crate) key: Option<String>,
     /// Hash of the request.
@@ -61,22 +61,22 @@ pub(crate) struct Wish {
     /// Milliseconds since 1970.
     pub(crate) now_ms: u64,
     /// How long the key is remembered, in milliseconds.
-    pub(crate) key_lasts_ms: u64,
+    pub(crate) key_ttl_ms: u64,
 }
 
-impl Wish {
+impl OrderRequest {
     /// The same request at another time.
-    pub(crate) fn at(self, now_ms: u64) -> Self {
+    pub(crate) fn with_time(self, now_ms: u64) -> Self {
         Self { now_ms, ..self }
     }
 
     /// When its key expires.
-    const fn key_ends_ms(&self) -> u64 {
-        self.now_ms.saturating_add(self.key_lasts_ms)
+    const fn key_expiry_ms(&self) -> u64 {
+        self.now_ms.saturating_add(self.key_ttl_ms)
     }
 }
 
-/// An order in the book.
+/// A stored order.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Order {
     pub(crate) number: u64,
@@ -88,41 +88,41 @@ pub(crate) struct Order {
 
 /// The result of a request.
 #[derive(Debug)]
-pub(crate) enum Placed {
+pub(crate) enum PlaceResult {
     /// The order was added.
-    Now(Order),
+    Created(Order),
     /// An earlier request with this key added it.
-    Before(Order),
+    Replayed(Order),
     /// The key was used with a different request.
     Mismatch,
     /// A limit is reached; contains its name.
     Full(&'static str),
 }
 
-/// The request of a key.
+/// The stored request for an idempotency key.
 #[derive(Serialize, Deserialize)]
-struct Record {
+struct KeyRecord {
     fingerprint: String,
     number: u64,
     ends_ms: u64,
 }
 
-/// Why the order book failed.
+/// An error of the order store.
 #[derive(Debug, thiserror::Error)]
-pub enum BookError {
+pub enum OrderStoreError {
     /// It is open in another process.
     #[error("{0:?} is open in another process")]
-    Taken(PathBuf),
-    /// Another version wrote it.
+    Locked(PathBuf),
+    /// A newer version wrote it.
     #[error("it was written by a newer Meridian: it has format {found}, this one reads {FORMAT}")]
     Newer {
         /// Its format.
         found: u64,
     },
-    /// Its folder cannot be created.
+    /// Its directory cannot be created.
     #[error("its folder cannot be created")]
-    Folder(#[source] std::io::Error),
-    /// The disk has no room; nothing was ordered.
+    CreateDir(#[source] std::io::Error),
+    /// The disk is full; nothing was ordered.
     #[error("the disk is full")]
     DiskFull,
     /// Error of the disk or the file.
@@ -135,7 +135,7 @@ pub enum BookError {
 
 macro_rules! database_errors {
     ($($error:ident),*) => {$(
-        impl From<redb::$error> for BookError {
+        impl From<redb::$error> for OrderStoreError {
             fn from(error: redb::$error) -> Self {
                 Self::Database(Box::new(error.into()))
             }
@@ -143,13 +143,13 @@ macro_rules! database_errors {
     )*};
 }
 
-impl From<redb::Error> for BookError {
+impl From<redb::Error> for OrderStoreError {
     fn from(error: redb::Error) -> Self {
         Self::Database(Box::new(error))
     }
 }
 
-impl BookError {
+impl OrderStoreError {
     /// How to get a usable file.
     pub(crate) fn remedy(&self) -> &'static str {
         match self {
@@ -161,29 +161,29 @@ impl BookError {
 
 database_errors!(CommitError, DatabaseError, StorageError, TableError, TransactionError);
 
-impl Book {
+impl OrderStore {
     /// Opens or creates the file.
-    pub(crate) fn open(file: &Path, max_orders: u64, max_keys: u64) -> Result<Self, BookError> {
-        if let Some(folder) = file.parent() {
-            std::fs::create_dir_all(folder).map_err(BookError::Folder)?;
+    pub(crate) fn open(file: &Path, max_orders: u64, max_keys: u64) -> Result<Self, OrderStoreError> {
+        if let Some(dir) = file.parent() {
+            std::fs::create_dir_all(dir).map_err(OrderStoreError::CreateDir)?;
         }
         let path = file.to_owned();
         let opener = move || Database::builder().set_cache_size(PAGE_CACHE).create(&path);
-        match Self::opened(Box::new(opener), max_orders, max_keys) {
-            Err(BookError::Database(error))
+        match Self::with_opener(Box::new(opener), max_orders, max_keys) {
+            Err(OrderStoreError::Database(error))
                 if matches!(*error, redb::Error::DatabaseAlreadyOpen) =>
             {
-                Err(BookError::Taken(file.to_owned()))
+                Err(OrderStoreError::Locked(file.to_owned()))
             }
-            opened => opened,
+            result => result,
         }
     }
 
-    fn opened(opener: Opener, max_orders: u64, max_keys: u64) -> Result<Self, BookError> {
-        let database = Reopening::open(opener)?;
+    fn with_opener(opener: Opener, max_orders: u64, max_keys: u64) -> Result<Self, OrderStoreError> {
+        let database = ReopenableDatabase::open(opener)?;
         let transaction = database.begin_write()?;
         let found = {
-            let mut file = transaction.open_table(FILE)?;
+            let mut file = transaction.open_table(META)?;
             let found = file.get("format")?.map(|format| format.value());
             if found.is_none() {
                 file.insert("format", FORMAT)?;
@@ -192,145 +192,145 @@ impl Book {
         };
         if found > FORMAT {
             transaction.abort()?;
-            return Err(BookError::Newer { found });
+            return Err(OrderStoreError::Newer { found });
         }
         transaction.open_table(ORDERS)?;
         transaction.open_table(KEYS)?;
-        transaction.open_table(ENDS)?;
+        transaction.open_table(EXPIRIES)?;
         transaction.commit()?;
-        let (writer, full_ms) = (Mutex::default(), AtomicU64::new(u64::MAX));
-        Ok(Self { database, writer, full_ms, max_orders, max_keys })
+        let (writer, full_at_ms) = (Mutex::default(), AtomicU64::new(u64::MAX));
+        Ok(Self { database, writer, full_at_ms, max_orders, max_keys })
     }
 
     /// Adds the order, unless its key was used before. It is on disk when this returns.
-    pub(crate) fn place(&self, wish: Wish) -> Result<Placed, BookError> {
-        let _one_at_a_time = self.writer.lock();
-        let now_ms = wish.now_ms;
+    pub(crate) fn place(&self, request: OrderRequest) -> Result<PlaceResult, OrderStoreError> {
+        let _guard = self.writer.lock();
+        let now_ms = request.now_ms;
         // The clock may have been set back since.
-        if now_ms.abs_diff(self.full_ms.load(Ordering::Relaxed)) < REFUSED_MS {
-            return Err(BookError::DiskFull);
+        if now_ms.abs_diff(self.full_at_ms.load(Ordering::Relaxed)) < DISK_FULL_BACKOFF_MS {
+            return Err(OrderStoreError::DiskFull);
         }
-        let before = self.last()?.map_or(0, |order| order.number);
-        match self.try_place(wish) {
-            Err(BookError::Database(error)) if is_full(&error) => {
-                self.full_ms.store(now_ms, Ordering::Relaxed);
+        let last_number = self.last()?.map_or(0, |order| order.number);
+        match self.try_place(request) {
+            Err(OrderStoreError::Database(error)) if is_disk_full(&error) => {
+                self.full_at_ms.store(now_ms, Ordering::Relaxed);
                 self.database.reopen()?;
                 // The order may be on disk, although the disk reported an error.
-                let order = self.last()?.filter(|order| order.number > before);
-                order.map(Placed::Now).ok_or(BookError::DiskFull)
+                let order = self.last()?.filter(|order| order.number > last_number);
+                order.map(PlaceResult::Created).ok_or(OrderStoreError::DiskFull)
             }
             placed => placed,
         }
     }
 
     /// The newest order.
-    fn last(&self) -> Result<Option<Order>, BookError> {
+    fn last(&self) -> Result<Option<Order>, OrderStoreError> {
         let orders = self.database.begin_read()?.open_table(ORDERS)?;
         let row = orders.last()?;
         Ok(row.map(|(_, row)| serde_json::from_slice(row.value())).transpose()?)
     }
 
-    fn try_place(&self, wish: Wish) -> Result<Placed, BookError> {
+    fn try_place(&self, request: OrderRequest) -> Result<PlaceResult, OrderStoreError> {
         let transaction = self.database.begin_write()?;
-        let placed = self.place_in(&transaction, wish)?;
+        let placed = self.place_in(&transaction, request)?;
         match placed {
-            Placed::Now(_) => transaction.commit()?,
-            Placed::Before(_) | Placed::Mismatch | Placed::Full(_) => transaction.abort()?,
+            PlaceResult::Created(_) => transaction.commit()?,
+            PlaceResult::Replayed(_) | PlaceResult::Mismatch | PlaceResult::Full(_) => transaction.abort()?,
         }
         Ok(placed)
     }
 
-    /// The earlier result for the key of `wish`, if there is one. Changes nothing.
-    pub(crate) fn recorded(&self, wish: &Wish) -> Result<Option<Placed>, BookError> {
+    /// The earlier result for the key of `request`, if there is one. Changes nothing.
+    pub(crate) fn find_earlier(&self, request: &OrderRequest) -> Result<Option<PlaceResult>, OrderStoreError> {
         let transaction = self.database.begin_read()?;
-        before(&transaction.open_table(KEYS)?, &transaction.open_table(ORDERS)?, wish)
+        lookup_key(&transaction.open_table(KEYS)?, &transaction.open_table(ORDERS)?, request)
     }
 
-    fn place_in(&self, into: &WriteTransaction, wish: Wish) -> Result<Placed, BookError> {
-        let mut orders = into.open_table(ORDERS)?;
-        let mut keys = into.open_table(KEYS)?;
-        let mut ends = into.open_table(ENDS)?;
-        if let Some(placed) = before(&keys, &orders, &wish)? {
+    fn place_in(&self, transaction: &WriteTransaction, request: OrderRequest) -> Result<PlaceResult, OrderStoreError> {
+        let mut orders = transaction.open_table(ORDERS)?;
+        let mut keys = transaction.open_table(KEYS)?;
+        let mut expiries = transaction.open_table(EXPIRIES)?;
+        if let Some(placed) = lookup_key(&keys, &orders, &request)? {
             return Ok(placed);
         }
-        let over: Vec<(u64, String)> = ends
-            .range(..(wish.now_ms.saturating_add(1), ""))?
-            .take(PRUNED)
-            .map(|row| row.map(|(at, _)| (at.value().0, at.value().1.to_owned())))
+        let expired: Vec<(u64, String)> = expiries
+            .range(..(request.now_ms.saturating_add(1), ""))?
+            .take(PRUNE_BATCH)
+            .map(|row| row.map(|(expiry, _)| (expiry.value().0, expiry.value().1.to_owned())))
             .collect::<Result<_, _>>()?;
-        for (at, key) in &over {
-            ends.remove((*at, key.as_str()))?;
+        for (expiry, key) in &expired {
+            expiries.remove((*expiry, key.as_str()))?;
             keys.remove(key.as_str())?;
         }
         if orders.len()? >= self.max_orders {
-            return Ok(Placed::Full("orders.max_orders"));
+            return Ok(PlaceResult::Full("orders.max_orders"));
         }
-        if wish.key.is_some() && keys.len()? >= self.max_keys {
-            return Ok(Placed::Full("orders.max_keys"));
+        if request.key.is_some() && keys.len()? >= self.max_keys {
+            return Ok(PlaceResult::Full("orders.max_keys"));
         }
         let number = orders.last()?.map_or(0, |(number, _)| number.value()).saturating_add(1);
-        let ends_ms = wish.key_ends_ms();
-        let key_ends_ms = wish.key.as_ref().map(|_| ends_ms);
-        let order = Order { number, order: wish.order, at_ms: wish.now_ms, key_ends_ms };
+        let ends_ms = request.key_expiry_ms();
+        let key_ends_ms = request.key.as_ref().map(|_| ends_ms);
+        let order = Order { number, order: request.order, at_ms: request.now_ms, key_ends_ms };
         orders.insert(number, serde_json::to_vec(&order)?.as_slice())?;
-        if let Some(key) = wish.key {
-            let fingerprint = wish.fingerprint;
-            // An expired record that was not removed yet has an entry for its expiry.
+        if let Some(key) = request.key {
+            let fingerprint = request.fingerprint;
+            // An expired record that has not been pruned yet still has an entry in the expiry
+            // table.
             if let Some(row) = keys.get(key.as_str())? {
-                let old: Record = serde_json::from_slice(row.value())?;
-                ends.remove((old.ends_ms, key.as_str()))?;
+                let old: KeyRecord = serde_json::from_slice(row.value())?;
+                expiries.remove((old.ends_ms, key.as_str()))?;
             }
-            let record = Record { fingerprint, number, ends_ms };
+            let record = KeyRecord { fingerprint, number, ends_ms };
             keys.insert(key.as_str(), serde_json::to_vec(&record)?.as_slice())?;
-            ends.insert((ends_ms, key.as_str()), ())?;
+            expiries.insert((ends_ms, key.as_str()), ())?;
         }
-        Ok(Placed::Now(order))
+        Ok(PlaceResult::Created(order))
     }
 
     /// The order with this number.
-    pub(crate) fn order(&self, number: u64) -> Result<Option<Order>, BookError> {
+    pub(crate) fn get(&self, number: u64) -> Result<Option<Order>, OrderStoreError> {
         let transaction = self.database.begin_read()?;
         let row = transaction.open_table(ORDERS)?.get(number)?;
         Ok(row.map(|row| serde_json::from_slice(row.value())).transpose()?)
     }
 
-    /// The number of orders, and up to `most` of them with a number above `after`.
-    pub(crate) fn list(&self, after: u64, most: usize) -> Result<(u64, Vec<Order>), BookError> {
+    /// The number of orders, and up to `limit` of them with a number above `after`.
+    pub(crate) fn list(&self, after: u64, limit: usize) -> Result<(u64, Vec<Order>), OrderStoreError> {
         let transaction: ReadTransaction = self.database.begin_read()?;
         let orders = transaction.open_table(ORDERS)?;
         let mut page = Vec::new();
-        for row in orders.range(after.saturating_add(1)..)?.take(most) {
+        for row in orders.range(after.saturating_add(1)..)?.take(limit) {
             page.push(serde_json::from_slice(row?.1.value())?);
         }
         Ok((orders.len()?, page))
     }
 }
 
-/// Whether the disk has no room.
-fn is_full(error: &redb::Error) -> bool {
+fn is_disk_full(error: &redb::Error) -> bool {
     use std::io::ErrorKind::{QuotaExceeded, StorageFull};
 
     matches!(error, redb::Error::Io(error) if matches!(error.kind(), StorageFull | QuotaExceeded))
 }
 
-/// The result of an earlier request with the key of `wish`.
-fn before(
+/// The result of an earlier request with the key of `request`.
+fn lookup_key(
     keys: &impl ReadableTable<&'static str, &'static [u8]>,
     orders: &impl ReadableTable<u64, &'static [u8]>,
-    wish: &Wish,
-) -> Result<Option<Placed>, BookError> {
-    let Some(key) = &wish.key else { return Ok(None) };
+    request: &OrderRequest,
+) -> Result<Option<PlaceResult>, OrderStoreError> {
+    let Some(key) = &request.key else { return Ok(None) };
     let Some(row) = keys.get(key.as_str())? else { return Ok(None) };
-    let record: Record = serde_json::from_slice(row.value())?;
-    if record.ends_ms <= wish.now_ms {
+    let record: KeyRecord = serde_json::from_slice(row.value())?;
+    if record.ends_ms <= request.now_ms {
         return Ok(None);
     }
-    if record.fingerprint != wish.fingerprint {
-        return Ok(Some(Placed::Mismatch));
+    if record.fingerprint != request.fingerprint {
+        return Ok(Some(PlaceResult::Mismatch));
     }
     let order = orders.get(record.number)?;
     let order = order.map(|row| serde_json::from_slice(row.value())).transpose()?;
-    Ok(order.map(Placed::Before))
+    Ok(order.map(PlaceResult::Replayed))
 }
 
 #[cfg(test)]
@@ -343,24 +343,24 @@ mod tests {
     use redb::{Database, StorageBackend};
     use tempfile::TempDir;
 
-    use super::{Book, BookError, FILE, Placed, REFUSED_MS, Wish};
+    use super::{OrderStore, OrderStoreError, META, PlaceResult, DISK_FULL_BACKOFF_MS, OrderRequest};
 
-    fn wish(key: &str, order: &str, now_ms: u64) -> Wish {
-        Wish {
+    fn wish(key: &str, order: &str, now_ms: u64) -> OrderRequest {
+        OrderRequest {
             key: (!key.is_empty()).then(|| key.to_owned()),
             fingerprint: order.to_owned(),
             order: order.parse().unwrap(),
             now_ms,
-            key_lasts_ms: 100,
+            key_ttl_ms: 100,
         }
     }
 
-    fn reported(placed: Placed) -> String {
+    fn reported(placed: PlaceResult) -> String {
         match placed {
-            Placed::Now(order) => format!("now {}", order.number),
-            Placed::Before(order) => format!("before {} {}", order.number, order.order),
-            Placed::Mismatch => "mismatch".to_owned(),
-            Placed::Full(limit) => format!("full {limit}"),
+            PlaceResult::Created(order) => format!("now {}", order.number),
+            PlaceResult::Replayed(order) => format!("before {} {}", order.number, order.order),
+            PlaceResult::Mismatch => "mismatch".to_owned(),
+            PlaceResult::Full(limit) => format!("full {limit}"),
         }
     }
 
@@ -368,7 +368,7 @@ mod tests {
     fn keys_belong_to_one_order_until_they_expire() {
         let dir = TempDir::new().unwrap();
         let file = dir.path().join("orders");
-        let book = Book::open(&file, 5, 2).unwrap();
+        let book = OrderStore::open(&file, 5, 2).unwrap();
         let rows = [
             ("a", "1", 0, "now 1"),
             ("a", "1", 99, "before 1 1"),
@@ -381,17 +381,17 @@ mod tests {
             ("d", "2", 500, "full orders.max_orders"),
         ];
         for (key, order, now, want) in rows {
-            let recorded = book.recorded(&wish(key, order, now)).unwrap().map(reported);
+            let recorded = book.find_earlier(&wish(key, order, now)).unwrap().map(reported);
             let is_repeat = want.starts_with("before") || want == "mismatch";
             assert_eq!(recorded.as_deref(), is_repeat.then_some(want), "{key} {order}");
             assert_eq!(reported(book.place(wish(key, order, now)).unwrap()), want, "{key} {order}");
         }
         drop(book);
-        let book = Book::open(&file, 5, 2).unwrap();
+        let book = OrderStore::open(&file, 5, 2).unwrap();
         assert_eq!(reported(book.place(wish("a", "2", 150)).unwrap()), "before 5 2");
         let (count, page) = book.list(1, 2).unwrap();
         assert_eq!((count, page.iter().map(|o| o.number).collect::<Vec<_>>()), (5, vec![2, 3]));
-        assert!(book.order(5).unwrap().is_some() && book.order(6).unwrap().is_none());
+        assert!(book.get(5).unwrap().is_some() && book.get(6).unwrap().is_none());
     }
 
     #[test]
@@ -399,7 +399,7 @@ mod tests {
         let dir = TempDir::new().unwrap();
         let file = dir.path().join("orders");
         assert_eq!(
-            reported(Book::open(&file, 5, 5).unwrap().place(wish("a", "1", 0)).unwrap()),
+            reported(OrderStore::open(&file, 5, 5).unwrap().place(wish("a", "1", 0)).unwrap()),
             "now 1"
         );
         let write = |change: &dyn Fn(&redb::WriteTransaction)| {
@@ -409,14 +409,14 @@ mod tests {
             transaction.commit().unwrap();
         };
         write(&|to| {
-            to.open_table(FILE).unwrap().insert("format", 2).unwrap();
+            to.open_table(META).unwrap().insert("format", 2).unwrap();
         });
         for _ in 0..2 {
-            let error = Book::open(&file, 5, 5).unwrap_err();
-            assert!(matches!(error, BookError::Newer { found: 2 }), "{error}");
+            let error = OrderStore::open(&file, 5, 5).unwrap_err();
+            assert!(matches!(error, OrderStoreError::Newer { found: 2 }), "{error}");
         }
-        write(&|to| assert!(to.delete_table(FILE).unwrap()));
-        let book = Book::open(&file, 5, 5).unwrap();
+        write(&|to| assert!(to.delete_table(META).unwrap()));
+        let book = OrderStore::open(&file, 5, 5).unwrap();
         assert_eq!(reported(book.place(wish("a", "1", 0)).unwrap()), "before 1 1");
     }
 
@@ -469,19 +469,19 @@ mod tests {
         let disk = Disk::default();
         let file = disk.clone();
         let opener = move || Database::builder().create_with_backend(file.clone());
-        let book = Book::opened(Box::new(opener), 1_000, 1_000).unwrap();
+        let book = OrderStore::with_opener(Box::new(opener), 1_000, 1_000).unwrap();
         let large = format!("\"{}\"", "x".repeat(60_000));
         let mut placed = 0;
         for n in 0..60_u64 {
-            let (is_full, now) = (n % 3 == 1, n * 2 * REFUSED_MS);
+            let (is_full, now) = (n % 3 == 1, n * 2 * DISK_FULL_BACKOFF_MS);
             disk.0.lock().is_full = is_full;
             for order in [wish(&format!("k{n}"), &large, now), wish("", &large, now + 1)] {
-                match book.place(Wish { key_lasts_ms: u64::MAX, ..order }) {
-                    Ok(Placed::Now(order)) => {
+                match book.place(OrderRequest { key_ttl_ms: u64::MAX, ..order }) {
+                    Ok(PlaceResult::Created(order)) => {
                         placed += 1;
                         assert_eq!(order.number, placed);
                     }
-                    Err(BookError::DiskFull) => assert!(is_full),
+                    Err(OrderStoreError::DiskFull) => assert!(is_full),
                     other => panic!("{n}: {other:?}"),
                 }
             }
@@ -490,13 +490,13 @@ mod tests {
         assert!((80..120).contains(&placed), "{placed} orders: was the disk ever full?");
         disk.0.lock().is_full = false;
         let again = book.place(wish("k0", &large, 1 << 40)).unwrap();
-        assert!(matches!(again, Placed::Before(order) if order.number == 1));
+        assert!(matches!(again, PlaceResult::Replayed(order) if order.number == 1));
     }
 
     #[test]
     fn expired_records_make_room() {
         let dir = TempDir::new().unwrap();
-        let book = Book::open(&dir.path().join("orders"), 1_000, 3).unwrap();
+        let book = OrderStore::open(&dir.path().join("orders"), 1_000, 3).unwrap();
         for n in 0..300_u64 {
             let placed = reported(book.place(wish(&format!("k{n}"), "1", n * 50)).unwrap());
             assert_eq!(placed, format!("now {}", n + 1));

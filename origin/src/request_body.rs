@@ -8,15 +8,15 @@ use meridian_control_node::problem::{Code, Problem};
 use tokio::time::timeout;
 
 /// Reads all of `body`. `limit` is the configuration key of `size`.
-pub(crate) async fn whole(
+pub(crate) async fn read_body(
     body: ClientBody,
     limit: &'static str,
     size: ByteSize,
-    within: HumanDuration,
+    max_time: HumanDuration,
 ) -> Result<Bytes, Problem> {
     let body = Limited::new(body, size.to_usize());
-    let Ok(collected) = timeout(within.get(), body.collect()).await else {
-        let detail = format!("the body did not arrive within {within}");
+    let Ok(collected) = timeout(max_time.get(), body.collect()).await else {
+        let detail = format!("the body did not arrive within {max_time}");
         return Err(Problem::new(Code::RequestTimeout, detail));
     };
     match collected {

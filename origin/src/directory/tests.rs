@@ -7,10 +7,10 @@ use std::sync::Arc;
 use meridian_control_node::problem::Code;
 use tempfile::TempDir;
 
-use super::{Folder, Located, locate};
+use super::{Directory, PathTarget, locate};
 use crate::error::RunError;
 use crate::metrics::Metrics;
-use crate::representation::Found;
+use crate::representation::Lookup;
 use crate::target::Target;
 
 /// A folder to serve, next to files that must stay private.
@@ -48,8 +48,8 @@ fn site() -> TempDir {
     dir
 }
 
-fn open(dir: &TempDir, name: &str) -> Result<Folder, RunError> {
-    Folder::open(&dir.path().join(name), 10, Arc::new(Metrics::new()))
+fn open(dir: &TempDir, name: &str) -> Result<Directory, RunError> {
+    Directory::open(&dir.path().join(name), 10, Arc::new(Metrics::new()))
 }
 
 #[tokio::test]
@@ -92,13 +92,13 @@ async fn no_path_leaves_the_folder() {
         ("/%2fetc/passwd", "bad"),
     ];
     for (uri, want) in rows {
-        let got = match folder.find(&Target::of(&uri.parse().unwrap())).await {
-            Found::Here(_) => "here",
-            Found::Elsewhere => "elsewhere",
-            Found::Missing(None) => "missing",
-            Found::Missing(Some(_)) => "missing with a page",
-            Found::Nothing(problem) if problem.code == Code::BadRequest => "bad",
-            Found::Nothing(_) => "nothing",
+        let got = match folder.find(&Target::from_uri(&uri.parse().unwrap())).await {
+            Lookup::Found(_) => "here",
+            Lookup::Redirect => "elsewhere",
+            Lookup::Missing(None) => "missing",
+            Lookup::Missing(Some(_)) => "missing with a page",
+            Lookup::Failed(problem) if problem.code == Code::BadRequest => "bad",
+            Lookup::Failed(_) => "nothing",
         };
         assert_eq!(got, want, "{uri}");
     }
@@ -107,23 +107,23 @@ async fn no_path_leaves_the_folder() {
 #[test]
 fn overlong_names_are_not_found() {
     let dir = site();
-    let target = Target::of(&format!("/{}", "x".repeat(5_000)).parse().unwrap());
-    let inside = target.inside().unwrap().unwrap();
-    assert!(matches!(locate(&dir.path().join("site"), &inside), Ok(Located::Nothing)));
+    let target = Target::from_uri(&format!("/{}", "x".repeat(5_000)).parse().unwrap());
+    let inside = target.relative_path().unwrap().unwrap();
+    assert!(matches!(locate(&dir.path().join("site"), &inside), Ok(PathTarget::Missing)));
 }
 
 #[test]
 fn refuses_unusable_folders_at_startup() {
     let dir = site();
-    assert!(matches!(open(&dir, "nowhere").unwrap_err(), RunError::Folder { .. }));
-    assert!(matches!(open(&dir, "site/a.css").unwrap_err(), RunError::NotAFolder { .. }));
+    assert!(matches!(open(&dir, "nowhere").unwrap_err(), RunError::Directory { .. }));
+    assert!(matches!(open(&dir, "site/a.css").unwrap_err(), RunError::NotADirectory { .. }));
 }
 
 #[tokio::test]
 async fn reports_a_folder_that_disappears() {
     let dir = site();
     let folder = open(&dir, "site").unwrap();
-    assert_eq!(folder.trouble().await, None);
+    assert_eq!(folder.readiness_error().await, None);
     fs::remove_dir_all(dir.path().join("site")).unwrap();
-    assert!(folder.trouble().await.unwrap().contains("cannot be read"));
+    assert!(folder.readiness_error().await.unwrap().contains("cannot be read"));
 }

@@ -1,4 +1,4 @@
-//! Times as stored and displayed: milliseconds since 1970, and RFC 3339.
+//! Timestamps as stored and displayed: milliseconds since 1970, and RFC 3339.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -6,8 +6,8 @@ use meridian_config::timestamp;
 
 /// Now, in milliseconds since 1970.
 pub(crate) fn now_ms() -> u64 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
+    let elapsed = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// RFC 3339, UTC.

@@ -1,4 +1,4 @@
-//! Counts a request from its head to the last byte of its response.
+//! Tracks a request from its headers to the last byte of its response.
 
 use std::sync::Arc;
 
@@ -7,21 +7,21 @@ use meridian_control_node::listener::connection::Connection;
 use meridian_control_node::traces::span::Span;
 use tokio::time::Instant;
 
-use crate::counts::Tally;
+use crate::counts::Counters;
 use crate::metrics::{Metrics, Outcome};
 
-/// Counts what is sent for a request, until it is dropped.
+/// Counts what is sent for a request, and records its metrics and log line when dropped.
 #[derive(Debug)]
-pub(crate) struct Account {
+pub(crate) struct RequestTracker {
     connection: Arc<Connection>,
-    tally: Arc<Tally>,
+    counters: Arc<Counters>,
     metrics: Arc<Metrics>,
-    began: Instant,
+    started_at: Instant,
     body_bytes: u64,
     status: Option<StatusCode>,
     /// Entry for the access log, if that is on.
-    line: Option<LoggedRequest>,
-    /// Set if its trace is recorded; ends with it.
+    log_entry: Option<LoggedRequest>,
+    /// Set if the request is traced; the span ends on drop.
     span: Option<Span>,
 }
 
@@ -32,16 +32,16 @@ pub(crate) struct LoggedRequest {
     pub(crate) path: String,
 }
 
-impl Account {
-    pub(crate) fn open(
+impl RequestTracker {
+    pub(crate) fn new(
         connection: Arc<Connection>,
-        tally: Arc<Tally>,
+        counters: Arc<Counters>,
         metrics: Arc<Metrics>,
-        line: Option<LoggedRequest>,
+        log_entry: Option<LoggedRequest>,
         span: Option<Span>,
     ) -> Self {
-        let began = Instant::now();
-        Self { connection, tally, metrics, began, body_bytes: 0, status: None, line, span }
+        let started_at = Instant::now();
+        Self { connection, counters, metrics, started_at, body_bytes: 0, status: None, log_entry, span }
     }
 
     pub(crate) fn connection(&self) -> &Connection {
@@ -49,7 +49,7 @@ impl Account {
     }
 
     /// Records the status of the response.
-    pub(crate) fn answers(&mut self, status: StatusCode) {
+    pub(crate) fn record_status(&mut self, status: StatusCode) {
         self.status = Some(status);
         if let Some(span) = &mut self.span {
             span.record_status(status);
@@ -57,20 +57,20 @@ impl Account {
     }
 
     /// Counts `bytes` of the body.
-    pub(crate) fn sends(&mut self, bytes: u64) {
+    pub(crate) fn record_bytes(&mut self, bytes: u64) {
         self.body_bytes += bytes;
-        self.tally.sends(bytes);
-        self.metrics.sends(bytes);
+        self.counters.record_bytes(bytes);
+        self.metrics.record_bytes(bytes);
     }
 }
 
-impl Drop for Account {
+impl Drop for RequestTracker {
     fn drop(&mut self) {
-        let took = self.began.elapsed();
-        self.metrics.request(Outcome::of(self.status), took);
-        if let Some(LoggedRequest { method, path }) = &self.line {
+        let elapsed = self.started_at.elapsed();
+        self.metrics.record_request(Outcome::from_status(self.status), elapsed);
+        if let Some(LoggedRequest { method, path }) = &self.log_entry {
             let status = self.status.map(|status| status.as_u16());
-            let (body_bytes, seconds) = (self.body_bytes, took.as_secs_f64());
+            let (body_bytes, seconds) = (self.body_bytes, elapsed.as_secs_f64());
             tracing::info!(%method, %path, status, body_bytes, seconds, "request");
         }
     }

@@ -1,4 +1,4 @@
-//! A database that is opened anew after an error of the disk: until then redb refuses everything.
+//! A database that is reopened after a disk error: until then redb rejects every transaction.
 
 use std::fmt;
 
@@ -11,20 +11,19 @@ use redb::{
 /// Opens the database.
 pub(crate) type Opener = Box<dyn Fn() -> Result<Database, DatabaseError> + Send + Sync>;
 
-/// See the module.
-pub(crate) struct Reopening {
+pub(crate) struct ReopenableDatabase {
     opener: Opener,
     /// `None` if it could not be opened again.
     database: RwLock<Option<Database>>,
 }
 
-impl fmt::Debug for Reopening {
+impl fmt::Debug for ReopenableDatabase {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Reopening").finish_non_exhaustive()
     }
 }
 
-impl Reopening {
+impl ReopenableDatabase {
     pub(crate) fn open(opener: Opener) -> Result<Self, DatabaseError> {
         let database = RwLock::new(Some(opener()?));
         Ok(Self { opener, database })
@@ -60,10 +59,10 @@ impl Reopening {
         self.begin(Database::begin_write)
     }
 
-    /// Opens it anew. There is no write transaction.
+    /// Reopens the database. No write transaction may be open.
     pub(crate) fn reopen(&self) -> Result<(), DatabaseError> {
         let mut database = self.database.write();
-        drop(database.take()); // it holds the lock of the file
+        drop(database.take()); // releases the file lock
         *database = Some((self.opener)()?);
         Ok(())
     }

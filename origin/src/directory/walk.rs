@@ -1,0 +1,58 @@
+//! Lists all files of a directory.
+//!
+//! Links to served files are listed; links to directories are not followed, because they can be
+//! cyclic.
+
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+
+use percent_encoding::percent_encode;
+
+use crate::listing::PageCollector;
+use crate::private_key::{LoggedKeys, is_private_key_file};
+use crate::target::{SEGMENT_ESCAPES, is_hidden};
+
+/// Collects every file below `root` that `resolve` accepts, except private `keys`. Files that
+/// disappear meanwhile are skipped. Blocks.
+pub(crate) fn walk(
+    root: &Path,
+    resolve: impl Fn(&Path) -> io::Result<Option<PathBuf>>,
+    keys: &LoggedKeys,
+    collector: &mut PageCollector<'_>,
+) -> io::Result<()> {
+    let mut dirs = vec![(root.to_owned(), String::from("/"))];
+    while let Some((dir, prefix)) = dirs.pop() {
+        let entries = match fs::read_dir(&dir) {
+            Ok(entries) => entries,
+            Err(error) if dir == root => return Err(error),
+            Err(error) => {
+                tracing::debug!(folder = ?dir, %error, "not listed");
+                continue;
+            }
+        };
+        for entry in entries.flatten() {
+            let name = entry.file_name();
+            // Names that no request can contain, such as those with a backslash, are not served.
+            let is_invalid = |byte: &u8| byte.is_ascii_control() || *byte == b'\\';
+            if is_hidden(name.as_bytes()) || name.as_bytes().iter().any(is_invalid) {
+                continue;
+            }
+            let path = format!("{prefix}{}", percent_encode(name.as_bytes(), &SEGMENT_ESCAPES));
+            if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
+                dirs.push((entry.path(), path + "/"));
+            } else if let Ok(Some(real)) = resolve(&entry.path())
+                && let Ok(file) = fs::metadata(&real)
+                && file.is_file()
+            {
+                if File::open(&real).and_then(|file| is_private_key_file(&file)).unwrap_or(false) {
+                    keys.warn_once(real);
+                    continue;
+                }
+                collector.offer(&path, file.len());
+            }
+        }
+    }
+    Ok(())
+}

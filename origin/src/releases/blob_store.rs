@@ -1,0 +1,243 @@
+//! Stores releases on disk.
+//!
+//! ```text
+//! blobs/SHA256         file contents, stored once for all releases
+//! parts/SHA256         blobs that are still being uploaded
+//! manifests/NAME.json  the files of each release
+//! history.json         all changes; the last switch names the current release
+//! ```
+//!
+//! # Invariants
+//! - A file read from `blobs` matches the hash in its name: a damaged file is treated as missing.
+//! - `history.json` is replaced atomically, which publishes a release: readers see the old or the
+//!   new file, even after a crash.
+//!
+//! All calls block.
+
+use std::collections::BTreeSet;
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, ErrorKind, Write};
+use std::path::{Path, PathBuf};
+
+use meridian_config::atomic_file::{DEFAULT_MODE, sync_parent_dir, write_atomically};
+use serde::Serialize;
+
+use crate::manifest::Manifest;
+use crate::releases::format::{self, LoadError};
+use crate::releases::history::History;
+use crate::releases::integrity::{IntegrityCache, hash_file};
+use crate::version::FileVersion;
+
+const HISTORY: &str = "history.json";
+const BLOBS: &str = "blobs";
+const PARTS: &str = "parts";
+const MANIFESTS: &str = "manifests";
+
+/// The version of `history.json`.
+const HISTORY_VERSION: u64 = 1;
+/// The version of manifests. It is written only from version 2 on, because the first origins reject
+/// unknown fields.
+const MANIFEST_VERSION: u64 = 1;
+
+/// `history.json` as written.
+#[derive(Serialize)]
+struct HistoryFile<'h> {
+    version: u64,
+    #[serde(flatten)]
+    history: &'h History,
+}
+
+/// The releases directory.
+#[derive(Debug)]
+pub(crate) struct BlobStore {
+    root: PathBuf,
+    integrity: IntegrityCache,
+}
+
+/// The result of receiving a chunk of a blob.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum UploadStatus {
+    /// The blob is complete.
+    Complete,
+    /// Number of bytes received; the next chunk starts there.
+    Partial(u64),
+    /// The chunk does not start at the end of the received bytes.
+    WrongOffset(u64),
+    /// The complete blob has a different hash: it must be sent again.
+    HashMismatch,
+}
+
+impl BlobStore {
+    /// Opens or creates the directory.
+    pub(crate) fn open(root: &Path) -> io::Result<Self> {
+        for dir in [BLOBS, PARTS, MANIFESTS] {
+            fs::create_dir_all(root.join(dir))?;
+        }
+        Ok(Self { root: root.to_owned(), integrity: IntegrityCache::default() })
+    }
+
+    /// The path of the history.
+    pub(crate) fn history_file(&self) -> PathBuf {
+        self.root.join(HISTORY)
+    }
+
+    pub(crate) fn read_history(&self) -> Result<History, LoadError> {
+        match format::read_versioned(&self.history_file(), HISTORY_VERSION) {
+            Err(LoadError::Io(error)) if error.kind() == ErrorKind::NotFound => {
+                Ok(History::default())
+            }
+            result => result,
+        }
+    }
+
+    pub(crate) fn write_history(&self, history: &History) -> io::Result<()> {
+        let stored = HistoryFile { version: HISTORY_VERSION, history };
+        write_atomically(&self.history_file(), &serde_json::to_vec(&stored)?, DEFAULT_MODE)
+    }
+
+    pub(crate) fn read_manifest(&self, release: &str) -> Result<Manifest, LoadError> {
+        let file = self.manifest_file(release);
+        let manifest: Manifest = format::read_versioned(&file, MANIFEST_VERSION)?;
+        let name = manifest.name();
+        if name != release {
+            return Err(LoadError::Damaged(format!("its content is that of a release {name}")));
+        }
+        Ok(manifest)
+    }
+
+    pub(crate) fn write_manifest(&self, release: &str, manifest: &Manifest) -> io::Result<()> {
+        write_atomically(&self.manifest_file(release), &serde_json::to_vec(manifest)?, DEFAULT_MODE)
+    }
+
+    fn manifest_file(&self, release: &str) -> PathBuf {
+        self.root.join(MANIFESTS).join(format!("{release}.json"))
+    }
+
+    fn blob_file(&self, sha256: &str) -> PathBuf {
+        self.root.join(BLOBS).join(sha256)
+    }
+
+    /// Whether the blob with this hash was verified since startup.
+    pub(crate) fn is_hashed(&self, sha256: &str) -> bool {
+        self.integrity.contains(sha256)
+    }
+
+    /// Opens and verifies the blob with this hash.
+    pub(crate) fn open_blob(&self, sha256: &str) -> io::Result<File> {
+        let file = File::open(self.blob_file(sha256))?;
+        if self.integrity.check(sha256, &file)? {
+            return Ok(file);
+        }
+        let text = format!("content {sha256} is damaged: publish the site again to replace it");
+        Err(io::Error::new(ErrorKind::InvalidData, text))
+    }
+
+    /// Whether the blob exists with this size. Does not verify its hash.
+    pub(crate) fn has_blob(&self, sha256: &str, size: u64) -> bool {
+        fs::metadata(self.blob_file(sha256)).is_ok_and(|file| file.len() == size)
+    }
+
+    /// How many of `size` bytes have been received; `None` if the blob is complete and intact.
+    pub(crate) fn received_len(&self, sha256: &str, size: u64) -> io::Result<Option<u64>> {
+        // A file that cannot be read is replaced, like a damaged one.
+        if self.has_blob(sha256, size) && self.open_blob(sha256).is_ok() {
+            return Ok(None);
+        }
+        match fs::metadata(self.root.join(PARTS).join(sha256)) {
+            Ok(file) => Ok(Some(file.len())),
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(Some(0)),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Receives a chunk of the blob with this hash and `size`. One call at a time per blob.
+    pub(crate) fn append_chunk(
+        &self,
+        sha256: &str,
+        size: u64,
+        offset: u64,
+        chunk: &[u8],
+    ) -> io::Result<UploadStatus> {
+        let Some(len) = self.received_len(sha256, size)? else { return Ok(UploadStatus::Complete) };
+        if offset != len {
+            return Ok(UploadStatus::WrongOffset(len));
+        }
+        let part = self.root.join(PARTS).join(sha256);
+        let mut file = OpenOptions::new().append(true).create(true).open(&part)?;
+        file.write_all(chunk)?;
+        let len = file.metadata()?.len();
+        if len < size {
+            return Ok(UploadStatus::Partial(len));
+        }
+        if len > size || hash_file(&File::open(&part)?)? != sha256 {
+            fs::remove_file(&part)?;
+            return Ok(UploadStatus::HashMismatch);
+        }
+        file.sync_all()?;
+        let blob = self.blob_file(sha256);
+        fs::rename(&part, &blob)?;
+        sync_parent_dir(&blob)?;
+        self.integrity.record(sha256, FileVersion::from_metadata(&file.metadata()?), true);
+        Ok(UploadStatus::Complete)
+    }
+
+    /// Removes everything that `releases` do not need. Failed removals are retried next time.
+    /// Without `blobs`, the needed blobs are unknown, so all blobs are kept.
+    pub(crate) fn remove_unused(&self, releases: &BTreeSet<&str>, blobs: Option<&BTreeSet<&str>>) {
+        let prune = |dir: &str, is_needed: &dyn Fn(&str) -> bool| {
+            for entry in fs::read_dir(self.root.join(dir)).into_iter().flatten().flatten() {
+                let is_needed = entry.file_name().to_str().is_some_and(is_needed);
+                if !is_needed && let Err(error) = fs::remove_file(entry.path()) {
+                    tracing::warn!(file = ?entry.path(), %error, "could not remove an old file");
+                }
+            }
+        };
+        prune(MANIFESTS, &|name| {
+            name.strip_suffix(".json").is_some_and(|name| releases.contains(name))
+        });
+        let Some(blobs) = blobs else { return };
+        prune(BLOBS, &|name| blobs.contains(name));
+        prune(PARTS, &|name| blobs.contains(name));
+        self.integrity.retain(blobs);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+    use std::io::Read;
+
+    use meridian_config::hex;
+    use sha2::{Digest, Sha256};
+    use tempfile::TempDir;
+
+    use super::{UploadStatus, BlobStore};
+
+    #[test]
+    fn contents_arrive_in_pieces_and_match_their_hash() {
+        let dir = TempDir::new().unwrap();
+        let shelf = BlobStore::open(dir.path()).unwrap();
+        let name = hex::encode(&Sha256::digest(b"hello"));
+        let rows: [(u64, &[u8], UploadStatus); 7] = [
+            (0, b"he", UploadStatus::Partial(2)),
+            (0, b"he", UploadStatus::WrongOffset(2)), // the answer was lost
+            (2, b"LLO", UploadStatus::HashMismatch),
+            (2, b"llo", UploadStatus::WrongOffset(0)),
+            (0, b"hello!", UploadStatus::HashMismatch),
+            (0, b"hello", UploadStatus::Complete),
+            (0, b"hello", UploadStatus::Complete),
+        ];
+        for (at, piece, want) in rows {
+            assert_eq!(shelf.append_chunk(&name, 5, at, piece).unwrap(), want, "{at} {piece:?}");
+        }
+        let mut text = String::new();
+        shelf.open_blob(&name).unwrap().read_to_string(&mut text).unwrap();
+        assert_eq!(text, "hello");
+        let empty = hex::encode(&Sha256::digest(b""));
+        assert_eq!(shelf.append_chunk(&empty, 0, 0, b"").unwrap(), UploadStatus::Complete);
+
+        shelf.remove_unused(&BTreeSet::new(), Some(&[empty.as_str()].into()));
+        assert_eq!(shelf.received_len(&name, 5).unwrap(), Some(0));
+        assert_eq!(shelf.received_len(&empty, 0).unwrap(), None);
+    }
+}

@@ -1,0 +1,71 @@
+//! Verifies that blobs still match the hash in their names, since disk faults and copies can
+//! corrupt them.
+//!
+//! # Invariants
+//! - Each version of a file is hashed once.
+
+use std::collections::{BTreeSet, HashMap};
+use std::fs::File;
+use std::io::{self, ErrorKind, Read, Seek};
+
+use meridian_config::hex;
+use parking_lot::{Mutex, MutexGuard};
+use sha2::{Digest, Sha256};
+
+use crate::version::FileVersion;
+
+/// Bytes per read when hashing a file.
+const CHUNK_SIZE: usize = 256 << 10;
+
+/// The results since startup, by the expected hash.
+#[derive(Debug, Default)]
+pub(crate) struct IntegrityCache(Mutex<HashMap<String, (FileVersion, bool)>>);
+
+impl IntegrityCache {
+    fn lock(&self) -> MutexGuard<'_, HashMap<String, (FileVersion, bool)>> {
+        self.0.lock()
+    }
+
+    /// Whether the file was hashed before.
+    pub(crate) fn contains(&self, sha256: &str) -> bool {
+        self.lock().contains_key(sha256)
+    }
+
+    /// Whether the content of `file` has this hash. Blocks.
+    pub(crate) fn check(&self, sha256: &str, file: &File) -> io::Result<bool> {
+        let version = FileVersion::from_metadata(&file.metadata()?);
+        let cached = self.lock().get(sha256).copied();
+        if let Some((_, is_intact)) = cached.filter(|(hashed, _)| *hashed == version) {
+            return Ok(is_intact);
+        }
+        let is_intact = hash_file(file)? == sha256;
+        self.record(sha256, version, is_intact);
+        Ok(is_intact)
+    }
+
+    /// Records the result for a `version` of the file.
+    pub(crate) fn record(&self, sha256: &str, version: FileVersion, is_intact: bool) {
+        self.lock().insert(sha256.to_owned(), (version, is_intact));
+    }
+
+    /// Forgets all other blobs.
+    pub(crate) fn retain(&self, blobs: &BTreeSet<&str>) {
+        self.lock().retain(|sha256, _| blobs.contains(sha256.as_str()));
+    }
+}
+
+/// The SHA-256 of the complete content of `file`.
+pub(crate) fn hash_file(mut file: &File) -> io::Result<String> {
+    let (mut digest, mut chunk) = (Sha256::new(), vec![0; CHUNK_SIZE]);
+    file.rewind()?;
+    loop {
+        match file.read(&mut chunk) {
+            Ok(0) => break,
+            Ok(len) => digest.update(chunk.get(..len).unwrap_or_default()),
+            Err(error) if error.kind() == ErrorKind::Interrupted => {}
+            Err(error) => return Err(error),
+        }
+    }
+    file.rewind()?;
+    Ok(hex::encode(&digest.finalize()))
+}
