@@ -19,7 +19,7 @@ use std::sync::Arc;
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use meridian_origin::manifest::Manifest;
-use meridian_origin_release::release;
+use meridian_origin_release::version_assets;
 use meridian_origin_release::site::{Options, Release};
 
 use crate::cli::publish::{PublishArgs, RollbackArgs};
@@ -70,7 +70,7 @@ fn build_release(args: &PublishArgs) -> Result<(SiteDir, Release), CommandError>
         hashed: args.immutable.clone(),
     };
     let dir = SiteDir::read(&args.folder)?;
-    let release = release(&dir.site, &options);
+    let release = version_assets(&dir.site, &options);
     Ok((dir, release))
 }
 

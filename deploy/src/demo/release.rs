@@ -8,7 +8,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use meridian_origin_release::loaded;
+use meridian_origin_release::list_dependencies;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -213,7 +213,7 @@ impl TestSite {
                 continue;
             }
             let bytes = edge.get_bytes(&path).await?;
-            queue.extend(loaded(&path, &String::from_utf8_lossy(&bytes)));
+            queue.extend(list_dependencies(&path, &String::from_utf8_lossy(&bytes)));
             assets.insert(path, bytes);
         }
         assets.remove("/index.html");

@@ -1,7 +1,7 @@
 //! The output of `publish` and `rollback`, as text and JSON.
 
 use meridian_origin::manifest::Manifest;
-use meridian_origin_release::report::{Left, Report};
+use meridian_origin_release::report::{Skipped, Report};
 use meridian_origin_release::site::Release;
 use serde::Serialize;
 
@@ -205,7 +205,7 @@ fn format_skipped(references: &Report) -> String {
     if references.left.is_empty() {
         return String::new();
     }
-    let mut left: Vec<&Left> = references.left.iter().collect();
+    let mut left: Vec<&Skipped> = references.left.iter().collect();
     left.sort_by_key(|left| !left.why.is_suspicious());
     let mut table = Table::default().text_col("file").text_col("reference").text_col("not rewritten: it");
     for entry in left.iter().take(MAX_LISTED) {

@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 
 use meridian_origin::private_key::is_private_key;
 use meridian_origin::target::is_hidden;
-use meridian_origin_release::refers;
+use meridian_origin_release::may_have_references;
 use meridian_origin_release::site::{Content, Digest, Site};
 use sha2::{Digest as _, Sha256};
 
@@ -104,7 +104,7 @@ fn is_cluster_dir(dir: &Path) -> bool {
 fn read_content(path: &Path, name: &str) -> io::Result<Option<(Content, u64)>> {
     let mut file = File::open(path)?;
     let size = file.metadata()?.len();
-    if refers(name) && size <= MAX_TEXT_SIZE {
+    if may_have_references(name) && size <= MAX_TEXT_SIZE {
         let mut bytes = Vec::with_capacity(usize::try_from(size).unwrap_or_default());
         file.take(MAX_TEXT_SIZE).read_to_end(&mut bytes)?;
         if is_private_key(&bytes) {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use meridian_config::hex;
 use meridian_origin::manifest::{Manifest, encode_path};
-use meridian_origin_release::loaded;
+use meridian_origin_release::list_dependencies;
 use serde::Serialize;
 use sha2::{Digest, Sha256};
 use tokio::task::JoinSet;
@@ -80,7 +80,7 @@ async fn verify_edge(
             Ok(bytes) => {
                 let digest = hex::encode(&Sha256::digest(&bytes));
                 if let Ok(text) = str::from_utf8(&bytes) {
-                    queue.extend(loaded(&path, text));
+                    queue.extend(list_dependencies(&path, text));
                 }
                 (digest != entry.sha256).then(|| "has different content".to_owned())
             }

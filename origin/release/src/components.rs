@@ -3,58 +3,58 @@
 use std::collections::BTreeMap;
 
 /// The references of each file.
-pub(crate) type Needs<'s> = BTreeMap<&'s str, Vec<&'s str>>;
+pub(crate) type Dependencies<'s> = BTreeMap<&'s str, Vec<&'s str>>;
 
 /// The components, each after those that it refers to, with sorted members. A file without cyclic
 /// references is its own component.
-pub(crate) fn components<'s>(needs: &Needs<'s>) -> Vec<Vec<&'s str>> {
-    let mut search = Search { needs, seen: BTreeMap::new(), open: Vec::new(), found: Vec::new() };
-    for file in needs.keys() {
-        if !search.seen.contains_key(file) {
+pub(crate) fn find_components<'s>(deps: &Dependencies<'s>) -> Vec<Vec<&'s str>> {
+    let mut search = Search { deps, visited: BTreeMap::new(), stack: Vec::new(), components: Vec::new() };
+    for file in deps.keys() {
+        if !search.visited.contains_key(file) {
             search.visit(file);
         }
     }
-    search.found
+    search.components
 }
 
-/// When the search reached a file, and whether its component is still open.
-struct Met {
-    at: usize,
-    is_open: bool,
+/// The order in which the search reached a file, and whether it is still on the stack.
+struct NodeState {
+    index: usize,
+    on_stack: bool,
 }
 
 struct Search<'n, 's> {
-    needs: &'n Needs<'s>,
-    seen: BTreeMap<&'s str, Met>,
-    open: Vec<&'s str>,
-    found: Vec<Vec<&'s str>>,
+    deps: &'n Dependencies<'s>,
+    visited: BTreeMap<&'s str, NodeState>,
+    stack: Vec<&'s str>,
+    components: Vec<Vec<&'s str>>,
 }
 
 impl<'s> Search<'_, 's> {
     /// Recursion depth is that of the longest chain; returns the lowest index reachable from
     /// `file`.
     fn visit(&mut self, file: &'s str) -> usize {
-        let at = self.seen.len();
-        self.seen.insert(file, Met { at, is_open: true });
-        self.open.push(file);
-        let mut low = at;
-        for next in self.needs.get(file).into_iter().flatten() {
-            low = low.min(match self.seen.get(next) {
+        let index = self.visited.len();
+        self.visited.insert(file, NodeState { index, on_stack: true });
+        self.stack.push(file);
+        let mut low = index;
+        for next in self.deps.get(file).into_iter().flatten() {
+            low = low.min(match self.visited.get(next) {
                 None => self.visit(next),
-                Some(met) if met.is_open => met.at,
+                Some(node) if node.on_stack => node.index,
                 Some(_) => low,
             });
         }
-        if low == at {
-            let start = self.open.iter().rposition(|open| *open == file).unwrap_or_default();
-            let mut members = self.open.split_off(start);
+        if low == index {
+            let start = self.stack.iter().rposition(|entry| *entry == file).unwrap_or_default();
+            let mut members = self.stack.split_off(start);
             for member in &members {
-                if let Some(met) = self.seen.get_mut(member) {
-                    met.is_open = false;
+                if let Some(node) = self.visited.get_mut(member) {
+                    node.on_stack = false;
                 }
             }
             members.sort_unstable();
-            self.found.push(members);
+            self.components.push(members);
         }
         low
     }
@@ -62,11 +62,11 @@ impl<'s> Search<'_, 's> {
 
 #[cfg(test)]
 mod tests {
-    use super::{Needs, components};
+    use super::{Dependencies, find_components};
 
     #[test]
     fn cycles_are_one_component_after_their_references() {
-        let needs: Needs<'_> = [
+        let needs: Dependencies<'_> = [
             ("a", vec!["b", "d"]),
             ("b", vec!["c"]),
             ("c", vec!["a", "e"]),
@@ -75,7 +75,7 @@ mod tests {
             ("f", vec!["f", "a"]),
         ]
         .into();
-        let found = components(&needs);
+        let found = find_components(&needs);
         assert_eq!(found, [vec!["e"], vec!["d"], vec!["a", "b", "c"], vec!["f"]]);
     }
 }

@@ -5,35 +5,35 @@
 
 use cssparser::{ParseError, Parser, ParserInput, Token, serialize_string};
 
-use crate::mention::{Edits, Mention, Role, Visit};
+use crate::url_ref::{Edits, UrlRef, UrlRole, Visitor};
 
 /// Start of the comment with a source map's URL.
 const SOURCE_MAP: &str = "# sourceMappingURL=";
 
-/// The meaning of a string in its context.
+/// Whether the strings in a block are URLs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Strings {
+enum StringContext {
     Text,
     Urls,
 }
 
 /// Passes the URLs of a style sheet or of declarations in `text` to `visit`.
-pub(crate) fn read(base: &str, text: &str, visit: &mut Visit<'_>) -> Option<String> {
-    let mut reader = Reader { base, text, visit, edits: Edits::default() };
-    reader.block(&mut Parser::new(&mut ParserInput::new(text)), Strings::Text);
-    reader.edits.apply(text)
+pub(crate) fn rewrite(base: &str, text: &str, visit: &mut Visitor<'_>) -> Option<String> {
+    let mut rewriter = Rewriter { base, text, visit, edits: Edits::default() };
+    rewriter.visit_block(&mut Parser::new(&mut ParserInput::new(text)), StringContext::Text);
+    rewriter.edits.apply(text)
 }
 
-struct Reader<'r, 'v> {
+struct Rewriter<'r, 'v> {
     base: &'r str,
     text: &'r str,
-    visit: &'r mut Visit<'v>,
+    visit: &'r mut Visitor<'v>,
     edits: Edits,
 }
 
-impl Reader<'_, '_> {
+impl Rewriter<'_, '_> {
     /// Reads the rest of the current block.
-    fn block(&mut self, parser: &mut Parser<'_, '_>, strings: Strings) {
+    fn visit_block(&mut self, parser: &mut Parser<'_, '_>, context: StringContext) {
         // The prelude of an at-rule, up to a semicolon or block, has its own rules.
         let mut prelude: Option<AtRule> = None;
         loop {
@@ -41,26 +41,26 @@ impl Reader<'_, '_> {
             let Ok(token) = parser.next_including_whitespace_and_comments().cloned() else {
                 return;
             };
-            let at = start..parser.position().byte_index();
+            let span = start..parser.position().byte_index();
             match token {
-                Token::AtKeyword(name) => prelude = Some(AtRule::of(&name)),
+                Token::AtKeyword(name) => prelude = Some(AtRule::from_name(&name)),
                 Token::Semicolon => prelude = None,
                 Token::CurlyBracketBlock => {
                     prelude = None;
-                    self.nested(parser, Strings::Text);
+                    self.visit_nested(parser, StringContext::Text);
                 }
                 Token::UnquotedUrl(url) if prelude != Some(AtRule::Namespace) => {
-                    if let Some(new) = self.ask(&url) {
-                        self.edits.put(at, format!("url({})", quoted(&new, '"')));
+                    if let Some(new) = self.visit_url(&url) {
+                        self.edits.replace(span, format!("url({})", quote_url(&new, '"')));
                     }
                     prelude = prelude.map(|_| AtRule::Other);
                 }
                 Token::QuotedString(url)
-                    if strings == Strings::Urls || prelude == Some(AtRule::Import) =>
+                    if context == StringContext::Urls || prelude == Some(AtRule::Import) =>
                 {
-                    if let Some(new) = self.ask(&url) {
-                        let quote = self.text.get(at.clone()).and_then(|raw| raw.chars().next());
-                        self.edits.put(at, quoted(&new, quote.unwrap_or('"')));
+                    if let Some(new) = self.visit_url(&url) {
+                        let quote = self.text.get(span.clone()).and_then(|raw| raw.chars().next());
+                        self.edits.replace(span, quote_url(&new, quote.unwrap_or('"')));
                     }
                     prelude = prelude.map(|_| AtRule::Other);
                 }
@@ -69,39 +69,39 @@ impl Reader<'_, '_> {
                         .iter()
                         .any(|known| name.eq_ignore_ascii_case(known));
                     let is_url = is_url && prelude != Some(AtRule::Namespace);
-                    self.nested(parser, if is_url { Strings::Urls } else { Strings::Text });
+                    self.visit_nested(parser, if is_url { StringContext::Urls } else { StringContext::Text });
                     prelude = prelude.map(|_| AtRule::Other);
                 }
                 Token::ParenthesisBlock | Token::SquareBracketBlock => {
-                    self.nested(parser, Strings::Text);
+                    self.visit_nested(parser, StringContext::Text);
                 }
-                Token::Comment(comment) => self.comment(comment, at.start + "/*".len()),
+                Token::Comment(comment) => self.visit_comment(comment, span.start + "/*".len()),
                 _ => {}
             }
         }
     }
 
-    fn nested(&mut self, parser: &mut Parser<'_, '_>, strings: Strings) {
-        let inside: Result<(), ParseError<'_, ()>> = parser.parse_nested_block(|parser| {
-            self.block(parser, strings);
+    fn visit_nested(&mut self, parser: &mut Parser<'_, '_>, context: StringContext) {
+        let result: Result<(), ParseError<'_, ()>> = parser.parse_nested_block(|parser| {
+            self.visit_block(parser, context);
             Ok(())
         });
         // Blocks deeper than the parser's limit stay unchanged; browsers ignore them, too.
-        inside.unwrap_or_default();
+        result.unwrap_or_default();
     }
 
-    fn comment(&mut self, comment: &str, start: usize) {
+    fn visit_comment(&mut self, comment: &str, start: usize) {
         let Some(url) = comment.strip_prefix(SOURCE_MAP) else { return };
         let start = start + SOURCE_MAP.len();
         let url = url.trim_end();
-        if let Some(new) = self.ask(url) {
-            self.edits.put(start..start + url.len(), new);
+        if let Some(new) = self.visit_url(url) {
+            self.edits.replace(start..start + url.len(), new);
         }
     }
 
-    fn ask(&mut self, url: &str) -> Option<String> {
-        let mention = Mention { base: self.base, url, role: Role::Load };
-        (self.visit)(mention).map(|instead| instead.url)
+    fn visit_url(&mut self, url: &str) -> Option<String> {
+        let url_ref = UrlRef { base: self.base, url, role: UrlRole::Load };
+        (self.visit)(url_ref).map(|replacement| replacement.url)
     }
 }
 
@@ -115,7 +115,7 @@ enum AtRule {
 }
 
 impl AtRule {
-    fn of(name: &str) -> Self {
+    fn from_name(name: &str) -> Self {
         match name.to_ascii_lowercase().as_str() {
             "import" => Self::Import,
             "namespace" => Self::Namespace,
@@ -124,7 +124,7 @@ impl AtRule {
     }
 }
 
-fn quoted(url: &str, quote: char) -> String {
+fn quote_url(url: &str, quote: char) -> String {
     if quote == '\'' && !url.contains(['\'', '\\', '\n']) {
         return format!("'{url}'");
     }
@@ -136,8 +136,8 @@ fn quoted(url: &str, quote: char) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::read;
-    use crate::mention::marked;
+    use super::rewrite;
+    use crate::url_ref::marked;
 
     #[test]
     fn finds_all_loaded_urls_and_changes_nothing_else() {
@@ -176,7 +176,7 @@ mod tests {
             ("a{b:c(}", "a{b:c(}"),
         ];
         for (text, want) in rows {
-            let (got, _) = marked(text, |visit| Ok(read("/a.css", text, visit)));
+            let (got, _) = marked(text, |visit| Ok(rewrite("/a.css", text, visit)));
             assert_eq!(got, want, "{text}");
         }
     }

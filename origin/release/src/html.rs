@@ -9,10 +9,10 @@ use std::ops::Range;
 use html5gum::emitters::callback::{CallbackEmitter, CallbackEvent};
 use html5gum::{Span, Tokenizer};
 
-use crate::address::is_elsewhere;
+use crate::site_url::is_external;
 use crate::css;
 use crate::json;
-use crate::mention::{Edits, Instead, Mention, Role, Unreadable, Visit};
+use crate::url_ref::{Edits, Replacement, UrlRef, UrlRole, SyntaxError, Visitor};
 use crate::script;
 use crate::srcset;
 
@@ -31,13 +31,13 @@ const LOADED_LINKS: [&str; 9] = [
 
 /// Passes the URLs of the page `text` at `path` to `visit`. `integrity` adds hashes to all elements
 /// that support them; existing ones are always updated.
-pub(crate) fn read(
+pub(crate) fn rewrite(
     path: &str,
     text: &str,
     integrity: bool,
-    visit: &mut Visit<'_>,
-) -> Result<Option<String>, Unreadable> {
-    let mut reader = Reader {
+    visit: &mut Visitor<'_>,
+) -> Result<Option<String>, SyntaxError> {
+    let mut rewriter = Rewriter {
         base: path.to_owned(),
         has_base: false,
         text,
@@ -45,49 +45,49 @@ pub(crate) fn read(
         visit,
         edits: Edits::default(),
         inline: None,
-        broken: None,
+        error: None,
     };
     let is_xml = path.ends_with(".svg");
     let mut element = Element::default();
-    let take = |event: CallbackEvent<'_>, at: Span<usize>| {
-        let reported = |bytes| String::from_utf8_lossy(bytes).into_owned();
+    let on_event = |event: CallbackEvent<'_>, span: Span<usize>| {
+        let to_string = |bytes| String::from_utf8_lossy(bytes).into_owned();
         match event {
             CallbackEvent::OpenStartTag { name } => {
-                element = Element { tag: reported(name), attributes: Vec::new() };
+                element = Element { tag: to_string(name), attributes: Vec::new() };
             }
             CallbackEvent::AttributeName { name } => {
-                element.attributes.push(Attribute { name: reported(name), value: None });
+                element.attributes.push(Attribute { name: to_string(name), value: None });
             }
             CallbackEvent::AttributeValue { value } => {
                 if let Some(attribute) = element.attributes.last_mut() {
-                    attribute.value = Some((reported(value), written(text, at.start)));
+                    attribute.value = Some((to_string(value), value_span(text, span.start)));
                 }
             }
             // In HTML this slash has no meaning.
             CallbackEvent::CloseStartTag { self_closing } => {
-                reader.element(&element, at.end);
+                rewriter.visit_element(&element, span.end);
                 if self_closing && is_xml {
-                    reader.inline = None;
+                    rewriter.inline = None;
                 }
             }
-            CallbackEvent::EndTag { .. } => reader.end(at.end),
+            CallbackEvent::EndTag { .. } => rewriter.visit_end_tag(span.end),
             _ => {}
         }
         None::<Infallible>
     };
-    let mut emitter = CallbackEmitter::new(take);
+    let mut emitter = CallbackEmitter::new(on_event);
     emitter.naively_switch_states(!is_xml); // for scripts and styles, which contain no tags in HTML
     let Ok(()) = Tokenizer::new_with_emitter(text, emitter).finish();
-    match reader.broken {
-        Some(broken) => Err(broken),
-        None => Ok(reader.edits.apply(text)),
+    match rewriter.error {
+        Some(error) => Err(error),
+        None => Ok(rewriter.edits.apply(text)),
     }
 }
 
 /// Position of the value that begins at `start`, without its quotes (HTML §13.1.2.3).
-fn written(text: &str, start: usize) -> Range<usize> {
+fn value_span(text: &str, start: usize) -> Range<usize> {
     let rest = text.get(start..).unwrap_or_default();
-    let end = match quote(text, start) {
+    let end = match opening_quote(text, start) {
         Some(quote) => rest.find(quote),
         None => rest.find(|character: char| character.is_ascii_whitespace() || character == '>'),
     };
@@ -95,7 +95,7 @@ fn written(text: &str, start: usize) -> Range<usize> {
 }
 
 /// The quote before a value.
-fn quote(text: &str, start: usize) -> Option<char> {
+fn opening_quote(text: &str, start: usize) -> Option<char> {
     let before = text.get(..start)?.chars().next_back()?;
     "'\"".contains(before).then_some(before)
 }
@@ -115,7 +115,7 @@ struct Attribute {
 }
 
 impl Element {
-    /// The value of the first attribute with this name; later ones do not count.
+    /// The value of the first attribute with this name; later ones are ignored.
     fn value(&self, name: &str) -> Option<&str> {
         let found = self.attributes.iter().find(|attribute| attribute.name == name)?;
         Some(found.value.as_ref().map_or("", |(value, _)| value.as_str()))
@@ -128,30 +128,30 @@ enum Inline {
     Style,
     Script,
     ImportMap,
-    /// Only for browsers without scripts; text for others.
-    Page,
+    /// HTML for browsers without scripts; plain text for others.
+    NoScript,
 }
 
-struct Reader<'r, 'v> {
+struct Rewriter<'r, 'v> {
     base: String,
-    /// Only the first `<base>` counts.
+    /// Only the first `<base>` applies.
     has_base: bool,
     text: &'r str,
     integrity: bool,
-    visit: &'r mut Visit<'v>,
+    visit: &'r mut Visitor<'v>,
     edits: Edits,
     /// The open element, and the start of its text.
     inline: Option<(Inline, usize)>,
     /// The first invalid inline script.
-    broken: Option<Unreadable>,
+    error: Option<SyntaxError>,
 }
 
-impl Reader<'_, '_> {
-    fn element(&mut self, element: &Element, end: usize) {
+impl Rewriter<'_, '_> {
+    fn visit_element(&mut self, element: &Element, end: usize) {
         let tag = element.tag.as_str();
         self.inline = match tag {
             "style" => Some((Inline::Style, end)),
-            "noscript" => Some((Inline::Page, end)),
+            "noscript" => Some((Inline::NoScript, end)),
             "script" if element.value("src").is_none() => {
                 script_kind(element.value("type")).map(|kind| (kind, end))
             }
@@ -162,23 +162,23 @@ impl Reader<'_, '_> {
             return;
         }
         let rel = element.value("rel").unwrap_or_default();
-        let mut reported = None;
+        let mut integrity = None;
         for attribute in &element.attributes {
-            let Some((value, at)) = &attribute.value else { continue };
+            let Some((value, span)) = &attribute.value else { continue };
             match attribute.name.as_str() {
-                "style" => self.within(value, at, |base, text, visit| css::read(base, text, visit)),
-                "srcset" | "imagesrcset" => self.within(value, at, srcset::read),
+                "style" => self.visit_nested(value, span, |base, text, visit| css::rewrite(base, text, visit)),
+                "srcset" | "imagesrcset" => self.visit_nested(value, span, srcset::rewrite),
                 name => {
-                    let Some(role) = role(tag, name, rel) else { continue };
-                    if let Some(instead) = self.mention(value, at, role) {
-                        reported = instead.integrity.map(|hash| (at.end, hash));
+                    let Some(role) = url_role(tag, name, rel) else { continue };
+                    if let Some(replacement) = self.visit_url(value, span, role) {
+                        integrity = replacement.integrity.map(|hash| (span.end, hash));
                     }
                 }
             }
         }
-        let checks = tag == "script" || tag == "link" && can_check(rel);
-        if let Some((end, hash)) = reported.filter(|_| checks) {
-            self.check(element, end, hash);
+        let has_integrity = tag == "script" || tag == "link" && supports_integrity(rel);
+        if let Some((end, hash)) = integrity.filter(|_| has_integrity) {
+            self.set_integrity(element, end, hash);
         }
     }
 
@@ -187,64 +187,64 @@ impl Reader<'_, '_> {
         let Some(href) = href else { return };
         self.has_base = true;
         let href = href.split(['?', '#']).next().unwrap_or_default();
-        if is_elsewhere(href) || href.starts_with('/') {
+        if is_external(href) || href.starts_with('/') {
             href.clone_into(&mut self.base);
-        } else if let Some((folder, _)) = self.base.rsplit_once('/') {
-            self.base = format!("{folder}/{href}");
+        } else if let Some((dir, _)) = self.base.rsplit_once('/') {
+            self.base = format!("{dir}/{href}");
         }
     }
 
-    fn mention(&mut self, url: &str, at: &Range<usize>, role: Role) -> Option<Instead> {
-        let instead = (self.visit)(Mention { base: &self.base, url, role })?;
-        let new = encode(&instead.url, quote(self.text, at.start));
-        self.edits.put(at.clone(), new);
-        Some(instead)
+    fn visit_url(&mut self, url: &str, span: &Range<usize>, role: UrlRole) -> Option<Replacement> {
+        let replacement = (self.visit)(UrlRef { base: &self.base, url, role })?;
+        let new = escape_attribute(&replacement.url, opening_quote(self.text, span.start));
+        self.edits.replace(span.clone(), new);
+        Some(replacement)
     }
 
-    /// Reads an attribute with its own language.
-    fn within(
+    /// Rewrites an attribute whose value has its own syntax, such as CSS.
+    fn visit_nested(
         &mut self,
         value: &str,
-        at: &Range<usize>,
-        read: impl FnOnce(&str, &str, &mut Visit<'_>) -> Option<String>,
+        span: &Range<usize>,
+        rewrite: impl FnOnce(&str, &str, &mut Visitor<'_>) -> Option<String>,
     ) {
-        if let Some(new) = read(&self.base, value, self.visit) {
-            self.edits.put(at.clone(), encode(&new, quote(self.text, at.start)));
+        if let Some(new) = rewrite(&self.base, value, self.visit) {
+            self.edits.replace(span.clone(), escape_attribute(&new, opening_quote(self.text, span.start)));
         }
     }
 
     /// Sets the hash of the loaded file: after the attribute value that ends at `end`, or in an
     /// existing `integrity`. An old hash would block the changed file.
-    fn check(&mut self, element: &Element, end: usize, hash: String) {
+    fn set_integrity(&mut self, element: &Element, end: usize, hash: String) {
         let old = element.attributes.iter().find(|attribute| attribute.name == "integrity");
         match old.and_then(|old| old.value.as_ref()) {
-            Some((_, at)) => self.edits.put(at.clone(), hash),
+            Some((_, span)) => self.edits.replace(span.clone(), hash),
             None if self.integrity => {
                 let quoted = self.text.get(end..).is_some_and(|rest| rest.starts_with(['"', '\'']));
                 let end = end + usize::from(quoted);
-                self.edits.put(end..end, format!(" integrity=\"{hash}\""));
+                self.edits.replace(end..end, format!(" integrity=\"{hash}\""));
             }
             None => {}
         }
     }
 
     /// Handles an end tag at `end`: the text before it may be a script or style.
-    fn end(&mut self, end: usize) {
+    fn visit_end_tag(&mut self, end: usize) {
         let Some((inline, start)) = self.inline.take() else { return };
         let rest = self.text.get(start..end).unwrap_or_default();
         let text = rest.rfind("</").and_then(|length| rest.get(..length)).unwrap_or_default();
         let changed = match inline {
-            Inline::Style => Ok(css::read(&self.base, text, self.visit)),
-            Inline::Script => script::read(&self.base, text, self.visit),
-            Inline::ImportMap => json::import_map(&self.base, text, self.visit),
-            Inline::Page => read(&self.base, text, self.integrity, self.visit),
+            Inline::Style => Ok(css::rewrite(&self.base, text, self.visit)),
+            Inline::Script => script::rewrite(&self.base, text, self.visit),
+            Inline::ImportMap => json::rewrite_import_map(&self.base, text, self.visit),
+            Inline::NoScript => rewrite(&self.base, text, self.integrity, self.visit),
         };
         match changed {
-            Ok(Some(new)) => self.edits.put(start..start + text.len(), new),
+            Ok(Some(new)) => self.edits.replace(start..start + text.len(), new),
             Ok(None) => {}
-            Err(Unreadable(why)) => {
-                let broken = || Unreadable(format!("an inline script cannot be read: {why}"));
-                self.broken.get_or_insert_with(broken);
+            Err(SyntaxError(reason)) => {
+                let error = || SyntaxError(format!("an inline script cannot be read: {reason}"));
+                self.error.get_or_insert_with(error);
             }
         }
     }
@@ -260,34 +260,34 @@ fn script_kind(kind: Option<&str>) -> Option<Inline> {
 }
 
 /// The purpose of the URL in attribute `name`, if it is one.
-fn role(tag: &str, name: &str, rel: &str) -> Option<Role> {
-    let is = |kinds: &[&str]| {
+fn url_role(tag: &str, name: &str, rel: &str) -> Option<UrlRole> {
+    let has_rel = |kinds: &[&str]| {
         rel.split_ascii_whitespace().any(|word| kinds.iter().any(|k| word.eq_ignore_ascii_case(k)))
     };
     match (tag, name) {
-        ("link", "href") if is(&["manifest"]) => Some(Role::Named),
-        ("link", "href") if is(&LOADED_LINKS) => Some(Role::Load),
+        ("link", "href") if has_rel(&["manifest"]) => Some(UrlRole::FixedName),
+        ("link", "href") if has_rel(&LOADED_LINKS) => Some(UrlRole::Load),
         ("link" | "a" | "area", "href") | ("a", "xlink:href") => {
-            Some(Role::Link { follow: tag != "link" && !is(&["nofollow"]) })
+            Some(UrlRole::Link { follow: tag != "link" && !has_rel(&["nofollow"]) })
         }
         ("use" | "image" | "feimage" | "script", "href" | "xlink:href")
         | ("img" | "script" | "source" | "video" | "audio" | "track", "src")
         | ("embed" | "input" | "iframe" | "frame", "src")
         | ("video", "poster")
         | ("object", "data")
-        | ("body" | "table" | "td" | "th", "background") => Some(Role::Load),
+        | ("body" | "table" | "td" | "th", "background") => Some(UrlRole::Load),
         _ => None,
     }
 }
 
 /// Whether browsers check `integrity` for this `rel`.
-fn can_check(rel: &str) -> bool {
-    let checks = ["stylesheet", "preload", "modulepreload"];
-    rel.split_ascii_whitespace().any(|word| checks.iter().any(|c| word.eq_ignore_ascii_case(c)))
+fn supports_integrity(rel: &str) -> bool {
+    let supported = ["stylesheet", "preload", "modulepreload"];
+    rel.split_ascii_whitespace().any(|word| supported.iter().any(|c| word.eq_ignore_ascii_case(c)))
 }
 
 /// Encodes `value` for these quotes, or for none.
-fn encode(value: &str, quote: Option<char>) -> String {
+fn escape_attribute(value: &str, quote: Option<char>) -> String {
     let mut encoded = String::with_capacity(value.len());
     for character in value.chars() {
         match character {
@@ -306,8 +306,8 @@ fn encode(value: &str, quote: Option<char>) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::{encode, read};
-    use crate::mention::{Instead, Mention, Role, marked};
+    use super::{escape_attribute, rewrite};
+    use crate::url_ref::{Replacement, UrlRef, UrlRole, marked};
 
     #[test]
     fn finds_all_loaded_urls_and_changes_nothing_else() {
@@ -365,7 +365,7 @@ mod tests {
             ),
         ];
         for (text, want) in rows {
-            let (got, _) = marked(text, |visit| read("/a.html", text, false, visit));
+            let (got, _) = marked(text, |visit| rewrite("/a.html", text, false, visit));
             assert_eq!(got, want, "{text}");
         }
     }
@@ -380,11 +380,11 @@ mod tests {
         ];
         for (text, want) in rows {
             let mut base = String::new();
-            let mut visit = |mention: Mention<'_>| {
+            let mut visit = |mention: UrlRef<'_>| {
                 mention.base.clone_into(&mut base);
                 None
             };
-            read("/x/y.html", text, false, &mut visit).unwrap();
+            rewrite("/x/y.html", text, false, &mut visit).unwrap();
             assert_eq!(base, want, "{text}");
         }
     }
@@ -413,11 +413,11 @@ mod tests {
             (true, "<img src=a.png>", "<img src=b>"),
         ];
         for (integrity, text, want) in rows {
-            let mut visit = |mention: Mention<'_>| {
-                assert_eq!(mention.role, Role::Load);
-                Some(Instead { url: "b".to_owned(), integrity: Some("H".to_owned()) })
+            let mut visit = |mention: UrlRef<'_>| {
+                assert_eq!(mention.role, UrlRole::Load);
+                Some(Replacement { url: "b".to_owned(), integrity: Some("H".to_owned()) })
             };
-            let got = read("/a.html", text, integrity, &mut visit).unwrap();
+            let got = rewrite("/a.html", text, integrity, &mut visit).unwrap();
             assert_eq!(got.as_deref(), Some(want), "{text}");
         }
     }
@@ -425,7 +425,7 @@ mod tests {
     #[test]
     fn reports_invalid_inline_scripts() {
         let text = "<img src=a.png><script>let = = 1</script>";
-        let broken = read("/a.html", text, false, &mut |_| None).unwrap_err();
+        let broken = rewrite("/a.html", text, false, &mut |_| None).unwrap_err();
         assert!(broken.0.starts_with("an inline script cannot be read: "), "{broken:?}");
     }
 
@@ -433,10 +433,10 @@ mod tests {
     fn encoded_values_round_trip() {
         let value = "a b=\"c\"&amp;'d'>`\n<\u{e9}";
         for quote in ["\"", "'", ""] {
-            let written = encode(value, quote.chars().next());
+            let written = escape_attribute(value, quote.chars().next());
             let text = format!("<img src={quote}{written}{quote} alt>");
-            let (_, seen) = marked(&text, |visit| read("/a.html", &text, false, visit));
-            assert_eq!(seen, [(Role::Load, value.to_owned())], "{text}");
+            let (_, seen) = marked(&text, |visit| rewrite("/a.html", &text, false, visit));
+            assert_eq!(seen, [(UrlRole::Load, value.to_owned())], "{text}");
         }
     }
 
@@ -444,7 +444,7 @@ mod tests {
     fn reads_svg_as_xml() {
         let text =
             "<?xml version='1.0'?><svg><script href='a.js'/><style>a{b:url(a.png)}</style></svg>";
-        let (got, _) = marked(text, |visit| read("/a.svg", text, false, visit));
+        let (got, _) = marked(text, |visit| rewrite("/a.svg", text, false, visit));
         let want = text.replace("a.js", "a.js!").replace("url(a.png)", "url(\"a.png!\")");
         assert_eq!(got, want);
     }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use proptest::collection::{btree_set, vec};
 use proptest::prelude::*;
 
-use super::release;
+use super::version_assets;
 use super::site::{Content, Options, Release, Site};
 
 /// Scripts that import each other, by number, and pages that load them.
@@ -67,8 +67,8 @@ proptest! {
     #[test]
     fn references_lead_to_files_and_releases_are_reproducible(web in web()) {
         let site = web.site(None);
-        let released = release(&site, &Options::default());
-        prop_assert_eq!(&released, &release(&site, &Options::default()));
+        let released = version_assets(&site, &Options::default());
+        prop_assert_eq!(&released, &version_assets(&site, &Options::default()));
         let mut checked = 0;
         for (path, file) in &released.files {
             for piece in file.text.iter().flat_map(|text| text.split(['\'', '=', '>'])) {
@@ -86,8 +86,8 @@ proptest! {
     #[test]
     fn a_change_renames_only_dependent_files(web in web(), changed in 0..6_usize) {
         let (before, after) = (web.site(None), web.site(Some(changed)));
-        let before = release(&before, &Options::default());
-        let after = release(&after, &Options::default());
+        let before = version_assets(&before, &Options::default());
+        let after = version_assets(&after, &Options::default());
         let (old, new) = (names(&before), names(&after));
         let renamed = old.iter().filter(|(path, name)| new.get(*path) != Some(*name));
         let renamed: BTreeSet<String> = renamed.map(|(path, _)| (*path).to_owned()).collect();

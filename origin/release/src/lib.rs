@@ -1,30 +1,30 @@
 //! Releases of a site: files with versioned names, and rewritten references.
 //!
-//! [`release`] converts a map of files to another one, with a [`report`]. Each asset appears twice:
-//! under its own name, and under one that contains its SHA-256 (`app.3f9a1c2e.css`), whose content
-//! never changes and can be cached for a year. References that are not rewritten still work with
-//! the original name.
+//! [`version_assets()`] converts a map of files to another one, with a [`report`]. Each asset
+//! appears twice: under its own name, and under one that contains its SHA-256 (`app.3f9a1c2e.css`),
+//! whose content never changes and can be cached for a year. References that are not rewritten
+//! still work with the original name.
 //!
 //! - [`site`] input and output · [`references`] the URLs in a response, for crawlers
-//! - `address` resolves URLs to files · `mention` URLs in texts, and their replacement
+//! - `site_url` resolves URLs to files · `url_ref` URLs in texts, and their replacement
 //! - `html`, `srcset`, `css`, `script`, `json` one language each
 //! - `components` cyclic references · `naming` hashes and names
 //!
 //! # Invariants
 //! - Equal sites give equal releases.
 //! - Every rewritten reference leads to a file of the release.
-//! - A change of a file changes its versioned name and those of assets that load it, directly or
-//!   indirectly, and no others.
+//! - A change of a file changes its versioned name and the names of assets that load it, directly
+//!   or indirectly, and no others.
 //! - All bytes except references stay unchanged.
 //!
 //! Absent on purpose: networks, disks, clocks.
 
-mod address;
+mod site_url;
 mod components;
 mod css;
 mod html;
 mod json;
-mod mention;
+mod url_ref;
 mod naming;
 pub mod references;
 pub mod report;
@@ -38,18 +38,18 @@ use crate::naming::Namer;
 use crate::site::{Options, Release, Site};
 
 /// Whether a file with this name may contain references, so that its text is needed.
-pub fn refers(path: &str) -> bool {
-    naming::language(path).is_some()
+pub fn may_have_references(path: &str) -> bool {
+    naming::detect_language(path).is_some()
 }
 
 /// The paths that the text of the file at `path` loads, even if they do not exist.
-pub fn loaded(path: &str, text: &str) -> BTreeSet<String> {
-    naming::loaded(path, text)
+pub fn list_dependencies(path: &str, text: &str) -> BTreeSet<String> {
+    naming::list_dependencies(path, text)
 }
 
 /// Creates a release of `site`.
-pub fn release(site: &Site, options: &Options) -> Release {
-    let mut namer = Namer::survey(site, options);
+pub fn version_assets(site: &Site, options: &Options) -> Release {
+    let mut namer = Namer::scan(site, options);
     namer.name_assets();
     namer.finish()
 }

@@ -12,15 +12,15 @@ use base64::engine::general_purpose::STANDARD;
 use meridian_config::hex;
 use sha2::{Digest as _, Sha256};
 
-use crate::address::{Address, versioned};
-use crate::components::{Needs, components};
-use crate::mention::{Instead, Mention, Role, Unreadable, Visit};
-use crate::report::{Left, Report, Why};
+use crate::site_url::{SiteUrl, versioned_path};
+use crate::components::{Dependencies, find_components};
+use crate::url_ref::{Replacement, UrlRef, UrlRole, SyntaxError, Visitor};
+use crate::report::{Skipped, Report, SkipReason};
 use crate::site::{Content, Digest, File, Options, Release, Site};
 use crate::{css, html, json, script};
 
 /// Hexadecimal digits of the hash; more only if the shorter name exists.
-const DIGITS: [usize; 3] = [8, 16, 64];
+const HASH_LENGTHS: [usize; 3] = [8, 16, 64];
 
 /// Names that robots and browsers request by themselves.
 const WELL_KNOWN: [&str; 4] =
@@ -29,20 +29,20 @@ const WELL_KNOWN: [&str; 4] =
 /// Languages of files that can contain references.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Language {
-    Page,
-    Drawing,
-    Style,
+    Html,
+    Svg,
+    Css,
     Script,
     WebManifest,
 }
 
 /// The language of the file at `path`, by its extension.
-pub(crate) fn language(path: &str) -> Option<Language> {
+pub(crate) fn detect_language(path: &str) -> Option<Language> {
     let name = path.rsplit('/').next().unwrap_or(path).to_ascii_lowercase();
-    match name.rsplit_once('.').map(|(_, ending)| ending)? {
-        "html" | "htm" | "xhtml" => Some(Language::Page),
-        "svg" => Some(Language::Drawing),
-        "css" => Some(Language::Style),
+    match name.rsplit_once('.').map(|(_, extension)| extension)? {
+        "html" | "htm" | "xhtml" => Some(Language::Html),
+        "svg" => Some(Language::Svg),
+        "css" => Some(Language::Css),
         "js" | "mjs" => Some(Language::Script),
         "webmanifest" => Some(Language::WebManifest),
         "json" if name == "manifest.json" => Some(Language::WebManifest),
@@ -51,44 +51,45 @@ pub(crate) fn language(path: &str) -> Option<Language> {
 }
 
 /// The versioned name of a file.
-struct Name {
+struct VersionedName {
     hash: String,
     integrity: String,
 }
 
-/// A file with a versioned name or with references.
-struct Made {
+/// The rewritten text and the hash of a file.
+struct Output {
     text: Option<Arc<str>>,
     sha256: Digest,
 }
 
 /// Passes the references of the file at `path` to `visit`.
-fn read(
+fn rewrite(
     path: &str,
     text: &str,
     integrity: bool,
-    visit: &mut Visit<'_>,
-) -> Result<Option<String>, Unreadable> {
-    match language(path) {
-        Some(Language::Page) => html::read(path, text, integrity, visit),
-        Some(Language::Drawing) => html::read(path, text, false, visit),
-        Some(Language::Style) => Ok(css::read(path, text, visit)),
-        Some(Language::Script) => script::read(path, text, visit),
-        Some(Language::WebManifest) => json::web_manifest(path, text, visit),
+    visit: &mut Visitor<'_>,
+) -> Result<Option<String>, SyntaxError> {
+    match detect_language(path) {
+        Some(Language::Html) => html::rewrite(path, text, integrity, visit),
+        Some(Language::Svg) => html::rewrite(path, text, false, visit),
+        Some(Language::Css) => Ok(css::rewrite(path, text, visit)),
+        Some(Language::Script) => script::rewrite(path, text, visit),
+        Some(Language::WebManifest) => json::rewrite_manifest(path, text, visit),
         None => Ok(None),
     }
 }
 
-/// See [`crate::loaded`]. In an invalid text, only references before the error are found.
-pub(crate) fn loaded(path: &str, text: &str) -> BTreeSet<String> {
-    let mut found = BTreeSet::new();
-    let _unreadable = read(path, text, false, &mut |mention| {
-        if matches!(mention.role, Role::Load | Role::Import) {
-            found.extend(Address::of(mention.base, mention.url).map(|to| to.path));
+/// Implements [`crate::list_dependencies`]. In an invalid text, only references before the error
+/// are found.
+pub(crate) fn list_dependencies(path: &str, text: &str) -> BTreeSet<String> {
+    let mut paths = BTreeSet::new();
+    let _unreadable = rewrite(path, text, false, &mut |url_ref| {
+        if matches!(url_ref.role, UrlRole::Load | UrlRole::Import) {
+            paths.extend(SiteUrl::parse(url_ref.base, url_ref.url).map(|to| to.path));
         }
         None
     });
-    found
+    paths
 }
 
 /// Assigns names, step by step.
@@ -96,59 +97,59 @@ pub(crate) struct Namer<'s> {
     site: &'s Site,
     options: &'s Options,
     /// Files that keep their name because of how they are referenced.
-    named: BTreeSet<&'s str>,
+    fixed_names: BTreeSet<&'s str>,
     /// The files that each asset loads.
-    needs: Needs<'s>,
-    names: BTreeMap<&'s str, Name>,
-    made: BTreeMap<&'s str, Made>,
+    deps: Dependencies<'s>,
+    names: BTreeMap<&'s str, VersionedName>,
+    outputs: BTreeMap<&'s str, Output>,
     report: Report,
 }
 
 impl<'s> Namer<'s> {
     /// Reads all files once to find their references.
-    pub(crate) fn survey(site: &'s Site, options: &'s Options) -> Self {
+    pub(crate) fn scan(site: &'s Site, options: &'s Options) -> Self {
         let mut namer = Self {
             site,
             options,
-            named: BTreeSet::new(),
-            needs: BTreeMap::new(),
+            fixed_names: BTreeSet::new(),
+            deps: BTreeMap::new(),
             names: BTreeMap::new(),
-            made: BTreeMap::new(),
+            outputs: BTreeMap::new(),
             report: Report::default(),
         };
-        let mut all: Needs<'s> = BTreeMap::new();
+        let mut graph: Dependencies<'s> = BTreeMap::new();
         for path in site.keys() {
-            let (mut loaded, mut named) = (Vec::new(), Vec::new());
+            let (mut loaded, mut fixed_names) = (Vec::new(), Vec::new());
             // Errors are reported later, when the file is written.
-            let _unreadable = namer.read(path, &mut |mention| {
-                let target = Address::of(mention.base, mention.url)?;
+            let _unreadable = namer.rewrite_file(path, &mut |url_ref| {
+                let target = SiteUrl::parse(url_ref.base, url_ref.url)?;
                 let (target, _) = site.get_key_value(&target.path)?;
-                match mention.role {
-                    Role::Load | Role::Import => loaded.push(target.as_str()),
-                    Role::Named => named.push(target.as_str()),
-                    Role::Link { .. } | Role::Computed => {}
+                match url_ref.role {
+                    UrlRole::Load | UrlRole::Import => loaded.push(target.as_str()),
+                    UrlRole::FixedName => fixed_names.push(target.as_str()),
+                    UrlRole::Link { .. } | UrlRole::Computed => {}
                 }
                 None
             });
-            namer.named.extend(named);
-            all.insert(path, loaded);
+            namer.fixed_names.extend(fixed_names);
+            graph.insert(path, loaded);
         }
-        all.retain(|path, _| namer.is_versioned(path));
-        for needs in all.values_mut() {
-            needs.retain(|target| namer.is_versioned(target));
+        graph.retain(|path, _| namer.is_versioned(path));
+        for deps in graph.values_mut() {
+            deps.retain(|target| namer.is_versioned(target));
         }
-        namer.needs = all;
+        namer.deps = graph;
         namer
     }
 
     /// Whether the file gets a versioned name.
     fn is_versioned(&self, path: &str) -> bool {
-        let keeps = matches!(language(path), Some(Language::Page | Language::WebManifest))
+        let keeps_name = matches!(detect_language(path), Some(Language::Html | Language::WebManifest))
             || WELL_KNOWN.contains(&path)
             || path.contains("/.") // server settings and /.well-known/
-            || self.named.contains(path)
+            || self.fixed_names.contains(path)
             || self.options.keep.iter().any(|pattern| pattern.matches(path));
-        !keeps && !self.is_hashed(path)
+        !keeps_name && !self.is_hashed(path)
     }
 
     fn is_hashed(&self, path: &str) -> bool {
@@ -157,51 +158,51 @@ impl<'s> Namer<'s> {
 
     /// Names all assets, each after those that it loads.
     pub(crate) fn name_assets(&mut self) {
-        for members in components(&self.needs) {
-            let alone = match members.as_slice() {
-                [one] => self.needs.get(one).is_none_or(|needs| !needs.contains(one)),
+        for members in find_components(&self.deps) {
+            let is_acyclic = match members.as_slice() {
+                [only] => self.deps.get(only).is_none_or(|deps| !deps.contains(only)),
                 _ => false,
             };
-            if alone {
+            if is_acyclic {
                 for path in members {
-                    let made = self.write(path);
-                    let digest = made.sha256;
-                    self.made.insert(path, made);
-                    self.name(path, &digest);
+                    let outputs = self.render(path);
+                    let digest = outputs.sha256;
+                    self.outputs.insert(path, outputs);
+                    self.assign_name(path, &digest);
                 }
                 continue;
             }
-            let mut all = Sha256::new();
+            let mut hasher = Sha256::new();
             for path in &members {
-                let made = self.write(path); // references within the cycle stay unchanged
-                all.update(Sha256::digest(path.as_bytes()));
-                all.update(made.sha256);
+                let outputs = self.render(path); // references within the cycle stay unchanged
+                hasher.update(Sha256::digest(path.as_bytes()));
+                hasher.update(outputs.sha256);
             }
-            let digest = Digest::from(all.finalize());
+            let digest = Digest::from(hasher.finalize());
             for path in &members {
-                self.name(path, &digest);
+                self.assign_name(path, &digest);
             }
             for path in members {
-                let made = self.write(path);
+                let outputs = self.render(path);
                 if let Some(name) = self.names.get_mut(path) {
-                    name.integrity = integrity(&made.sha256);
+                    name.integrity = integrity_hash(&outputs.sha256);
                 }
-                self.made.insert(path, made);
+                self.outputs.insert(path, outputs);
             }
         }
     }
 
-    fn name(&mut self, path: &'s str, digest: &Digest) {
+    fn assign_name(&mut self, path: &'s str, digest: &Digest) {
         let hex = hex::encode(digest);
-        let mut hashes = DIGITS.iter().filter_map(|digits| hex.get(..*digits));
-        let free = hashes.find(|hash| !self.site.contains_key(&versioned(path, hash)));
-        let name = Name { hash: free.unwrap_or(&hex).to_owned(), integrity: integrity(digest) };
+        let mut hashes = HASH_LENGTHS.iter().filter_map(|digits| hex.get(..*digits));
+        let unused = hashes.find(|hash| !self.site.contains_key(&versioned_path(path, hash)));
+        let name = VersionedName { hash: unused.unwrap_or(&hex).to_owned(), integrity: integrity_hash(digest) };
         self.names.insert(path, name);
     }
 
-    /// Writes the file with all versioned names that are known.
-    fn write(&self, path: &str) -> Made {
-        let changed = self.read(path, &mut |mention| self.instead(&mention).ok());
+    /// Rewrites the file with all versioned names that are assigned so far.
+    fn render(&self, path: &str) -> Output {
+        let changed = self.rewrite_file(path, &mut |url_ref| self.find_replacement(&url_ref).ok());
         let text = changed.ok().flatten().map(Arc::<str>::from);
         let sha256 = match (&text, self.site.get(path)) {
             (Some(text), _) => Sha256::digest(text.as_bytes()).into(),
@@ -209,95 +210,97 @@ impl<'s> Namer<'s> {
             (None, Some(Content::Opaque(digest))) => *digest,
             (None, None) => Digest::default(),
         };
-        Made { text, sha256 }
+        Output { text, sha256 }
     }
 
     /// Passes the references of a file to `visit`, and returns its text if it changed.
-    fn read(&self, path: &str, visit: &mut Visit<'_>) -> Result<Option<String>, Unreadable> {
+    fn rewrite_file(&self, path: &str, visit: &mut Visitor<'_>) -> Result<Option<String>, SyntaxError> {
         if self.is_hashed(path) {
-            return Ok(None); // its name promises these bytes
+            return Ok(None); // a hashed name must keep its content
         }
         match self.site.get(path) {
-            Some(Content::Text(text)) => read(path, text, self.options.integrity, visit),
-            Some(Content::Opaque(_)) if language(path).is_some() => {
-                Err(Unreadable("it is not UTF-8, or too long".to_owned()))
+            Some(Content::Text(text)) => rewrite(path, text, self.options.integrity, visit),
+            Some(Content::Opaque(_)) if detect_language(path).is_some() => {
+                Err(SyntaxError("it is not UTF-8, or too long".to_owned()))
             }
             _ => Ok(None),
         }
     }
 
-    /// The replacement for `mention`, or why it stays; `None` if there is nothing to report.
-    fn instead(&self, mention: &Mention<'_>) -> Result<Instead, Option<Why>> {
-        let Mention { base, url, role } = *mention;
-        if role == Role::Computed {
-            return Err(Some(Why::Computed));
+    /// The replacement for `url_ref`, or why it is not rewritten; `None` if there is nothing to
+    /// report.
+    fn find_replacement(&self, url_ref: &UrlRef<'_>) -> Result<Replacement, Option<SkipReason>> {
+        let UrlRef { base, url, role } = *url_ref;
+        if role == UrlRole::Computed {
+            return Err(Some(SkipReason::Computed));
         }
         let is_path = ["/", "./", "../"].iter().any(|start| url.starts_with(start));
-        let address = Address::of(base, url).ok_or(None)?;
-        if role == Role::Import && !is_path {
-            return Err(Some(Why::Bare));
+        let target = SiteUrl::parse(base, url).ok_or(None)?;
+        if role == UrlRole::Import && !is_path {
+            return Err(Some(SkipReason::Bare));
         }
-        let (name, role) = (self.names.get(address.path.as_str()), mention.role);
+        let (name, role) = (self.names.get(target.path.as_str()), url_ref.role);
         match (name, role) {
-            (Some(name), Role::Load | Role::Import) => Ok(Instead {
-                url: address.versioned(url, &name.hash),
+            (Some(name), UrlRole::Load | UrlRole::Import) => Ok(Replacement {
+                url: target.with_hash(url, &name.hash),
                 integrity: Some(name.integrity.clone()),
             }),
-            (Some(_), _) => Err(Some(Why::Link)),
-            (None, _) => Err(self.unnamed(&address.path, role)),
+            (Some(_), _) => Err(Some(SkipReason::Link)),
+            (None, _) => Err(self.skip_reason(&target.path, role)),
         }
     }
 
-    /// Why a reference to a file without a versioned name stays.
-    fn unnamed(&self, path: &str, role: Role) -> Option<Why> {
-        let (is_folder, is_link) = (path.ends_with('/'), matches!(role, Role::Link { .. }));
-        let index = format!("{path}{}index.html", if is_folder { "" } else { "/" });
+    /// Why a reference to a file without a versioned name is not rewritten.
+    fn skip_reason(&self, path: &str, role: UrlRole) -> Option<SkipReason> {
+        let (is_dir, is_link) = (path.ends_with('/'), matches!(role, UrlRole::Link { .. }));
+        let index = format!("{path}{}index.html", if is_dir { "" } else { "/" });
         if self.site.contains_key(path) {
             // Links between pages are not reported.
-            return (!is_link && !self.is_hashed(path)).then_some(Why::KeepsName);
+            return (!is_link && !self.is_hashed(path)).then_some(SkipReason::KeepsName);
         }
-        if !is_link && is_folder {
-            // An import map may refer to a folder, whose files are then loaded by their own names.
+        if !is_link && is_dir {
+            // An import map may refer to a directory, whose files are then loaded by their own
+            // names.
             let mut below = self.site.range(path.to_owned()..).map(|(below, _)| below);
-            let is_there = below.next().is_some_and(|below| below.starts_with(path));
-            return Some(if is_there { Why::KeepsName } else { Why::Missing });
+            let exists = below.next().is_some_and(|below| below.starts_with(path));
+            return Some(if exists { SkipReason::KeepsName } else { SkipReason::Missing });
         }
-        (!self.site.contains_key(&index)).then_some(Why::Missing)
+        (!self.site.contains_key(&index)).then_some(SkipReason::Missing)
     }
 
-    /// Writes the files that keep their name, and reports what stayed.
+    /// Rewrites the files that keep their name, and reports the unchanged references.
     pub(crate) fn finish(mut self) -> Release {
         let mut files = BTreeMap::new();
         for path in self.site.keys() {
-            let (mut left, mut rewritten) = (BTreeSet::new(), 0);
-            let read = self.read(path, &mut |mention| match self.instead(&mention) {
-                Ok(instead) => {
+            let (mut skipped, mut rewritten) = (BTreeSet::new(), 0);
+            let result = self.rewrite_file(path, &mut |url_ref| match self.find_replacement(&url_ref) {
+                Ok(replacement) => {
                     rewritten += 1;
-                    Some(instead)
+                    Some(replacement)
                 }
                 Err(why) => {
-                    let reference = Some(mention.url.to_owned());
-                    left.extend(why.map(|why| Left { file: path.clone(), reference, why }));
+                    let reference = Some(url_ref.url.to_owned());
+                    skipped.extend(why.map(|why| Skipped { file: path.clone(), reference, why }));
                     None
                 }
             });
-            if let Err(Unreadable(why)) = read {
+            if let Err(SyntaxError(why)) = result {
                 rewritten = 0;
-                let why = Why::Unreadable(why);
-                left = [Left { file: path.clone(), reference: None, why }].into();
+                let why = SkipReason::Unreadable(why);
+                skipped = [Skipped { file: path.clone(), reference: None, why }].into();
             }
             self.report.rewritten += rewritten;
-            self.report.left.extend(left);
-            let made = self.made.remove(path.as_str()).unwrap_or_else(|| self.write(path));
+            self.report.left.extend(skipped);
+            let outputs = self.outputs.remove(path.as_str()).unwrap_or_else(|| self.render(path));
             let file = File {
                 source: path.clone(),
-                text: made.text,
-                sha256: made.sha256,
+                text: outputs.text,
+                sha256: outputs.sha256,
                 is_immutable: self.is_hashed(path),
             };
             if let Some(name) = self.names.get(path.as_str()) {
                 let version = File { is_immutable: true, ..file.clone() };
-                files.insert(versioned(path, &name.hash), version);
+                files.insert(versioned_path(path, &name.hash), version);
             }
             files.insert(path.clone(), file);
         }
@@ -305,6 +308,6 @@ impl<'s> Namer<'s> {
     }
 }
 
-fn integrity(digest: &Digest) -> String {
+fn integrity_hash(digest: &Digest) -> String {
     format!("sha256-{}", STANDARD.encode(digest))
 }

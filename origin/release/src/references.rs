@@ -1,7 +1,7 @@
 //! The URLs in a response, as they are written: with their hosts and queries.
 
-use crate::address::is_elsewhere;
-use crate::mention::{Mention, Role};
+use crate::site_url::is_external;
+use crate::url_ref::{UrlRef, UrlRole};
 use crate::{css, html, script};
 
 /// The language of a response.
@@ -39,25 +39,25 @@ pub struct Reference {
 
 /// The references of the response at `path`, in order. Invalid scripts are skipped.
 pub fn list_references(syntax: Syntax, path: &str, text: &str) -> Vec<Reference> {
-    let mut found = Vec::new();
-    let mut visit = |Mention { base, url, role }: Mention<'_>| {
+    let mut references = Vec::new();
+    let mut visit = |UrlRef { base, url, role }: UrlRef<'_>| {
         let is_url = match role {
-            Role::Load => true,
+            UrlRole::Load => true,
             // Other imports are names from an import map, which lists their URLs itself.
-            Role::Import => url.starts_with(['/', '.']) || is_elsewhere(url),
-            Role::Link { follow } => follow,
-            Role::Named | Role::Computed => false,
+            UrlRole::Import => url.starts_with(['/', '.']) || is_external(url),
+            UrlRole::Link { follow } => follow,
+            UrlRole::FixedName | UrlRole::Computed => false,
         };
         if is_url && !url.is_empty() && !url.starts_with('#') {
-            let is_link = matches!(role, Role::Link { .. });
-            found.push(Reference { base: base.to_owned(), url: url.to_owned(), is_link });
+            let is_link = matches!(role, UrlRole::Link { .. });
+            references.push(Reference { base: base.to_owned(), url: url.to_owned(), is_link });
         }
         None
     };
     let _unreadable = match syntax {
-        Syntax::Html => html::read(path, text, false, &mut visit),
-        Syntax::Css => Ok(css::read(path, text, &mut visit)),
-        Syntax::JavaScript => script::read(path, text, &mut visit),
+        Syntax::Html => html::rewrite(path, text, false, &mut visit),
+        Syntax::Css => Ok(css::rewrite(path, text, &mut visit)),
+        Syntax::JavaScript => script::rewrite(path, text, &mut visit),
     };
-    found
+    references
 }

@@ -12,46 +12,47 @@ pub struct Report {
     pub rewritten: u64,
     /// Unchanged references and unreadable files. Links between pages and to other hosts are not
     /// included.
-    pub left: BTreeSet<Left>,
+    pub left: BTreeSet<Skipped>,
 }
 
 /// An unchanged reference, or an unreadable file.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-pub struct Left {
+pub struct Skipped {
     /// The file with the reference.
     pub file: String,
     /// The reference, or the code that computes it; `None` for a whole file.
     pub reference: Option<String>,
     /// The reason.
-    pub why: Why,
+    pub why: SkipReason,
 }
 
 /// Why a reference stays unchanged.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Why {
+pub enum SkipReason {
     /// The site has no file with this path: the reference is broken.
     Missing,
     /// It is computed at run time.
     Computed,
     /// It is a bare module name, possibly from an import map.
     Bare,
-    /// A link, whose address users keep.
+    /// A link, whose URL must stay stable.
     Link,
-    /// Its target keeps its name: a page, web manifest, service worker, folder, or excluded file.
+    /// Its target keeps its name: a page, web manifest, service worker, directory, or excluded
+    /// file.
     KeepsName,
     /// The file does not match its extension.
     Unreadable(String),
 }
 
-impl Why {
+impl SkipReason {
     /// Whether something may be broken, so that a person should check it.
     pub fn is_suspicious(&self) -> bool {
         matches!(self, Self::Missing | Self::Unreadable(_))
     }
 }
 
-impl fmt::Display for Why {
+impl fmt::Display for SkipReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Missing => f.write_str("matches no file of the site"),
@@ -59,7 +60,7 @@ impl fmt::Display for Why {
             Self::Bare => f.write_str("is a module name, not a path"),
             Self::Link => f.write_str("is a link, whose URL must stay the same"),
             Self::KeepsName => f.write_str("points to a file that keeps its name"),
-            Self::Unreadable(why) => write!(f, "cannot be read: {why}"),
+            Self::Unreadable(reason) => write!(f, "cannot be read: {reason}"),
         }
     }
 }

@@ -4,43 +4,43 @@ use std::ops::Range;
 
 use tree_sitter::{Node, Parser, Tree};
 
-use crate::mention::{Edits, Mention, Role, Unreadable, Visit};
+use crate::url_ref::{Edits, UrlRef, UrlRole, SyntaxError, Visitor};
 
 /// Start of the comment with a source map's URL.
 const SOURCE_MAP: &str = "//# sourceMappingURL=";
 
 /// Passes the URLs of the script or module `text` to `visit`.
-pub(crate) fn read(
+pub(crate) fn rewrite(
     base: &str,
     text: &str,
-    visit: &mut Visit<'_>,
-) -> Result<Option<String>, Unreadable> {
+    visit: &mut Visitor<'_>,
+) -> Result<Option<String>, SyntaxError> {
     let tree = parse(text)?;
-    let mut reader = Reader { base, text, visit, edits: Edits::default() };
+    let mut rewriter = Rewriter { base, text, visit, edits: Edits::default() };
     let mut cursor = tree.walk();
     loop {
-        reader.node(cursor.node());
+        rewriter.visit_node(cursor.node());
         if cursor.goto_first_child() {
             continue;
         }
         while !cursor.goto_next_sibling() {
             if !cursor.goto_parent() {
-                return Ok(reader.edits.apply(text));
+                return Ok(rewriter.edits.apply(text));
             }
         }
     }
 }
 
 /// The syntax tree of a valid `text`.
-pub(crate) fn parse(text: &str) -> Result<Tree, Unreadable> {
+pub(crate) fn parse(text: &str) -> Result<Tree, SyntaxError> {
     let mut parser = Parser::new();
     let language = tree_sitter_javascript::LANGUAGE.into();
-    parser.set_language(&language).map_err(|error| Unreadable(error.to_string()))?;
+    parser.set_language(&language).map_err(|error| SyntaxError(error.to_string()))?;
     let tree = parser.parse(text, None);
-    let tree = tree.ok_or_else(|| Unreadable("the parser gave up".to_owned()))?;
+    let tree = tree.ok_or_else(|| SyntaxError("the parser gave up".to_owned()))?;
     match first_error(&tree) {
         None => Ok(tree),
-        Some(line) => Err(Unreadable(format!("line {line} is not valid JavaScript"))),
+        Some(line) => Err(SyntaxError(format!("line {line} is not valid JavaScript"))),
     }
 }
 
@@ -52,14 +52,14 @@ fn first_error(tree: &Tree) -> Option<usize> {
     }
     while !node.is_error() && !node.is_missing() {
         let mut cursor = node.walk();
-        let Some(broken) = node.children(&mut cursor).find(Node::has_error) else { break };
-        node = broken;
+        let Some(child) = node.children(&mut cursor).find(Node::has_error) else { break };
+        node = child;
     }
     Some(node.start_position().row + 1)
 }
 
 /// The value of the string literal `raw`; `None` if it is computed at run time.
-pub(crate) fn unquoted(raw: &str) -> Option<String> {
+pub(crate) fn unquote(raw: &str) -> Option<String> {
     let quote = raw.chars().next().filter(|quote| "'\"`".contains(*quote))?;
     let inside = raw.strip_prefix(quote)?.strip_suffix(quote)?;
     if quote == '`' && inside.contains("${") {
@@ -73,7 +73,7 @@ pub(crate) fn unquoted(raw: &str) -> Option<String> {
 }
 
 /// `url` as a string literal, with the quotes of the one it replaces.
-pub(crate) fn quoted(url: &str, replaced: &str) -> String {
+pub(crate) fn quote_url(url: &str, replaced: &str) -> String {
     let quote = replaced.chars().next().filter(|quote| "'\"`".contains(*quote)).unwrap_or('"');
     let mut quoted = String::with_capacity(url.len() + 2);
     quoted.push(quote);
@@ -87,48 +87,48 @@ pub(crate) fn quoted(url: &str, replaced: &str) -> String {
     quoted
 }
 
-struct Reader<'r, 'v> {
+struct Rewriter<'r, 'v> {
     base: &'r str,
     text: &'r str,
-    visit: &'r mut Visit<'v>,
+    visit: &'r mut Visitor<'v>,
     edits: Edits,
 }
 
-impl<'r> Reader<'r, '_> {
-    fn node(&mut self, node: Node<'_>) {
+impl<'r> Rewriter<'r, '_> {
+    fn visit_node(&mut self, node: Node<'_>) {
         match node.kind() {
             "import_statement" | "export_statement" => {
                 if let Some(source) = node.child_by_field_name("source") {
-                    self.expression(source, Role::Import);
+                    self.visit_expression(source, UrlRole::Import);
                 }
             }
-            "call_expression" => self.call(node),
+            "call_expression" => self.visit_call(node),
             "new_expression" => {
-                let made = node.child_by_field_name("constructor").map(|made| self.source(made));
+                let constructor = node.child_by_field_name("constructor").map(|constructor| self.source(constructor));
                 if let [url, base] = arguments(node).as_slice()
-                    && made == Some("URL")
+                    && constructor == Some("URL")
                     && self.source(*base) == "import.meta.url"
                 {
-                    self.expression(*url, Role::Load);
+                    self.visit_expression(*url, UrlRole::Load);
                 }
             }
-            "comment" => self.comment(node.byte_range()),
+            "comment" => self.visit_comment(node.byte_range()),
             _ => {}
         }
     }
 
-    fn call(&mut self, node: Node<'_>) {
-        let called = node.child_by_field_name("function").map(|called| self.source(called));
-        let (called, arguments) = (called.unwrap_or_default(), arguments(node));
-        let role = match called {
-            "import" | "import.meta.resolve" => Role::Import,
-            "importScripts" => Role::Load,
-            _ if called.ends_with("serviceWorker.register") => Role::Named,
+    fn visit_call(&mut self, node: Node<'_>) {
+        let callee = node.child_by_field_name("function").map(|callee| self.source(callee));
+        let (callee, arguments) = (callee.unwrap_or_default(), arguments(node));
+        let role = match callee {
+            "import" | "import.meta.resolve" => UrlRole::Import,
+            "importScripts" => UrlRole::Load,
+            _ if callee.ends_with("serviceWorker.register") => UrlRole::FixedName,
             _ => return,
         };
-        let most = if called == "importScripts" { arguments.len() } else { 1 };
-        for url in arguments.into_iter().take(most) {
-            self.expression(url, role);
+        let count = if callee == "importScripts" { arguments.len() } else { 1 };
+        for url in arguments.into_iter().take(count) {
+            self.visit_expression(url, role);
         }
     }
 
@@ -136,24 +136,24 @@ impl<'r> Reader<'r, '_> {
         self.text.get(node.byte_range()).unwrap_or_default()
     }
 
-    /// A URL if `node` is a literal, else the code that computes one.
-    fn expression(&mut self, node: Node<'_>, role: Role) {
+    /// Visits the URL if `node` is a literal, else the code that computes one.
+    fn visit_expression(&mut self, node: Node<'_>, role: UrlRole) {
         let raw = self.source(node);
         let is_literal = matches!(node.kind(), "string" | "template_string");
-        let url = unquoted(raw).filter(|_| is_literal);
-        let (url, role) = url.map_or((raw.to_owned(), Role::Computed), |url| (url, role));
-        if let Some(instead) = (self.visit)(Mention { base: self.base, url: &url, role }) {
-            self.edits.put(node.byte_range(), quoted(&instead.url, raw));
+        let url = unquote(raw).filter(|_| is_literal);
+        let (url, role) = url.map_or((raw.to_owned(), UrlRole::Computed), |url| (url, role));
+        if let Some(replacement) = (self.visit)(UrlRef { base: self.base, url: &url, role }) {
+            self.edits.replace(node.byte_range(), quote_url(&replacement.url, raw));
         }
     }
 
-    fn comment(&mut self, at: Range<usize>) {
-        let text = self.text.get(at.clone()).unwrap_or_default();
+    fn visit_comment(&mut self, span: Range<usize>) {
+        let text = self.text.get(span.clone()).unwrap_or_default();
         let Some(url) = text.strip_prefix(SOURCE_MAP) else { return };
-        let (start, url) = (at.start + SOURCE_MAP.len(), url.trim_end());
-        let instead = (self.visit)(Mention { base: self.base, url, role: Role::Load });
-        if let Some(instead) = instead {
-            self.edits.put(start..start + url.len(), instead.url);
+        let (start, url) = (span.start + SOURCE_MAP.len(), url.trim_end());
+        let replacement = (self.visit)(UrlRef { base: self.base, url, role: UrlRole::Load });
+        if let Some(replacement) = replacement {
+            self.edits.replace(start..start + url.len(), replacement.url);
         }
     }
 }
@@ -167,8 +167,8 @@ fn arguments(call: Node<'_>) -> Vec<Node<'_>> {
 
 #[cfg(test)]
 mod tests {
-    use super::read;
-    use crate::mention::{Role, marked};
+    use super::rewrite;
+    use crate::url_ref::{UrlRole, marked};
 
     #[test]
     fn finds_imports_everywhere() {
@@ -204,7 +204,7 @@ mod tests {
             ("a()\n//# sourceMappingURL=a.js.map\n", "a()\n//# sourceMappingURL=a.js.map!\n"),
         ];
         for (text, want) in rows {
-            let (got, _) = marked(text, |visit| read("/a.js", text, visit));
+            let (got, _) = marked(text, |visit| rewrite("/a.js", text, visit));
             assert_eq!(got, want, "{text}");
         }
     }
@@ -213,19 +213,19 @@ mod tests {
     fn reports_urls_computed_at_run_time() {
         let text = "import('./' + name); import(`./${a}.js`); \
                     navigator.serviceWorker.register('/sw.js')";
-        let (got, seen) = marked(text, |visit| read("/a.js", text, visit));
+        let (got, seen) = marked(text, |visit| rewrite("/a.js", text, visit));
         assert_eq!(got, text);
         let want = [
-            (Role::Computed, "'./' + name"),
-            (Role::Computed, "`./${a}.js`"),
-            (Role::Named, "/sw.js"),
+            (UrlRole::Computed, "'./' + name"),
+            (UrlRole::Computed, "`./${a}.js`"),
+            (UrlRole::FixedName, "/sw.js"),
         ];
         assert_eq!(seen, want.map(|(role, url)| (role, url.to_owned())));
     }
 
     #[test]
     fn names_the_line_of_a_syntax_error() {
-        let broken = read("/a.js", "a()\nlet = = 1", &mut |_| None);
+        let broken = rewrite("/a.js", "a()\nlet = = 1", &mut |_| None);
         assert!(broken.unwrap_err().0.starts_with("line 2 "));
     }
 }

@@ -1,30 +1,30 @@
 //! `srcset`: alternative images (HTML §4.8.4.2.1), parsed like in browsers.
 
-use crate::mention::{Edits, Mention, Role, Visit};
+use crate::url_ref::{Edits, UrlRef, UrlRole, Visitor};
 
 /// Passes the URL of each candidate to `visit`.
-pub(crate) fn read(base: &str, text: &str, visit: &mut Visit<'_>) -> Option<String> {
+pub(crate) fn rewrite(base: &str, text: &str, visit: &mut Visitor<'_>) -> Option<String> {
     let mut edits = Edits::default();
     let is_blank = |character: char| character.is_ascii_whitespace();
-    let mut at = 0;
+    let mut offset = 0;
     loop {
-        let rest = text.get(at..).unwrap_or_default();
-        let start = at + rest.len() - rest.trim_start_matches(|c| is_blank(c) || c == ',').len();
+        let rest = text.get(offset..).unwrap_or_default();
+        let start = offset + rest.len() - rest.trim_start_matches(|c| is_blank(c) || c == ',').len();
         let rest = text.get(start..).unwrap_or_default();
         if rest.is_empty() {
             return edits.apply(text);
         }
         let word = rest.split(is_blank).next().unwrap_or_default();
         let url = word.trim_end_matches(',');
-        if let Some(instead) = visit(Mention { base, url, role: Role::Load }) {
-            edits.put(start..start + url.len(), instead.url);
+        if let Some(replacement) = visit(UrlRef { base, url, role: UrlRole::Load }) {
+            edits.replace(start..start + url.len(), replacement.url);
         }
-        at = start + word.len();
+        offset = start + word.len();
         if url.len() == word.len() {
             // Skips the descriptor, up to the next comma outside parentheses.
             let mut depth = 0_u32;
-            let behind = text.get(at..).unwrap_or_default();
-            let end = behind.find(|character| {
+            let tail = text.get(offset..).unwrap_or_default();
+            let end = tail.find(|character| {
                 match character {
                     '(' => depth += 1,
                     ')' => depth = depth.saturating_sub(1),
@@ -32,15 +32,15 @@ pub(crate) fn read(base: &str, text: &str, visit: &mut Visit<'_>) -> Option<Stri
                 }
                 character == ',' && depth == 0
             });
-            at += end.unwrap_or(behind.len());
+            offset += end.unwrap_or(tail.len());
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::read;
-    use crate::mention::marked;
+    use super::rewrite;
+    use crate::url_ref::marked;
 
     #[test]
     fn separates_candidates_like_browsers() {
@@ -58,7 +58,7 @@ mod tests {
             ("", ""),
         ];
         for (text, want) in rows {
-            let (got, _) = marked(text, |visit| Ok(read("/", text, visit)));
+            let (got, _) = marked(text, |visit| Ok(rewrite("/", text, visit)));
             assert_eq!(got, want, "{text}");
         }
     }

@@ -2,8 +2,8 @@
 
 use meridian_config::pattern::PathPattern;
 
-use super::release;
-use super::report::Why;
+use super::version_assets;
+use super::report::SkipReason;
 use super::site::{Content, Options, Release, Site};
 
 /// A site of text files; the text `-` makes an opaque file.
@@ -46,7 +46,7 @@ const SHOP: [(&str, &str); 9] = [
 
 #[test]
 fn pages_use_versioned_names_but_keep_their_own() {
-    let shop = release(&site(&SHOP), &Options::default());
+    let shop = version_assets(&site(&SHOP), &Options::default());
     let of = |path| name(&shop, path).trim_start_matches('/').to_owned();
     let (css, main) = (of("/css/app.css"), of("/js/main.js"));
     let (a, b) = (of("/img/a.png"), of("/img/b.png"));
@@ -65,7 +65,7 @@ fn pages_use_versioned_names_but_keep_their_own() {
 #[test]
 fn names_contain_the_hash_of_the_served_content() {
     use sha2::{Digest as _, Sha256};
-    let shop = release(&site(&SHOP), &Options::default());
+    let shop = version_assets(&site(&SHOP), &Options::default());
     let css = text(&shop, "/css/app.css");
     let digest = Sha256::digest(css.as_bytes());
     let hash: String = digest.iter().take(4).map(|byte| format!("{byte:02x}")).collect();
@@ -75,7 +75,7 @@ fn names_contain_the_hash_of_the_served_content() {
 
 #[test]
 fn cyclic_references_share_a_hash() {
-    let shop = release(&site(&SHOP), &Options::default());
+    let shop = version_assets(&site(&SHOP), &Options::default());
     let hash = |path| name(&shop, path).split('.').nth(1).unwrap().to_owned();
     assert_eq!(hash("/js/main.js"), hash("/js/part.js"));
     let want = format!("import './main.{}.js'", hash("/js/main.js"));
@@ -103,14 +103,14 @@ fn reports_unchanged_references_with_reasons() {
         ("/m.json", "-"),
         ("/w.js", "importScripts('b/c.js')"),
     ];
-    let released = release(&site(&files), &Options::default());
+    let released = version_assets(&site(&files), &Options::default());
     let told: Vec<(&str, &str, String)> = released
         .report
         .left
         .iter()
         .map(|left| {
             let token = match &left.why {
-                Why::Unreadable(_) => "unreadable".to_owned(),
+                SkipReason::Unreadable(_) => "unreadable".to_owned(),
                 why => format!("{why:?}"),
             };
             (&*left.file, left.reference.as_deref().unwrap_or_default(), token)
@@ -146,7 +146,7 @@ fn names_with_a_version_stay_unchanged() {
     let pattern: PathPattern = "/assets/*".parse().unwrap();
     let keep: PathPattern = "*.svg".parse().unwrap();
     let options = Options { integrity: false, keep: vec![keep], hashed: vec![pattern] };
-    let released = release(&site(&files), &options);
+    let released = version_assets(&site(&files), &options);
     assert_eq!(released.files.len(), 4);
     assert!(released.files.values().all(|file| file.text.is_none()));
     let immutable = released.files.iter().filter(|(_, file)| file.is_immutable);

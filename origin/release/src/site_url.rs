@@ -11,42 +11,42 @@ const ESCAPED: AsciiSet = NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_'
 
 /// A URL within the site.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Address {
-    /// Decoded path from the root: `/css/app.css`. Ends with a slash for a folder.
+pub(crate) struct SiteUrl {
+    /// Decoded path from the root: `/css/app.css`. Ends with a slash for a directory.
     pub(crate) path: String,
     /// Position of the last segment in the URL.
     last: Range<usize>,
 }
 
-impl Address {
-    /// Reads a `url` in a document at `base`, a decoded path or the URL of another host. `None` if
-    /// it leads to another site, or only within the document: `#top`.
-    pub(crate) fn of(base: &str, url: &str) -> Option<Self> {
+impl SiteUrl {
+    /// Resolves a `url` in a document at `base`, which is a decoded path or the URL of another
+    /// host. `None` if it points to another site, or only within the document: `#top`.
+    pub(crate) fn parse(base: &str, url: &str) -> Option<Self> {
         let start = url.len() - url.trim_start_matches(is_blank).len();
         let rest = url.get(start..)?.trim_end_matches(is_blank);
         let path = rest.split(['?', '#']).next()?;
-        if path.is_empty() || path.contains('\\') || is_elsewhere(path) || is_elsewhere(base) {
+        if path.is_empty() || path.contains('\\') || is_external(path) || is_external(base) {
             return None;
         }
-        let mut steps: Vec<String> = Vec::new();
+        let mut segments: Vec<String> = Vec::new();
         if !path.starts_with('/') {
-            let (folder, _) = base.rsplit_once('/')?;
-            steps.extend(folder.split('/').skip(1).map(str::to_owned));
+            let (dir, _) = base.rsplit_once('/')?;
+            segments.extend(dir.split('/').skip(1).map(str::to_owned));
         }
-        let mut is_folder = false;
+        let mut is_dir = false;
         for segment in path.strip_prefix('/').unwrap_or(path).split('/') {
             let name = percent_decode_str(segment).decode_utf8().ok()?;
-            is_folder = matches!(&*name, "" | "." | "..");
+            is_dir = matches!(&*name, "" | "." | "..");
             match &*name {
                 "." => {}
-                ".." => drop(steps.pop()),
-                "" => {} // at the end; no file has an empty name within its path
+                ".." => drop(segments.pop()),
+                "" => {} // a trailing slash; no file has an empty segment
                 name if name.contains('/') => return None,
-                name => steps.push(name.to_owned()),
+                name => segments.push(name.to_owned()),
             }
         }
-        let mut full = steps.iter().fold(String::new(), |path, step| path + "/" + step);
-        if is_folder {
+        let mut full = segments.iter().fold(String::new(), |path, step| path + "/" + step);
+        if is_dir {
             full.push('/');
         }
         let last = path.rfind('/').map_or(0, |slash| slash + 1);
@@ -55,25 +55,25 @@ impl Address {
 
     /// The original `url` with `hash` in its file name. Query, fragment and relative path stay
     /// unchanged.
-    pub(crate) fn versioned(&self, url: &str, hash: &str) -> String {
+    pub(crate) fn with_hash(&self, url: &str, hash: &str) -> String {
         let name = |path: &str| path.rsplit('/').next().unwrap_or_default().to_owned();
-        let wanted = name(&versioned(&self.path, hash));
-        let written = versioned(url.get(self.last.clone()).unwrap_or_default(), hash);
-        let reads_so = percent_decode_str(&written).decode_utf8().is_ok_and(|read| read == wanted);
+        let expected = name(&versioned_path(&self.path, hash));
+        let raw = versioned_path(url.get(self.last.clone()).unwrap_or_default(), hash);
+        let decodes_ok = percent_decode_str(&raw).decode_utf8().is_ok_and(|decoded| decoded == expected);
         let segment =
-            if reads_so { written } else { utf8_percent_encode(&wanted, &ESCAPED).to_string() };
+            if decodes_ok { raw } else { utf8_percent_encode(&expected, &ESCAPED).to_string() };
         let (before, after) = (url.get(..self.last.start), url.get(self.last.end..));
         format!("{}{segment}{}", before.unwrap_or_default(), after.unwrap_or_default())
     }
 }
 
 /// Inserts `hash` before the extension: `app.css`, `app.3f9a1c2e.css`.
-pub(crate) fn versioned(path: &str, hash: &str) -> String {
+pub(crate) fn versioned_path(path: &str, hash: &str) -> String {
     let name = path.rfind('/').map_or(0, |slash| slash + 1);
     match path.get(name..).and_then(|name| name.rfind('.')).filter(|dot| *dot > 0) {
         Some(dot) => {
-            let (stem, ending) = path.split_at(name + dot);
-            format!("{stem}.{hash}{ending}")
+            let (stem, extension) = path.split_at(name + dot);
+            format!("{stem}.{hash}{extension}")
         }
         None => format!("{path}.{hash}"),
     }
@@ -84,7 +84,7 @@ fn is_blank(character: char) -> bool {
 }
 
 /// Whether `url` has a host or scheme (RFC 3986 §3.1).
-pub(crate) fn is_elsewhere(url: &str) -> bool {
+pub(crate) fn is_external(url: &str) -> bool {
     if url.starts_with("//") {
         return true;
     }
@@ -95,7 +95,7 @@ pub(crate) fn is_elsewhere(url: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::Address;
+    use super::SiteUrl;
 
     #[test]
     fn resolves_urls_like_browsers() {
@@ -123,10 +123,10 @@ mod tests {
             ("//other/b.html", "/c.css", None, ""),
         ];
         for (base, url, path, renamed) in rows {
-            let got = Address::of(base, url);
+            let got = SiteUrl::parse(base, url);
             assert_eq!(got.as_ref().map(|got| got.path.as_str()), path, "{base} {url}");
             if !renamed.is_empty() {
-                assert_eq!(got.unwrap().versioned(url, "H"), renamed, "{base} {url}");
+                assert_eq!(got.unwrap().with_hash(url, "H"), renamed, "{base} {url}");
             }
         }
     }
