@@ -12,7 +12,7 @@ use meridian_config::units::ByteSize;
 use meridian_control_node::problem::{Code, Problem};
 use meridian_edge_rules::validate::{EntityTag, Validators};
 use meridian_origin_trace::error::TraceError;
-use meridian_origin_trace::reader::{LeftOut, Reader};
+use meridian_origin_trace::reader::{SkippedLines, Reader};
 use sha2::{Digest, Sha256};
 
 use crate::body::Source;
@@ -61,7 +61,7 @@ impl Trace {
         let mut reader = Reader::open(path).map_err(to_error)?;
         let (mut objects, mut resized) = (HashMap::<Box<str>, Object>::new(), 0_u64);
         while let Some(row) = reader.next_row().map_err(to_error)? {
-            let ttl = row.lifetime.map(|seconds| u32::try_from(seconds).unwrap_or(u32::MAX));
+            let ttl = row.ttl.map(|seconds| u32::try_from(seconds).unwrap_or(u32::MAX));
             let object = objects
                 .entry(row.path.as_str().into())
                 .or_insert(Object { size: row.size, ttl });
@@ -72,12 +72,12 @@ impl Trace {
             }
         }
         if objects.is_empty() {
-            return Err(to_error(reader.without_requests()));
+            return Err(to_error(reader.no_requests_error()));
         }
         if resized > 0 {
             tracing::warn!(lines = resized, "ignoring further sizes of objects");
         }
-        if let LeftOut { unreadable, first: Some(first), .. } = reader.left_out() {
+        if let SkippedLines { unreadable, first: Some(first), .. } = reader.skipped() {
             tracing::warn!(lines = unreadable, first, "skipped unreadable lines of the trace");
         }
         let spellings = objects.keys().filter_map(|key| {

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use http::uri::PathAndQuery;
 use meridian_config::text::decode_utf8;
-use meridian_origin_trace::path::path_of;
+use meridian_origin_trace::path::key_to_path;
 use meridian_origin_trace::reader::Reader;
 use serde::{Deserialize, Serialize};
 
@@ -116,7 +116,7 @@ pub fn read_paths(file: &Path) -> Result<Vec<ListedObject>, LoadError> {
         if line.is_empty() || line.starts_with('#') {
             continue;
         }
-        let path = path_of(line);
+        let path = key_to_path(line);
         let line_error = |rule| LoadError::Paths { file: file.into(), line: number, rule };
         paths.push(ListedObject { path: path.map_err(line_error)?, size: None });
     }
@@ -151,7 +151,7 @@ pub async fn list_origin(origin: &Endpoint) -> Result<Vec<ListedObject>, LoadErr
             serde_json::from_slice(&body).map_err(|error| to_error(error.to_string()))?;
         let has_more = !page.paths.is_empty();
         for Entry { path, size } in page.paths {
-            paths.push(ListedObject { path: path_of(&path).map_err(to_error)?, size });
+            paths.push(ListedObject { path: key_to_path(&path).map_err(to_error)?, size });
         }
         let Some(next) = page.next.filter(|_| has_more && paths.len() < MAX_LISTED) else {
             paths.truncate(MAX_LISTED);

@@ -12,7 +12,7 @@ use std::time::Duration;
 use meridian_config::edge::Cache;
 use meridian_config::units::{ByteSize, Region};
 use meridian_origin_trace::error::TraceError;
-use meridian_origin_trace::reader::{LeftOut, Reader};
+use meridian_origin_trace::reader::{SkippedLines, Reader};
 
 use crate::simulated_cache::{Strategy, SimulatedCache};
 use crate::error::LoadError;
@@ -212,7 +212,7 @@ fn resolve_sizes(sizes: &[MemorySize], total_size: u64) -> Vec<u64> {
     sizes
 }
 
-fn build_notes(requests: &SampledTrace, skipped: &LeftOut) -> Vec<String> {
+fn build_notes(requests: &SampledTrace, skipped: &SkippedLines) -> Vec<String> {
     let mut notes = Vec::new();
     if requests.sample_shift > 0 {
         notes.push(format!(
@@ -239,10 +239,10 @@ fn read_traces(
     options: &Options,
     ttls: &mut TtlSources<'_>,
     clock: &mut TraceClock,
-) -> Result<(SampledTrace, Vec<String>, LeftOut), LoadError> {
+) -> Result<(SampledTrace, Vec<String>, SkippedLines), LoadError> {
     let mut builder = TraceBuilder::new(options.max_requests);
     let mut assigner = CacheAssigner::new(&options.shares)?;
-    let (mut number, mut skipped) = (0_u64, LeftOut::default());
+    let (mut number, mut skipped) = (0_u64, SkippedLines::default());
     let mut empty = LoadError::options("there is no trace to read");
     for file in sort_log_files(&options.traces)? {
         let mut reader = Reader::open(file)?;
@@ -251,13 +251,13 @@ fn read_traces(
             number += 1;
             let cache = assigner.select_cache(row.region.as_deref(), row.client.as_deref(), number);
             let (key, reuse) = ttls.classify_row(&row);
-            let time = clock.read_time(&row, |cause| reader.broken(cause).to_string());
-            let cache = cache.map_err(|rule| reader.broken(rule))?;
+            let time = clock.read_time(&row, |cause| reader.row_error(cause).to_string());
+            let cache = cache.map_err(|rule| reader.row_error(rule))?;
             let (size, time) = (row.size.or(row.sent), time.unwrap_or(f64::NEG_INFINITY));
             builder.add_timed(cache, key, size, time, reuse);
         }
-        skipped.add(reader.left_out());
-        empty = reader.without_requests().into();
+        skipped.merge(reader.skipped());
+        empty = reader.no_requests_error().into();
     }
     if number == 0 {
         return Err(empty);
@@ -283,7 +283,7 @@ fn sort_log_files(files: &[PathBuf]) -> Result<Vec<&PathBuf>, TraceError> {
     }
     let mut dated = Vec::new();
     for file in files {
-        match Reader::open(file)?.next_row()?.map(|row| row.at.ok().filter(|time| *time > MIN_UNIX_TIME)) {
+        match Reader::open(file)?.next_row()?.map(|row| row.time.ok().filter(|time| *time > MIN_UNIX_TIME)) {
             Some(Some(time)) => dated.push((time, file)),
             Some(None) => return Ok(given),
             None => dated.push((0.0, file)), // without requests

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use meridian_control_node::sys::platform::read_cpu_wait;
-use meridian_origin_trace::reader::LeftOut;
+use meridian_origin_trace::reader::SkippedLines;
 use rustix::time::{ClockId, clock_gettime};
 use tokio::runtime::Handle;
 use tokio::task::spawn_blocking;
@@ -118,9 +118,9 @@ fn processor_time() -> Duration {
 
 /// The number of requests, and the skipped lines of a trace. Reads the entire trace on a blocking
 /// thread.
-async fn count_requests(options: &Arc<Options>) -> Result<(u64, LeftOut), LoadError> {
+async fn count_requests(options: &Arc<Options>) -> Result<(u64, SkippedLines), LoadError> {
     let Workload::Trace { file } = &options.workload else {
-        return Ok((zipf_requests(options), LeftOut::default()));
+        return Ok((zipf_requests(options), SkippedLines::default()));
     };
     let (file, options) = (file.clone(), Arc::clone(options));
     let scanned = spawn_blocking(move || scan_trace(&file, &options)).await;

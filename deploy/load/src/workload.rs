@@ -7,8 +7,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use http::uri::PathAndQuery;
-use meridian_origin_trace::path::path_of;
-use meridian_origin_trace::reader::{LeftOut, Reader};
+use meridian_origin_trace::path::key_to_path;
+use meridian_origin_trace::reader::{SkippedLines, Reader};
 use meridian_origin_trace::row::Row;
 use rand::rngs::ChaCha8Rng;
 use rand::seq::SliceRandom;
@@ -139,8 +139,8 @@ impl JobSource {
             Stream::Trace(reader) => {
                 let Some(row) = reader.next_row()? else { return Ok(None) };
                 let region = select_region(&row, &self.placement, &mut self.random);
-                let (path, size, time) = (row.path, row.size, row.at.ok());
-                let region = region.map_err(|rule| reader.broken(rule))?;
+                let (path, size, time) = (row.path, row.size, row.time.ok());
+                let region = region.map_err(|rule| reader.row_error(rule))?;
                 (Target { path, size, kind: ObjectKind::Cacheable }, region, time)
             }
         };
@@ -160,14 +160,14 @@ struct Target {
 
 impl Target {
     fn special(dir: &str, number: u64, kind: ObjectKind) -> Result<Self, LoadError> {
-        let path = path_of(&format!("/{dir}/{number}")).map_err(LoadError::options)?;
+        let path = key_to_path(&format!("/{dir}/{number}")).map_err(LoadError::options)?;
         Ok(Self { path, size: None, kind })
     }
 
     /// The same object with a unique query.
     fn with_unique_query(self, number: u64) -> Result<Self, LoadError> {
         let query = if self.path.query().is_some() { '&' } else { '?' };
-        let path = path_of(&format!("{}{query}once={number}", self.path));
+        let path = key_to_path(&format!("{}{query}once={number}", self.path));
         Ok(Self { path: path.map_err(LoadError::options)?, ..self })
     }
 }
@@ -184,7 +184,7 @@ impl ObjectSet {
     fn by_rank(&self, rank: u64, sizes: Option<&SizeDistribution>) -> Result<Option<Target>, LoadError> {
         Ok(match self {
             Self::Numbered(_) => {
-                let path = path_of(&rank.to_string()).map_err(LoadError::options)?;
+                let path = key_to_path(&rank.to_string()).map_err(LoadError::options)?;
                 Some(Target { path, size: sizes.map(|sizes| sizes.size_for(rank)), kind: ObjectKind::Cacheable })
             }
             Self::Listed(list) => {
@@ -209,7 +209,7 @@ fn select_region(row: &Row, placement: &Placement, random: &mut ChaCha8Rng) -> R
 
 /// Reads an entire trace, so that errors are reported before the first request. Returns the number
 /// of requests that a run will send, and the skipped lines. Blocks on the disk.
-pub(crate) fn scan_trace(file: &Path, options: &Options) -> Result<(u64, LeftOut), LoadError> {
+pub(crate) fn scan_trace(file: &Path, options: &Options) -> Result<(u64, SkippedLines), LoadError> {
     let placement = Placement::new(&options.regions, &options.shares)?;
     let max = options.requests.map_or(u64::MAX, std::num::NonZeroU64::get);
     let needs_times = matches!(options.pacing, Pacing::Trace { .. });
@@ -217,19 +217,19 @@ pub(crate) fn scan_trace(file: &Path, options: &Options) -> Result<(u64, LeftOut
     let mut count = 0;
     while count < max {
         let Some(row) = reader.next_row()? else { break };
-        if needs_times && let Err(cause) = row.at {
-            return Err(reader.broken(format!("{cause}; the pace of the trace needs it")).into());
+        if needs_times && let Err(cause) = row.time {
+            return Err(reader.row_error(format!("{cause}; the pace of the trace needs it")).into());
         }
         let unknown = row.region.and_then(|name| placement.find_region(&name).err());
         if let Some(rule) = unknown {
-            return Err(reader.broken(rule).into());
+            return Err(reader.row_error(rule).into());
         }
         count += 1;
     }
     if count == 0 {
-        return Err(reader.without_requests().into());
+        return Err(reader.no_requests_error().into());
     }
-    Ok((count, reader.left_out().clone()))
+    Ok((count, reader.skipped().clone()))
 }
 
 /// Number of requests in a run with a Zipf distribution.

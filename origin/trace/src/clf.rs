@@ -2,34 +2,33 @@
 //!
 //! `host user name [10/Oct/2000:13:55:36 -0700] "GET /a.gif HTTP/1.0" 200 2326 ...`
 
-use crate::answer::{Answer, Found, request_line};
-use crate::time::moment;
+use crate::log_entry::{LogEntry, ParsedLine, split_request_line};
+use crate::time::parse_datetime;
 
-/// Reads a line.
-pub(crate) fn read(line: &str) -> Found {
+pub(crate) fn parse_line(line: &str) -> ParsedLine {
     if line.trim().is_empty() {
-        return Found::Nothing;
+        return ParsedLine::Empty;
     }
     let rule =
         "is not an entry like `10.0.0.1 - - [10/Oct/2000:13:55:36 -0700] \"GET / HTTP/1.1\" 200 9`";
-    entry(line).map_or_else(|| Found::Broken(rule.to_owned()), Answer::found)
+    parse_entry(line).map_or_else(|| ParsedLine::Invalid(rule.to_owned()), LogEntry::classify)
 }
 
 /// The parts of a line, if it has this format.
-pub(crate) fn entry(line: &str) -> Option<Answer<'_>> {
+pub(crate) fn parse_entry(line: &str) -> Option<LogEntry<'_>> {
     // A name before the entry may have brackets, as in `nginx[7]:`, but no space before them.
-    let (who, rest) =
+    let (prefix, rest) =
         line.strip_prefix('[').map(|rest| ("", rest)).or_else(|| line.split_once(" ["))?;
     let (time, rest) = rest.split_once(']')?;
     let (request, rest) = rest.split_once('"')?.1.split_once("\" ")?;
     let mut after = rest.split_ascii_whitespace();
     let (status, sent) = (after.next()?, after.next());
     status.parse::<u16>().ok()?;
-    let (method, target) = request_line(request);
+    let (method, target) = split_request_line(request);
     // Three words come before the time, possibly after a virtual host.
-    let words: Vec<&str> = who.split_ascii_whitespace().collect();
-    let client = words.len().checked_sub(3).and_then(|at| words.get(at)).or(words.first());
-    Some(Answer {
+    let words: Vec<&str> = prefix.split_ascii_whitespace().collect();
+    let client = words.len().checked_sub(3).and_then(|index| words.get(index)).or(words.first());
+    Some(LogEntry {
         method: Some(method),
         target,
         query: None,
@@ -37,14 +36,14 @@ pub(crate) fn entry(line: &str) -> Option<Answer<'_>> {
         sent,
         region: None,
         client: client.copied(),
-        at: Ok(moment(time)?),
+        time: Ok(parse_datetime(time)?),
     })
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{entry, read};
-    use crate::answer::Found;
+    use super::{parse_entry, parse_line};
+    use crate::log_entry::ParsedLine;
 
     #[test]
     fn reads_lines_of_real_servers() {
@@ -82,14 +81,14 @@ mod tests {
         ];
         for (line, want) in rows {
             let want = want.map(|(client, path, sent)| (client.to_owned(), path.to_owned(), sent));
-            let found = match read(&line) {
-                Found::Row(row) => Some((row.client.unwrap(), row.path.to_string(), row.sent)),
-                Found::Other => None,
+            let found = match parse_line(&line) {
+                ParsedLine::Row(row) => Some((row.client.unwrap(), row.path.to_string(), row.sent)),
+                ParsedLine::Ignored => None,
                 other => panic!("{line}: {other:?}"),
             };
             assert_eq!(found, want, "{line}");
         }
-        assert_eq!(read(" "), Found::Nothing);
+        assert_eq!(parse_line(" "), ParsedLine::Empty);
     }
 
     #[test]
@@ -102,7 +101,7 @@ mod tests {
             "h - - [10/Oct/2000:13:55:36 -0700] \"GET / HT",
         ];
         for line in rows {
-            assert!(entry(line).is_none() && matches!(read(line), Found::Broken(_)), "{line}");
+            assert!(parse_entry(line).is_none() && matches!(parse_line(line), ParsedLine::Invalid(_)), "{line}");
         }
     }
 }

@@ -2,89 +2,90 @@
 
 use std::net::IpAddr;
 
-use crate::answer::Found;
-use crate::extended::{self, Extended};
-use crate::fields::{Field, Name, of_log, of_trace};
-use crate::path::path_of;
+use crate::log_entry::ParsedLine;
+use crate::w3c::{self, W3cParser};
+use crate::fields::{Field, Column, log_column, trace_column};
+use crate::path::key_to_path;
 use crate::table::{Splitter, Table};
-use crate::time::moment;
-use crate::{clf, json, node};
+use crate::time::parse_datetime;
+use crate::{clf, json, edge_log};
 
-/// The format of a file, with what its lines so far decide.
+/// The format of a file, with the parser state from its lines so far.
 pub(crate) enum Format {
     Empty,
     Table(Box<Table>),
     Clf,
-    Extended(Extended),
+    Extended(W3cParser),
     Json,
     Node,
 }
 
 impl Format {
-    pub(crate) fn read(&mut self, line: &str) -> Found {
+    pub(crate) fn parse_line(&mut self, line: &str) -> ParsedLine {
         match self {
-            Self::Empty => Found::Nothing,
-            Self::Table(table) => table.read(line),
-            Self::Clf => clf::read(line),
-            Self::Extended(extended) => extended.read(line),
-            Self::Json => json::read(line),
-            Self::Node => node::read(line),
+            Self::Empty => ParsedLine::Empty,
+            Self::Table(table) => table.parse_line(line),
+            Self::Clf => clf::parse_line(line),
+            Self::Extended(extended) => extended.parse_line(line),
+            Self::Json => json::parse_line(line),
+            Self::Node => edge_log::parse_line(line),
         }
     }
 
-    /// What the end of the file leaves unfinished.
-    pub(crate) fn end(&mut self) -> Found {
-        if let Self::Table(table) = self { table.end() } else { Found::Nothing }
+    /// Reports a row that is unfinished at the end of the file.
+    pub(crate) fn finish(&mut self) -> ParsedLine {
+        if let Self::Table(table) = self { table.finish() } else { ParsedLine::Empty }
     }
 
-    /// Whether it was made for Meridian, so that every row has to be right.
+    /// Whether it is a trace made for Meridian, in which every row should be valid.
     pub(crate) fn is_trace(&self) -> bool {
         matches!(self, Self::Table(table) if table.is_trace())
     }
 }
 
-/// Lines that are examined. A header or an entry of a log is among them.
-const EXAMINED: usize = 100;
+/// Max lines that are examined to find a header or a log entry.
+const MAX_PROBE_LINES: usize = 100;
 
 const SEPARATORS: [u8; 4] = [b',', b';', b'\t', b'|'];
 
-/// Finds the format of a file that begins with `head`, and the number of lines before the first one
-/// to read. An error has the number of the line and the rule.
-pub(crate) fn detect(head: &str) -> Result<(Format, u64), (u64, String)> {
-    if let Some(rule) = packed(head) {
+/// Detects the format of a file that starts with `head`, and the number of lines to skip. An error
+/// has the line number and the violated rule.
+pub(crate) fn detect_format(head: &str) -> Result<(Format, u64), (u64, String)> {
+    if let Some(rule) = compression_error(head) {
         return Err((1, rule));
     }
-    let lines: Vec<&str> = head.lines().take(EXAMINED).collect();
+    let lines: Vec<&str> = head.lines().take(MAX_PROBE_LINES).collect();
     for (line, number) in lines.iter().zip(1..) {
-        let format = if extended::is_header(line) {
-            Format::Extended(Extended::default())
+        let format = if w3c::is_header(line) {
+            Format::Extended(W3cParser::default())
         } else if is_json(line) {
             Format::Json
-        } else if clf::entry(line).is_some() {
+        } else if clf::parse_entry(line).is_some() {
             Format::Clf
-        } else if node::is_event(line) {
+        } else if edge_log::is_event(line) {
             Format::Node
-        } else if let Some((table, _)) = header(line, of_trace, &[Field::Key]) {
+        } else if let Some((table, _)) = parse_header(line, trace_column, &[Field::Key]) {
             return Ok((Format::Table(Box::new(table)), number));
         } else {
             continue;
         };
         return Ok((format, 0));
     }
-    // A title may also have a word that names a column: the header has the most of them.
+    // A title line may also contain a column name, so choose the line with the most of them.
     let log = [Field::Target, Field::RequestLine];
-    let headers = lines.iter().enumerate().filter_map(|(before, line)| {
-        header(line, of_log, &log).map(|(table, names)| (names, before, table))
+    let headers = lines.iter().enumerate().filter_map(|(index, line)| {
+        parse_header(line, log_column, &log).map(|(table, names)| (names, index, table))
     });
-    if let Some((_, before, table)) = headers.rev().max_by_key(|(names, ..)| *names) {
-        return Ok((Format::Table(Box::new(table)), before as u64 + 1));
+    if let Some((_, index, table)) = headers.rev().max_by_key(|(names, ..)| *names) {
+        return Ok((Format::Table(Box::new(table)), index as u64 + 1));
     }
-    nameless(&lines)
+    detect_headerless(&lines)
 }
 
-/// Why a compressed file cannot be read. (Gzip can, and is not seen here.)
-fn packed(head: &str) -> Option<String> {
-    // Not all first bytes are text: those that are not became replacement characters.
+/// An error message if the file is compressed. (Gzip is supported, and is decompressed before
+/// this.)
+fn compression_error(head: &str) -> Option<String> {
+    // Magic bytes that are not valid UTF-8 have become replacement characters.
     let rows = [
         (
             "PK\u{3}\u{4}",
@@ -95,7 +96,7 @@ fn packed(head: &str) -> Option<String> {
         ("(\u{fffd}/\u{fffd}", "compressed by zstd: unpack it with `zstd -d`"),
     ];
     let found = rows.into_iter().find(|(start, _)| head.starts_with(start));
-    found.map(|(_, what)| format!("the file is {what}"))
+    found.map(|(_, description)| format!("the file is {description}"))
 }
 
 fn is_json(line: &str) -> bool {
@@ -103,90 +104,91 @@ fn is_json(line: &str) -> bool {
     line.starts_with('{') || line.starts_with("[{") || line == "["
 }
 
-fn split(line: &str, separator: u8) -> Vec<String> {
+fn split_fields(line: &str, separator: u8) -> Vec<String> {
     let mut splitter = Splitter::new(separator);
-    splitter.add(line);
+    splitter.push_line(line);
     splitter.fields().map(str::to_owned).collect()
 }
 
-/// The table below `line`, if that names one of the `needed` columns, and the number of names that
-/// are known.
-fn header(line: &str, of: fn(&str) -> Option<Name>, needed: &[Field]) -> Option<(Table, usize)> {
+/// Parses `line` as a header. If it has one of the `required` columns, returns the table and the
+/// number of recognised names.
+fn parse_header(line: &str, lookup: fn(&str) -> Option<Column>, required: &[Field]) -> Option<(Table, usize)> {
     let tables = SEPARATORS.into_iter().filter_map(|separator| {
-        let names = split(line, separator);
+        let names = split_fields(line, separator);
         if names.iter().any(|name| name.contains('/')) {
             return None; // a row with paths
         }
-        let columns: Vec<Option<Name>> = names.iter().map(|name| of(name)).collect();
+        let columns: Vec<Option<Column>> = names.iter().map(|name| lookup(name)).collect();
         let known = columns.iter().flatten();
-        let is_header = known.clone().any(|(field, _)| needed.contains(field));
+        let is_header = known.clone().any(|(field, _)| required.contains(field));
         let count = known.count();
         is_header.then(|| (Table::new(separator, columns), count))
     });
     tables.rev().max_by_key(|(_, known)| *known)
 }
 
-/// A table without a header, if the values leave no doubt about its columns.
-fn nameless(lines: &[&str]) -> Result<(Format, u64), (u64, String)> {
-    let mut filled = lines.iter().zip(1..).filter(|(line, _)| !line.trim().is_empty());
-    let Some((first, number)) = filled.next() else { return Ok((Format::Empty, 0)) };
+/// Detects a table without a header, if its values identify the columns unambiguously.
+fn detect_headerless(lines: &[&str]) -> Result<(Format, u64), (u64, String)> {
+    let mut non_empty = lines.iter().zip(1..).filter(|(line, _)| !line.trim().is_empty());
+    let Some((first, number)) = non_empty.next() else { return Ok((Format::Empty, 0)) };
     let separator = SEPARATORS.into_iter().find(|separator| first.as_bytes().contains(separator));
     let separator = separator.unwrap_or(b',');
     let rows: Vec<Vec<String>> = lines
         .iter()
         .filter(|line| !line.trim().is_empty())
-        .map(|line| split(line, separator))
+        .map(|line| split_fields(line, separator))
         .collect();
-    let shown: String = first.trim().chars().take(80).collect();
-    let widest = rows.iter().map(Vec::len).max().unwrap_or_default();
-    let column = |at: usize| rows.iter().map(move |row| row.get(at).map_or("", String::as_str));
-    let is_key = |value: &str| path_of(value).is_ok();
-    if widest == 1 && column(0).all(is_key) {
+    let excerpt: String = first.trim().chars().take(80).collect();
+    let width = rows.iter().map(Vec::len).max().unwrap_or_default();
+    let column = |index: usize| rows.iter().map(move |row| row.get(index).map_or("", String::as_str));
+    let is_key = |value: &str| key_to_path(value).is_ok();
+    if width == 1 && column(0).all(is_key) {
         let columns = vec![Some((Field::Key, 0))];
         return Ok((Format::Table(Box::new(Table::new(separator, columns))), 0));
     }
-    let columns: Vec<Option<Name>> = (0..widest).map(|at| evident(column(at))).collect();
+    let columns: Vec<Option<Column>> = (0..width).map(|index| infer_column(column(index))).collect();
     let count = |field| columns.iter().flatten().filter(|(known, _)| *known == field).count();
     if count(Field::Key) != 1 {
         let has_path = first.split_ascii_whitespace().any(|word| word.starts_with('/'));
-        let rule = if widest == 1 && has_path {
+        let rule = if width == 1 && has_path {
             "has spaces between its columns: write commas, and name the columns in a line above it, \
              such as key,size"
         } else {
             "is neither a header with a column \"key\" nor a line of a known log: `meridian load plan \
              --help` lists what can be read"
         };
-        return Err((number, format!("{shown:?} {rule}")));
+        return Err((number, format!("{excerpt:?} {rule}")));
     }
     if columns.iter().all(Option::is_some) && count(Field::Client) < 2 && count(Field::Time) < 2 {
         return Ok((Format::Table(Box::new(Table::new(separator, columns))), 0));
     }
-    let header = proposal(&columns, char::from(separator));
+    let header = suggest_header(&columns, char::from(separator));
     let rule = format!(
-        "{shown:?} does not say what its columns are: write a line above it that names them, such \
+        "{excerpt:?} does not say what its columns are: write a line above it that names them, such \
          as {header}"
     );
     Err((number, rule))
 }
 
-/// The name of a column whose values can be only one thing.
-fn evident<'v>(mut values: impl Iterator<Item = &'v str>) -> Option<Name> {
+/// The column that these values belong to, if it is unambiguous.
+fn infer_column<'v>(mut values: impl Iterator<Item = &'v str>) -> Option<Column> {
     let name = |value: &str| {
         if value.parse::<IpAddr>().is_ok() {
             Some((Field::Client, 0))
-        } else if moment(value).is_some() {
+        } else if parse_datetime(value).is_some() {
             Some((Field::Time, 0))
         } else {
             let is_path = !value.starts_with(|first: char| first.is_ascii_digit());
-            (is_path && path_of(value).is_ok()).then_some((Field::Key, 0))
+            (is_path && key_to_path(value).is_ok()).then_some((Field::Key, 0))
         }
     };
     let first = name(values.next()?)?;
     values.all(|value| name(value) == Some(first)).then_some(first)
 }
 
-/// A header for these columns. A number is probably a time before the key, and a size after it.
-fn proposal(columns: &[Option<Name>], separator: char) -> String {
+/// Suggests a header for these columns. A number is probably a time before the key, and a size
+/// after it.
+fn suggest_header(columns: &[Option<Column>], separator: char) -> String {
     let mut numbers = ["t", "size"].map(Some);
     let mut is_after = false;
     let names = columns.iter().map(|column| match column {

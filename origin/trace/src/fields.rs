@@ -1,24 +1,24 @@
-//! Named values of tables and logs: what a column or key is called, and what its values mean.
+//! The fields of tables and logs: the names of columns and keys, and how their values are parsed.
 //!
-//! Letter case, spaces and punctuation in names do not count.
+//! Case, spaces and punctuation in names are ignored.
 
 use std::borrow::Cow;
 
 use meridian_config::rows::normalize_name;
 
-use crate::answer::{Answer, Found, request_line};
-use crate::path::path_of;
+use crate::log_entry::{LogEntry, ParsedLine, split_request_line};
+use crate::path::key_to_path;
 use crate::row::Row;
-use crate::time::logged;
-use crate::values::{parse_size, place_of, whole};
+use crate::time::parse_timestamp;
+use crate::values::{parse_size, normalize_region, parse_integer};
 
-/// What a value is.
+/// The meaning of a value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Field {
-    /// The object, in a table made for Meridian.
+    /// The object's key, in a trace made for Meridian.
     Key,
     Size,
-    Lifetime,
+    Ttl,
     Region,
     Client,
     Time,
@@ -32,16 +32,16 @@ pub(crate) enum Field {
     Sent,
 }
 
-/// A field, and how far back it is among the names of the same field: the first one counts.
-pub(crate) type Name = (Field, u8);
+/// A field, and the rank of its name among the names for that field: the lowest rank wins.
+pub(crate) type Column = (Field, u8);
 
 /// The columns of a trace.
-pub(crate) fn of_trace(name: &str) -> Option<Name> {
+pub(crate) fn trace_column(name: &str) -> Option<Column> {
     Some(match normalize_name(name).as_str() {
         "key" => (Field::Key, 0),
         "size" => (Field::Size, 0),
         "sizebytes" | "sizeinbytes" => (Field::Size, 1),
-        "lifetime" => (Field::Lifetime, 0),
+        "lifetime" => (Field::Ttl, 0),
         "region" => (Field::Region, 0),
         "client" => (Field::Client, 0),
         "t" => (Field::Time, 0),
@@ -52,7 +52,7 @@ pub(crate) fn of_trace(name: &str) -> Option<Name> {
 }
 
 /// The fields of logs: nginx's variables, Caddy, W3C names (CloudFront, IIS), OpenTelemetry, Meridian's edges.
-pub(crate) fn of_log(name: &str) -> Option<Name> {
+pub(crate) fn log_column(name: &str) -> Option<Column> {
     Some(match normalize_name(name).as_str() {
         "request" | "requestline" => (Field::RequestLine, 0),
         "requesturi" => (Field::Target, 0),
@@ -77,11 +77,11 @@ pub(crate) fn of_log(name: &str) -> Option<Name> {
 
 /// The values of one row.
 #[derive(Debug, Default)]
-pub(crate) struct Fields<'a>(Vec<(Name, Cow<'a, str>)>);
+pub(crate) struct Fields<'a>(Vec<(Column, Cow<'a, str>)>);
 
 impl<'a> Fields<'a> {
     /// Adds a value, unless it is missing.
-    pub(crate) fn add(&mut self, name: Name, value: impl Into<Cow<'a, str>>) {
+    pub(crate) fn add(&mut self, name: Column, value: impl Into<Cow<'a, str>>) {
         let value = value.into();
         if !matches!(value.trim(), "" | "-") {
             self.0.push((name, value));
@@ -94,59 +94,59 @@ impl<'a> Fields<'a> {
     }
 
     /// The request in a row of a trace.
-    pub(crate) fn trace(&self) -> Found {
-        match self.row() {
-            Ok(row) => Found::Row(row),
-            Err(rule) => Found::Broken(rule),
+    pub(crate) fn parse_trace_row(&self) -> ParsedLine {
+        match self.to_row() {
+            Ok(row) => ParsedLine::Row(row),
+            Err(rule) => ParsedLine::Invalid(rule),
         }
     }
 
-    fn row(&self) -> Result<Row, String> {
+    fn to_row(&self) -> Result<Row, String> {
         let number = |field| self.get(field).filter(|text| !is_missing(text));
-        let parse_lifetime = |text| {
+        let parse_ttl = |text| {
             let rule = "is not a whole number of seconds, such as 1713";
-            whole(text).ok_or_else(|| format!("lifetime {text:?} {rule}"))
+            parse_integer(text).ok_or_else(|| format!("lifetime {text:?} {rule}"))
         };
         Ok(Row {
-            path: path_of(self.get(Field::Key).ok_or("the key is empty")?)?,
+            path: key_to_path(self.get(Field::Key).ok_or("the key is empty")?)?,
             size: number(Field::Size).map(parse_size).transpose()?,
             sent: None,
-            lifetime: number(Field::Lifetime).map(parse_lifetime).transpose()?,
-            region: self.get(Field::Region).map(place_of),
+            ttl: number(Field::Ttl).map(parse_ttl).transpose()?,
+            region: self.get(Field::Region).map(normalize_region),
             client: self.get(Field::Client).map(str::to_owned),
-            at: self.at(),
+            time: self.time(),
         })
     }
 
     /// The time, or why there is none.
-    fn at(&self) -> Result<f64, Cow<'static, str>> {
+    fn time(&self) -> Result<f64, Cow<'static, str>> {
         let (date, time) = (self.get(Field::Date), self.get(Field::Time));
         let text = time.or(date).ok_or("there is no time (t)")?;
-        let dated = || logged(&format!("{} {text}", date?));
-        logged(text).or_else(dated).ok_or_else(|| {
+        let with_date = || parse_timestamp(&format!("{} {text}", date?));
+        parse_timestamp(text).or_else(with_date).ok_or_else(|| {
             let rule = "neither seconds, such as 0.5, nor a time such as 2000-10-10T13:55:36Z";
             format!("{text:?} is {rule}").into()
         })
     }
 
     /// The request in an entry of a log.
-    pub(crate) fn log(&self) -> Found {
+    pub(crate) fn parse_log_entry(&self) -> ParsedLine {
         let (method, target) = match (self.get(Field::RequestLine), self.get(Field::Target)) {
             (Some(line), _) if !line.starts_with('/') => {
-                let (method, target) = request_line(line);
+                let (method, target) = split_request_line(line);
                 (Some(method), target)
             }
             (Some(target), _) | (None, Some(target)) => (self.get(Field::Method), target),
-            (None, None) => return Found::Other,
+            (None, None) => return ParsedLine::Ignored,
         };
         let (query, status) = (self.get(Field::Query), self.get(Field::Status));
         let (region, client) = (self.get(Field::Region), self.get(Field::Client));
-        let (sent, at) = (self.get(Field::Sent), self.at());
-        Answer { method, target, query, status, sent, region, client, at }.found()
+        let (sent, time) = (self.get(Field::Sent), self.time());
+        LogEntry { method, target, query, status, sent, region, client, time }.classify()
     }
 }
 
-/// What programs write for a number that they do not have.
+/// Whether `text` is a placeholder for a missing number, such as `NaN`.
 fn is_missing(text: &str) -> bool {
     ["nan", "null", "none", "na", "n/a"].iter().any(|word| text.eq_ignore_ascii_case(word))
 }

@@ -2,17 +2,17 @@
 
 use serde_json::{Map, Value};
 
-use crate::answer::Found;
-use crate::fields::{Fields, Name, of_log, of_trace};
+use crate::log_entry::ParsedLine;
+use crate::fields::{Fields, Column, log_column, trace_column};
 
-/// Objects further inside are ignored.
-const DEPTH: usize = 3;
+/// More deeply nested objects are ignored.
+const MAX_DEPTH: usize = 3;
 
-/// Reads a line. Also takes an array with an object on each line.
-pub(crate) fn read(line: &str) -> Found {
+/// Parses a line. Also accepts an array with one object per line.
+pub(crate) fn parse_line(line: &str) -> ParsedLine {
     let line = line.trim().trim_start_matches(['[', ',']).trim_end_matches([',', ']']).trim();
     if line.is_empty() {
-        return Found::Nothing;
+        return ParsedLine::Empty;
     }
     // Without `escape=json`, nginx writes \x22 for a quote.
     let parsed = serde_json::from_str(line).or_else(|error| {
@@ -23,37 +23,37 @@ pub(crate) fn read(line: &str) -> Found {
         Err(error) => {
             let rule = "each line must be one JSON object, as `jq -c .` writes it (for an array: \
                         `jq -c '.[]'`)";
-            return Found::Broken(format!("{rule}: {error}"));
+            return ParsedLine::Invalid(format!("{rule}: {error}"));
         }
     };
     let mut fields = Fields::default();
     if object.contains_key("key") {
-        collect(&object, of_trace, 0, &mut fields);
-        return fields.trace();
+        collect_fields(&object, trace_column, 0, &mut fields);
+        return fields.parse_trace_row();
     }
-    collect(&object, of_log, 0, &mut fields);
-    fields.log()
+    collect_fields(&object, log_column, 0, &mut fields);
+    fields.parse_log_entry()
 }
 
-/// Adds the values of `object`, and of those inside: Caddy has the path in `request`.
-fn collect<'a>(
+/// Adds the values of `object` and of nested objects: Caddy has the path in `request`.
+fn collect_fields<'a>(
     object: &'a Map<String, Value>,
-    of: fn(&str) -> Option<Name>,
+    lookup: fn(&str) -> Option<Column>,
     depth: usize,
     fields: &mut Fields<'a>,
 ) {
     for (name, value) in object {
         match value {
-            Value::Object(inner) if depth < DEPTH && !name.contains("headers") => {
-                collect(inner, of, depth + 1, fields);
+            Value::Object(inner) if depth < MAX_DEPTH && !name.contains("headers") => {
+                collect_fields(inner, lookup, depth + 1, fields);
             }
             Value::String(text) => {
-                if let Some(name) = of(name) {
+                if let Some(name) = lookup(name) {
                     fields.add(name, text);
                 }
             }
             Value::Number(number) => {
-                if let Some(name) = of(name) {
+                if let Some(name) = lookup(name) {
                     fields.add(name, number.to_string());
                 }
             }

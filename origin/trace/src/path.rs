@@ -3,16 +3,16 @@
 use http::uri::{PathAndQuery, Uri};
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 
-/// What browsers escape in a path and in a query.
+/// The characters that browsers escape in a path and in a query.
 const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'<').add(b'>').add(b'`');
 
 /// The path for a key: a number N means `/o/N`, a URL its path.
 ///
 /// # Errors
 /// What is wrong with the key, and how to write it.
-pub fn path_of(key: &str) -> Result<PathAndQuery, String> {
+pub fn key_to_path(key: &str) -> Result<PathAndQuery, String> {
     if key.bytes().all(|byte| byte.is_ascii_digit()) && !key.is_empty() {
-        return requested(&format!("/o/{key}"))
+        return parse_target(&format!("/o/{key}"))
             .ok_or_else(|| format!("key {key:?} is too long for a path"));
     }
     if key.contains(char::REPLACEMENT_CHARACTER) {
@@ -28,12 +28,12 @@ pub fn path_of(key: &str) -> Result<PathAndQuery, String> {
         // It may also be two columns.
         return Err(format!("key {key:?} is not a path: write a space in it as %20"));
     }
-    requested(key).ok_or_else(|| format!("key {key:?} is not a path"))
+    parse_target(key).ok_or_else(|| format!("key {key:?} is not a path"))
 }
 
 /// Path and query of a request target, which may be an absolute URL. Escapes what browsers escape:
 /// some logs have decoded paths.
-pub(crate) fn requested(target: &str) -> Option<PathAndQuery> {
+pub(crate) fn parse_target(target: &str) -> Option<PathAndQuery> {
     let escaped = utf8_percent_encode(target, ESCAPED).to_string();
     if escaped.starts_with('/') {
         return PathAndQuery::try_from(escaped).ok();
@@ -44,7 +44,7 @@ pub(crate) fn requested(target: &str) -> Option<PathAndQuery> {
 
 #[cfg(test)]
 mod tests {
-    use super::{path_of, requested};
+    use super::{key_to_path, parse_target};
 
     #[test]
     fn keys_are_paths_numbers_or_urls() {
@@ -62,14 +62,14 @@ mod tests {
             ("/\u{fffd}", Err("key \"/\u{fffd}\" is not UTF-8: save the file as UTF-8")),
         ];
         for (key, want) in rows {
-            let found = path_of(key).map(|path| path.to_string());
+            let found = key_to_path(key).map(|path| path.to_string());
             assert_eq!(found.as_deref().map_err(String::as_str), want, "{key}");
         }
     }
 
     #[test]
     fn targets_of_logs_may_be_decoded() {
-        assert_eq!(requested("/my file.jpg").unwrap(), "/my%20file.jpg");
-        assert!(requested("*").is_none() && requested("-").is_none() && requested("").is_none());
+        assert_eq!(parse_target("/my file.jpg").unwrap(), "/my%20file.jpg");
+        assert!(parse_target("*").is_none() && parse_target("-").is_none() && parse_target("").is_none());
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //! - Only one row is in memory, whatever the length of the trace.
-//! - Unreadable lines are skipped and counted while they are few; more end the reading with the
+//! - A few unreadable lines are skipped and counted; if there are too many, reading fails with the
 //!   first of them.
 
 use std::borrow::Cow;
@@ -12,42 +12,43 @@ use std::path::{Path, PathBuf};
 
 use meridian_config::text::{Input, decode_utf8};
 
-use crate::answer::Found;
-use crate::detect::{Format, detect};
+use crate::log_entry::ParsedLine;
+use crate::detect::{Format, detect_format};
 use crate::error::TraceError;
 use crate::lines::Lines;
 use crate::row::Row;
 
-/// Bytes that decide the format.
-const HEAD: u64 = 1 << 16;
+/// Bytes that are read to detect the format.
+const PROBE_LEN: u64 = 1 << 16;
 
-/// So many unreadable lines are too many at once, and not only at the end of the file.
-const MANY: u64 = 1_000;
+/// From this many unreadable lines on, the error rate is checked immediately instead of only at the
+/// end of the file.
+const EARLY_CHECK_LINES: u64 = 1_000;
 
-/// Lines of a trace or log that are no request.
+/// Counts the lines of a trace or log that are not requests.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct LeftOut {
-    /// Entries that no cache could answer, and other events.
-    pub others: u64,
+pub struct SkippedLines {
+    /// Entries that no cache could serve, and other events.
+    pub ignored: u64,
     /// Lines that are unreadable.
     pub unreadable: u64,
     /// The first unreadable line, with its file and the rule.
     pub first: Option<String>,
 }
 
-impl LeftOut {
-    /// Adds those of the next file.
-    pub fn add(&mut self, more: &Self) {
-        self.others += more.others;
-        self.unreadable += more.unreadable;
-        self.first = self.first.take().or_else(|| more.first.clone());
+impl SkippedLines {
+    /// Adds the counts of another file.
+    pub fn merge(&mut self, other: &Self) {
+        self.ignored += other.ignored;
+        self.unreadable += other.unreadable;
+        self.first = self.first.take().or_else(|| other.first.clone());
     }
 
-    /// Remarks for readers of the results.
+    /// Notes about skipped lines, to show with the results.
     pub fn notes(&self) -> Vec<String> {
         let mut notes = Vec::new();
-        if self.others > 0 {
-            let count = self.others;
+        if self.ignored > 0 {
+            let count = self.ignored;
             notes.push(format!(
                 "{count} lines of the log are not answered GET requests and were skipped"
             ));
@@ -66,9 +67,9 @@ pub struct Reader {
     format: Format,
     file: PathBuf,
     rows: u64,
-    left_out: LeftOut,
+    skipped: SkippedLines,
     /// The first unreadable line and its rule.
-    first: Option<(u64, String)>,
+    first_error: Option<(u64, String)>,
 }
 
 impl Reader {
@@ -84,32 +85,32 @@ impl Reader {
         Self::new(open.map_err(|source| TraceError::Read { file: file.into(), source })?, file)
     }
 
-    /// Reads a trace from `from`; `file` is its name in errors. Blocks.
+    /// Reads a trace from `reader`; `file` is its name in errors. Blocks.
     ///
     /// # Errors
     /// If it is unreadable, or in an unknown format.
-    pub fn new(from: impl Read + Send + 'static, file: &Path) -> Result<Self, TraceError> {
-        let failed = |source| TraceError::Read { file: file.into(), source };
-        let mut input = decode_utf8(from).map_err(failed)?;
+    pub fn new(reader: impl Read + Send + 'static, file: &Path) -> Result<Self, TraceError> {
+        let to_error = |source| TraceError::Read { file: file.into(), source };
+        let mut input = decode_utf8(reader).map_err(to_error)?;
         let mut head = Vec::new();
-        input.by_ref().take(HEAD).read_to_end(&mut head).map_err(failed)?;
+        input.by_ref().take(PROBE_LEN).read_to_end(&mut head).map_err(to_error)?;
         let text = String::from_utf8_lossy(&head);
         let is_old_mac = !text.contains('\n');
         let text = if is_old_mac { text.replace('\r', "\n").into() } else { text };
-        let is_cut = head.len() as u64 == HEAD;
-        let lines = text.rsplit_once('\n').filter(|_| is_cut).map_or(&*text, |(lines, _)| lines);
-        let (format, skipped) = detect(lines).map_err(|(line, rule)| TraceError::Row {
+        let is_truncated = head.len() as u64 == PROBE_LEN;
+        let lines = text.rsplit_once('\n').filter(|_| is_truncated).map_or(&*text, |(lines, _)| lines);
+        let (format, header_lines) = detect_format(lines).map_err(|(line, rule)| TraceError::Row {
             file: file.into(),
             line,
             rule,
         })?;
-        let whole: Input<'static> = Box::new(Cursor::new(head.clone()).chain(input));
-        let mut lines = Lines::new(whole, &head);
-        for _ in 0..skipped {
-            lines.advance().map_err(failed)?;
+        let chained: Input<'static> = Box::new(Cursor::new(head.clone()).chain(input));
+        let mut lines = Lines::new(chained, &head);
+        for _ in 0..header_lines {
+            lines.advance().map_err(to_error)?;
         }
-        let (rows, left_out, first) = (0, LeftOut::default(), None);
-        Ok(Self { lines, format, file: file.into(), rows, left_out, first })
+        let (rows, skipped, first_error) = (0, SkippedLines::default(), None);
+        Ok(Self { lines, format, file: file.into(), rows, skipped, first_error })
     }
 
     /// The next request, or `None` at the end. Blocks.
@@ -118,75 +119,75 @@ impl Reader {
     /// If the file cannot be read, or too many of its lines are unreadable.
     pub fn next_row(&mut self) -> Result<Option<Row>, TraceError> {
         loop {
-            let more = self.lines.advance();
-            let more =
-                more.map_err(|source| TraceError::Read { file: self.file.clone(), source })?;
-            let found = if more {
-                self.format.read(&String::from_utf8_lossy(self.lines.line()))
+            let has_line = self.lines.advance();
+            let has_line =
+                has_line.map_err(|source| TraceError::Read { file: self.file.clone(), source })?;
+            let parsed = if has_line {
+                self.format.parse_line(&String::from_utf8_lossy(self.lines.line()))
             } else {
-                self.format.end()
+                self.format.finish()
             };
-            match found {
-                Found::Row(row) => {
+            match parsed {
+                ParsedLine::Row(row) => {
                     self.rows += 1;
                     return Ok(Some(row));
                 }
-                Found::Other => self.left_out.others += 1,
-                Found::Nothing => {}
-                Found::Broken(rule) => self.skip(rule)?,
+                ParsedLine::Ignored => self.skipped.ignored += 1,
+                ParsedLine::Empty => {}
+                ParsedLine::Invalid(rule) => self.skip(rule)?,
             }
-            if !more {
-                return self.judge().map(|()| None);
+            if !has_line {
+                return self.check_error_rate().map(|()| None);
             }
         }
     }
 
     fn skip(&mut self, rule: String) -> Result<(), TraceError> {
-        self.left_out.unreadable += 1;
-        if self.first.is_none() {
+        self.skipped.unreadable += 1;
+        if self.first_error.is_none() {
             let line = self.lines.number;
-            self.left_out.first = Some(self.broken(rule.clone()).to_string());
-            self.first = Some((line, rule));
+            self.skipped.first = Some(self.row_error(rule.clone()).to_string());
+            self.first_error = Some((line, rule));
         }
-        if self.left_out.unreadable < MANY { Ok(()) } else { self.judge() }
+        if self.skipped.unreadable < EARLY_CHECK_LINES { Ok(()) } else { self.check_error_rate() }
     }
 
-    /// Refuses a file with too many unreadable lines: one of a hundred in a table for Meridian, half
-    /// of them in a log, which may have been joined with others.
-    fn judge(&self) -> Result<(), TraceError> {
-        let (unreadable, others) = (self.left_out.unreadable, self.rows + self.left_out.others);
-        let usual = if self.format.is_trace() { others / 100 } else { others };
-        let Some((line, rule)) = self.first.as_ref().filter(|_| unreadable > usual) else {
+    /// Rejects a file with too many unreadable lines: more than 1 % in a trace for Meridian, or
+    /// more than half in a log, which may have been concatenated with others.
+    fn check_error_rate(&self) -> Result<(), TraceError> {
+        let (unreadable, readable) = (self.skipped.unreadable, self.rows + self.skipped.ignored);
+        let max = if self.format.is_trace() { readable / 100 } else { readable };
+        let Some((line, rule)) = self.first_error.as_ref().filter(|_| unreadable > max) else {
             return Ok(());
         };
-        let more = if unreadable > 1 {
+        let suffix = if unreadable > 1 {
             format!(" (unreadable lines: {unreadable})")
         } else {
             String::new()
         };
         let (file, line) = (self.file.clone(), *line);
-        Err(TraceError::Row { file, line, rule: format!("{rule}{more}") })
+        Err(TraceError::Row { file, line, rule: format!("{rule}{suffix}") })
     }
 
-    /// The lines so far that are no request.
-    pub fn left_out(&self) -> &LeftOut {
-        &self.left_out
+    /// The lines that were skipped so far.
+    pub fn skipped(&self) -> &SkippedLines {
+        &self.skipped
     }
 
     /// The error for the last row.
-    pub fn broken(&self, rule: String) -> TraceError {
+    pub fn row_error(&self, rule: String) -> TraceError {
         TraceError::Row { file: self.file.clone(), line: self.lines.number, rule }
     }
 
     /// The error for a file without any request.
-    pub fn without_requests(&self) -> TraceError {
-        let rule = match (&self.format, self.left_out.others) {
+    pub fn no_requests_error(&self) -> TraceError {
+        let rule = match (&self.format, self.skipped.ignored) {
             (_, 0) => Cow::Borrowed("the trace contains no request"),
             (Format::Node, _) => {
                 "the log contains no request: an edge writes them with `access = true` in [log]"
                     .into()
             }
-            (_, others) => format!("none of its {others} lines is an answered GET").into(),
+            (_, ignored) => format!("none of its {ignored} lines is an answered GET").into(),
         };
         TraceError::Row { file: self.file.clone(), line: 1, rule: rule.into_owned() }
     }

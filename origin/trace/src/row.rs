@@ -11,14 +11,15 @@ pub struct Row {
     pub path: PathAndQuery,
     /// Length of the complete body, if the trace has it.
     pub size: Option<u64>,
-    /// Length that a log states: the complete body or less.
+    /// The bytes sent according to a log: the complete body or less.
     pub sent: Option<u64>,
     /// How long the object stays fresh, in seconds, if the trace has it.
-    pub lifetime: Option<u64>,
-    /// The region of the client, if the trace has it: the code of a place, or in lower case.
+    pub ttl: Option<u64>,
+    /// The region of the client, if the trace has it: the code of a known place, else the name in
+    /// lower case.
     pub region: Option<String>,
     /// The client, if the trace has it.
     pub client: Option<String>,
     /// The time in seconds since 1970 or, in a table, an arbitrary start; or why there is none.
-    pub at: Result<f64, Cow<'static, str>>,
+    pub time: Result<f64, Cow<'static, str>>,
 }

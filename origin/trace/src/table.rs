@@ -1,14 +1,15 @@
-//! Tables with a header: CSV, also with semicolons, tabs or bars.
+//! Tables with a header: CSV, also with semicolons, tabs or pipes.
 //!
-//! A table with a column `key` is made for Meridian: every row is a request. Others are logs, whose
-//! columns have the names of a web server's fields.
+//! A table with a column `key` is a trace made for Meridian: every row is a request. Others are
+//! logs, whose columns have the names of a web server's log fields.
 
 use csv_core::{ReadRecordResult, Reader, ReaderBuilder};
 
-use crate::answer::Found;
-use crate::fields::{Field, Fields, Name};
+use crate::log_entry::ParsedLine;
+use crate::fields::{Field, Fields, Column};
 
-/// A row with line breaks in quotes may have so many lines: beyond that a quote is missing.
+/// Max lines of a row with quoted line breaks: beyond that, a closing quote is assumed to be
+/// missing.
 const MAX_LINES: usize = 16;
 
 /// Splits lines into fields.
@@ -29,8 +30,8 @@ impl Splitter {
         Self { csv, text: vec![0; 1_024], ends: vec![0; 32], written: 0, fields: 0, lines: 0 }
     }
 
-    /// Adds a line; `false` if the row goes on in the next one.
-    pub(crate) fn add(&mut self, line: &str) -> bool {
+    /// Adds a line; `false` if the row continues on the next one.
+    pub(crate) fn push_line(&mut self, line: &str) -> bool {
         if self.lines == 0 {
             (self.written, self.fields) = (0, 0);
         }
@@ -57,8 +58,8 @@ impl Splitter {
         false
     }
 
-    /// Forgets an unfinished row, and returns whether there was one.
-    fn give_up(&mut self) -> bool {
+    /// Discards an unfinished row, and returns whether there was one.
+    fn discard_row(&mut self) -> bool {
         self.csv.reset();
         std::mem::take(&mut self.lines) > 0
     }
@@ -81,37 +82,37 @@ impl Splitter {
 pub(crate) struct Table {
     splitter: Splitter,
     separator: u8,
-    columns: Vec<Option<Name>>,
+    columns: Vec<Option<Column>>,
 }
 
 impl Table {
-    pub(crate) fn new(separator: u8, columns: Vec<Option<Name>>) -> Self {
+    pub(crate) fn new(separator: u8, columns: Vec<Option<Column>>) -> Self {
         Self { splitter: Splitter::new(separator), separator, columns }
     }
 
-    /// Whether it was made for Meridian.
+    /// Whether it is a trace made for Meridian.
     pub(crate) fn is_trace(&self) -> bool {
         self.columns.iter().flatten().any(|(field, _)| *field == Field::Key)
     }
 
-    pub(crate) fn read(&mut self, line: &str) -> Found {
+    pub(crate) fn parse_line(&mut self, line: &str) -> ParsedLine {
         if self.splitter.lines == 0 && line.trim().is_empty() {
-            return Found::Nothing;
+            return ParsedLine::Empty;
         }
-        if !self.splitter.add(line) {
-            return if self.splitter.lines < MAX_LINES { Found::Nothing } else { self.open() };
+        if !self.splitter.push_line(line) {
+            return if self.splitter.lines < MAX_LINES { ParsedLine::Empty } else { self.unclosed_quote() };
         }
         if self.splitter.fields().all(str::is_empty) {
-            return Found::Nothing;
+            return ParsedLine::Empty;
         }
         let mut fields = Fields::default();
-        for (at, value) in self.splitter.fields().enumerate() {
-            match self.columns.get(at) {
-                // The header again, as in joined files.
+        for (index, value) in self.splitter.fields().enumerate() {
+            match self.columns.get(index) {
+                // A repeated header, as in concatenated files.
                 Some(Some((Field::Key, _))) if value.eq_ignore_ascii_case("key") => {
-                    return Found::Nothing;
+                    return ParsedLine::Empty;
                 }
-                // Where fields end with semicolons, decimals begin with a comma.
+                // Files separated by semicolons use a decimal comma.
                 Some(Some(name @ (Field::Time, _)))
                     if self.separator == b';' && !value.contains(':') =>
                 {
@@ -119,28 +120,28 @@ impl Table {
                 }
                 Some(Some(name)) => fields.add(*name, value),
                 None if !value.is_empty() => {
-                    let (found, want) = (self.splitter.fields, self.columns.len());
+                    let (found, expected) = (self.splitter.fields, self.columns.len());
                     let rule = format!(
-                        "{found} fields where the header has {want}: put quotes around a value with \
+                        "{found} fields where the header has {expected}: put quotes around a value with \
                          a {:?} in it",
                         char::from(self.separator)
                     );
-                    return Found::Broken(rule);
+                    return ParsedLine::Invalid(rule);
                 }
                 Some(None) | None => {}
             }
         }
-        if self.is_trace() { fields.trace() } else { fields.log() }
+        if self.is_trace() { fields.parse_trace_row() } else { fields.parse_log_entry() }
     }
 
-    /// What the end of the file leaves unfinished.
-    pub(crate) fn end(&mut self) -> Found {
-        if self.splitter.lines > 0 { self.open() } else { Found::Nothing }
+    /// Reports a row that is unfinished at the end of the file.
+    pub(crate) fn finish(&mut self) -> ParsedLine {
+        if self.splitter.lines > 0 { self.unclosed_quote() } else { ParsedLine::Empty }
     }
 
-    fn open(&mut self) -> Found {
+    fn unclosed_quote(&mut self) -> ParsedLine {
         let lines = self.splitter.lines;
-        self.splitter.give_up();
-        Found::Broken(format!("a quote (\") that opens in the last {lines} lines is not closed"))
+        self.splitter.discard_row();
+        ParsedLine::Invalid(format!("a quote (\") that opens in the last {lines} lines is not closed"))
     }
 }

@@ -4,36 +4,36 @@ const MONTHS: [&str; 12] =
     ["Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec"];
 
 /// No log is from the year 5138: larger numbers count milliseconds, microseconds or nanoseconds.
-const SECONDS: f64 = 1e11;
+const MAX_SECONDS: f64 = 1e11;
 
-/// A time in a log: a number since 1970, or as in [`moment`].
-pub(crate) fn logged(text: &str) -> Option<f64> {
-    let Ok(mut number) = text.parse::<f64>() else { return moment(text) };
+/// Parses a time in a log: a Unix timestamp, or a format of [`parse_datetime`].
+pub(crate) fn parse_timestamp(text: &str) -> Option<f64> {
+    let Ok(mut number) = text.parse::<f64>() else { return parse_datetime(text) };
     if !number.is_finite() {
         return None;
     }
-    while number > SECONDS {
+    while number > MAX_SECONDS {
         number /= 1_000.0;
     }
     Some(number)
 }
 
-/// A time such as `10/Oct/2000:13:55:36 -0700`, `2000-10-10T13:55:36.5-07:00` or `10.10.2000
-/// 13:55`. Without a zone it is UTC. `01/02/2024` may be in two months, and is none.
-pub(crate) fn moment(text: &str) -> Option<f64> {
+/// Parses a time such as `10/Oct/2000:13:55:36 -0700`, `2000-10-10T13:55:36.5-07:00` or
+/// `10.10.2000 13:55`. Without a zone it is UTC. `01/02/2024` is ambiguous, and is rejected.
+pub(crate) fn parse_datetime(text: &str) -> Option<f64> {
     let mut date = text.splitn(3, ['/', '-', '.', ' ']);
     let (first, month, rest) = (date.next()?, date.next()?, date.next()?);
-    let (last, rest) = rest.split_at(rest.find(|letter: char| !letter.is_ascii_digit())?);
+    let (last, rest) = rest.split_at(rest.find(|c: char| !c.is_ascii_digit())?);
     let rest = rest.trim_start_matches([':', 'T', ',', ' ']);
-    let named = MONTHS.iter().position(|name| *name == month);
-    let has_points = text.get(first.len()..).is_some_and(|rest| rest.starts_with('.'));
-    let (year, day) = match named {
+    let month_index = MONTHS.iter().position(|name| *name == month);
+    let has_dots = text.get(first.len()..).is_some_and(|rest| rest.starts_with('.'));
+    let (year, day) = match month_index {
         None if first.len() == 4 => (first, last),
-        None if !has_points => return None,
+        None if !has_dots => return None,
         _ => (last, first),
     };
-    let month = match named {
-        Some(at) => u32::try_from(at).ok()? + 1,
+    let month = match month_index {
+        Some(index) => u32::try_from(index).ok()? + 1,
         None => month.parse().ok()?,
     };
     let (year, day): (i32, u32) =
@@ -42,20 +42,20 @@ pub(crate) fn moment(text: &str) -> Option<f64> {
     let mut clock = clock.split(':').map(|number| number.parse::<f64>().ok());
     let (hours, minutes, seconds) =
         (clock.next()??, clock.next()??, clock.next().unwrap_or(Some(0.0))?);
-    let is_real = (1..=12).contains(&month)
+    let is_valid = (1..=12).contains(&month)
         && (1..=31).contains(&day)
         && (0.0..24.0).contains(&hours)
         && (0.0..60.0).contains(&minutes)
         && (0.0..61.0).contains(&seconds);
-    if !is_real {
+    if !is_valid {
         return None;
     }
     let time = hours * 3_600.0 + minutes * 60.0 + seconds;
-    Some(days(year, month, day) * 86_400.0 + time - east(zone.trim())?)
+    Some(days_since_epoch(year, month, day) * 86_400.0 + time - parse_utc_offset(zone.trim())?)
 }
 
-/// Seconds of a time zone east of Greenwich: `-0700`, `+05:30`, `Z`.
-fn east(zone: &str) -> Option<f64> {
+/// The UTC offset in seconds: `-0700`, `+05:30`, `Z`.
+fn parse_utc_offset(zone: &str) -> Option<f64> {
     if ["", "Z", "UTC", "GMT"].contains(&zone) {
         return Some(0.0);
     }
@@ -71,18 +71,18 @@ fn east(zone: &str) -> Option<f64> {
 }
 
 /// Days from 1 January 1970 in the Gregorian calendar.
-fn days(year: i32, month: u32, day: u32) -> f64 {
+fn days_since_epoch(year: i32, month: u32, day: u32) -> f64 {
     // Years that begin in March have the leap day at their end.
     let year = f64::from(if month > 2 { year } else { year - 1 });
     let months = f64::from((month + 9) % 12);
     let leaps = (year / 4.0).floor() - (year / 100.0).floor() + (year / 400.0).floor();
-    let within = ((153.0 * months + 2.0) / 5.0).floor() + f64::from(day) - 1.0;
-    year * 365.0 + leaps + within - 719_468.0
+    let day_of_year = ((153.0 * months + 2.0) / 5.0).floor() + f64::from(day) - 1.0;
+    year * 365.0 + leaps + day_of_year - 719_468.0
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{logged, moment};
+    use super::{parse_timestamp, parse_datetime};
 
     #[test]
     fn reads_times_of_logs() {
@@ -103,7 +103,7 @@ mod tests {
             ("971211336500000000", 971_211_336.5),
         ];
         for (text, want) in rows {
-            assert_eq!(logged(text), Some(want), "{text}");
+            assert_eq!(parse_timestamp(text), Some(want), "{text}");
         }
         let rows = [
             "10/Foo/2000:13:55:36 -0700",
@@ -117,7 +117,7 @@ mod tests {
             "",
         ];
         for text in rows {
-            assert_eq!(moment(text), None, "{text}");
+            assert_eq!(parse_datetime(text), None, "{text}");
         }
     }
 }

@@ -1,19 +1,20 @@
-//! Values that people write in more than one way.
+//! Parses values that have several common spellings.
 
 use meridian_config::places::{parse_place, find_place};
 
-/// The region that a person names: `fra` for `FRA` and `Frankfurt`.
-pub(crate) fn place_of(name: &str) -> String {
-    // Most rows have a code, which is found sooner than a city.
+/// The region code for a name: `fra` for `FRA` and `Frankfurt`.
+pub(crate) fn normalize_region(name: &str) -> String {
+    // Most rows have a code, which is faster to look up than a city.
     let found = find_place(name).or_else(|| parse_place(name));
     found.map_or_else(|| name.to_lowercase(), |place| place.code.to_owned())
 }
 
-/// A whole number, also as `12.0` or `1.2e3`. Not `1.234`, which may be a thousand or one.
-pub(crate) fn whole(text: &str) -> Option<u64> {
-    let is_whole = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
+/// Parses an integer, also as `12.0` or `1.2e3`. Rejects `1.234`, whose dot may separate thousands
+/// or decimals.
+pub(crate) fn parse_integer(text: &str) -> Option<u64> {
+    let is_integer = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
     let digits = text.strip_suffix(".0").or_else(|| text.strip_suffix(".00")).unwrap_or(text);
-    if is_whole(digits) {
+    if is_integer(digits) {
         return digits.parse().ok();
     }
     let (mantissa, exponent) = text.split_once(['e', 'E'])?;
@@ -21,7 +22,7 @@ pub(crate) fn whole(text: &str) -> Option<u64> {
     let exponent = exponent.trim_start_matches('+').parse::<usize>().ok()?;
     let zeros = exponent.checked_sub(after.len()).filter(|zeros| *zeros < 20)?;
     let digits = format!("{before}{after}{}", "0".repeat(zeros));
-    (is_whole(before) && is_whole(&digits)).then(|| digits.parse().ok())?
+    (is_integer(before) && is_integer(&digits)).then(|| digits.parse().ok())?
 }
 
 /// A number of bytes, also as `1,500`: bytes have no decimals, so these commas separate thousands.
@@ -32,13 +33,13 @@ pub(crate) fn parse_size(text: &str) -> Result<u64, String> {
             && !first.starts_with('0')
             && rest.split(',').all(|group| group.len() == 3 && is_digits(group))
     });
-    let size = if is_grouped { whole(&text.replace(',', "")) } else { whole(text) };
+    let size = if is_grouped { parse_integer(&text.replace(',', "")) } else { parse_integer(text) };
     size.ok_or_else(|| format!("size {text:?} is not a whole number of bytes, such as 1713"))
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{parse_size, whole};
+    use super::{parse_size, parse_integer};
 
     #[test]
     fn commas_in_sizes_separate_thousands() {
@@ -69,7 +70,7 @@ mod tests {
             ("", None),
         ];
         for (text, want) in rows {
-            assert_eq!(whole(text), want, "{text}");
+            assert_eq!(parse_integer(text), want, "{text}");
         }
     }
 }

@@ -44,8 +44,8 @@ impl<'a> TtlSources<'a> {
     /// The hash of the row's cache key, and the cacheability and TTL of its response.
     pub(super) fn classify_row(&mut self, row: &Row) -> (u64, Freshness) {
         self.requests += 1;
-        self.with_ttl += u64::from(row.lifetime.is_some());
-        let max_age = row.lifetime.map(Duration::from_secs).or(self.ttl);
+        self.with_ttl += u64::from(row.ttl.is_some());
+        let max_age = row.ttl.map(Duration::from_secs).or(self.ttl);
         let Some(site) = self.site else {
             let ttl = max_age.map_or(f64::INFINITY, |ttl| ttl.as_secs_f64());
             return (hash(row.path.as_str()), Freshness { ttl, ..Freshness::FOREVER });
@@ -129,7 +129,7 @@ impl TraceClock {
         row: &Row,
         locate: impl Fn(String) -> String,
     ) -> Option<f64> {
-        match &row.at {
+        match &row.time {
             Ok(time) => {
                 // A file without dates that starts again at 0 continues the one before it.
                 let before = self.now.filter(|now| *time <= MIN_UNIX_TIME && time < now);

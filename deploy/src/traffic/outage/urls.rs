@@ -65,9 +65,9 @@ fn read_trace(file: &Path) -> Result<UrlList, TraceError> {
         }
     }
     if requests == 0 {
-        return Err(reader.without_requests());
+        return Err(reader.no_requests_error());
     }
-    reader.left_out().notes().iter().for_each(|note| print_notice(&escape_text(note)));
+    reader.skipped().notes().iter().for_each(|note| print_notice(&escape_text(note)));
     let mut urls: Vec<WeightedUrl> = counts
         .into_iter()
         .map(|(url, requests)| WeightedUrl { url, requests, misses: 0 })

@@ -7,7 +7,7 @@ use std::path::Path;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 
-use super::{LeftOut, Reader};
+use super::{SkippedLines, Reader};
 use crate::error::TraceError;
 use crate::row::Row;
 
@@ -16,13 +16,13 @@ fn open(bytes: impl Into<Vec<u8>>) -> Result<Reader, TraceError> {
 }
 
 /// All rows, and what was left out.
-fn all(bytes: impl Into<Vec<u8>>) -> Result<(Vec<Row>, LeftOut), String> {
+fn all(bytes: impl Into<Vec<u8>>) -> Result<(Vec<Row>, SkippedLines), String> {
     let mut reader = open(bytes).map_err(|error| error.to_string())?;
     let mut rows = Vec::new();
     while let Some(row) = reader.next_row().map_err(|error| error.to_string())? {
         rows.push(row);
     }
-    Ok((rows, reader.left_out().clone()))
+    Ok((rows, reader.skipped().clone()))
 }
 
 fn rows(bytes: impl Into<Vec<u8>>) -> Vec<Row> {
@@ -49,7 +49,7 @@ const TRACE: &str = "t,client,region,key,size,agent\n0,7,fra,/a?b=1,1713,bot\n1.
 fn tables_read_alike_however_they_are_saved() {
     let want = rows(TRACE);
     assert_eq!(brief(&want), ["/a?b=1 7 1713", "/o/42 8 -"]);
-    assert_eq!((want[1].at.clone(), want[1].region.as_deref()), (Ok(1.5), Some("iad")));
+    assert_eq!((want[1].time.clone(), want[1].region.as_deref()), (Ok(1.5), Some("iad")));
     let quoted: String =
         TRACE.lines().map(|line| format!("\"{}\"\n", line.replace(',', "\",\""))).collect();
     let wide = |bytes: fn(u16) -> [u8; 2]| {
@@ -176,7 +176,7 @@ fn only_the_pace_of_a_trace_needs_its_times() {
         ("key,t\n1,\n", Err("there is no time (t)")),
     ];
     for (text, want) in tables {
-        match (&rows(text)[0].at, want) {
+        match (&rows(text)[0].time, want) {
             (Ok(at), Ok(want)) => assert_eq!(*at, want, "{text:?}"),
             (Err(why), Err(want)) => assert!(why.starts_with(want), "{text:?}: {why}"),
             (found, _) => panic!("{text:?}: {found:?}"),
@@ -245,7 +245,7 @@ const EXPORTED: &str = "Requests of October\n\n\
 fn logs_of_all_servers_read_alike() {
     let want = rows(CLF);
     assert_eq!(brief(&want), ["/a 10.0.0.1 9", "/b?c=d 10.0.0.2 -"]);
-    assert_eq!(want[0].at, Ok(971_211_336.0));
+    assert_eq!(want[0].time, Ok(971_211_336.0));
     let logs = [
         ("clf", CLF),
         ("nginx", NGINX),
@@ -261,7 +261,7 @@ fn logs_of_all_servers_read_alike() {
         for text in forms {
             let (found, left_out) = all(text.clone()).unwrap();
             assert_eq!(found, want, "{server}: {text}");
-            assert_eq!((left_out.others, left_out.unreadable), (1, 0), "{server}: {text}");
+            assert_eq!((left_out.ignored, left_out.unreadable), (1, 0), "{server}: {text}");
         }
         if server == "nginx" || server == "caddy" {
             assert_eq!(brief(&rows(cut)), ["/b?c=d 10.0.0.2 -"], "{server}, begun within a line");
@@ -277,14 +277,14 @@ fn reads_the_log_of_an_edge() {
         2000-10-10T20:55:38.000000Z INFO  access: request peer=10.0.0.2 method=GET path=\"/b\" status=304 cache=\"hit\" bytes=0 milliseconds=0\n";
     let (found, left_out) = all(log).unwrap();
     assert_eq!(brief(&found), ["/a 10.0.0.1 9", "/b 10.0.0.2 -"]);
-    assert_eq!((found[0].at.clone(), left_out.others), (Ok(971_211_336.0), 2));
+    assert_eq!((found[0].time.clone(), left_out.ignored), (Ok(971_211_336.0), 2));
     for before in ["edge-1  | ", "Oct 10 20:55:36 web meridian[7]: "] {
         assert_eq!(rows(log.replace("2000-", &format!("{before}2000-"))), found, "{before}");
     }
     let (quiet, _) = log.split_once("\n").unwrap();
     let mut reader = open(quiet).unwrap();
     assert!(reader.next_row().unwrap().is_none());
-    assert!(reader.without_requests().to_string().contains("`access = true`"));
+    assert!(reader.no_requests_error().to_string().contains("`access = true`"));
 }
 
 #[test]
@@ -323,7 +323,7 @@ fn an_endless_line_is_one_unreadable_line() {
     let input = line.as_bytes().chain(long).chain(&b"\n"[..]).chain(line.as_bytes());
     let mut reader = Reader::new(input, Path::new("t.log")).unwrap();
     assert!(reader.next_row().unwrap().is_some() && reader.next_row().unwrap().is_some());
-    assert_eq!((reader.lines.number, reader.left_out().unreadable), (3, 1));
+    assert_eq!((reader.lines.number, reader.skipped().unreadable), (3, 1));
     assert!(reader.next_row().unwrap().is_none());
 }
 
@@ -345,7 +345,7 @@ fn empty_files_hold_no_request() {
     for text in ["", "\n \n", "key\n", "key,size\n\n"] {
         let mut reader = open(text).unwrap();
         assert!(reader.next_row().unwrap().is_none(), "{text:?}");
-        assert_eq!(reader.without_requests().to_string(), "t.csv:1: the trace contains no request");
+        assert_eq!(reader.no_requests_error().to_string(), "t.csv:1: the trace contains no request");
     }
 }
 

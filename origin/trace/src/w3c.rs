@@ -1,16 +1,16 @@
 //! W3C Extended Log Format: a line `#Fields:` names the columns. CloudFront separates them by tabs,
 //! IIS by spaces.
 
-use crate::answer::Found;
-use crate::fields::{Fields, Name, of_log};
+use crate::log_entry::ParsedLine;
+use crate::fields::{Fields, Column, log_column};
 
 /// The line that names the columns.
 const HEADER: &str = "#Fields:";
 
-/// Reads the lines after the header; a later header replaces it, as in joined files.
+/// Parses the lines after the header; a later header replaces it, as in concatenated files.
 #[derive(Debug, Default)]
-pub(crate) struct Extended {
-    columns: Vec<Option<Name>>,
+pub(crate) struct W3cParser {
+    columns: Vec<Option<Column>>,
 }
 
 /// Whether this line names columns.
@@ -18,19 +18,19 @@ pub(crate) fn is_header(line: &str) -> bool {
     line.get(..HEADER.len()).is_some_and(|start| start.eq_ignore_ascii_case(HEADER))
 }
 
-impl Extended {
-    pub(crate) fn read(&mut self, line: &str) -> Found {
+impl W3cParser {
+    pub(crate) fn parse_line(&mut self, line: &str) -> ParsedLine {
         if line.trim().is_empty() || line.starts_with('#') {
             if let Some(names) = line.get(HEADER.len()..).filter(|_| is_header(line)) {
-                self.columns = names.split_ascii_whitespace().map(of_log).collect();
+                self.columns = names.split_ascii_whitespace().map(log_column).collect();
             }
-            return Found::Nothing;
+            return ParsedLine::Empty;
         }
         let separator = if line.contains('\t') { '\t' } else { ' ' };
         let values: Vec<&str> = line.trim_end().split(separator).collect();
         if values.len() != self.columns.len() {
-            let (found, want) = (values.len(), self.columns.len());
-            return Found::Broken(format!("{found} fields where `#Fields:` names {want}"));
+            let (found, expected) = (values.len(), self.columns.len());
+            return ParsedLine::Invalid(format!("{found} fields where `#Fields:` names {expected}"));
         }
         let mut fields = Fields::default();
         for (name, value) in self.columns.iter().zip(values) {
@@ -38,6 +38,6 @@ impl Extended {
                 fields.add(*name, value);
             }
         }
-        fields.log()
+        fields.parse_log_entry()
     }
 }

@@ -8,51 +8,50 @@
 
 use std::iter;
 
-use crate::answer::Found;
-use crate::fields::{Field, Fields, of_log};
-use crate::time::moment;
+use crate::log_entry::ParsedLine;
+use crate::fields::{Field, Fields, log_column};
+use crate::time::parse_datetime;
 
 const REQUEST: &str = " access: request ";
 
-/// Words that are examined: what other programs put before the time, and the start of the event.
+/// Max words that are examined: any prefix from other programs, and the start of the event.
 const MAX_WORDS: usize = 10;
 
-/// Whether this is a line of a node: a time, a level and a target.
+/// Whether this is a log line of a Meridian node: a time, a level and a target.
 pub(crate) fn is_event(line: &str) -> bool {
     let words: Vec<&str> = line.split_ascii_whitespace().take(MAX_WORDS).collect();
     words.windows(3).any(|words| match words {
         [time, "ERROR" | "WARN" | "INFO" | "DEBUG", target] => {
-            time.ends_with('Z') && target.ends_with(':') && moment(time).is_some()
+            time.ends_with('Z') && target.ends_with(':') && parse_datetime(time).is_some()
         }
         _ => false,
     })
 }
 
-/// Reads a line.
-pub(crate) fn read(line: &str) -> Found {
+pub(crate) fn parse_line(line: &str) -> ParsedLine {
     let Some((before, values)) = line.split_once(REQUEST) else {
-        return if line.trim().is_empty() { Found::Nothing } else { Found::Other };
+        return if line.trim().is_empty() { ParsedLine::Empty } else { ParsedLine::Ignored };
     };
     let mut fields = Fields::default();
     if let Some(time) = before.split_ascii_whitespace().rev().nth(1) {
         fields.add((Field::Time, 0), time);
     }
-    for (name, value) in pairs(values) {
-        if let Some(name) = of_log(name) {
+    for (name, value) in split_pairs(values) {
+        if let Some(name) = log_column(name) {
             fields.add(name, value.replace("\\\"", "\""));
         }
     }
-    fields.log()
+    fields.parse_log_entry()
 }
 
 /// The pairs in `name=value name="value"`.
-fn pairs(mut text: &str) -> impl Iterator<Item = (&str, &str)> {
+fn split_pairs(mut text: &str) -> impl Iterator<Item = (&str, &str)> {
     iter::from_fn(move || {
         let (name, rest) = text.trim_start().split_once('=')?;
         let (value, rest) = match rest.strip_prefix('"') {
             Some(rest) => {
-                let is_end = |at: &usize| !rest.get(..*at).unwrap_or_default().ends_with('\\');
-                let end = rest.match_indices('"').map(|(at, _)| at).find(is_end)?;
+                let is_end = |index: &usize| !rest.get(..*index).unwrap_or_default().ends_with('\\');
+                let end = rest.match_indices('"').map(|(index, _)| index).find(is_end)?;
                 (rest.get(..end)?, rest.get(end + 1..)?)
             }
             None => rest.split_once(' ').unwrap_or((rest, "")),
